@@ -18,7 +18,7 @@ metadata:
     app.kubernetes.io/instance: slotmesh
     app.kubernetes.io/name: slotmesh
     app.kubernetes.io/part-of: slotmesh
-    app.kubernetes.io/version: 0.1.0
+    app.kubernetes.io/version: 0.2.0
 spec:
   podSelector:
     matchLabels:
@@ -41,7 +41,7 @@ metadata:
     app.kubernetes.io/instance: slotmesh
     app.kubernetes.io/name: slotmesh
     app.kubernetes.io/part-of: slotmesh
-    app.kubernetes.io/version: 0.1.0
+    app.kubernetes.io/version: 0.2.0
 spec:
   maxUnavailable: 1
   selector:
@@ -60,7 +60,7 @@ metadata:
     app.kubernetes.io/instance: slotmesh
     app.kubernetes.io/name: slotmesh
     app.kubernetes.io/part-of: slotmesh
-    app.kubernetes.io/version: 0.1.0
+    app.kubernetes.io/version: 0.2.0
 automountServiceAccountToken: false
 ---
 apiVersion: apiextensions.k8s.io/v1
@@ -1479,7 +1479,7 @@ metadata:
     app.kubernetes.io/instance: slotmesh
     app.kubernetes.io/name: slotmesh
     app.kubernetes.io/part-of: slotmesh
-    app.kubernetes.io/version: 0.1.0
+    app.kubernetes.io/version: 0.2.0
 rules:
   - apiGroups: [slotmesh.dev]
     resources: [gossipclusters]
@@ -1529,7 +1529,7 @@ metadata:
     app.kubernetes.io/instance: slotmesh
     app.kubernetes.io/name: slotmesh
     app.kubernetes.io/part-of: slotmesh
-    app.kubernetes.io/version: 0.1.0
+    app.kubernetes.io/version: 0.2.0
     rbac.authorization.k8s.io/aggregate-to-admin: "true"
     rbac.authorization.k8s.io/aggregate-to-edit: "true"
     rbac.authorization.k8s.io/aggregate-to-view: "true"
@@ -1547,7 +1547,7 @@ metadata:
     app.kubernetes.io/instance: slotmesh
     app.kubernetes.io/name: slotmesh
     app.kubernetes.io/part-of: slotmesh
-    app.kubernetes.io/version: 0.1.0
+    app.kubernetes.io/version: 0.2.0
     rbac.authorization.k8s.io/aggregate-to-admin: "true"
     rbac.authorization.k8s.io/aggregate-to-edit: "true"
 rules:
@@ -1564,7 +1564,7 @@ metadata:
     app.kubernetes.io/instance: slotmesh
     app.kubernetes.io/name: slotmesh
     app.kubernetes.io/part-of: slotmesh
-    app.kubernetes.io/version: 0.1.0
+    app.kubernetes.io/version: 0.2.0
 roleRef:
   apiGroup: rbac.authorization.k8s.io
   kind: ClusterRole
@@ -1585,7 +1585,7 @@ metadata:
     app.kubernetes.io/instance: slotmesh
     app.kubernetes.io/name: slotmesh
     app.kubernetes.io/part-of: slotmesh
-    app.kubernetes.io/version: 0.1.0
+    app.kubernetes.io/version: 0.2.0
 rules:
   - apiGroups: [""]
     resources: [secrets]
@@ -1612,7 +1612,7 @@ metadata:
     app.kubernetes.io/instance: slotmesh
     app.kubernetes.io/name: slotmesh
     app.kubernetes.io/part-of: slotmesh
-    app.kubernetes.io/version: 0.1.0
+    app.kubernetes.io/version: 0.2.0
 roleRef:
   apiGroup: rbac.authorization.k8s.io
   kind: Role
@@ -1632,7 +1632,7 @@ metadata:
     app.kubernetes.io/instance: slotmesh
     app.kubernetes.io/name: slotmesh
     app.kubernetes.io/part-of: slotmesh
-    app.kubernetes.io/version: 0.1.0
+    app.kubernetes.io/version: 0.2.0
 spec:
   type: ClusterIP
   selector:
@@ -1652,7 +1652,7 @@ metadata:
     app.kubernetes.io/instance: slotmesh
     app.kubernetes.io/name: slotmesh
     app.kubernetes.io/part-of: slotmesh
-    app.kubernetes.io/version: 0.1.0
+    app.kubernetes.io/version: 0.2.0
 spec:
   replicas: 2
   selector:
@@ -1680,7 +1680,7 @@ spec:
           type: RuntimeDefault
       containers:
         - name: operator
-          image: slotmesh/slotmesh-operator:0.1.0
+          image: slotmesh/slotmesh-operator:0.2.0
           imagePullPolicy: IfNotPresent
           args:
             - --leader-elect-lease-name=slotmesh-operator
@@ -1697,7 +1697,7 @@ spec:
             - name: SLOTMESH_OPERATOR_POD_IP
               valueFrom: {fieldRef: {fieldPath: status.podIP}}
             - name: SLOTMESH_OPERATOR_AGENT_IMAGE
-              value: "slotmesh/slotmesh-agent:0.1.0"
+              value: "slotmesh/slotmesh-agent:0.2.0"
             - name: SLOTMESH_OPERATOR_JOIN_SERVICE
               value: slotmesh-join
           ports:
@@ -1745,7 +1745,7 @@ metadata:
     app.kubernetes.io/instance: slotmesh
     app.kubernetes.io/name: slotmesh
     app.kubernetes.io/part-of: slotmesh
-    app.kubernetes.io/version: 0.1.0
+    app.kubernetes.io/version: 0.2.0
 spec:
   failurePolicy: Fail
   matchConstraints:
@@ -1785,7 +1785,7 @@ metadata:
     app.kubernetes.io/instance: slotmesh
     app.kubernetes.io/name: slotmesh
     app.kubernetes.io/part-of: slotmesh
-    app.kubernetes.io/version: 0.1.0
+    app.kubernetes.io/version: 0.2.0
   annotations:
     slotmesh.dev/release-namespace: slotmesh-system
 spec:
