@@ -13,7 +13,7 @@ crds:
   keep: true
 
 recordPolicy:
-  # Let nobody but the operator write a GossipCell or a status (a ValidatingAdmissionPolicy). Without it, whoever has the right to edit a GossipCell can, and the operator then stops moving slots (Frozen/RecordTampered).
+  # Let nobody but the operator write a GossipCell or a status (a ValidatingAdmissionPolicy). Without it, whoever has permission to edit a GossipCell can, and the operator then stops moving slots (Frozen/RecordTampered).
   enabled: true
 
 # Namespaces whose GossipClusters the operator serves, with Roles in these alone; they must exist. Empty means all, with a ClusterRole.
@@ -109,7 +109,7 @@ serviceAccount:
 rbac:
   # Create the operator's roles and bindings.
   create: true
-  # Add the rights on GossipClusters to the cluster's view, edit and admin roles.
+  # Add the permissions on GossipClusters to the cluster's view, edit and admin roles.
   aggregate: true
   # Let the operator read Nodes: for the zones of agents whose pod carries none, and so that drained and cordoned nodes hand their slots over.
   readNodes: true

@@ -1,6 +1,6 @@
 # Scrapes each agent and each operator, for a Prometheus that runs in the Kubernetes cluster. Copy the two jobs below
 # `scrape_configs` of its prometheus.yml. From version 2.43 on it can read this file itself: name it below
-# `scrape_config_files`. Its ServiceAccount needs the rights to get, list and watch pods in every namespace.
+# `scrape_config_files`. Its ServiceAccount needs permission to get, list and watch pods in every namespace.
 scrape_configs:
   - job_name: slotmesh-agents
     kubernetes_sd_configs:

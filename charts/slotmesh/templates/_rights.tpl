@@ -1,4 +1,4 @@
-{{/* Rights of the operator in every namespace that it serves. docs/operations.md says what for. */}}
+{{/* Permissions of the operator in every namespace that it serves. docs/permissions.md says what for. */}}
 {{- define "slotmesh.rights" -}}
 - apiGroups: [slotmesh.dev]
   resources: [gossipclusters]

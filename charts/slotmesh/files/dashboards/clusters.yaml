@@ -100,7 +100,7 @@ rows:
       - title: Why did slots move? (slots)
         help: >-
           In the selected time. Agents died (members_failed) or left (members_left); pods died (owners_failed) or were
-          told to end (owners_ended); somebody came (join); shares were evened out (rebalance); a pod took over from the
+          terminated (owners_ended); somebody came (join); shares were evened out (rebalance); a pod took over from the
           one before it on its node (handover).
         kind: ranking
         width: 6
