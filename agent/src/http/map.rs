@@ -46,7 +46,11 @@ pub(super) async fn map(
             Subject::Map
         };
         let (newer_than, timeout) = (query.newer_than, query.timeout);
-        return Ok(Watch::new(&api, permit, subject, newer_than, timeout).into_response());
+        let watch = Watch::new(&api, permit, subject, newer_than, timeout);
+        return Ok(match query.follower {
+            true => watch.for_follower().into_response(),
+            false => watch.into_response(),
+        });
     }
     let snapshot = newer(&api.snapshots, snapshot, query).await;
     permit.ended = WatchEnd::InTime;
@@ -98,7 +102,7 @@ pub(super) struct MapQuery<'a> {
     pub(super) watch: bool,
     /// The client wants the maps of all cells.
     pub(super) all_cells: bool,
-    /// The client is an agent of another cell.
+    /// The client is an agent of another cell, or a router.
     follower: bool,
     /// The cell to which the client's epoch belongs.
     cell: Option<&'a str>,

@@ -79,6 +79,7 @@ pub(super) struct Watch {
     need: Option<Need>,
     permit: WatchPermit,
     pace: Pace,
+    is_follower: bool,
     until: Instant,
     subject: Subject,
     /// Version of the newest map that the client has.
@@ -114,10 +115,6 @@ impl Watch {
         newer_than: (u32, Epoch),
         timeout: Duration,
     ) -> Self {
-        let mut pace = api.pace;
-        if let Subject::Follower { .. } = subject {
-            pace.bookmark = follow::BOOKMARK;
-        }
         let is_of_all = matches!(subject, Subject::Cells { .. });
         Self {
             tables: api.snapshots.tables(),
@@ -127,13 +124,21 @@ impl Watch {
             maps: api.maps.clone(),
             news: api.snapshots.subscribe(),
             permit,
-            pace,
+            pace: api.pace,
+            is_follower: false,
             until: Instant::now() + timeout,
             subject,
             seen: (newer_than.0, newer_than.1, 0),
             told_stale: None,
             handed_at: None,
         }
+    }
+
+    /// Promises a line each second, to a client that must soon notice if this agent dies.
+    pub(super) fn for_follower(mut self) -> Self {
+        self.pace.bookmark = follow::BOOKMARK;
+        self.is_follower = true;
+        self
     }
 
     async fn next(&mut self) -> Next {
@@ -313,8 +318,7 @@ fn is_elsewhere(snapshot: &Snapshot, name: &OwnerName) -> bool {
 
 impl IntoResponse for Watch {
     fn into_response(self) -> Response {
-        let is_follower = matches!(self.subject, Subject::Follower { .. });
-        let promise = is_follower.then_some([(follow::PROMISE, "true")]);
+        let promise = self.is_follower.then_some([(follow::PROMISE, "true")]);
         let lines = stream::unfold(Some(self), |watch| async move {
             let mut watch = watch?;
             match watch.next().await {
