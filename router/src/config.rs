@@ -1,0 +1,124 @@
+//! Flags and environment.
+
+use std::net::{IpAddr, Ipv4Addr};
+
+use clap::{Parser, ValueEnum, value_parser};
+use hyper::Uri;
+use hyper::header::HeaderValue;
+
+use crate::key::KeySource;
+
+/// Sends each HTTP request to the pod that owns its key. The operator runs it for a GossipCluster with spec.router.
+#[derive(Clone, Debug, Parser)]
+#[command(name = "slotmesh-router", version)]
+pub struct Config {
+    /// The agents' Service, as http://NAME-slotmesh:7402.
+    #[arg(long, env = "SLOTMESH_URL", value_parser = host_and_port)]
+    pub url: String,
+
+    /// Where a request has its key: header:NAME, query:NAME, cookie:NAME, pathSegment:NUMBER, path or host.
+    #[arg(long, env = "SLOTMESH_ROUTER_KEY")]
+    pub key: KeySource,
+
+    /// What happens to a request without a key.
+    #[arg(long, env = "SLOTMESH_ROUTER_MISSING_KEY", default_value = "AnyOwner")]
+    pub missing_key: MissingKey,
+
+    /// What the owners speak.
+    #[arg(long, env = "SLOTMESH_ROUTER_OWNER_PROTOCOL", default_value = "Auto")]
+    pub owner_protocol: OwnerProtocol,
+
+    /// Address to listen on.
+    #[arg(long, env = "SLOTMESH_POD_IP", default_value_t = Ipv4Addr::LOCALHOST.into())]
+    pub pod_ip: IpAddr,
+
+    /// The node whose agent to prefer.
+    #[arg(long, env = "SLOTMESH_NODE_NAME")]
+    pub node_name: Option<String>,
+
+    /// Port for requests.
+    // Not SLOTMESH_ROUTER_PORT: Kubernetes sets that where a Service is named slotmesh-router.
+    #[arg(long, env = "SLOTMESH_ROUTER_HTTP_PORT", default_value_t = 7404)]
+    pub port: u16,
+
+    /// Port for /metrics, /readyz and /livez.
+    #[arg(long, env = "SLOTMESH_METRICS_PORT", default_value_t = 7403)]
+    pub metrics_port: u16,
+
+    /// Port of the agents' API at the addresses in the map.
+    #[arg(long, env = "SLOTMESH_HTTP_PORT", default_value_t = 7402)]
+    pub agent_port: u16,
+
+    /// Most connections of clients, and most requests and streams at once.
+    #[arg(
+        long,
+        env = "SLOTMESH_ROUTER_MAX_CONNECTIONS",
+        default_value_t = 20_000
+    )]
+    #[arg(value_parser = value_parser!(u32).range(1..=1_000_000))]
+    pub max_connections: u32,
+
+    /// Most requests that wait for an owner.
+    #[arg(long, env = "SLOTMESH_ROUTER_MAX_WAITING", default_value_t = 5_000)]
+    #[arg(value_parser = value_parser!(u32).range(..=1_000_000))]
+    pub max_waiting: u32,
+
+    /// How long a request waits for an owner.
+    #[arg(long, env = "SLOTMESH_ROUTER_WAIT_SECONDS", default_value_t = 10)]
+    #[arg(value_parser = value_parser!(u64).range(1..=600))]
+    pub wait_seconds: u64,
+
+    /// Shown to agents that take load only from known senders.
+    #[arg(long, env = "SLOTMESH_LOAD_TOKEN", hide_env_values = true, value_parser = bearer)]
+    pub load_token: Option<HeaderValue>,
+
+    /// Form of the log.
+    #[arg(long, env = "SLOTMESH_LOG_FORMAT", default_value = "text")]
+    pub log_format: LogFormat,
+
+    /// Least severe lines that are logged: error, warn, info, debug or trace.
+    #[arg(long, env = "SLOTMESH_LOG_LEVEL", default_value = "info")]
+    pub log_level: tracing::Level,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+#[value(rename_all = "verbatim")]
+pub enum MissingKey {
+    /// It goes to any owner.
+    AnyOwner,
+    /// It gets a 400.
+    Reject,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+#[value(rename_all = "verbatim")]
+pub enum OwnerProtocol {
+    /// h2c for gRPC, HTTP/1.1 for all else.
+    Auto,
+    /// h2c for all but WebSockets.
+    #[value(name = "HTTP2")]
+    Http2,
+}
+
+#[derive(Clone, Copy, Debug, ValueEnum)]
+pub enum LogFormat {
+    /// One readable line each.
+    Text,
+    /// One JSON object each.
+    Json,
+}
+
+fn host_and_port(text: &str) -> Result<String, &'static str> {
+    const FORM: &str = "write it as http://HOST:PORT";
+    let url: Uri = text.trim().parse().map_err(|_| FORM)?;
+    let is_plain = url.scheme_str() == Some("http") && url.path() == "/";
+    let host = url.host().filter(|_| is_plain).ok_or(FORM)?;
+    Ok(format!("{host}:{}", url.port_u16().unwrap_or(80)))
+}
+
+fn bearer(token: &str) -> Result<HeaderValue, &'static str> {
+    let value = HeaderValue::try_from(format!("Bearer {}", token.trim()));
+    let mut value = value.map_err(|_| "a token is one line of text")?;
+    value.set_sensitive(true);
+    Ok(value)
+}

@@ -1,0 +1,148 @@
+//! Watches the maps of all cells at one agent after the other. The members of the map are asked directly, so that
+//! neither DNS nor the endpoints of a Service are needed once the first map has come.
+
+use std::io;
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use http_body_util::BodyExt;
+use hyper::Request;
+use tokio::time::{Instant, sleep, timeout_at};
+
+use crate::agent;
+use crate::maps::{Maps, Member};
+use crate::router::{Router, random};
+use crate::table::Table;
+
+const WATCH: &str = "/v1/map?watch=true&cells=all&follower=true";
+/// With this header an agent promises a line each second. Those of 0.1.0 send one every 15 s.
+const PROMISE: &str = "slotmesh-follower";
+const SILENCE_MAX: Duration = Duration::from_secs(2);
+const SILENCE_WITHOUT_PROMISE_MAX: Duration = Duration::from_secs(20);
+const LINE_BYTES_MAX: usize = 16 << 20;
+const PAUSE: Duration = Duration::from_millis(50);
+const PAUSE_MAX: Duration = Duration::from_millis(500);
+/// Time until the agent on the router's own node is tried again.
+const LOCAL_PAUSE: Duration = Duration::from_secs(30);
+
+struct Follower {
+    router: Arc<Router>,
+    maps: Maps,
+    try_local_at: Instant,
+    /// Watches in a row that ended early.
+    failures: u32,
+}
+
+pub async fn run(router: Arc<Router>) {
+    let mut follower = Follower {
+        router,
+        maps: Maps::default(),
+        try_local_at: Instant::now(),
+        failures: 0,
+    };
+    let mut agent = String::new();
+    loop {
+        agent = follower.choose(&agent);
+        if let Err(error) = follower.watch(&agent).await {
+            if follower.local().as_ref() == Some(&agent) {
+                follower.try_local_at = Instant::now() + LOCAL_PAUSE;
+            }
+            follower.failures = follower.failures.saturating_add(1);
+            if follower.failures.is_power_of_two() {
+                tracing::warn!(agent, %error, "no map from this agent; tries another one");
+            }
+        }
+        sleep((PAUSE * follower.failures.max(1)).min(PAUSE_MAX)).await;
+    }
+}
+
+impl Follower {
+    /// The agent on the own node is best: it does not fall silent together with another node's owners.
+    fn choose(&self, last: &str) -> String {
+        let others = self.maps.healthy_members().map(|it| self.address(it));
+        let others: Vec<String> = others.filter(|it| it != last).collect();
+        let other = others.get(random() as usize % others.len().max(1));
+        // All members of the last map may have been replaced.
+        let other = other.filter(|_| self.failures % 3 != 2);
+        self.local()
+            .unwrap_or_else(|| other.unwrap_or(&self.router.config.url).clone())
+    }
+
+    fn local(&self) -> Option<String> {
+        let node = self
+            .router
+            .config
+            .node_name
+            .as_ref()
+            .filter(|_| self.try_local_at <= Instant::now())?;
+        let member = self.maps.healthy_members().find(|it| it.node == *node)?;
+        Some(self.address(member))
+    }
+
+    fn address(&self, member: &Member) -> String {
+        SocketAddr::new(member.address.ip(), self.router.config.agent_port).to_string()
+    }
+
+    /// Returns without an error if the watch has reached its end, or if there is a better agent.
+    async fn watch(&mut self, agent: &str) -> io::Result<()> {
+        let response = agent::ask(agent, Request::get(WATCH), Bytes::new()).await?;
+        let silence_max = match response.headers().contains_key(PROMISE) {
+            true => SILENCE_MAX,
+            false => SILENCE_WITHOUT_PROMISE_MAX,
+        };
+        self.maps.begin_watch(agent == self.router.config.url);
+        let (mut body, mut line) = (response.into_body(), Vec::new());
+        let began = Instant::now();
+        let mut confirmed_at = began;
+        loop {
+            let frame = timeout_at(confirmed_at + silence_max, body.frame()).await;
+            let frame =
+                frame.map_err(|_| io::Error::other("it is silent, or cut off from its peers"))?;
+            let Some(frame) = frame.transpose().map_err(io::Error::other)? else {
+                return match began.elapsed() > SILENCE_MAX {
+                    true => Ok(()),
+                    false => Err(io::Error::other("the watch ended at once")),
+                };
+            };
+            for part in frame
+                .into_data()
+                .unwrap_or_default()
+                .split_inclusive(|byte| *byte == b'\n')
+            {
+                line.extend_from_slice(part);
+                if line.len() > LINE_BYTES_MAX {
+                    return Err(io::Error::other(format!(
+                        "a line is longer than {LINE_BYTES_MAX} bytes"
+                    )));
+                }
+                if line.ends_with(b"\n") && self.apply(&std::mem::take(&mut line))? {
+                    confirmed_at = Instant::now();
+                    self.router.metrics.confirm_map();
+                }
+            }
+            if confirmed_at > began + SILENCE_MAX {
+                self.failures = 0;
+                if self.local().is_some_and(|local| local != agent) {
+                    return Ok(());
+                }
+            }
+        }
+    }
+
+    /// Returns whether the agent is sure of its map.
+    fn apply(&mut self, line: &[u8]) -> io::Result<bool> {
+        let news = self.maps.read(line).map_err(io::Error::other)?;
+        if news.changed {
+            let (table, is_complete) = (Table::of(&self.maps), self.maps.is_complete());
+            self.router.routes.send_modify(|routes| {
+                if is_complete && !routes.is_ready {
+                    tracing::info!(owners = table.pods.len(), "the router has the map");
+                }
+                *routes = Arc::new(routes.advance(table, is_complete));
+            });
+        }
+        Ok(news.confirmed)
+    }
+}

@@ -1,0 +1,146 @@
+//! Finds the boundaries of WebSocket frames and gRPC messages in bytes that pass by. Only at a boundary can the router
+//! end a stream in a way that the client understands.
+
+/// The longest header: that of a masked WebSocket frame with a length of 64 bits.
+const HEADER_BYTES_MAX: usize = 14;
+
+#[derive(Debug)]
+pub struct Framing {
+    /// The length of the payload, if these bytes are a whole header.
+    payload_length: fn(&[u8]) -> Option<u64>,
+    header: [u8; HEADER_BYTES_MAX],
+    header_length: usize,
+    payload_left: u64,
+    /// Frames whose header has passed.
+    frames: u64,
+}
+
+impl Framing {
+    /// RFC 6455 section 5.2.
+    pub fn websocket() -> Self {
+        Self::new(|header| {
+            let ([_, second], rest) = header.split_first_chunk()?;
+            let mask = if second & 0x80 == 0 { 0 } else { 4 };
+            let length = rest.get(..rest.len().checked_sub(mask)?)?;
+            Some(match second & 0x7f {
+                127 => u64::from_be_bytes(length.try_into().ok()?),
+                126 => u16::from_be_bytes(length.try_into().ok()?).into(),
+                short => short.into(),
+            })
+        })
+    }
+
+    /// A flag, and a length of 32 bits.
+    pub fn grpc() -> Self {
+        Self::new(|header| Some(u32::from_be_bytes(header.get(1..)?.try_into().ok()?).into()))
+    }
+
+    fn new(payload_length: fn(&[u8]) -> Option<u64>) -> Self {
+        Self {
+            payload_length,
+            header: [0; HEADER_BYTES_MAX],
+            header_length: 0,
+            payload_left: 0,
+            frames: 0,
+        }
+    }
+
+    pub fn is_at_boundary(&self) -> bool {
+        self.header_length == 0 && self.payload_left == 0
+    }
+
+    pub fn frames(&self) -> u64 {
+        self.frames
+    }
+
+    /// Lets all these bytes pass, and returns how many frames begin in them.
+    pub fn pass(&mut self, mut bytes: &[u8]) -> u64 {
+        let before = self.frames;
+        while !bytes.is_empty() {
+            bytes = self.pass_one(bytes);
+        }
+        self.frames - before
+    }
+
+    /// Lets bytes pass up to the next boundary, and returns the rest.
+    pub fn pass_one<'a>(&mut self, mut bytes: &'a [u8]) -> &'a [u8] {
+        while self.payload_left == 0
+            && let Some(byte) = bytes.split_off_first()
+            && let Some(place) = self.header.get_mut(self.header_length)
+        {
+            *place = *byte;
+            self.header_length += 1;
+            if let Some(length) = self
+                .header
+                .get(..self.header_length)
+                .and_then(self.payload_length)
+            {
+                (self.header_length, self.payload_left) = (0, length);
+                self.frames += 1;
+                break;
+            }
+        }
+        let passed = self.payload_left.min(bytes.len() as u64);
+        self.payload_left -= passed;
+        bytes.get(passed as usize..).unwrap_or_default()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+
+    use tokio_tungstenite::tungstenite::protocol::frame::Frame;
+    use tokio_tungstenite::tungstenite::protocol::frame::coding::{Data, OpCode};
+
+    use super::*;
+
+    const LENGTHS: [usize; 8] = [0, 1, 125, 126, 0, 65_535, 65_536, 3];
+
+    fn check(new: fn() -> Framing, frames: &[Vec<u8>]) {
+        let mut end = 0;
+        let ends: Vec<usize> = frames
+            .iter()
+            .map(|frame| {
+                end += frame.len();
+                end
+            })
+            .collect();
+        let bytes = frames.concat();
+        for size in [1, 2, 7, 4096, bytes.len()] {
+            let (mut framing, mut place, mut count) = (new(), 0, 0);
+            for chunk in bytes.chunks(size) {
+                count += framing.pass(chunk);
+                place += chunk.len();
+                assert_eq!(
+                    framing.is_at_boundary(),
+                    ends.contains(&place),
+                    "{size} {place}"
+                );
+            }
+            assert_eq!(count, frames.len() as u64);
+        }
+    }
+
+    #[test]
+    fn boundaries_of_websocket_frames_are_found_however_the_bytes_come() {
+        for mask in [None, Some([0xff; 4])] {
+            let frames = LENGTHS.map(|length| {
+                let mut frame =
+                    Frame::message(vec![0x7f; length], OpCode::Data(Data::Binary), true);
+                frame.header_mut().mask = mask;
+                let mut bytes = Vec::new();
+                frame.format(&mut bytes).unwrap();
+                bytes
+            });
+            check(Framing::websocket, &frames);
+        }
+    }
+
+    #[test]
+    fn boundaries_of_grpc_messages_are_found_however_the_bytes_come() {
+        let message =
+            |length: usize| [&[0][..], &(length as u32).to_be_bytes(), &vec![9; length]].concat();
+        check(Framing::grpc, &LENGTHS.map(message));
+    }
+}

@@ -1,0 +1,219 @@
+//! Finds the key of a request. Its slot is the one that the clients compute for the text that the application sees.
+
+use std::borrow::Cow;
+use std::fmt;
+use std::num::NonZeroUsize;
+use std::str::FromStr;
+
+use hyper::header::{COOKIE, HOST, HeaderName, HeaderValue};
+use hyper::http::request::Parts;
+use hyper::http::uri::Authority;
+use percent_encoding::percent_decode;
+use slotmesh_map::slot::{Slot, slot_of_key};
+
+use crate::headers;
+use crate::refusal::{Reason, Refusal};
+
+/// Where requests have their key.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum KeySource {
+    Header(HeaderName),
+    Query(String),
+    Cookie(String),
+    PathSegment(NonZeroUsize),
+    Path,
+    Host,
+}
+
+type Key<'a> = Cow<'a, [u8]>;
+
+impl KeySource {
+    /// The slot of a request that has passed [`headers::accept`]; `None` if its key is missing or empty.
+    pub fn slot(&self, request: &Parts) -> Result<Option<Slot>, Refusal> {
+        let values = |name| {
+            request
+                .headers
+                .get_all(name)
+                .iter()
+                .map(HeaderValue::as_bytes)
+        };
+        let path = request.uri.path();
+        let key = match self {
+            Self::Header(name) => self.only(values(name).map(Cow::from))?,
+            Self::Query(name) => {
+                let pairs = form_urlencoded(request.uri.query().unwrap_or_default());
+                let named = pairs.filter(|(found, _)| **found == *name.as_bytes());
+                self.only(named.map(|(_, value)| value))?
+            }
+            // Browsers send two cookies of one name if their paths differ, the more specific one first.
+            Self::Cookie(name) => {
+                let mut lines = request.headers.get_all(COOKIE).iter();
+                lines.find_map(|line| cookie(line.as_bytes(), name))
+            }
+            Self::PathSegment(number) => {
+                let mut segments = path.split('/').filter(|segment| !segment.is_empty());
+                segments
+                    .nth(number.get() - 1)
+                    .map(|it| decode(it.as_bytes()))
+            }
+            Self::Path => Some(decode(path.as_bytes())),
+            Self::Host => request.headers.get(HOST).and_then(host),
+        };
+        Ok(key
+            .filter(|key| !key.is_empty())
+            .map(|key| slot_of_key(&key)))
+    }
+
+    /// Frameworks disagree on which of two values counts, so a guess could send a key to the wrong pod.
+    fn only<'a>(
+        &self,
+        mut keys: impl Iterator<Item = Key<'a>>,
+    ) -> Result<Option<Key<'a>>, Refusal> {
+        let first = keys.next();
+        if keys.any(|other| Some(other) != first) {
+            let message = format!("{self} has several different values; send only one");
+            return Err(Reason::BadRequest.because(message));
+        }
+        Ok(first)
+    }
+}
+
+fn decode(text: &[u8]) -> Key<'_> {
+    percent_decode(text).into()
+}
+
+/// Names and values as bytes: keys need not be UTF-8.
+fn form_urlencoded(query: &str) -> impl Iterator<Item = (Key<'_>, Key<'_>)> {
+    fn part(text: &str) -> Key<'_> {
+        match text.contains('+') {
+            true => decode(text.replace('+', " ").as_bytes())
+                .into_owned()
+                .into(),
+            false => decode(text.as_bytes()),
+        }
+    }
+    let pairs = query
+        .split('&')
+        .map(|pair| pair.split_once('=').unwrap_or((pair, "")));
+    pairs.map(|(name, value)| (part(name), part(value)))
+}
+
+fn cookie<'a>(line: &'a [u8], name: &str) -> Option<Key<'a>> {
+    let mut pairs = line.split(|byte| *byte == b';').map(<[u8]>::trim_ascii);
+    match pairs.find_map(|pair| pair.strip_prefix(name.as_bytes())?.strip_prefix(b"="))? {
+        [b'"', value @ .., b'"'] | value => Some(decode(value)),
+    }
+}
+
+fn host(value: &HeaderValue) -> Option<Key<'static>> {
+    let authority = Authority::try_from(value.as_bytes()).ok()?;
+    let name = authority.host().trim_end_matches('.');
+    Some(name.as_bytes().to_ascii_lowercase().into())
+}
+
+impl FromStr for KeySource {
+    type Err = &'static str;
+
+    fn from_str(text: &str) -> Result<Self, Self::Err> {
+        const FORM: &str =
+            "write header:NAME, query:NAME, cookie:NAME, pathSegment:NUMBER, path or host";
+        match text.split_once(':').unwrap_or((text, "")) {
+            ("path", "") => Ok(Self::Path),
+            ("host", "") => Ok(Self::Host),
+            (_, "") => Err(FORM),
+            ("header", name) => match name.parse() {
+                Ok(name) if headers::is_reserved(&name) => {
+                    Err("the router drops headers that begin with Slotmesh-; choose another name")
+                }
+                Ok(name) => Ok(Self::Header(name)),
+                Err(_) => Err("that is no name of a header; write it as header:x-room"),
+            },
+            ("query", name) => Ok(Self::Query(name.into())),
+            ("cookie", name) => Ok(Self::Cookie(name.into())),
+            ("pathSegment", number) => number
+                .parse()
+                .map(Self::PathSegment)
+                .map_err(|_| "segments count from 1: pathSegment:2 of /rooms/lobby is lobby"),
+            _ => Err(FORM),
+        }
+    }
+}
+
+impl fmt::Display for KeySource {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Header(name) => write!(formatter, "the header {name}"),
+            Self::Query(name) => write!(formatter, "the query parameter {name}"),
+            Self::Cookie(name) => write!(formatter, "the cookie {name}"),
+            Self::PathSegment(number) => write!(formatter, "segment {number} of the path"),
+            Self::Path => formatter.write_str("the path"),
+            Self::Host => formatter.write_str("the host"),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+
+    use super::*;
+
+    fn slot(source: &str, target: &str, headers: &str) -> Result<Option<Slot>, Refusal> {
+        let mut request = hyper::Request::get(target);
+        for (name, value) in headers.lines().filter_map(|line| line.split_once(": ")) {
+            request = request.header(name, value);
+        }
+        let source: KeySource = source.parse().unwrap();
+        source.slot(&request.body(()).unwrap().into_parts().0)
+    }
+
+    #[test]
+    fn keys_are_what_the_application_sees() {
+        for (source, target, headers, key) in [
+            ("header:X-Room", "/", "x-room: a%20b", &b"a%20b"[..]),
+            ("header:x-room", "/", "x-room: a\nx-room: a", b"a"),
+            ("query:room", "/?myroom=x&r%6Fom=a+b%2B", "", b"a b+"),
+            ("query:room", "/?room=%2541%ff", "", b"%41\xff"),
+            ("query:room", "/?room=100%", "", b"100%"),
+            ("query:room", "/?room=%7Buser:42%7D.cart", "", b"user:42"),
+            (
+                "cookie:id",
+                "/",
+                "cookie: idx=1; id=\"a%3Ab\"; id=c",
+                b"a:b",
+            ),
+            ("cookie:id", "/", "cookie: a=1\ncookie: id=b==", b"b=="),
+            ("pathSegment:2", "/rooms//a%2Fb+/c?d", "", b"a/b+"),
+            ("path", "/caf%C3%A9?x=1", "", "/café".as_bytes()),
+            ("host", "/", "host: A.Example.:8080", b"a.example"),
+            ("host", "/", "host: [::1]:80", b"[::1]"),
+        ] {
+            let found = slot(source, target, headers).unwrap();
+            assert_eq!(found, Some(slot_of_key(key)), "{source} {target} {headers}");
+        }
+    }
+
+    #[test]
+    fn an_empty_key_is_missing_and_two_are_refused() {
+        for source in ["header:a", "query:a", "cookie:a", "pathSegment:2"] {
+            assert_eq!(slot(source, "/x/?a", "a: \ncookie: a=").unwrap(), None);
+        }
+        for source in ["header:a", "query:a"] {
+            assert!(slot(source, "/?a=&a=2", "a: 1\na: 2").is_err());
+        }
+    }
+
+    #[test]
+    fn sources_that_cannot_work_are_refused() {
+        for text in [
+            "",
+            "header",
+            "header:a b",
+            "header:Slotmesh-Key",
+            "pathSegment:0",
+            "path:1",
+        ] {
+            assert!(text.parse::<KeySource>().is_err(), "{text}");
+        }
+    }
+}

@@ -1,0 +1,159 @@
+//! The router's metrics. Every series exists from the start, so that `rate` sees its first increase.
+
+use std::sync::Mutex;
+use std::time::{Duration, Instant};
+
+use hyper::StatusCode;
+use prometheus::core::Collector;
+use prometheus::{
+    Gauge, Histogram, HistogramOpts, IntCounter, IntCounterVec, IntGauge, Opts, Registry, Result,
+    TextEncoder,
+};
+
+use crate::exchange::Interruption;
+use crate::refusal::Reason;
+use crate::router::lock;
+
+const CODES: [&str; 5] = ["1xx", "2xx", "3xx", "4xx", "5xx"];
+const SECONDS: [f64; 13] = [
+    0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0, 15.0,
+];
+
+pub struct Metrics {
+    registry: Registry,
+    requests: [IntCounter; CODES.len()],
+    duration: Histogram,
+    errors: IntCounterVec,
+    closed: IntCounterVec,
+    map_age: Gauge,
+    confirmed_at: Mutex<Instant>,
+    pub retries: IntCounter,
+    pub connections: IntGauge,
+    pub running: IntGauge,
+    pub waiting: IntGauge,
+    pub streams: IntGauge,
+}
+
+impl Metrics {
+    pub fn new() -> Result<Self> {
+        fn add<C: Collector + Clone + 'static>(to: &Registry, metric: Result<C>) -> Result<C> {
+            let metric = metric?;
+            to.register(Box::new(metric.clone())).map(|()| metric)
+        }
+        let registry = Registry::new();
+        #[cfg(target_os = "linux")]
+        registry.register(Box::new(
+            prometheus::process_collector::ProcessCollector::for_self(),
+        ))?;
+        let named = |name: &str, help: &str| Opts::new(name, help).namespace("slotmesh_router");
+        let gauge = |name, help| add(&registry, IntGauge::with_opts(named(name, help)));
+        let counters = |name, help, label, values: &[&str]| {
+            let counters = add(&registry, IntCounterVec::new(named(name, help), &[label]))?;
+            for value in values {
+                counters.with_label_values(&[value]);
+            }
+            Result::Ok(counters)
+        };
+        let requests = counters(
+            "requests_total",
+            "Responses, by the class of their status.",
+            "code",
+            &CODES,
+        )?;
+        let duration = named(
+            "request_duration_seconds",
+            "Time from a request to the head of its response.",
+        );
+        let map_age = named(
+            "map_age_seconds",
+            "Time since an agent last confirmed the map.",
+        );
+        let retries = named(
+            "retries_total",
+            "Requests that were repeated although a pod may have seen them.",
+        );
+        Ok(Self {
+            requests: CODES.map(|code| requests.with_label_values(&[code])),
+            duration: add(
+                &registry,
+                Histogram::with_opts(HistogramOpts::from(duration).buckets(SECONDS.into())),
+            )?,
+            errors: counters(
+                "errors_total",
+                "Requests that the router answered with an error of its own.",
+                "reason",
+                &Reason::ALL.map(Reason::as_str),
+            )?,
+            closed: counters(
+                "streams_closed_total",
+                "Streams that the router closed.",
+                "reason",
+                &Interruption::ALL.map(Interruption::as_str),
+            )?,
+            map_age: add(&registry, Gauge::with_opts(map_age))?,
+            confirmed_at: Mutex::new(Instant::now()),
+            retries: add(&registry, IntCounter::with_opts(retries))?,
+            connections: gauge("connections", "Open connections of clients.")?,
+            running: gauge(
+                "running_requests",
+                "Requests and streams that have not ended.",
+            )?,
+            waiting: gauge("waiting_requests", "Requests that wait for an owner.")?,
+            streams: gauge(
+                "streams",
+                "Open WebSockets, event streams and gRPC responses.",
+            )?,
+            registry,
+        })
+    }
+
+    pub fn count_request(&self, status: StatusCode, took: Duration) {
+        let class = usize::from(status.as_u16() / 100).min(CODES.len());
+        if let Some(counter) = self.requests.get(class - 1) {
+            counter.inc();
+        }
+        self.duration.observe(took.as_secs_f64());
+    }
+
+    pub fn answered(&self) -> u64 {
+        self.duration.get_sample_count()
+    }
+
+    pub fn count_error(&self, reason: Reason) {
+        self.errors.with_label_values(&[reason.as_str()]).inc();
+    }
+
+    pub fn count_closed(&self, why: Interruption) {
+        self.closed.with_label_values(&[why.as_str()]).inc();
+    }
+
+    pub fn confirm_map(&self) {
+        *lock(&self.confirmed_at) = Instant::now();
+    }
+
+    pub fn encode(&self) -> Result<String> {
+        self.map_age
+            .set(lock(&self.confirmed_at).elapsed().as_secs_f64());
+        TextEncoder::new().encode_to_string(&self.registry.gather())
+    }
+}
+
+/// One of the things that a gauge counts, until it is dropped. So the limits count exactly what the metrics show.
+pub struct Counted(IntGauge);
+
+impl Counted {
+    pub fn new(gauge: &IntGauge) -> Self {
+        gauge.inc();
+        Self(gauge.clone())
+    }
+
+    pub fn within(gauge: &IntGauge, limit: u32) -> Option<Self> {
+        (gauge.get() < limit.into()).then(|| Self::new(gauge))
+    }
+}
+
+impl Drop for Counted {
+    fn drop(&mut self) {
+        self.0.dec();
+    }
+}

@@ -1,0 +1,112 @@
+//! The table, with the connections to its pods.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use slotmesh_map::slot::{SLOT_COUNT, Slot};
+use tokio::sync::watch;
+use tokio::time::Instant;
+
+use crate::router::random;
+use crate::table::{Assignment, Table};
+use crate::upstream::Upstream;
+
+/// Slots that are tried for a request without a key before it waits.
+const PICKS_MAX: u32 = 64;
+
+#[derive(Default)]
+pub struct Routes {
+    pub table: Table,
+    /// One for each pod of the table.
+    upstreams: Vec<Arc<Upstream>>,
+    /// The maps of all cells have come at least once.
+    pub is_ready: bool,
+}
+
+/// Where the requests of one slot go.
+#[derive(Clone)]
+pub struct Route {
+    pub slot: Slot,
+    pub assignment: Assignment,
+    pub upstream: Arc<Upstream>,
+}
+
+impl Routes {
+    /// The routes of the next table. Ends what is running at the pods that have failed.
+    pub fn advance(&self, table: Table, is_complete: bool) -> Self {
+        let failed = table.failed_since(&self.table);
+        let mut known = BTreeMap::new();
+        for upstream in &self.upstreams {
+            match failed.contains(&*upstream.uid) {
+                true => upstream.fail(),
+                false => drop(known.insert((&upstream.uid, upstream.address), upstream)),
+            }
+        }
+        let upstreams = table.pods.iter().map(|pod| {
+            let upstream = known.remove(&(&pod.uid, pod.address)).cloned();
+            let upstream = upstream.unwrap_or_else(|| Arc::new(Upstream::new(pod)));
+            upstream.set_unhealthy(pod.unhealthy);
+            upstream
+        });
+        let upstreams = upstreams.collect();
+        // A terminating server may wait for its clients to close their connections.
+        known
+            .values()
+            .for_each(|upstream| upstream.forget_connections());
+        Self {
+            table,
+            upstreams,
+            is_ready: self.is_ready || is_complete,
+        }
+    }
+
+    pub fn get(&self, slot: Slot) -> Option<Route> {
+        let (assignment, _) = self.table.get(slot)?;
+        let upstream = self.upstreams.get(assignment.pod)?.clone();
+        Some(Route {
+            slot,
+            assignment: *assignment,
+            upstream,
+        })
+    }
+
+    /// A random slot's route, so that each owner gets its share and a drained one nothing. Prefers owners that answer.
+    pub fn any(&self, now: Instant) -> Option<Route> {
+        let (first, count) = (random(), u32::from(SLOT_COUNT));
+        // The golden section of the ring: consecutive picks lie far apart.
+        let numbers = (0..PICKS_MAX).map(|pick| first.wrapping_add(pick * 10_127) % count);
+        let mut routes = numbers.filter_map(|number| self.get(Slot::new(number as u16)?));
+        let usable = routes.clone().find(|route| route.upstream.is_usable(now));
+        usable.or_else(|| routes.next())
+    }
+
+    /// Whether the route's pod has had the slot all the time. The token tells if another one had it in between.
+    pub fn still_has(&self, route: &Route) -> bool {
+        self.table.get(route.slot).is_some_and(|(assignment, pod)| {
+            assignment.token == route.assignment.token
+                && pod.uid == route.upstream.uid
+                && pod.address == route.upstream.address
+        })
+    }
+}
+
+impl Route {
+    /// Ends when the slot has moved.
+    pub async fn moved(&self, routes: &watch::Sender<Arc<Routes>>) {
+        let _ = routes
+            .subscribe()
+            .wait_for(|routes| !routes.still_has(self))
+            .await;
+    }
+}
+
+pub async fn close_idle_connections(routes: watch::Receiver<Arc<Routes>>) {
+    loop {
+        tokio::time::sleep(Duration::from_secs(1)).await;
+        let now = Instant::now();
+        for upstream in &routes.borrow().upstreams {
+            upstream.close_idle(now);
+        }
+    }
+}

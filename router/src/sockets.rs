@@ -1,0 +1,72 @@
+//! TCP sockets and their options.
+
+use std::io;
+use std::net::SocketAddr;
+use std::time::Duration;
+
+use nix::sys::resource::{Resource, getrlimit, setrlimit};
+use socket2::{SockRef, TcpKeepalive};
+use tokio::net::{TcpListener, TcpSocket, TcpStream};
+
+/// The kernel would send its second SYN only then; a new attempt does the same, by the newest map.
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
+/// A peer that acknowledges or takes nothing for so long is gone, whatever the map says.
+const SILENCE_MAX: Duration = Duration::from_secs(60);
+/// Files for refusals, probes and agents.
+const FILES_RESERVED: u64 = 512;
+
+/// Raises the limit on open files, and returns how many of these connections fit into it.
+pub fn make_room_for(connections: u32) -> io::Result<u32> {
+    let (_, files) = getrlimit(Resource::RLIMIT_NOFILE)?;
+    setrlimit(Resource::RLIMIT_NOFILE, files, files)?;
+    let room = (files.saturating_sub(FILES_RESERVED) / 2).clamp(1, connections.into()) as u32;
+    if room < connections {
+        tracing::warn!(
+            "{files} open files allow only {room} connections; raise LimitNOFILE of the container runtime"
+        );
+    }
+    Ok(room)
+}
+
+pub fn listen(address: SocketAddr) -> io::Result<TcpListener> {
+    let socket = match address {
+        SocketAddr::V4(_) => TcpSocket::new_v4()?,
+        SocketAddr::V6(_) => TcpSocket::new_v6()?,
+    };
+    socket.set_reuseaddr(true)?;
+    // Accepted connections inherit the options.
+    configure(&SockRef::from(&socket))?;
+    let listener = socket.bind(address).and_then(|()| socket.listen(4096));
+    listener.map_err(|error| {
+        io::Error::new(error.kind(), format!("cannot listen on {address}: {error}"))
+    })
+}
+
+pub async fn accept(listener: &TcpListener) -> (TcpStream, SocketAddr) {
+    loop {
+        match listener.accept().await {
+            Ok(accepted) => return accepted,
+            Err(error) if error.kind() == io::ErrorKind::ConnectionAborted => {}
+            Err(error) => {
+                tracing::warn!(%error, "cannot accept a connection");
+                tokio::time::sleep(Duration::from_millis(200)).await;
+            }
+        }
+    }
+}
+
+pub async fn connect(address: SocketAddr) -> io::Result<TcpStream> {
+    let stream = tokio::time::timeout(CONNECT_TIMEOUT, TcpStream::connect(address)).await??;
+    configure(&SockRef::from(&stream))?;
+    Ok(stream)
+}
+
+fn configure(socket: &SockRef<'_>) -> io::Result<()> {
+    socket.set_tcp_nodelay(true)?;
+    #[cfg(target_os = "linux")]
+    socket.set_tcp_user_timeout(Some(SILENCE_MAX))?;
+    let probes = TcpKeepalive::new()
+        .with_time(SILENCE_MAX / 2)
+        .with_interval(SILENCE_MAX / 6);
+    socket.set_tcp_keepalive(&probes)
+}

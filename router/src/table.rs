@@ -1,0 +1,191 @@
+//! Who owns each slot by the maps of all cells, and which owners have failed from one table to the next.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::{IpAddr, SocketAddr};
+
+use slotmesh_map::slot::{SLOT_COUNT, Slot};
+
+use crate::maps::{Map, Maps};
+
+#[derive(Debug, Default)]
+pub struct Table {
+    slots: Vec<Option<Assignment>>,
+    pub pods: Vec<Pod>,
+    /// The healthy agents of each cell.
+    pub agents: Vec<Vec<IpAddr>>,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Pod {
+    pub name: String,
+    /// What tells pods apart: names and addresses are used again.
+    pub uid: String,
+    pub address: SocketAddr,
+    pub unhealthy: bool,
+    /// Index into [`Table::agents`].
+    pub cell: usize,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Assignment {
+    /// Index into [`Table::pods`].
+    pub pod: usize,
+    pub token: u64,
+    era: u32,
+    predecessor: Predecessor,
+}
+
+/// What the map says about the pod that had a slot before.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Predecessor {
+    Unknown,
+    Alive(SocketAddr),
+    /// It gave the slot up in good order, and has closed its port since.
+    Ended,
+    Failed,
+}
+
+impl Assignment {
+    pub fn previous_owner(&self) -> Option<SocketAddr> {
+        match self.predecessor {
+            Predecessor::Alive(address) => Some(address),
+            _ => None,
+        }
+    }
+}
+
+impl Table {
+    /// Where two maps name a slot, the higher token counts, and then the newer map.
+    pub fn of(maps: &Maps) -> Self {
+        let mut table = Self {
+            slots: vec![None; SLOT_COUNT.into()],
+            ..Self::default()
+        };
+        let mut maps: Vec<&Map> = maps.iter().collect();
+        maps.sort_by_key(|map| map.version());
+        let mut indexes = BTreeMap::new();
+        let mut claims = table.slots.clone();
+        for map in maps {
+            let cell = table.agents.len();
+            let agents = map.members.iter().filter(|member| !member.failed);
+            table
+                .agents
+                .push(agents.map(|it| it.address.ip()).collect());
+            for owner in &map.owners {
+                let pod = Pod {
+                    name: owner.name.clone(),
+                    uid: owner.uid.clone(),
+                    address: owner.address,
+                    unhealthy: owner.unhealthy,
+                    cell,
+                };
+                let index = *indexes.entry(&owner.uid).or_insert(table.pods.len());
+                match table.pods.get_mut(index) {
+                    Some(known) => *known = pod,
+                    None => table.pods.push(pod),
+                }
+                let claim = Assignment {
+                    pod: index,
+                    token: map.epoch,
+                    era: map.era,
+                    predecessor: Predecessor::Unknown,
+                };
+                for range in owner.slots.ranges() {
+                    run(&mut claims, range).fill(Some(claim));
+                }
+            }
+            describe(&mut claims, map);
+            for range in map.owners.iter().flat_map(|owner| owner.slots.ranges()) {
+                let rank = |it: &Option<Assignment>| it.map(|it| (it.era, it.token));
+                for (known, claim) in run(&mut table.slots, range)
+                    .iter_mut()
+                    .zip(run(&mut claims, range))
+                {
+                    if rank(claim) >= rank(known) {
+                        *known = *claim;
+                    }
+                }
+            }
+        }
+        table
+    }
+
+    pub fn get(&self, slot: Slot) -> Option<(&Assignment, &Pod)> {
+        let assignment = self.slots.get(usize::from(slot.number()))?.as_ref()?;
+        Some((assignment, self.pods.get(assignment.pod)?))
+    }
+
+    /// The UIDs of the pods that have lost their slots since `before` because they failed.
+    ///
+    /// Being unhealthy is not enough: when many pods miss their probes at once they keep their slots, and may well
+    /// answer. And a terminating pod closes its port while it finishes its requests.
+    pub fn failed_since<'a>(&self, before: &'a Self) -> BTreeSet<&'a str> {
+        let unhealthy = self
+            .pods
+            .iter()
+            .chain(&before.pods)
+            .filter(|pod| pod.unhealthy);
+        let unhealthy: BTreeSet<&str> = unhealthy.map(|pod| &*pod.uid).collect();
+        let (mut failed, mut serving) = (BTreeSet::new(), BTreeSet::new());
+        for slot in (0..SLOT_COUNT).filter_map(Slot::new) {
+            let now = self.get(slot);
+            serving.extend(now.filter(|(_, pod)| !pod.unhealthy).map(|(it, _)| it.pod));
+            let Some((_, former)) = before.get(slot) else {
+                continue;
+            };
+            if now.is_some_and(|(_, pod)| pod.uid == former.uid) {
+                continue;
+            }
+            let has_failed = match now.map(|(it, _)| it.predecessor) {
+                Some(Predecessor::Failed) => true,
+                Some(Predecessor::Ended) => false,
+                Some(Predecessor::Alive(address)) if address == former.address => false,
+                _ => unhealthy.contains(&*former.uid),
+            };
+            if has_failed {
+                failed.insert(&*former.uid);
+            }
+        }
+        // The router can miss a map, and then it was an owner in between that failed.
+        for pod in serving.into_iter().filter_map(|index| self.pods.get(index)) {
+            failed.remove(&*pod.uid);
+        }
+        failed
+    }
+}
+
+/// Adds the map's tokens and moves to its claims.
+fn describe(claims: &mut [Option<Assignment>], map: &Map) {
+    for held in &map.tokens {
+        for range in held.slots.ranges() {
+            run(claims, range)
+                .iter_mut()
+                .flatten()
+                .for_each(|it| it.token = held.token);
+        }
+    }
+    for moved in &map.moves {
+        let predecessor = match &moved.previous_owner {
+            Some(owner) => Predecessor::Alive(owner.address),
+            None if matches!(&*moved.reason, "MembersFailed" | "OwnersFailed") => {
+                Predecessor::Failed
+            }
+            None => Predecessor::Ended,
+        };
+        for range in moved.slots.ranges() {
+            run(claims, range)
+                .iter_mut()
+                .flatten()
+                .for_each(|it| it.predecessor = predecessor);
+        }
+    }
+}
+
+fn run<T>(slots: &mut [T], (first, last): (u16, u16)) -> &mut [T] {
+    slots
+        .get_mut(usize::from(first)..=usize::from(last))
+        .unwrap_or_default()
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,128 @@
+#![allow(clippy::unwrap_used, clippy::indexing_slicing)]
+
+use serde_json::{Value, json};
+
+use super::*;
+use crate::maps::LineError;
+
+fn owner(number: u8, slots: &str) -> Value {
+    let name = number.to_string();
+    json!({"name": name, "uid": name, "address": format!("10.0.0.{number}:80"), "slots": slots})
+}
+
+fn with(mut value: Value, field: &str, content: Value) -> Value {
+    value[field] = content;
+    value
+}
+
+fn map(cell: &str, epoch: u64, owners: &[Value]) -> Value {
+    json!({"cluster": "c", "cell": cell, "era": 0, "epoch": epoch, "stale": false, "members": [], "owners": owners})
+}
+
+fn read(maps: &mut Maps, map: Value) -> Result<Table, LineError> {
+    maps.read(
+        json!({"type": "MODIFIED", "object": map})
+            .to_string()
+            .as_bytes(),
+    )?;
+    Ok(Table::of(maps))
+}
+
+/// The owner of slot 0 after this map.
+fn after(maps: &mut Maps, map: Value) -> Option<String> {
+    let table = read(maps, map).unwrap();
+    Some(table.get(Slot::new(0)?)?.1.name.clone())
+}
+
+#[test]
+fn a_busy_giver_does_not_win_its_slots_back() {
+    let maps = &mut Maps::default();
+    after(maps, map("taker", 20, &[owner(2, "0")]));
+    let giver = with(
+        map("giver", 99, &[owner(1, "0-9")]),
+        "tokens",
+        json!([{"slots": "0-9", "token": 3}]),
+    );
+    assert_eq!(after(maps, giver).unwrap(), "2");
+}
+
+#[test]
+fn provisional_owners_count_and_agents_that_lag_do_not() {
+    let maps = &mut Maps::default();
+    let recorded = map("a", 5, &[owner(1, "0")]);
+    after(maps, recorded.clone());
+    assert_eq!(after(maps, map("a", 5, &[owner(2, "0")])).unwrap(), "2");
+    for lagging in [
+        with(recorded, "stale", true.into()),
+        map("a", 4, &[owner(3, "0")]),
+    ] {
+        maps.begin_watch(false);
+        assert_eq!(after(maps, lagging).unwrap(), "2");
+    }
+    let restored = with(map("a", 1, &[owner(4, "0")]), "era", 1.into());
+    assert_eq!(after(maps, restored).unwrap(), "4");
+}
+
+#[test]
+fn a_cell_that_was_split_unseen_counts_until_both_parts_have_come() {
+    let maps = &mut Maps::default();
+    after(maps, map("whole", 5, &[owner(1, "0")]));
+    maps.begin_watch(false);
+    let part = |name, other: &str| with(map(name, 7, &[]), "directory", json!([{"cell": other}]));
+    assert_eq!(after(maps, part("left", "right")).unwrap(), "1");
+    assert!(!maps.is_complete());
+    assert_eq!(after(maps, part("right", "left")), None);
+    assert!(maps.is_complete());
+}
+
+#[test]
+fn only_the_service_can_lead_to_another_cluster() {
+    let maps = &mut Maps::default();
+    after(maps, map("a", 5, &[owner(1, "0")]));
+    let other = with(map("b", 1, &[owner(2, "0")]), "cluster", "d".into());
+    assert!(matches!(
+        read(maps, other.clone()),
+        Err(LineError::OtherCluster)
+    ));
+    maps.begin_watch(true);
+    assert_eq!(after(maps, other).unwrap(), "2");
+}
+
+#[test]
+fn a_pod_has_failed_only_if_that_cost_it_its_slots() {
+    let unhealthy = |slots| with(owner(1, slots), "unhealthy", true.into());
+    let failure = json!([{"slots": "0", "reason": "OwnersFailed"}]);
+    let planned = json!([{"slots": "0-1", "reason": "OwnersEnded", "previousOwner": owner(1, "")}]);
+    for (case, owners, moves, has_failed) in [
+        ("dead", vec![owner(2, "0-1")], &failure, true),
+        ("no successor", vec![unhealthy("")], &json!([]), true),
+        (
+            "an agent of 0.1.0",
+            vec![owner(2, "0-1")],
+            &json!([]),
+            false,
+        ),
+        (
+            "port closed",
+            vec![unhealthy(""), owner(2, "0-1")],
+            &planned,
+            false,
+        ),
+        ("keeps its slots", vec![unhealthy("0-1")], &json!([]), false),
+        (
+            "missed a map",
+            vec![owner(1, "1"), owner(2, "0")],
+            &failure,
+            false,
+        ),
+    ] {
+        let maps = &mut Maps::default();
+        let before = read(maps, map("a", 1, &[owner(1, "0-1")])).unwrap();
+        let now = read(maps, with(map("a", 3, &owners), "moves", moves.clone())).unwrap();
+        assert_eq!(
+            now.failed_since(&before).contains("1"),
+            has_failed,
+            "{case}"
+        );
+    }
+}

@@ -1,0 +1,151 @@
+//! Relays the bytes of a WebSocket, and closes it when its key moves. An idle one holds no buffer.
+
+use std::cell::RefCell;
+use std::future::poll_fn;
+use std::io;
+use std::pin::Pin;
+use std::task::{Context, Poll, ready};
+use std::time::Duration;
+
+use bytes::{Buf, Bytes};
+use hyper::upgrade::OnUpgrade;
+use hyper_util::rt::TokioIo;
+use hyper_util::server::conn::auto::upgrade::downcast;
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, ReadBuf};
+use tokio::net::TcpStream;
+use tokio::net::tcp::{ReadHalf, WriteHalf};
+use tokio::time::{sleep, timeout};
+
+use crate::exchange::{Exchange, Interruption, Running};
+use crate::framing::Framing;
+use crate::router::random;
+
+/// Close codes. Clients reconnect after the first; the owner learns from the second that its client is gone.
+const SERVICE_RESTART: u16 = 1012;
+const GOING_AWAY: u16 = 1001;
+/// Time for both ends to close after one has, or after the router has asked them to.
+const CLOSE_WAIT: Duration = Duration::from_secs(5);
+
+thread_local! {
+    static BUFFER: RefCell<Vec<u8>> = RefCell::new(vec![0; 32 << 10]);
+}
+
+pub async fn relay(ends: (OnUpgrade, OnUpgrade), mut running: Running) {
+    running.connection = None;
+    let exchange = &running.exchange;
+    let Some([(mut client, from_client), (mut owner, from_owner)]) = Box::pin(sockets(ends)).await
+    else {
+        return;
+    };
+    let _counted = exchange.count_stream();
+    let ((client_in, client_out), (owner_in, owner_out)) = (client.split(), owner.split());
+    let mut up = Direction::new(client_in, owner_out, from_client);
+    let mut down = Direction::new(owner_in, client_out, from_owner);
+    let why = tokio::select! {
+        biased;
+        why = exchange.clone().interrupted() => why,
+        _ = copy(&mut up, &mut down, exchange) => return,
+    };
+    exchange.count_closed(why);
+    let _ = Box::pin(timeout(CLOSE_WAIT, close(up, down, why))).await;
+}
+
+/// The bare sockets, each with what was read beyond the handshake.
+async fn sockets((client, owner): (OnUpgrade, OnUpgrade)) -> Option<[(TcpStream, Bytes); 2]> {
+    let client = downcast::<TokioIo<TcpStream>>(client.await.ok()?).ok()?;
+    let owner = owner.await.ok()?.downcast::<TokioIo<TcpStream>>().ok()?;
+    // Copied, so that hyper's buffers are freed.
+    let ends = [(client.io, client.read_buf), (owner.io, owner.read_buf)];
+    Some(ends.map(|(io, read)| (io.into_inner(), Bytes::copy_from_slice(&read))))
+}
+
+async fn copy<'a>(up: &mut Direction<'a>, down: &mut Direction<'a>, exchange: &Exchange) {
+    // After an error in one direction, a close frame may still be on its way in the other.
+    let (ended, other) = tokio::select! {
+        _ = poll_fn(|context| up.poll_copy(context, exchange)) => (up, down),
+        _ = poll_fn(|context| down.poll_copy(context, exchange)) => (down, up),
+    };
+    let _ = ended.to.shutdown().await;
+    tokio::select! {
+        _ = poll_fn(|context| other.poll_copy(context, exchange)) => {}
+        () = Box::pin(sleep(CLOSE_WAIT)) => {}
+    }
+}
+
+async fn close(up: Direction<'_>, down: Direction<'_>, why: Interruption) {
+    let to_client = close_frame(SERVICE_RESTART, why, None);
+    let to_owner = close_frame(GOING_AWAY, why, Some(random().to_be_bytes()));
+    let _ = tokio::join!(down.close(&to_client), up.close(&to_owner));
+}
+
+fn close_frame(code: u16, why: Interruption, mask: Option<[u8; 4]>) -> Vec<u8> {
+    let payload = [&code.to_be_bytes(), why.as_str().as_bytes()].concat();
+    let mut frame = vec![0x88, u8::from(mask.is_some()) << 7 | payload.len() as u8];
+    frame.extend(mask.iter().flatten());
+    let mask = mask.unwrap_or_default().into_iter().cycle();
+    frame.extend(payload.iter().zip(mask).map(|(byte, mask)| byte ^ mask));
+    frame
+}
+
+struct Direction<'a> {
+    from: ReadHalf<'a>,
+    to: WriteHalf<'a>,
+    /// Of all that was read.
+    framing: Framing,
+    /// Read, and not taken yet by the other end.
+    unsent: Bytes,
+}
+
+impl<'a> Direction<'a> {
+    fn new(from: ReadHalf<'a>, to: WriteHalf<'a>, unsent: Bytes) -> Self {
+        let mut framing = Framing::websocket();
+        framing.pass(&unsent);
+        Self {
+            from,
+            to,
+            framing,
+            unsent,
+        }
+    }
+
+    fn poll_copy(
+        &mut self,
+        context: &mut Context<'_>,
+        exchange: &Exchange,
+    ) -> Poll<io::Result<()>> {
+        BUFFER.with_borrow_mut(|buffer| {
+            loop {
+                while !self.unsent.is_empty() {
+                    let sent = ready!(Pin::new(&mut self.to).poll_write(context, &self.unsent))?;
+                    self.unsent.advance(sent);
+                }
+                self.unsent = Bytes::new();
+                let mut read = ReadBuf::new(buffer);
+                ready!(Pin::new(&mut self.from).poll_read(context, &mut read))?;
+                let mut read = read.filled();
+                if read.is_empty() {
+                    return Poll::Ready(Ok(()));
+                }
+                exchange.add_cost(self.framing.pass(read));
+                if let Poll::Ready(sent) = Pin::new(&mut self.to).poll_write(context, read)? {
+                    read.advance(sent);
+                }
+                self.unsent = Bytes::copy_from_slice(read);
+            }
+        })
+    }
+
+    /// In the middle of a frame there is no place for a close frame. The other end then sees the code 1006, after
+    /// which clients reconnect too.
+    async fn close(mut self, frame: &[u8]) -> io::Result<()> {
+        let mut farewell = self.unsent.chain(frame);
+        if self.framing.is_at_boundary() {
+            let _ = self.to.write_all_buf(&mut farewell).await;
+        }
+        let _ = self.to.shutdown().await;
+        // Closing a socket with unread bytes resets it, and the peer may lose the close frame.
+        let mut discarded = [0; 256];
+        while self.from.read(&mut discarded).await? > 0 {}
+        Ok(())
+    }
+}

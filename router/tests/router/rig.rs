@@ -1,0 +1,193 @@
+//! A router, and an agent whose maps the test writes.
+
+use std::io::{BufRead, BufReader};
+use std::net::SocketAddr;
+use std::process::{Child, Command, Stdio};
+use std::time::Duration;
+
+use futures::StreamExt;
+use http_body_util::BodyExt;
+use serde_json::{Value, json};
+use slotmesh_map::slot::slot_of_key;
+use tokio::net::{TcpListener, TcpSocket};
+use tokio::sync::{mpsc, watch};
+use tokio::time::{sleep, timeout};
+
+use crate::wire::{self, Wire, soon};
+
+pub async fn pod() -> (TcpListener, SocketAddr) {
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let address = listener.local_addr().unwrap();
+    (listener, address)
+}
+
+/// A port that refuses connections, and that no other test can get.
+pub fn closed_port() -> (TcpSocket, SocketAddr) {
+    let socket = TcpSocket::new_v4().unwrap();
+    socket.bind("127.0.0.1:0".parse().unwrap()).unwrap();
+    let address = socket.local_addr().unwrap();
+    (socket, address)
+}
+
+pub fn slot(key: &str) -> String {
+    slot_of_key(key.as_bytes()).number().to_string()
+}
+
+pub fn owner(address: SocketAddr, slots: &str) -> Value {
+    json!({"name": format!("pod-{}", address.port()), "uid": address, "address": address, "slots": slots})
+}
+
+/// One pod has all slots.
+pub fn map(epoch: u64, address: SocketAddr) -> Value {
+    json!({
+        "cluster": "c", "cell": "a", "era": 0, "epoch": epoch, "stale": false,
+        "members": [{"node": "n", "address": "127.0.0.1:7400", "failed": false}],
+        "owners": [owner(address, "0-16383")],
+    })
+}
+
+pub fn after_failure(epoch: u64, to: SocketAddr) -> Value {
+    let mut map = map(epoch, to);
+    map["moves"] = json!([{"slots": "0-16383", "reason": "MembersFailed"}]);
+    map
+}
+
+/// Only the key `k` has moved, and both pods live.
+pub fn after_move(from: SocketAddr, to: SocketAddr) -> Value {
+    let (mut map, moved) = (map(2, to), slot_of_key(b"k").number());
+    let others = format!("0-{},{}-16383", moved - 1, moved + 1);
+    map["owners"] = json!([owner(from, &others), owner(to, &slot("k"))]);
+    map["tokens"] = json!([{"slots": others, "token": 1}, {"slots": slot("k"), "token": 2}]);
+    map["moves"] =
+        json!([{"slots": slot("k"), "reason": "Rebalance", "previousOwner": owner(from, "")}]);
+    map
+}
+
+pub struct Agent {
+    /// With `null` the agent is silent.
+    pub map: watch::Sender<Value>,
+    /// The `Authorization` and body of each report.
+    pub loads: mpsc::UnboundedReceiver<(String, Value)>,
+}
+
+impl Agent {
+    pub fn on(listener: TcpListener, first: Value) -> Self {
+        let ((map, maps), (reports, loads)) = (watch::channel(first), mpsc::unbounded_channel());
+        tokio::spawn(
+            wire::serve(listener).for_each_concurrent(None, move |call| {
+                let (mut maps, reports) = (maps.clone(), reports.clone());
+                async move {
+                    let is_load = call.0.uri() == "/v1/load";
+                    let token = format!("{:?}", call.0.headers().get("authorization"));
+                    let (lines, body) = call.answer("slotmesh-follower", "true");
+                    if is_load {
+                        let body = body.collect().await.unwrap().to_bytes();
+                        return drop(reports.send((token, serde_json::from_slice(&body).unwrap())));
+                    }
+                    maps.mark_changed();
+                    loop {
+                        let kind = match timeout(Duration::from_millis(300), maps.changed()).await {
+                            Ok(Ok(())) => "MODIFIED",
+                            Ok(Err(_)) => return,
+                            Err(_) => "BOOKMARK",
+                        };
+                        if !maps.borrow().is_null() {
+                            lines.data(format!(
+                                "{}\n",
+                                json!({"type": kind, "object": *maps.borrow()})
+                            ));
+                        }
+                    }
+                }
+            }),
+        );
+        Self { map, loads }
+    }
+}
+
+pub struct Rig {
+    pub process: Child,
+    pub address: SocketAddr,
+    metrics: SocketAddr,
+    pub agent: Agent,
+    pub agent_port: u16,
+}
+
+impl Rig {
+    /// A router whose key is the first segment of the path.
+    pub async fn start(map: Value, flags: &str) -> Self {
+        let (listener, agent) = pod().await;
+        let port = agent.port();
+        let usual = format!(
+            "--url=http://{agent} --agent-port={port} --port=0 --metrics-port=0 --key=pathSegment:1 --log-format=json"
+        );
+        let mut process = Command::new(env!("CARGO_BIN_EXE_slotmesh-router"))
+            .env_clear()
+            .env("SLOTMESH_ROUTER_WAIT_SECONDS", "60")
+            .args(usual.split(' ').chain(flags.split_whitespace()))
+            .stderr(Stdio::piped())
+            .spawn()
+            .unwrap();
+        let mut log = BufReader::new(process.stderr.take().unwrap())
+            .lines()
+            .map(Result::unwrap);
+        let line: Value =
+            serde_json::from_str(&log.find(|line| line.contains("listens")).unwrap()).unwrap();
+        std::thread::spawn(move || log.for_each(|line| eprintln!("{line}")));
+        let address = |field: &str| line[field].as_str().unwrap().parse().unwrap();
+        let has_map = !map.is_null();
+        let rig = Self {
+            process,
+            address: address("address"),
+            metrics: address("metrics"),
+            agent: Agent::on(listener, map),
+            agent_port: port,
+        };
+        if has_map {
+            rig.shows("/readyz", "200 OK").await;
+        }
+        rig
+    }
+
+    pub fn publish(&self, map: Value) {
+        self.agent.map.send_replace(map);
+    }
+
+    /// Sends a request without a body, as `GET /k`.
+    pub async fn ask(&self, request: &str) -> Wire {
+        Wire::to(
+            self.address,
+            &format!("{request} HTTP/1.1\nhost: h\nconnection: close\n\n"),
+        )
+        .await
+    }
+
+    pub async fn admin(&self, path: &str) -> String {
+        Wire::to(self.metrics, &format!("GET {path} HTTP/1.0\n\n"))
+            .await
+            .rest()
+            .await
+    }
+
+    pub async fn shows(&self, path: &str, text: &str) {
+        eprintln!("waits for {text} at {path}");
+        soon(async {
+            while !self.admin(path).await.contains(text) {
+                sleep(Duration::from_millis(20)).await;
+            }
+        })
+        .await;
+    }
+
+    pub async fn counts(&self, series: &str) {
+        self.shows("/metrics", &format!("\nslotmesh_router_{series}\n"))
+            .await;
+    }
+}
+
+impl Drop for Rig {
+    fn drop(&mut self) {
+        let _ = self.process.kill();
+        let _ = self.process.wait();
+    }
+}
