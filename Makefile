@@ -6,8 +6,8 @@ SHELL := /bin/bash
 CARGO ?= cargo
 SIM = RUSTFLAGS="--cfg beyond_record" $(CARGO) run --release --locked -q --target-dir $(or $(CARGO_TARGET_DIR),target)/beyond-record -p slotmesh-sim --
 TARGET = $(shell $(CARGO) metadata --locked --no-deps --format-version 1 | sed -n 's/.*"target_directory":"\([^"]*\)".*/\1/p')
-# Not by `cargo run -p`: built alone it shares few of its dependencies with the other two, and compiles them anew.
-PROGRAMS = -p slotmesh-agent -p slotmesh-operator -p slotmesh-e2e
+# Not by `cargo run -p`: built alone it shares few of its dependencies with the others, and compiles them anew.
+PROGRAMS = -p slotmesh-agent -p slotmesh-router -p slotmesh-operator -p slotmesh-e2e
 # Benchmarks measure what is released. All else is content with the profile of the tests, which compiles in a fraction
 # of the time.
 E2E = $(TARGET)/release/slotmesh-e2e

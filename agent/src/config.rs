@@ -87,6 +87,10 @@ pub struct Config {
     #[arg(long, env = "SLOTMESH_VERIFY_SOURCE_ADDRESS")]
     pub verify_source_address: bool,
 
+    /// With --verify-source-address, also take load from requests with this bearer token. Routers send it.
+    #[arg(long, env = "SLOTMESH_LOAD_TOKEN", hide_env_values = true)]
+    pub load_token: Option<String>,
+
     /// The pods that own slots are Valkey or Redis servers in cluster mode: make those on this node follow the map.
     #[arg(long, env = "SLOTMESH_VALKEY")]
     pub valkey: bool,

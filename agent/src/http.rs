@@ -35,6 +35,7 @@ use map::MapCache;
 use problem::Refusal;
 use watch::WatchPermits;
 
+pub(crate) use load::LoadToken;
 pub(crate) use problem::Problem;
 pub(crate) use server::{Limits, serve};
 #[cfg(test)]
@@ -68,6 +69,7 @@ struct Api {
     /// The port on which all agents answer.
     port: u16,
     owners_only: bool,
+    load_token: Option<LoadToken>,
 }
 
 impl Api {
@@ -88,6 +90,7 @@ pub(crate) fn api(snapshots: Shared, metrics: Metrics, limits: Limits, port: u16
         pace: limits.pace,
         port,
         owners_only: limits.owners_only,
+        load_token: limits.load_token,
     };
     Router::new()
         .route("/v1/locate", get(locate))

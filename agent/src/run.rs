@@ -84,6 +84,7 @@ pub(crate) async fn run_with(
 async fn serve(config: &Config, snapshots: &Shared, metrics: &Metrics) -> Result<(), AgentError> {
     let limits = Limits {
         owners_only: config.verify_source_address,
+        load_token: config.load_token.as_deref().and_then(http::LoadToken::new),
         ..Limits::default()
     };
     let api = http::api(snapshots.clone(), metrics.clone(), limits, config.http_port);

@@ -6,6 +6,7 @@ mod agent;
 mod exclusive;
 mod owners;
 mod quantity;
+mod router;
 mod status;
 
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::LabelSelector;
@@ -23,6 +24,7 @@ pub use owners::{
     ValkeyTlsSpec,
 };
 pub use quantity::Quantity;
+pub use router::{MissingKey, OwnerProtocol, RouterKey, RouterSpec, RouterStatus};
 pub use status::{AgentVersion, CellSummary, GossipClusterStatus, MapConvergence, PlanSummary};
 
 /// Heartbeat interval when the user names none, in milliseconds.
@@ -60,7 +62,7 @@ pub const CELL_MEMBERS_MAX_DEFAULT: i32 = 250;
         .message("metadata.name must be at most 40 characters: the names of children are derived from it"),
     validation = Rule::new("self.metadata.name.matches('^[a-z]([-a-z0-9]*[a-z0-9])?$')")
         .message("metadata.name must begin with a letter and hold only a-z, 0-9 and - (no dot, no - at the end): the cluster's Service takes it"),
-    printcolumn(name = "Ready", type_ = "string", json_path = ".status.conditions[?(@.type==\"Ready\")].status", description = "True when every slot has a live owner"),
+    printcolumn(name = "Ready", type_ = "string", json_path = ".status.conditions[?(@.type==\"Ready\")].status", description = "True when every slot has a live owner, and a router is available if the spec asks for routers"),
     printcolumn(name = "Members", type_ = "integer", json_path = ".status.members", description = "Agents admitted to the mesh"),
     printcolumn(name = "Owners", type_ = "integer", json_path = ".status.owners", description = "Owners of slots"),
     printcolumn(name = "Served", type_ = "integer", json_path = ".status.servedSlots", description = "Slots with a live owner, of 16384"),
@@ -77,7 +79,11 @@ pub const CELL_MEMBERS_MAX_DEFAULT: i32 = 250;
     validation = Rule::new("(has(self.ownership) && has(self.ownership.mode) ? self.ownership.mode : 'Affinity') == (has(oldSelf.ownership) && has(oldSelf.ownership.mode) ? oldSelf.ownership.mode : 'Affinity')")
         .message("ownership.mode cannot be changed: pods that act by the old mode would not know; make another cluster"),
     validation = Rule::new("(has(self.ownership) && has(self.ownership.leaseSeconds) ? self.ownership.leaseSeconds : 3) == (has(oldSelf.ownership) && has(oldSelf.ownership.leaseSeconds) ? oldSelf.ownership.leaseSeconds : 3)")
-        .message("ownership.leaseSeconds cannot be changed: leases of the old length would be in force; make another cluster")
+        .message("ownership.leaseSeconds cannot be changed: leases of the old length would be in force; make another cluster"),
+    validation = Rule::new("!has(self.router) || has(self.owners)")
+        .message("router needs spec.owners: select the pods that requests go to"),
+    validation = Rule::new("!has(self.router) || !has(self.owners) || !has(self.owners.valkey)")
+        .message("router cannot be used with owners.valkey: it speaks HTTP, and Valkey clients find the owners themselves")
 )]
 #[serde(rename_all = "camelCase")]
 pub struct GossipClusterSpec {
@@ -93,6 +99,11 @@ pub struct GossipClusterSpec {
     /// The pods that own the slots. Unset, the agents own them.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub owners: Option<OwnersSpec>,
+
+    /// Proxies that send each HTTP request to the pod that owns its key, so that the application needs no change. Point
+    /// an Ingress or Gateway at the Service `<name>-router`, port 80. They use the agents' image and pull secrets.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub router: Option<RouterSpec>,
 
     /// How many owners may act for a slot at once. Immutable.
     #[serde(default, skip_serializing_if = "Option::is_none")]

@@ -2,7 +2,7 @@
 
 /// Types of conditions on a `GossipCluster`.
 pub mod types {
-    /// Every slot has a live owner.
+    /// Every slot has a live owner, and a router is available if the spec asks for routers.
     pub const READY: &str = "Ready";
     /// The spec is not yet carried out. A change of the map never sets it.
     pub const RECONCILING: &str = "Reconciling";
@@ -27,6 +27,7 @@ pub mod reasons {
     pub const WAITING_FOR_OLD_PODS: &str = "WaitingForOldPods";
     pub const SLOTS_UNSERVED: &str = "SlotsUnserved";
     pub const NO_OWNERS: &str = "NoOwners";
+    pub const NO_ROUTER: &str = "NoRouter";
     // Reconciling
     pub const SPEC_NOT_APPLIED: &str = "SpecNotApplied";
     pub const ROLLING_OUT: &str = "RollingOut";
@@ -61,6 +62,7 @@ pub mod reasons {
     pub const OWNERS_NOT_READY: &str = "OwnersNotReady";
     pub const LOAD_UNREPORTED: &str = "LoadUnreported";
     pub const SERVICE_FAILOVER_UNAVAILABLE: &str = "ServiceFailoverUnavailable";
+    pub const ROUTERS_UNAVAILABLE: &str = "RoutersUnavailable";
     // Rebalancing
     pub const PLAN_AWAITING_APPROVAL: &str = "PlanAwaitingApproval";
     pub const SPLITTING_CELL: &str = "SplittingCell";

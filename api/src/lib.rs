@@ -21,9 +21,10 @@ pub use cluster::{
     GossipClusterSpec, GossipClusterStatus, HEARTBEAT_INTERVAL_MILLISECONDS_DEFAULT,
     HEARTBEAT_INTERVAL_MILLISECONDS_MAX, HEARTBEAT_INTERVAL_MILLISECONDS_MIN, HealthSpec,
     HttpProbeSpec, ImagePullPolicy, ImagePullSecret, LEASE_SECONDS_DEFAULT, MAX_SURGE_DEFAULT,
-    MAX_UNHEALTHY_PERCENT_DEFAULT, MapConvergence, OwnerProbeSpec, OwnerProbeType, OwnersSpec,
-    OwnershipMode, OwnershipSpec, PlanSummary, Quantity, SecretKeyRef, ServiceFailoverSpec,
-    UpdateSpec, UpdateType, ValkeySpec, ValkeyTlsSpec,
+    MAX_UNHEALTHY_PERCENT_DEFAULT, MapConvergence, MissingKey, OwnerProbeSpec, OwnerProbeType,
+    OwnerProtocol, OwnersSpec, OwnershipMode, OwnershipSpec, PlanSummary, Quantity, RouterKey,
+    RouterSpec, RouterStatus, SecretKeyRef, ServiceFailoverSpec, UpdateSpec, UpdateType,
+    ValkeySpec, ValkeyTlsSpec,
 };
 
 /// API group of every kind.

@@ -1,11 +1,16 @@
 //! Names, labels and keys of everything that belongs to a cluster.
 
+use std::collections::BTreeMap;
+
 /// All labels and annotations of SlotMesh begin with it.
 pub const LABEL_PREFIX: &str = "slotmesh.dev/";
 /// Label: name of the cluster that an object belongs to.
 pub const LABEL_CLUSTER: &str = "slotmesh.dev/cluster";
 /// Label: UID of the cluster that an object belongs to.
 pub const LABEL_CLUSTER_UID: &str = "slotmesh.dev/cluster-uid";
+/// Label of a router's pod: name of its cluster. These pods have neither label above, because tools and people find
+/// agents by those.
+pub const LABEL_ROUTER: &str = "slotmesh.dev/router";
 /// Annotation of a `GossipCluster` whose keys are lost: with the cluster's UID as value, a user accepts the loss, and
 /// the operator makes new keys.
 pub const ANNOTATION_ACCEPT_KEY_LOSS: &str = "slotmesh.dev/accept-key-loss";
@@ -15,6 +20,8 @@ pub const ANNOTATION_JOIN_ADDRESS: &str = "slotmesh.dev/join-address";
 pub const ANNOTATION_LEADER_CERTIFICATE: &str = "slotmesh.dev/leader-certificate";
 /// `app.kubernetes.io/name` of agents.
 pub const APP_NAME: &str = "slotmesh-agent";
+/// `app.kubernetes.io/name` of routers' pods, and the name of their program.
+pub const ROUTER_NAME: &str = "slotmesh-router";
 /// `app.kubernetes.io/managed-by` and `part-of`.
 pub const OPERATOR_NAME: &str = "slotmesh-operator";
 /// `app.kubernetes.io/part-of`.
@@ -40,13 +47,28 @@ pub const PORT_MESH: u16 = 7400;
 pub const PORT_JOIN: u16 = 7401;
 /// Local API of an agent (TCP).
 pub const PORT_HTTP: u16 = 7402;
-/// Metrics of an agent (TCP).
+/// Metrics of an agent or a router (TCP).
 pub const PORT_METRICS: u16 = 7403;
+/// Port at which a router takes requests (TCP).
+pub const PORT_ROUTER: u16 = 7404;
 
 /// DaemonSet, ServiceAccount and NetworkPolicy of a cluster.
 #[must_use]
 pub fn agent(cluster: &str) -> String {
     format!("{cluster}-agent")
+}
+
+/// Deployment, Service and PodDisruptionBudget of a cluster's routers.
+#[must_use]
+pub fn router(cluster: &str) -> String {
+    format!("{cluster}-router")
+}
+
+/// Whether a pod with these labels is an agent or a router. `spec.owners` never selects those.
+#[must_use]
+pub fn is_agent_or_router(labels: &BTreeMap<String, String>) -> bool {
+    let name = labels.get("app.kubernetes.io/name");
+    name.is_some_and(|name| name == APP_NAME || name == ROUTER_NAME)
 }
 
 /// Service in front of a cluster's agents.

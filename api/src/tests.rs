@@ -88,6 +88,7 @@ fn names_fit_and_are_stable() {
     for name in [
         names::agent(&longest),
         names::trust(&longest),
+        names::router(&longest),
         names::cell(&longest, uid, 7),
     ] {
         assert!(name.len() <= 63, "{name}");

@@ -14,6 +14,12 @@ use crate::platform::Platform;
 /// An unprivileged user, as in `deploy/Dockerfile`.
 const USER: &str = "65532:65532";
 
+/// Our images with their programs. The entrypoint has the name of its image.
+pub const IMAGES: [(&str, &[&str]); 2] = [
+    ("slotmesh-agent", &["slotmesh-agent", "slotmesh-router"]),
+    ("slotmesh-operator", &["slotmesh-operator"]),
+];
+
 /// An image of one layer.
 #[derive(Debug)]
 pub struct Image {
@@ -28,18 +34,20 @@ pub struct Image {
 }
 
 impl Image {
-    /// The image of one of our programs with the name that the chart uses: the program and the libraries that it needs.
+    /// One of our images with the name that the chart uses: its programs, by name, and the libraries that they need.
     ///
     /// # Errors
     /// When a library is not found.
-    pub fn of(name: &str, program: &Path, platform: &Platform) -> Result<Self> {
-        let place = format!("/{name}");
-        let mut files = platform.libraries(program)?;
-        files.insert(place.clone(), program.to_owned());
+    pub fn of(name: &str, programs: &[(&str, PathBuf)], platform: &Platform) -> Result<Self> {
+        let mut files = BTreeMap::new();
+        for (name, program) in programs {
+            files.extend(platform.libraries(program)?);
+            files.insert(format!("/{name}"), program.clone());
+        }
         Ok(Self {
             reference: format!("slotmesh/{name}:{}", env!("CARGO_PKG_VERSION")),
             architecture: platform.architecture,
-            entrypoint: vec![place],
+            entrypoint: vec![format!("/{name}")],
             files,
         })
     }

@@ -15,6 +15,7 @@ pub(crate) mod boot;
 pub(crate) mod cgroups;
 mod clients;
 pub mod console;
+mod dns;
 mod failover;
 mod files;
 mod fixture;
@@ -33,6 +34,7 @@ use k8s_openapi::api::core::v1::{Node, Pod};
 use kube::Api;
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
+use tokio::task::JoinSet;
 
 use crate::network::{Fabric, Namespace};
 use crate::run_folder::Network;
@@ -55,6 +57,7 @@ pub struct RealNodes {
     machines: BTreeMap<String, Machine>,
     fabric: Arc<Fabric>,
     _network: Network,
+    _dns: JoinSet<()>,
     // Only one run at a time may have real nodes on a machine.
     _lock: File,
 }
@@ -91,6 +94,7 @@ impl RealNodes {
             machines,
             fabric: test_cluster.fabric()?.clone(),
             _network: network,
+            _dns: dns::serve(test_cluster.plane.client()).await?,
             _lock: lock,
         };
         nodes.wait_ready(test_cluster).await?;

@@ -1,4 +1,4 @@
-//! Everything that belongs to a release, in one folder: both programs, their images, the chart, and checksums.
+//! Everything that belongs to a release, in one folder: the programs, their images, the chart, and checksums.
 
 use std::fs;
 use std::path::PathBuf;
@@ -7,17 +7,16 @@ use std::process::Command;
 use anyhow::{Context, Result, bail, ensure};
 
 use crate::assets::Assets;
-use crate::image::{Image, sha256};
+use crate::image::{IMAGES, Image, sha256};
 use crate::platform::{ALL, Platform};
 use crate::test_cluster::CHART;
 
 const VERSION: &str = env!("CARGO_PKG_VERSION");
-const PROGRAMS: [&str; 2] = ["slotmesh-agent", "slotmesh-operator"];
 /// The program that people run themselves, and its package.
 const PLUGIN: (&str, &str) = ("kubectl-slotmesh", "slotmesh-cli");
 const CHECKSUMS: &str = "SHA256SUMS";
 
-/// Builds both programs and their images for this machine.
+/// Builds the programs and their images for this machine.
 ///
 /// # Errors
 /// When one cannot be built.
@@ -71,15 +70,17 @@ impl Folder {
         let architecture = platform.architecture;
         println!("building for {architecture}");
         let built = compile(platform)?;
-        let (plugin, _) = PLUGIN;
-        let full_name = format!("{plugin}-{VERSION}-linux-{architecture}");
-        platform.strip(&built.join(plugin), &self.0.join(full_name))?;
-        for name in PROGRAMS {
-            let full_name = format!("{name}-{VERSION}-linux-{architecture}");
-            let program = self.0.join(&full_name);
+        let full_name = |name: &str| format!("{name}-{VERSION}-linux-{architecture}");
+        let add = |name: &'static str| {
+            let program = self.0.join(full_name(name));
             platform.strip(&built.join(name), &program)?;
-            let image = Image::of(name, &program, platform)?;
-            let archive = self.0.join(format!("{full_name}.oci.tar"));
+            anyhow::Ok((name, program))
+        };
+        add(PLUGIN.0)?;
+        for (name, programs) in IMAGES {
+            let programs: Vec<_> = programs.iter().copied().map(add).collect::<Result<_>>()?;
+            let image = Image::of(name, &programs, platform)?;
+            let archive = self.0.join(format!("{}.oci.tar", full_name(name)));
             println!("{} {}", image.write(&archive)?, archive.display());
         }
         Ok(())
@@ -126,7 +127,8 @@ fn compile(platform: &Platform) -> Result<PathBuf> {
     let mut cargo = Command::new("cargo");
     cargo.args(["build", "--release", "--locked", "--target-dir"]);
     cargo.arg(&folder).current_dir(env!("CARGO_MANIFEST_DIR"));
-    for package in PROGRAMS.into_iter().chain([PLUGIN.1]) {
+    let programs = IMAGES.into_iter().flat_map(|(_, programs)| programs);
+    for package in programs.copied().chain([PLUGIN.1]) {
         cargo.args(["-p", package]);
     }
     let mut place = folder;

@@ -45,19 +45,19 @@ const CALL_TIMEOUT: Duration = Duration::from_secs(5);
 /// The fail-over of one cluster. Dropping it stops it.
 #[derive(Debug)]
 pub struct Failover {
-    selector: Option<Selector>,
+    selectors: Vec<Selector>,
     /// Why the API server refused the last mark.
     refusal: watch::Receiver<Option<String>>,
     task: JoinHandle<()>,
 }
 
 impl Failover {
-    /// Covers the cluster's agents, and the pods that the selector matches.
+    /// Covers the cluster's agents, and the pods that one of the selectors matches.
     #[must_use]
     pub fn start(
         context: &Context,
         cluster: &ClusterKey,
-        selector: Option<Selector>,
+        selectors: Vec<Selector>,
         kubelets: Kubelets,
         status: watch::Receiver<CellStatus>,
         policy: watch::Receiver<Policy>,
@@ -68,7 +68,7 @@ impl Failover {
             |selector| SelectedView::start(&context.client, &name, selector, &Queue::default());
         let task = Task {
             cluster: cluster.clone(),
-            selected: selector.as_ref().map(watch),
+            selected: selectors.iter().map(watch).collect(),
             views: context.views.clone(),
             pods: Api::namespaced(context.client.clone(), &cluster.namespace),
             tenure: context.tenure.clone(),
@@ -78,16 +78,16 @@ impl Failover {
             kubelets,
         };
         Self {
-            selector,
+            selectors,
             refusal: task.refusal.subscribe(),
             task: tokio::spawn(task.run(status, policy)),
         }
     }
 
-    /// Whether it runs, and with that selector.
+    /// Whether it runs, and with these selectors.
     #[must_use]
-    pub fn is_for(&self, selector: Option<&Selector>) -> bool {
-        self.selector.as_ref() == selector && !self.task.is_finished()
+    pub fn is_for(&self, selectors: &[Selector]) -> bool {
+        self.selectors == selectors && !self.task.is_finished()
     }
 
     /// Why the API server refused the last mark, if it did.
@@ -105,7 +105,7 @@ impl Drop for Failover {
 
 struct Task {
     cluster: ClusterKey,
-    selected: Option<SelectedView>,
+    selected: Vec<SelectedView>,
     views: Arc<Views>,
     kubelets: Kubelets,
     pods: Api<Pod>,
@@ -123,7 +123,7 @@ impl Task {
                 let status = status.borrow_and_update();
                 (status.dead_nodes.clone(), status.desired)
             };
-            if self.selected.as_ref().is_none_or(SelectedView::is_listed) {
+            if self.selected.iter().all(SelectedView::is_listed) {
                 let due = outages.due(Instant::now(), &suspects, nodes, &policy.borrow());
                 let dead = self.kubelets.silent(due, &suspects).await;
                 // An agent may have come back during the probes.

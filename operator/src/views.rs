@@ -15,7 +15,7 @@ use std::hash::Hash;
 use std::sync::{Arc, PoisonError, RwLock};
 
 use futures::{Stream, StreamExt};
-use k8s_openapi::api::apps::v1::DaemonSet;
+use k8s_openapi::api::apps::v1::{DaemonSet, Deployment};
 use k8s_openapi::api::core::v1::{Node, Pod};
 use kube::api::{DynamicObject, PartialObjectMeta};
 use kube::runtime::reflector::store::Writer;
@@ -23,16 +23,17 @@ use kube::runtime::reflector::{ObjectRef, Store};
 use kube::runtime::{WatchStreamExt, watcher};
 use kube::{Api, Client, Resource};
 use serde::de::DeserializeOwned;
-use slotmesh_api::names::{APP_NAME, PART_OF};
+use slotmesh_api::names::{self, APP_NAME, PART_OF};
 use slotmesh_api::{GossipCell, GossipCluster};
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 
 use crate::controller::apply::object::resource_of;
-use crate::controller::build::{Child, KINDS};
+use crate::controller::build::{Child, DEPLOYMENT, KINDS, ROUTER_KINDS};
 use crate::controller::inventory::{NodeFacts, Nodes, cluster_of};
 use crate::controller::queue::{Name, Queue};
 use crate::failover::kubelets::Kubelets;
+use crate::interface::ClusterKey;
 use crate::namespaces::Scope;
 
 pub use child::Cached;
@@ -184,7 +185,8 @@ impl Views {
             queue,
             |set: &DaemonSet| child::cluster_of(&set.metadata),
         );
-        let children = KINDS.map(|(api_version, kind, plural)| {
+        let kinds = KINDS.into_iter().chain(ROUTER_KINDS);
+        let children = kinds.map(|(api_version, kind, plural)| {
             let resource = resource_of(api_version, kind, plural);
             let watched = Watched {
                 namespaces: scope.namespaces(),
@@ -198,6 +200,7 @@ impl Views {
             });
             (plural, view)
         });
+        let children = children.collect();
         let records = Records::default();
         for api in scope.apis::<PartialObjectMeta<GossipCell>>(client) {
             let stream = watcher(api, everything.clone()).default_backoff();
@@ -229,7 +232,7 @@ impl Views {
             pods,
             ended,
             daemon_sets,
-            children: children.into(),
+            children,
             records,
             nodes: nodes.clone(),
             queue: queue.clone(),
@@ -259,7 +262,8 @@ impl Views {
         tokio::join!(
             self.clusters.answered(),
             self.pods.answered(),
-            self.daemon_sets.answered()
+            self.daemon_sets.answered(),
+            futures::future::join_all(self.of_routers().map(View::answered))
         );
     }
 
@@ -269,6 +273,30 @@ impl Views {
         self.clusters.knows(namespace)
             && self.pods.knows(namespace)
             && self.daemon_sets.knows(namespace)
+    }
+
+    fn of_routers(&self) -> impl Iterator<Item = &View<DynamicObject>> {
+        ROUTER_KINDS
+            .iter()
+            .filter_map(|(_, _, plural)| self.children.get(plural))
+    }
+
+    /// Whether the kinds that only routers need could be listed in that namespace.
+    #[must_use]
+    pub fn know_routers(&self, namespace: &str) -> bool {
+        self.of_routers().all(|view| view.knows(namespace))
+    }
+
+    /// The Deployment of a cluster's routers.
+    #[must_use]
+    pub fn routers(&self, cluster: &ClusterKey) -> Option<Deployment> {
+        let (api_version, kind, plural) = DEPLOYMENT;
+        let resource = resource_of(api_version, kind, plural);
+        let reference =
+            ObjectRef::new_with(&names::router(&cluster.name), resource).within(&cluster.namespace);
+        let found = Cached::Other(self.children.get(plural)?.get(&reference)?);
+        let found = Some(found).filter(|it| it.is_controlled_by(&cluster.uid.to_string()))?;
+        serde_json::from_value(found.object()).ok()
     }
 
     /// Puts every cluster into the queue, because a new leader has not looked at any.

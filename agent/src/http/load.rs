@@ -5,8 +5,9 @@ use std::collections::BTreeMap;
 use axum::Extension;
 use axum::body::{Body, to_bytes};
 use axum::extract::State;
-use axum::http::StatusCode;
+use axum::http::{HeaderMap, StatusCode, header};
 use serde::Deserialize;
+use sha2::{Digest, Sha256};
 use slotmesh_mesh::map::{Member, Owner};
 use slotmesh_mesh::slot::Slot;
 
@@ -19,6 +20,25 @@ use crate::loads::COST_MAX;
 /// Longest body: all slots, with a cost of many digits each.
 const BODY_BYTES_MAX: usize = 1024 * 1024;
 
+/// The token of routers, whose addresses no map lists. Digests are compared, so timing tells nothing about the token.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct LoadToken([u8; 32]);
+
+impl LoadToken {
+    pub(crate) fn new(token: &str) -> Option<Self> {
+        (!token.is_empty()).then(|| Self(Sha256::digest(token).into()))
+    }
+
+    fn sent_in(headers: &HeaderMap) -> Option<Self> {
+        let (scheme, token) = headers
+            .get(header::AUTHORIZATION)?
+            .to_str()
+            .ok()?
+            .split_once(' ')?;
+        Self::new(token.trim()).filter(|_| scheme.eq_ignore_ascii_case("bearer"))
+    }
+}
+
 #[derive(Deserialize)]
 struct Told {
     /// Cost by the number of the slot.
@@ -28,11 +48,13 @@ struct Told {
 pub(super) async fn told(
     State(api): State<Api>,
     connection: Option<Extension<Connection>>,
+    headers: HeaderMap,
     body: Body,
 ) -> Result<StatusCode, Refusal> {
     let address = source(connection.as_deref());
     let is_caller = |(_, owner): (&Member, &Owner)| Some(owner.address.ip()) == address;
-    if api.owners_only && !api.current()?.map.owners().any(is_caller) {
+    let is_router = api.load_token.is_some() && api.load_token == LoadToken::sent_in(&headers);
+    if api.owners_only && !is_router && !api.current()?.map.owners().any(is_caller) {
         return Err(wrong_address(address, "an owner in this agent's cell"));
     }
     let wrong = |message: String| Problem::BadLoad.because(message);

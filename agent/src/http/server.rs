@@ -49,6 +49,8 @@ pub(crate) struct Limits {
     pub(crate) last_answer: Duration,
     /// Only requests from the address of an owner get leases and report load.
     pub(crate) owners_only: bool,
+    /// Whoever sends it may report load from any address.
+    pub(crate) load_token: Option<super::LoadToken>,
 }
 
 impl Default for Limits {
@@ -64,6 +66,7 @@ impl Default for Limits {
             connection_age: Duration::from_secs(300),
             last_answer: Duration::from_secs(10),
             owners_only: false,
+            load_token: None,
         }
     }
 }

@@ -15,7 +15,7 @@ use tokio::net::{TcpSocket, TcpStream};
 use super::fixture::map;
 use super::life::until;
 use super::watch::{Lines, Server, patient, sign};
-use crate::http::Limits;
+use crate::http::{Limits, LoadToken};
 
 pub(super) const OWNER: Ipv4Addr = Ipv4Addr::new(127, 0, 0, 2);
 pub(super) const STRANGER: Ipv4Addr = Ipv4Addr::new(127, 0, 0, 3);
@@ -80,6 +80,10 @@ pub(super) async fn ask(
     let (method, body) = body.map_or(("GET", String::new()), |it| ("POST", it.to_string()));
     let length = body.len();
     let request = format!("{method} {path} HTTP/1.0\r\ncontent-length: {length}\r\n\r\n{body}");
+    send(server, from, &request).await
+}
+
+async fn send(server: &Server, from: Ipv4Addr, request: &str) -> (u16, String) {
     let (mut stream, mut answer) = (connect(server, from).await, String::new());
     stream.write_all(request.as_bytes()).await.unwrap();
     let read = tokio::time::timeout(Duration::from_secs(30), stream.read_to_string(&mut answer));
@@ -146,6 +150,34 @@ async fn where_addresses_are_verified_only_owners_count() {
     assert_eq!(ask(&server, STRANGER, "/v1/load", Some(&load)).await.0, 403);
     assert_eq!(ask(&server, OWNER, "/v1/load", Some(&load)).await.0, 204);
     assert_eq!(ask(&server, STRANGER, "/v1/slots/7", None).await.0, 200);
+}
+
+#[tokio::test]
+async fn routers_report_load_with_their_token() {
+    for (token, authorization, status) in [
+        ("secret", "Bearer secret", 204),
+        ("secret", "bearer secret", 204),
+        ("secret", "Bearer other", 403),
+        ("secret", "Basic secret", 403),
+        ("", "Bearer ", 403),
+    ] {
+        let server = Server::start(Limits {
+            owners_only: true,
+            load_token: LoadToken::new(token),
+            ..patient()
+        })
+        .await;
+        let body = json!({"slots": {"7": 1}}).to_string();
+        let request = format!(
+            "POST /v1/load HTTP/1.0\r\nauthorization: {authorization}\r\ncontent-length: {}\r\n\r\n{body}",
+            body.len()
+        );
+        assert_eq!(
+            send(&server, STRANGER, &request).await.0,
+            status,
+            "{authorization}"
+        );
+    }
 }
 
 #[tokio::test]

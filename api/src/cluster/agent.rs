@@ -90,14 +90,14 @@ pub struct ImagePullSecret {
     pub name: String,
 }
 
-/// Resources of the agent's container.
+/// Resources of a container.
 #[derive(KubeSchema, Serialize, Deserialize, Clone, Debug, Default, PartialEq, Eq)]
 #[serde(rename_all = "camelCase")]
 pub struct AgentResources {
-    /// What a node sets aside for the agent, by resource.
+    /// What a node sets aside for the container, by resource.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub requests: BTreeMap<String, Quantity>,
-    /// What the agent may use at most, by resource.
+    /// What the container may use at most, by resource.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub limits: BTreeMap<String, Quantity>,
 }
@@ -145,7 +145,7 @@ fn max_surge_default() -> IntOrString {
 }
 
 /// An object whose content the API server keeps and does not look into.
-fn any_object(_: &mut SchemaGenerator) -> Schema {
+pub(super) fn any_object(_: &mut SchemaGenerator) -> Schema {
     json_schema!({
         "type": "object",
         "nullable": true,

@@ -36,7 +36,7 @@ pub struct OwnersSpec {
     pub probe: Option<OwnerProbeSpec>,
 
     /// If true, agents grant a pod's leases only to requests from its own address, and take load only from
-    /// these pods. Leave it unset where addresses are translated on the way to the agents (SNAT, a service
+    /// these pods and from routers. Leave it unset where addresses are translated on the way to the agents (SNAT, a service
     /// mesh): there nobody would get a lease. A change restarts the agents.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub verify_source_address: Option<bool>,

@@ -4,7 +4,7 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::Condition;
 use kube::KubeSchema;
 use serde::{Deserialize, Serialize};
 
-use crate::CellMode;
+use crate::{CellMode, RouterStatus};
 
 /// What came of a `GossipCluster`. At rest, every condition but `Ready` is False.
 #[derive(KubeSchema, Serialize, Deserialize, Clone, Debug, Default, PartialEq)]
@@ -71,6 +71,10 @@ pub struct GossipClusterStatus {
     #[schemars(length(max = 64))]
     #[x_kube(merge_strategy = ListMerge::Atomic)]
     pub cells: Vec<CellSummary>,
+
+    /// The routers, if the spec asks for them.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub router: Option<RouterStatus>,
 
     /// The plan that waits to be carried out, while a mode is Preview.
     #[serde(default, skip_serializing_if = "Option::is_none")]

@@ -4,6 +4,8 @@ mod agents;
 mod clusters;
 mod definitions;
 mod operator;
+mod policies;
+mod routers;
 mod told;
 
 use super::facts::Facts;
@@ -25,6 +27,7 @@ pub fn examine(facts: &Facts) -> Vec<Check> {
         operator::rights(facts),
     ];
     checks.extend(clusters::all(facts));
+    checks.extend(routers::routers(facts));
     checks
 }
 

@@ -46,8 +46,21 @@ pub struct Facts {
     pub nodes: Read<Vec<Lodging>>,
     /// Events about agents that may not join.
     pub refusals: Read<Vec<Event>>,
-    /// The NetworkPolicies that restrict what pods send.
+    /// The NetworkPolicies.
     pub policies: Read<Vec<NetworkPolicy>>,
+    /// The clusters that ask for routers.
+    pub routed: Read<Vec<Routed>>,
+}
+
+/// A cluster with routers, and the pods on the way of its requests. Those that terminate or have finished are left out.
+#[derive(Clone, Debug)]
+pub struct Routed {
+    /// The cluster.
+    pub cluster: GossipCluster,
+    /// Its routers.
+    pub routers: Vec<Pod>,
+    /// The pods that it selects as owners.
+    pub owners: Vec<Pod>,
 }
 
 /// The pod of an agent. Only those that are not ready are kept whole: there may be thousands.

@@ -15,13 +15,14 @@ use k8s_openapi::api::networking::v1::NetworkPolicy;
 use k8s_openapi::apiextensions_apiserver::pkg::apis::apiextensions::v1::CustomResourceDefinition;
 use kube::api::{GetParams, ListParams, PostParams};
 use kube::client::Body;
-use kube::core::Request;
+use kube::core::{Request, Selector};
 use kube::{Api, Resource, ResourceExt};
 use serde::de::DeserializeOwned;
 use slotmesh_api::conditions::events;
 use slotmesh_api::{GROUP, GossipCluster, VERSION, names};
 
-use super::facts::{Agent, Facts, Lodging, Read, Release, setting};
+use super::facts::{Agent, Facts, Lodging, Read, Release, Routed, setting};
+use super::pods::is_finished;
 use super::rights::{self, Right};
 use crate::connection::Connection;
 use crate::failure::Failure;
@@ -68,9 +69,10 @@ pub async fn gather(connection: &Connection) -> Read<Facts> {
             Lodging::from(node)
         )),
         list::<Event, _>(connection, &refusals, Some),
-        list::<NetworkPolicy, _>(connection, &everything, restricting),
+        list::<NetworkPolicy, _>(connection, &everything, Some),
     );
     Ok(Facts {
+        routed: routed(connection, clusters.as_deref().unwrap_or_default()).await,
         now,
         kubernetes,
         kinds,
@@ -249,11 +251,31 @@ async fn lacks(connection: &Connection, deployment: &Deployment, lease: &str) ->
         .await
 }
 
-/// A policy that restricts what pods send.
-fn restricting(policy: NetworkPolicy) -> Option<NetworkPolicy> {
-    let types = policy.spec.iter().flat_map(|spec| &spec.policy_types);
-    let restricts = types.flatten().any(|kind| kind == "Egress");
-    restricts.then_some(policy)
+async fn routed(connection: &Connection, clusters: &[GossipCluster]) -> Read<Vec<Routed>> {
+    let staying =
+        |pod: Pod| (pod.metadata.deletion_timestamp.is_none() && !is_finished(&pod)).then_some(pod);
+    let owner = |pod: Pod| staying(pod).filter(|it| !names::is_agent_or_router(it.labels()));
+    let mut found = Vec::new();
+    for cluster in clusters.iter().filter(|it| it.spec.router.is_some()) {
+        let selector = cluster.spec.owners.as_ref().map(|it| it.selector.clone());
+        // The condition Stalled tells about a selector that cannot be read.
+        let Some(Ok(selector)) = selector.map(Selector::try_from) else {
+            continue;
+        };
+        let namespace = cluster.namespace().unwrap_or_default();
+        let routers = ListParams::default().labels(&format!(
+            "{}={}",
+            names::LABEL_ROUTER,
+            cluster.name_any()
+        ));
+        let owners = ListParams::default().labels_from(&selector);
+        found.push(Routed {
+            cluster: cluster.clone(),
+            routers: list_within(connection, &namespace, &routers, staying).await?,
+            owners: list_within(connection, &namespace, &owners, owner).await?,
+        });
+    }
+    Ok(found)
 }
 
 /// The objects of all namespaces, or of the user's own if it was named or the others may not be read.

@@ -33,6 +33,11 @@ const SERVED: &[Rule] = &[
     ("", "pods", READ),
     ("events.k8s.io", "events", &["list", "create", "patch"]),
 ];
+/// Needed only where a cluster has routers.
+const ROUTERS: &[Rule] = &[
+    ("apps", "deployments", KEEP),
+    ("policy", "poddisruptionbudgets", KEEP),
+];
 const NODES: Rule = ("", "nodes", READ);
 const TOKEN_REVIEWS: Rule = ("authentication.k8s.io", "tokenreviews", &["create"]);
 /// Needed in the operator's own namespace.
@@ -41,7 +46,7 @@ const NEW_LEASES: Rule = ("coordination.k8s.io", "leases", &["create"]);
 const OWN_LEASE: Rule = ("coordination.k8s.io", "leases", &["get", "update"]);
 const OWN_SERVICE: Rule = ("", "services", &["get"]);
 
-/// Served namespaces whose rights are examined; each costs 50 calls.
+/// Served namespaces whose rights are examined; each costs 60 calls.
 const NAMESPACES_MAX: usize = 8;
 
 /// Something that a user may do.
@@ -60,6 +65,14 @@ pub struct Right {
 }
 
 impl Right {
+    /// Whether only clusters with routers need it.
+    #[must_use]
+    pub fn is_for_routers(&self) -> bool {
+        ROUTERS
+            .iter()
+            .any(|(_, resource, _)| *resource == self.resource)
+    }
+
     /// The question whether the ServiceAccount of this Deployment has the right.
     #[must_use]
     pub fn question(&self, deployment: &Deployment) -> SubjectAccessReviewSpec {
@@ -116,7 +129,7 @@ pub fn needed(deployment: &Deployment, lease: &str, served: &[&str]) -> Vec<Righ
                 verb,
             }));
         };
-    for rule in SERVED {
+    for rule in SERVED.iter().chain(ROUTERS) {
         if served.is_empty() {
             need(*rule, None, None);
         }

@@ -74,6 +74,7 @@ pub fn report(gathered: &Gathered, now: Timestamp) -> Result<ClusterReport, Fail
             total: SLOT_COUNT.into(),
             served,
         },
+        router: status.router.clone(),
         problems,
         missing,
         owners,

@@ -84,6 +84,13 @@ fn one(cluster: &ClusterReport, now: Timestamp, height: usize) -> Vec<Line> {
         );
     }
     lines.extend(members(cluster));
+    if let Some(router) = &cluster.router {
+        let text = format!(
+            "{} of {} available at http://{}.{}",
+            router.available_replicas, router.desired_replicas, router.service, cluster.namespace
+        );
+        lines.extend(title("Routers  ", &text));
+    }
     lines.extend(missing(&cluster.missing, now));
     let changes = changes(&cluster.changes, now);
     // Owners get the room that is left, but for their title, the rest of them, and the prompt.

@@ -2,10 +2,10 @@
 
 use futures::future::join;
 use k8s_openapi::api::core::v1::{Event, Pod};
-use kube::Api;
 use kube::api::ListParams;
 use kube::core::Selector;
-use slotmesh_api::names::LABEL_CLUSTER_UID;
+use kube::{Api, ResourceExt};
+use slotmesh_api::names::{LABEL_CLUSTER_UID, is_agent_or_router};
 use slotmesh_api::{GossipCell, GossipCluster};
 
 use crate::clusters::{self, place};
@@ -73,7 +73,10 @@ pub async fn gather(connection: &Connection, cluster: GossipCluster) -> Result<G
         }
     };
     let agents = readable(agents);
-    let selected = selected.and_then(readable);
+    let mut selected = selected.and_then(readable);
+    if let Some(pods) = &mut selected {
+        pods.retain(|pod| !is_agent_or_router(pod.labels()));
+    }
     let events = events.unwrap_or_else(|failure| {
         unread.push(failure.what);
         Vec::new()

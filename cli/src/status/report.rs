@@ -2,6 +2,7 @@
 
 use jiff::Timestamp;
 use serde::Serialize;
+use slotmesh_api::RouterStatus;
 
 /// The answer: one entry for each cluster.
 #[derive(Clone, Debug, Default, PartialEq, Serialize)]
@@ -28,6 +29,9 @@ pub struct ClusterReport {
     pub cells: usize,
     pub members: Members,
     pub slots: Slots,
+    /// Left out if the spec asks for no routers.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub router: Option<RouterStatus>,
     /// What is wrong or waits, the gravest first.
     pub problems: Vec<Problem>,
     /// Agents that are no members, and selected pods without slots.

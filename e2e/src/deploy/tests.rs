@@ -139,7 +139,7 @@ fn images_are_built_on_pinned_tags_and_nothing_is_fetched_by_url() {
 }
 
 #[test]
-fn each_image_is_one_binary_that_runs_as_nobody() {
+fn each_image_has_its_programs_and_runs_as_nobody() {
     let stages = stages();
     assert!(stages[0].image.starts_with("rust:"), "{}", stages[0].image);
     let images: Vec<&str> = stages[1..]
@@ -147,23 +147,27 @@ fn each_image_is_one_binary_that_runs_as_nobody() {
         .map(|stage| stage.name.as_str())
         .collect();
     assert_eq!(images, ["agent", "operator"]);
-    for stage in &stages[1..] {
+    for (stage, (_, programs)) in stages[1..].iter().zip(crate::image::IMAGES) {
         let binary = format!("/slotmesh-{}", stage.name);
         assert!(stage.image.contains("distroless"), "{}", stage.image);
-        let [copy, user, entry] = &stage.instructions[..] else {
+        let [copies @ .., user, entry] = &stage.instructions[..] else {
             panic!("{}: {:?}", stage.name, stage.instructions);
         };
-        let Instruction::Copy {
-            from: Some(from),
-            sources,
-            destination,
-            ..
-        } = copy
-        else {
-            panic!("{copy:?}");
-        };
-        assert_eq!((from, destination), (&stages[0].name, &binary));
-        assert_eq!(sources, &[format!("/out{binary}")]);
+        assert_eq!(copies.len(), programs.len());
+        for (copy, program) in copies.iter().zip(programs) {
+            let binary = format!("/{program}");
+            let Instruction::Copy {
+                from: Some(from),
+                sources,
+                destination,
+                ..
+            } = copy
+            else {
+                panic!("{copy:?}");
+            };
+            assert_eq!((from, destination), (&stages[0].name, &binary));
+            assert_eq!(sources, &[format!("/out{binary}")]);
+        }
         let Instruction::User { user, .. } = user else {
             panic!("{user:?}");
         };

@@ -22,7 +22,8 @@ fn an_image_runs_the_program_and_user_of_the_dockerfile() {
     let folder = tempfile::tempdir().unwrap();
     // Any program that needs the C library.
     let program = Path::new("/bin/sh");
-    let image = Image::of("slotmesh-agent", program, Platform::here().unwrap()).unwrap();
+    let programs = ["slotmesh-agent", "slotmesh-router"].map(|name| (name, program.to_owned()));
+    let image = Image::of("slotmesh-agent", &programs, Platform::here().unwrap()).unwrap();
     let archives = ["first", "second"].map(|name| {
         let archive = folder.path().join(name);
         let digest = image.write(&archive).unwrap();
@@ -56,7 +57,9 @@ fn an_image_runs_the_program_and_user_of_the_dockerfile() {
     }
 
     let layer = entries(&layer);
-    assert_eq!(layer["slotmesh-agent"], fs::read(program).unwrap());
+    for (name, program) in programs {
+        assert_eq!(layer[name], fs::read(program).unwrap());
+    }
     let libraries = layer.keys().filter(|place| place.contains(".so."));
     assert!(
         libraries.count() >= 2,

@@ -409,13 +409,23 @@ impl Life {
             .chain(self.container.args.iter().flatten());
         Ok(Program {
             name: pod.name_any(),
-            binary: binary.to_owned(),
+            binary: self.executable(binary),
             arguments: words
                 .map(|word| OsString::from(map_path(word, &mounts)))
                 .collect(),
             environment: environment.into_iter().collect(),
             namespace: self.host.namespace_path(),
         })
+    }
+
+    /// The programs of one of our images lie beside each other, here as there.
+    fn executable(&self, entrypoint: &Path) -> PathBuf {
+        let command = self.container.command.iter().flatten().next();
+        let name = command.and_then(|path| path.strip_prefix('/'));
+        match name.filter(|name| name.starts_with("slotmesh-")) {
+            Some(name) => entrypoint.with_file_name(name),
+            None => entrypoint.to_owned(),
+        }
     }
 
     /// A real pod reaches the API server through a Service; here it gets a kubeconfig with its token.

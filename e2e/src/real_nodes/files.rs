@@ -9,8 +9,9 @@ use serde_json::json;
 
 use super::boot::{SOCKET, Service};
 use super::images::PAUSE;
-use super::needs;
+use super::{dns, needs};
 use crate::certificates::Pair;
+use crate::network::UPLINK_HARNESS;
 
 const KUBELET: &str = "kubelet";
 const PROXY: &str = "kube-proxy";
@@ -87,6 +88,8 @@ pub(super) fn write(folder: &Path, wanted: &Wanted<'_>) -> Result<Vec<Service>> 
         "failCgroupV1": false,
         "failSwapOn": false,
         "resolvConf": "",
+        "clusterDNS": [UPLINK_HARNESS],
+        "clusterDomain": dns::DOMAIN,
         "volumePluginDir": "/var/lib/kubelet/volume-plugins",
         // All nodes share the machine's disk and memory with everything else that runs there.
         "localStorageCapacityIsolation": false,

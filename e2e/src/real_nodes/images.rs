@@ -10,6 +10,7 @@ use serde_json::{Value, json};
 use sha2::{Digest, Sha256};
 
 use super::needs;
+use crate::image::IMAGES;
 use crate::test_cluster::binary;
 use crate::valkey;
 
@@ -22,10 +23,18 @@ const USER: &str = "65532:65532";
 pub(super) fn create(folder: &Path) -> Result<Vec<PathBuf>> {
     let version = env!("CARGO_PKG_VERSION");
     let sleep = needs::which("sleep").context("no program `sleep`")?;
-    let mut archives = vec![archive(folder, "pause", PAUSE, &sleep, &["infinity"])?];
-    for name in ["slotmesh-agent", "slotmesh-operator"] {
+    let mut archives = vec![archive(
+        folder,
+        "pause",
+        PAUSE,
+        &[("pause", sleep)],
+        &["infinity"],
+    )?];
+    for (name, programs) in IMAGES {
+        let programs = programs.iter().map(|&name| Ok((name, binary(name)?)));
+        let programs: Vec<_> = programs.collect::<Result<_>>()?;
         let image = format!("docker.io/slotmesh/{name}:{version}");
-        archives.push(archive(folder, name, &image, &binary(name)?, &[])?);
+        archives.push(archive(folder, name, &image, &programs, &[])?);
     }
     if let Some(files) = valkey::programs::fetched() {
         archives.push(valkey(folder, &files)?);
@@ -57,24 +66,26 @@ fn valkey(folder: &Path, fetched: &Path) -> Result<PathBuf> {
     write(folder, "valkey", &image, &files, &config)
 }
 
-/// An image of one program and the libraries that it needs.
+/// An image of programs and the libraries that they need. It runs the one called `name`.
 fn archive(
     folder: &Path,
     name: &str,
     image: &str,
-    program: &Path,
+    programs: &[(&str, PathBuf)],
     arguments: &[&str],
 ) -> Result<PathBuf> {
     let files = folder.join(name);
     fs::create_dir_all(&files)?;
-    run(Command::new("strip")
-        .arg("-o")
-        .arg(files.join(name))
-        .arg(program))?;
-    for library in libraries(program)? {
-        let place = files.join(library.strip_prefix("/")?);
-        fs::create_dir_all(place.parent().context("no folder")?)?;
-        fs::copy(&library, place)?;
+    for (name, program) in programs {
+        run(Command::new("strip")
+            .arg("-o")
+            .arg(files.join(name))
+            .arg(program))?;
+        for library in libraries(program)? {
+            let place = files.join(library.strip_prefix("/")?);
+            fs::create_dir_all(place.parent().context("no folder")?)?;
+            fs::copy(&library, place)?;
+        }
     }
     let mut entrypoint = vec![format!("/{name}")];
     entrypoint.extend(arguments.iter().map(|&argument| argument.to_owned()));

@@ -209,7 +209,7 @@ async fn a_name_that_is_taken_is_left_to_its_owner(test_cluster: &TestCluster) -
     crate::fixture::delete_cluster(test_cluster, "taken").await
 }
 
-async fn get(test_cluster: &TestCluster, kind: &str, name: &str) -> Result<Value> {
+pub async fn get(test_cluster: &TestCluster, kind: &str, name: &str) -> Result<Value> {
     let get = ["get", kind, name, "-n", NAMESPACE, "-o", "json"];
     Ok(serde_json::from_str(
         &test_cluster.plane.kubectl(&get).await?,

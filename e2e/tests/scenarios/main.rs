@@ -59,6 +59,7 @@ mod restart;
 mod restored;
 mod rollout;
 mod rooms;
+mod router_objects;
 mod runner;
 mod scale;
 mod silence;
@@ -125,6 +126,7 @@ const SCENARIOS: &[Scenario] = &[
     ("rbac_taken", "a right is taken from the operator and given back", |s| Box::pin(rbac_taken::run(s))),
     ("rollout", "the pod template changes: every look-up is answered, no slot changes its node", |s| Box::pin(rollout::run(s))),
     ("rooms", "pods own the slots: processes, agents and nodes die, the Deployment is rolled", |s| Box::pin(rooms::run(s))),
+    ("router_objects", "routers are created, scaled, rolled and removed; a taken name and a missing permission are reported", |s| Box::pin(router_objects::run(s))),
     ("valkey", "Valkey servers follow the slots: rolled, killed, lost with their node, all gone at once", |s| Box::pin(valkey::run(s))),
     ("valkey_moves", "Valkey with TLS and passwords as documented: keys move, a server dies meanwhile, a target is too small", |s| Box::pin(valkey::moves::run(s))),
     ("valkey_cells", "Valkey servers keep their keys through a split, transfers between the cells, and a merge", |s| Box::pin(valkey::cells::run(s))),
@@ -266,9 +268,10 @@ fn run_worker(results: &Path) -> Result<bool> {
 fn missing<'a>(name: &str, form: &'a Form) -> Option<&'a str> {
     match (name, form) {
         (name, Form::Loopback(why)) if ISOLATED.contains(&name) => Some(why),
-        ("across_cells" | "nodes_lost" | "monitoring" | "rooms" | "exclusive", _)
-            if test_cluster::python().is_none() =>
-        {
+        (
+            "across_cells" | "nodes_lost" | "monitoring" | "rooms" | "router_objects" | "exclusive",
+            _,
+        ) if test_cluster::python().is_none() => {
             Some("its pods run Python, and python3 is missing")
         }
         ("page", _) if browser::find().is_none() => {

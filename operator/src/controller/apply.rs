@@ -2,11 +2,13 @@
 
 pub mod drift;
 pub mod object;
+mod routers;
 
 use std::time::Instant;
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
+use serde_json::Value;
 use slotmesh_api::{GossipCluster, UpdateType};
 
 use crate::controller::apply::drift::Judgement;
@@ -31,6 +33,9 @@ impl Managed {
     ) -> Result<(), Stalled> {
         let agent = cluster.spec.agent.clone().unwrap_or_default();
         let uid = key.uid.to_string();
+        let router = cluster.spec.router.as_ref();
+        let mut owners = cluster.spec.owners.iter();
+        let verify_source_address = owners.any(|it| it.verify_source_address == Some(true));
         let parent = Parent {
             namespace: &key.namespace,
             name: &key.name,
@@ -44,11 +49,9 @@ impl Managed {
                 .as_ref()
                 .and_then(|it| it.valkey.as_ref()),
             lease_seconds: cluster.lease_seconds(),
-            verify_source_address: cluster
-                .spec
-                .owners
-                .iter()
-                .any(|it| it.verify_source_address == Some(true)),
+            verify_source_address,
+            load_token: build::router::load_token(&keys.seal)
+                .filter(|_| verify_source_address && router.is_some()),
         };
         let map_keys = format!("{}\n", STANDARD.encode(keys.map.public().as_bytes()));
         let join_address = context.join_addresses();
@@ -64,20 +67,46 @@ impl Managed {
         // Teams give an application and its cluster the same name, and the application has a Service of that name. So a
         // cluster with selected pods gets none of that name, and where it is taken, everything else is applied before.
         let first = build::first_service(&parent);
-        let exists = context.views.child(&key.namespace, &first).is_some();
+        let found = context.views.child(&key.namespace, &first);
+        let exists = found.is_some_and(|it| it.is_of(&key.name));
         wanted.extend(Some(first).filter(|_| cluster.spec.owners.is_none() || exists));
-        if cluster.is_paused() {
-            self.rollout.paused_before = self.left_undone(context, key, &wanted);
-        } else {
-            let name = (key.namespace.clone(), key.name.clone());
-            for child in &wanted {
-                context.health.step();
-                self.provide_child(context, key, child, &name)
+        let overrides = agent.pod_overrides.as_ref();
+        let provided = self
+            .provide_children(context, cluster, key, &wanted, overrides)
+            .await;
+        let routers = match router {
+            Some(router) => {
+                self.provide_routers(context, cluster, key, &parent, router)
                     .await
-                    .map_err(|error| refused(key, &error, child, agent.pod_overrides.as_ref()))?;
             }
+            None => self.remove_routers(context, cluster, key, &parent).await,
+        };
+        provided?;
+        agents.map_err(|error| invalid_overrides(key, "agent", &error))?;
+        routers
+    }
+
+    async fn provide_children(
+        &mut self,
+        context: &Context,
+        cluster: &GossipCluster,
+        key: &ClusterKey,
+        wanted: &[Child],
+        overrides: Option<&Value>,
+    ) -> Result<(), Stalled> {
+        if cluster.is_paused() {
+            let undone = self.left_undone(context, key, wanted);
+            self.rollout.paused_before.extend(undone);
+            return Ok(());
         }
-        agents.map_err(|error| invalid_overrides(key, &error))
+        let name = (key.namespace.clone(), key.name.clone());
+        for child in wanted {
+            context.health.step();
+            self.provide_child(context, key, child, &name)
+                .await
+                .map_err(|error| refused(key, &error, child, overrides))?;
+        }
+        Ok(())
     }
 
     async fn provide_child(

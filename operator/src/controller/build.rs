@@ -6,6 +6,8 @@ mod daemonset;
 pub mod labels;
 mod overrides;
 mod platforms;
+mod pod;
+pub mod router;
 mod valkey;
 
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::OwnerReference;
@@ -21,9 +23,13 @@ const CONFIG_MAP: Kind = ("v1", "ConfigMap", "configmaps");
 const SERVICE: Kind = ("v1", "Service", "services");
 const NETWORK_POLICY: Kind = ("networking.k8s.io/v1", "NetworkPolicy", "networkpolicies");
 const DAEMON_SET: Kind = ("apps/v1", "DaemonSet", "daemonsets");
+pub const DEPLOYMENT: Kind = ("apps/v1", "Deployment", "deployments");
+const DISRUPTION_BUDGET: Kind = ("policy/v1", "PodDisruptionBudget", "poddisruptionbudgets");
 
-/// apiVersion, kind and plural of every child except the DaemonSet.
+/// apiVersion, kind and plural of the children that every cluster has, except the DaemonSet.
 pub const KINDS: [Kind; 4] = [SERVICE_ACCOUNT, CONFIG_MAP, SERVICE, NETWORK_POLICY];
+/// The kinds that only routers need. An operator without permissions for them serves all other clusters.
+pub const ROUTER_KINDS: [Kind; 2] = [DEPLOYMENT, DISRUPTION_BUDGET];
 
 /// What the children are made from.
 #[derive(Clone, Debug)]
@@ -46,6 +52,8 @@ pub struct Parent<'a> {
     pub lease_seconds: Option<i32>,
     /// Only the owners' own addresses get leases and report load.
     pub verify_source_address: bool,
+    /// With it routers report load although addresses are verified.
+    pub load_token: Option<String>,
 }
 
 /// What agents need to trust and find the operator.
@@ -100,6 +108,12 @@ impl Child {
     pub fn is_for_older(&self, stored: &Value) -> bool {
         let older = self.for_older.as_ref();
         older.is_some_and(|older| stored.pointer(older.place) == Some(&older.value))
+    }
+
+    /// Whether this child runs the routers.
+    #[must_use]
+    pub fn is_deployment(&self) -> bool {
+        self.plural == DEPLOYMENT.2
     }
 
     /// Whether this child runs the agents.

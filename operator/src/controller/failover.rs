@@ -9,6 +9,7 @@ use crate::failover::Failover;
 use crate::interface::{CellStatus, ClusterKey};
 
 use super::Managed;
+use super::build::labels;
 use super::context::Context;
 use super::status::Stalled;
 
@@ -31,18 +32,22 @@ impl Managed {
                 key.namespace, key.name
             ),
         })?;
-        self.failover = running
-            .filter(|it| it.is_for(selector.as_ref()))
-            .or_else(|| {
-                let kubelets = context.views.kubelets.clone()?;
-                let (status, policy) = (
-                    self.cell.as_ref()?.status.clone(),
-                    self.policy.as_ref()?.subscribe(),
-                );
-                Some(Failover::start(
-                    context, key, selector, kubelets, status, policy,
-                ))
-            });
+        let routers = cluster
+            .spec
+            .router
+            .iter()
+            .map(|_| Selector::from_iter(labels::of_routers(&key.name)));
+        let selectors: Vec<Selector> = routers.chain(selector).collect();
+        self.failover = running.filter(|it| it.is_for(&selectors)).or_else(|| {
+            let kubelets = context.views.kubelets.clone()?;
+            let (status, policy) = (
+                self.cell.as_ref()?.status.clone(),
+                self.policy.as_ref()?.subscribe(),
+            );
+            Some(Failover::start(
+                context, key, selectors, kubelets, status, policy,
+            ))
+        });
         Ok(())
     }
 

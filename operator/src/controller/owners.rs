@@ -8,7 +8,7 @@ use k8s_openapi::api::core::v1::{Container, Pod, PodCondition};
 use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
 use kube::ResourceExt;
 use kube::core::{Selector, SelectorExt};
-use slotmesh_api::names::APP_NAME;
+use slotmesh_api::names::is_agent_or_router;
 use slotmesh_api::{GossipCluster, OwnerProbeSpec, OwnerProbeType, OwnersSpec};
 use slotmesh_mesh::map::{HttpProbe, OwnerProbe};
 use slotmesh_planner::{Readiness, SelectedPod, SelectedPods};
@@ -64,10 +64,7 @@ pub fn select(
     };
     for pod in pods {
         let labels = pod.labels();
-        if labels
-            .get("app.kubernetes.io/name")
-            .is_some_and(|name| name == APP_NAME)
-        {
+        if is_agent_or_router(labels) {
             continue;
         }
         let phase = pod.status.as_ref().and_then(|it| it.phase.as_deref());

@@ -10,6 +10,7 @@ mod missing_agents;
 mod owners;
 pub(super) mod pod_events;
 mod ready;
+mod routers;
 pub mod versions;
 mod write;
 
@@ -113,6 +114,8 @@ pub struct Known<'a> {
     pub selection: Option<&'a Selection>,
     /// Why `spec.serviceFailover` has no effect.
     pub failover: Option<String>,
+    /// The routers, if the spec asks for some.
+    pub routers: Option<routers::Routers>,
 }
 
 impl Known<'_> {
@@ -136,6 +139,7 @@ pub fn build(
         declared_ended: declared
             .map(|(uid, last)| format!("{uid}@{last}"))
             .collect(),
+        router: known.routers.as_ref().map(|it| it.status.clone()),
         observed_generation: generation,
         ..before.clone()
     };
@@ -289,7 +293,10 @@ fn reconciling(cluster: &GossipCluster, known: &Known<'_>) -> Holds {
                 "see kubectl -n {namespace} rollout status daemonset {set}"
             ))
         ),
-        _ => return None.into(),
+        _ => {
+            let routers = known.routers.as_ref();
+            return routers.and_then(|it| it.reconciling(cluster)).into();
+        }
     };
     Some((reasons::ROLLING_OUT, message)).into()
 }

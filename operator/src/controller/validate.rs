@@ -55,12 +55,16 @@ fn load_policy(balancing: &BalancingSpec) -> Option<LoadPolicy> {
     })
 }
 
-/// The problem of overrides that cannot be merged into the pod template.
-pub(super) fn invalid_overrides(key: &ClusterKey, error: &PodOverridesError) -> Stalled {
+/// The problem of overrides that cannot be merged into the pod template of `part`: `agent` or `router`.
+pub(super) fn invalid_overrides(
+    key: &ClusterKey,
+    part: &str,
+    error: &PodOverridesError,
+) -> Stalled {
     Stalled {
         reason: reasons::INVALID_POD_OVERRIDES,
         message: format!(
-            "{error}; the agents go on as they are; correct it: kubectl -n {} edit gossip {}",
+            "spec.{part}.{error}; the {part}s go on as they are; correct it: kubectl -n {} edit gossip {}",
             key.namespace, key.name
         ),
     }
@@ -78,7 +82,7 @@ pub(super) fn refused(
         ApplyError::Forbidden { .. } => reasons::FORBIDDEN_BY_RBAC,
         // The API server would refuse the same object again, so a person has to change it.
         ApplyError::Invalid { message, .. } => {
-            let overrides = overrides.filter(|_| child.is_daemon_set());
+            let overrides = overrides.filter(|_| child.is_daemon_set() || child.is_deployment());
             let reason = match overrides.filter(|it| may_have_set(it, message)) {
                 Some(_) => reasons::INVALID_POD_OVERRIDES,
                 None => reasons::INVALID_SPEC,

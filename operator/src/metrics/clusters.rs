@@ -33,16 +33,20 @@ struct Shown<'a> {
 }
 
 impl Shown<'_> {
+    fn has_reason(&self, reason: &str) -> i64 {
+        i64::from(self.status.conditions.iter().any(|it| it.reason == reason))
+    }
+
     fn holds(&self, kind: &str) -> i64 {
         let mut conditions = self.status.conditions.iter();
         i64::from(conditions.any(|it| it.type_ == kind && it.status == "True"))
     }
 }
 
-const GAUGES: [Gauge; 12] = [
+const GAUGES: [Gauge; 13] = [
     (
         "slotmesh_cluster_ready",
-        "1 while every slot has a live owner (condition Ready).",
+        "1 while every slot has a live owner and, with spec.router, a router is available (condition Ready).",
         |it| it.holds(types::READY),
     ),
     (
@@ -63,10 +67,12 @@ const GAUGES: [Gauge; 12] = [
     (
         "slotmesh_cluster_voters_lost",
         "1 while no pod may act, because most voters are lost (reason VotersLost).",
-        |it| {
-            let mut conditions = it.status.conditions.iter();
-            i64::from(conditions.any(|it| it.reason == reasons::VOTERS_LOST))
-        },
+        |it| it.has_reason(reasons::VOTERS_LOST),
+    ),
+    (
+        "slotmesh_cluster_no_router",
+        "1 while the cluster is not ready only because no router is available (reason NoRouter).",
+        |it| it.has_reason(reasons::NO_ROUTER),
     ),
     (
         "slotmesh_cluster_desired_members",

@@ -22,13 +22,31 @@ pub enum Cached {
 }
 
 impl Cached {
-    /// metadata.resourceVersion.
-    pub fn version(&self) -> &str {
-        let metadata = match self {
+    /// Its metadata.
+    pub fn metadata(&self) -> &ObjectMeta {
+        match self {
             Self::DaemonSet(set) => &set.metadata,
             Self::Other(object) => &object.metadata,
-        };
-        metadata.resource_version.as_deref().unwrap_or_default()
+        }
+    }
+
+    /// metadata.resourceVersion.
+    pub fn version(&self) -> &str {
+        self.metadata()
+            .resource_version
+            .as_deref()
+            .unwrap_or_default()
+    }
+
+    /// Whether it belongs to a cluster of that name. The Service `docs-router` may be that of `docs` or of `docs-router`.
+    pub fn is_of(&self, cluster: &str) -> bool {
+        cluster_of(self.metadata()).is_some_and(|(_, name)| name == cluster)
+    }
+
+    /// Whether the cluster with that UID controls it.
+    pub fn is_controlled_by(&self, uid: &str) -> bool {
+        let mut owners = self.metadata().owner_references.iter().flatten();
+        owners.any(|owner| owner.controller == Some(true) && owner.uid == uid)
     }
 
     /// The whole object.

@@ -4,6 +4,8 @@
 use kube::runtime::watcher;
 use tokio::sync::watch;
 
+use crate::controller::build::ROUTER_KINDS;
+
 /// How the first listing of a kind went.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Listing {
@@ -53,6 +55,16 @@ impl Listed {
             return tracing::debug!(kind = self.kind, namespace = self.namespace, %error, "still refused");
         }
         match &self.namespace {
+            _ if ROUTER_KINDS
+                .iter()
+                .any(|(_, _, plural)| *plural == self.kind) =>
+            {
+                tracing::info!(
+                    kind = self.kind,
+                    namespace = self.namespace,
+                    "the operator may not read these, so it runs no routers; clusters without spec.router are not affected"
+                )
+            }
             Some(namespace) => tracing::warn!(
                 kind = self.kind,
                 namespace,

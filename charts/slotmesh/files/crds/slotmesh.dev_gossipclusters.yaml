@@ -15,7 +15,9 @@ spec:
   scope: Namespaced
   versions:
   - additionalPrinterColumns:
-    - description: True when every slot has a live owner
+    - description: >-
+        True when every slot has a live owner, and a router is available if the spec
+        asks for routers
       jsonPath: .status.conditions[?(@.type=="Ready")].status
       name: Ready
       type: string
@@ -161,7 +163,7 @@ spec:
                           pattern: >-
                             ^\+?(([0-9]+(\.[0-9]*)?)|(\.[0-9]+))(([KMGTPE]i)|[numkMGTPE]|([eE](\+|-)?(([0-9]+(\.[0-9]*)?)|(\.[0-9]+))))?$
                           x-kubernetes-preserve-unknown-fields: true
-                        description: What the agent may use at most, by resource.
+                        description: What the container may use at most, by resource.
                         type: object
                       requests:
                         additionalProperties:
@@ -178,7 +180,7 @@ spec:
                           pattern: >-
                             ^\+?(([0-9]+(\.[0-9]*)?)|(\.[0-9]+))(([KMGTPE]i)|[numkMGTPE]|([eE](\+|-)?(([0-9]+(\.[0-9]*)?)|(\.[0-9]+))))?$
                           x-kubernetes-preserve-unknown-fields: true
-                        description: What a node sets aside for the agent, by resource.
+                        description: What a node sets aside for the container, by resource.
                         type: object
                     type: object
                   tolerations:
@@ -524,7 +526,7 @@ spec:
                   verifySourceAddress:
                     description: |-
                       If true, agents grant a pod's leases only to requests from its own address, and take load only from
-                      these pods. Leave it unset where addresses are translated on the way to the agents (SNAT, a service
+                      these pods and from routers. Leave it unset where addresses are translated on the way to the agents (SNAT, a service
                       mesh): there nobody would get a lease. A change restarts the agents.
                     nullable: true
                     type: boolean
@@ -568,6 +570,145 @@ spec:
                   While true the operator changes nothing: no child is applied and no new map is made. What
                   runs goes on: the mesh detects failures, and agents answer from the last map.
                 type: boolean
+              router:
+                description: |-
+                  Proxies that send each HTTP request to the pod that owns its key, so that the application needs no change. Point
+                  an Ingress or Gateway at the Service `<name>-router`, port 80. They use the agents' image and pull secrets.
+                nullable: true
+                properties:
+                  key:
+                    description: Where a request has its key. Set exactly one field.
+                    properties:
+                      cookie:
+                        description: The value of this cookie.
+                        maxLength: 256
+                        minLength: 1
+                        nullable: true
+                        type: string
+                        x-kubernetes-validations:
+                        - message: >-
+                            router.key.cookie must be the name of a cookie, such as session, without =, ;
+                            or spaces
+                          rule: self.matches("^[-A-Za-z0-9!#$%&'*+.^_`|~]+$")
+                      header:
+                        description: >-
+                          The value of this header, or of this gRPC metadata. The case of the name does
+                          not matter.
+                        maxLength: 256
+                        minLength: 1
+                        nullable: true
+                        type: string
+                        x-kubernetes-validations:
+                        - message: >-
+                            router.key.header must be the name of a header, such as x-room, without colon
+                            or spaces
+                          rule: self.matches("^[-A-Za-z0-9!#$%&'*+.^_`|~]+$")
+                        - message: "router.key.header must not begin with Slotmesh-: routers drop such headers"
+                          rule: "!self.lowerAscii().startsWith('slotmesh-')"
+                      host:
+                        description: If true, the host that the request names.
+                        nullable: true
+                        type: boolean
+                      path:
+                        description: If true, the whole path, without the query.
+                        nullable: true
+                        type: boolean
+                      pathSegment:
+                        description: "This segment of the path, counted from 1 (at most 64): 2 is `lobby` in `/rooms/lobby/messages`."
+                        format: int32
+                        maximum: 64.0
+                        minimum: 1.0
+                        nullable: true
+                        type: integer
+                      query:
+                        description: The value of this query parameter.
+                        maxLength: 256
+                        minLength: 1
+                        nullable: true
+                        type: string
+                        x-kubernetes-validations:
+                        - message: "router.key.query must be the name of a query parameter in ASCII, such as room, without ?, &, =, # or spaces"
+                          rule: self.matches('^[!-~]+$') && !self.matches('[?&=#]')
+                    type: object
+                    x-kubernetes-validations:
+                    - message: "router.key needs exactly one of header: NAME, query: NAME, cookie: NAME, pathSegment: NUMBER, path: true, host: true"
+                      rule: "[has(self.header), has(self.query), has(self.cookie), has(self.pathSegment), has(self.path) && self.path, has(self.host) && self.host].exists_one(given, given)"
+                  missingKey:
+                    default: AnyOwner
+                    description: AnyOwner sends a request without a key to any owner. Reject answers it with 400.
+                    enum:
+                    - AnyOwner
+                    - Reject
+                    type: string
+                  ownerProtocol:
+                    default: Auto
+                    description: |-
+                      Auto sends gRPC to the owners by HTTP/2, and all else by HTTP/1.1. HTTP2 is for owners that speak only
+                      HTTP/2, and also tells Gateways to use it (`appProtocol: kubernetes.io/h2c`). Neither uses TLS.
+                    enum:
+                    - Auto
+                    - HTTP2
+                    type: string
+                  podOverrides:
+                    description: |-
+                      Merged over the routers' pod template by the rules of `agent.podOverrides`. The router's container is `router`.
+                      Variables that begin with `SLOTMESH_ROUTER_` may be set too, unless they come from this spec.
+                    nullable: true
+                    type: object
+                    x-kubernetes-preserve-unknown-fields: true
+                  replicas:
+                    description: |-
+                      Number of routers (1 to 1000). If unset, the Deployment starts with 2, and the operator leaves the number to
+                      a HorizontalPodAutoscaler or `kubectl scale`.
+                    format: int32
+                    maximum: 1000.0
+                    minimum: 1.0
+                    nullable: true
+                    type: integer
+                  resources:
+                    description: |-
+                      Resources of the router's container, which uses one core at most. Unset requests 100m CPU and 64Mi of memory,
+                      with a limit of 1Gi of memory. Replaced as a whole, never merged with that.
+                    nullable: true
+                    properties:
+                      limits:
+                        additionalProperties:
+                          description: An amount of the resource, such as 20m, 0.5 or 128Mi.
+                          maxItems: 0
+                          maxProperties: 0
+                          minimum: 0.0
+                          not:
+                            enum:
+                            - true
+                            - false
+                            - []
+                            - {}
+                          pattern: >-
+                            ^\+?(([0-9]+(\.[0-9]*)?)|(\.[0-9]+))(([KMGTPE]i)|[numkMGTPE]|([eE](\+|-)?(([0-9]+(\.[0-9]*)?)|(\.[0-9]+))))?$
+                          x-kubernetes-preserve-unknown-fields: true
+                        description: What the container may use at most, by resource.
+                        type: object
+                      requests:
+                        additionalProperties:
+                          description: An amount of the resource, such as 20m, 0.5 or 128Mi.
+                          maxItems: 0
+                          maxProperties: 0
+                          minimum: 0.0
+                          not:
+                            enum:
+                            - true
+                            - false
+                            - []
+                            - {}
+                          pattern: >-
+                            ^\+?(([0-9]+(\.[0-9]*)?)|(\.[0-9]+))(([KMGTPE]i)|[numkMGTPE]|([eE](\+|-)?(([0-9]+(\.[0-9]*)?)|(\.[0-9]+))))?$
+                          x-kubernetes-preserve-unknown-fields: true
+                        description: What a node sets aside for the container, by resource.
+                        type: object
+                    type: object
+                required:
+                - key
+                type: object
               serviceFailover:
                 description: >-
                   Pods that leave their Services as soon as their node is dead. Needs the chart's
@@ -626,6 +767,10 @@ spec:
               rule: "(has(self.ownership) && has(self.ownership.mode) ? self.ownership.mode : 'Affinity') == (has(oldSelf.ownership) && has(oldSelf.ownership.mode) ? oldSelf.ownership.mode : 'Affinity')"
             - message: "ownership.leaseSeconds cannot be changed: leases of the old length would be in force; make another cluster"
               rule: "(has(self.ownership) && has(self.ownership.leaseSeconds) ? self.ownership.leaseSeconds : 3) == (has(oldSelf.ownership) && has(oldSelf.ownership.leaseSeconds) ? oldSelf.ownership.leaseSeconds : 3)"
+            - message: "router needs spec.owners: select the pods that requests go to"
+              rule: "!has(self.router) || has(self.owners)"
+            - message: "router cannot be used with owners.valkey: it speaks HTTP, and Valkey clients find the owners themselves"
+              rule: "!has(self.router) || !has(self.owners) || !has(self.owners.valkey)"
           status:
             description: What came of a `GossipCluster`. At rest, every condition but `Ready` is False.
             nullable: true
@@ -854,6 +999,26 @@ spec:
                 - moves
                 - parentEpoch
                 - slots
+                type: object
+              router:
+                description: The routers, if the spec asks for them.
+                nullable: true
+                properties:
+                  availableReplicas:
+                    description: Routers that have a map and take requests.
+                    format: int32
+                    type: integer
+                  desiredReplicas:
+                    description: Routers that the Deployment should have.
+                    format: int32
+                    type: integer
+                  service:
+                    description: Name of their Service, whose port is 80, and of their Deployment.
+                    type: string
+                required:
+                - availableReplicas
+                - desiredReplicas
+                - service
                 type: object
               servedSlots:
                 description: Slots that have an owner in the recorded map, of 16384.

@@ -5,9 +5,9 @@ use std::collections::BTreeMap;
 use k8s_openapi::api::core::v1::{Event, Pod};
 use k8s_openapi::api::networking::v1::{NetworkPolicy, NetworkPolicyPort};
 use kube::ResourceExt;
-use kube::core::{Selector, SelectorExt};
 use slotmesh_api::{GossipCluster, names};
 
+use super::policies::{Direction, isolating};
 use super::told::{Subject, place, split, told};
 use super::{count, some};
 use crate::doctor::facts::{Agent, Facts};
@@ -178,9 +178,8 @@ pub(super) fn confined(facts: &Facts, cluster: &GossipCluster) -> Option<Finding
         let trouble = trouble(pod, facts.now);
         trouble.cause.is_none() && !trouble.is_young
     })?;
-    let policies = facts.policies.iter().flatten();
-    let policies = policies.filter(|policy| policy.namespace() == pod.namespace());
-    let policies: Vec<&NetworkPolicy> = policies.filter(|policy| selects(policy, pod)).collect();
+    let policies = facts.policies.as_deref().unwrap_or_default();
+    let policies = isolating(policies, pod, Direction::Egress);
     let first = policies.first()?;
     let ports = [names::PORT_MESH, names::PORT_JOIN];
     let closed = ports
@@ -199,15 +198,6 @@ pub(super) fn confined(facts: &Facts, cluster: &GossipCluster) -> Option<Finding
         names::PORT_JOIN
     );
     Some(Finding::wrong(what, next))
-}
-
-fn selects(policy: &NetworkPolicy, pod: &Pod) -> bool {
-    let selector = policy
-        .spec
-        .as_ref()
-        .and_then(|spec| spec.pod_selector.clone());
-    let selector = Selector::try_from(selector.unwrap_or_default());
-    selector.is_ok_and(|selector| selector.matches(pod.labels()))
 }
 
 /// Whether the policy lets something out to that port, wherever it is.

@@ -126,7 +126,7 @@ fn serving<'a>(facts: &'a Facts, cluster: &GossipCluster) -> Vec<&'a Release> {
 }
 
 /// Whether an operator works for the cluster, as far as one can tell.
-fn works(facts: &Facts, cluster: &GossipCluster) -> bool {
+pub(super) fn works(facts: &Facts, cluster: &GossipCluster) -> bool {
     let serving = serving(facts, cluster);
     facts.releases.is_err() || serving.iter().any(|release| release.works(facts.now))
 }

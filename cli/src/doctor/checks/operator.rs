@@ -180,16 +180,22 @@ pub(super) fn rights(facts: &Facts) -> Check {
         return Check::left_out(NAME, UNKNOWN);
     }
     let findings = releases.iter().filter_map(|release| {
-        let lacks = match &release.lacks {
-            Ok(lacks) if lacks.is_empty() => return None,
-            Ok(lacks) => lacks,
+        let mut lacks = match &release.lacks {
+            Ok(lacks) => lacks.clone(),
             Err(failure) => return Some(failure.into()),
         };
+        let mut clusters = facts.clusters.iter().flatten();
+        let runs_routers = clusters
+            .any(|it| it.spec.router.is_some() && release.serves(crate::clusters::place(it).0));
+        lacks.retain(|right| runs_routers || !right.is_for_routers());
+        if lacks.is_empty() {
+            return None;
+        }
         let what = format!(
             "the ServiceAccount {} in {} lacks rights: {}",
             rights::account(&release.deployment),
             release.namespace(),
-            some(&rights::list(lacks))
+            some(&rights::list(&lacks))
         );
         Some(Finding::wrong(what, release.repair()))
     });

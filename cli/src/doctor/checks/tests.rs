@@ -3,6 +3,7 @@
 #![allow(clippy::unwrap_used, clippy::indexing_slicing, clippy::panic)]
 
 mod fixture;
+mod routers;
 
 use fixture::{agent, cluster_with, event, facts, finding, from_yaml, operator_pod, result};
 

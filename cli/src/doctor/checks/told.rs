@@ -28,6 +28,8 @@ pub(super) enum Subject {
     Records,
     /// The owners of the slots.
     Slots,
+    /// The routers.
+    Routers,
 }
 
 fn subject(kind: &str, reason: &str) -> Subject {
@@ -45,6 +47,7 @@ fn subject(kind: &str, reason: &str) -> Subject {
         reasons::RECORD_TAMPERED | reasons::EPOCH_REGRESSION | reasons::MAP_CONFLICT => {
             Subject::Records
         }
+        reasons::NO_ROUTER | reasons::ROUTERS_UNAVAILABLE => Subject::Routers,
         _ if matches!(kind, types::STALLED | types::RECONCILING) => Subject::Spec,
         _ => Subject::Slots,
     }

@@ -43,8 +43,32 @@ const TRIED: [&str; 12] = [
     "additionalProperties",
 ];
 /// Rules that cannot be tried with generated values: where they are, and which test tries them.
-const BY_HAND: [(&str, &str, &str, &str); 15] = [
+const BY_HAND: [(&str, &str, &str, &str); 19] = [
     // Kind, place, rule, and where it is tried.
+    (
+        "GossipCluster",
+        "/spec/router/key",
+        "x-kubernetes-validations",
+        "routers",
+    ),
+    (
+        "GossipCluster",
+        "/spec/router/key/header",
+        "x-kubernetes-validations",
+        "routers",
+    ),
+    (
+        "GossipCluster",
+        "/spec/router/key/query",
+        "x-kubernetes-validations",
+        "routers",
+    ),
+    (
+        "GossipCluster",
+        "/spec/router/key/cookie",
+        "x-kubernetes-validations",
+        "routers",
+    ),
     (
         "GossipCluster",
         "",
@@ -166,7 +190,7 @@ pub async fn try_all(
         let schema = &schema["openAPIV3Schema"];
         let mut walk = Walk {
             kind,
-            sound,
+            sound: sound.clone(),
             attempts: Vec::new(),
             by_hand: &mut by_hand,
         };
@@ -255,7 +279,7 @@ async fn replace_status(
 /// A walk through the schema of one kind.
 struct Walk<'a> {
     kind: &'a str,
-    sound: &'a Value,
+    sound: Value,
     attempts: Vec<Attempt>,
     by_hand: &'a mut BTreeSet<(&'static str, &'static str, &'static str)>,
 }
@@ -263,7 +287,10 @@ struct Walk<'a> {
 impl Walk<'_> {
     /// Attempts at the bounds of one part of the schema and of everything in it.
     fn visit(&mut self, schema: &Value, at: &str) -> Result<()> {
-        self.know(schema, at)?;
+        let before = self.sound.clone();
+        super::clusters::make_room_for(&mut self.sound, at);
+        // Both have the same type.
+        self.know(schema, &at.replace("/router/resources", "/agent/resources"))?;
         self.numbers(schema, at)?;
         self.texts(schema, at)?;
         self.lists(schema, at)?;
@@ -276,7 +303,7 @@ impl Walk<'_> {
             let at = format!("{at}/{name}");
             self.attempts.push(Attempt {
                 what: format!("{at} missing"),
-                object: with(self.sound, &at, None)?,
+                object: with(&self.sound, &at, None)?,
                 accepted: false,
             });
         }
@@ -295,6 +322,7 @@ impl Walk<'_> {
             let name = name.with_context(|| format!("the sound object has nothing in {at}"))?;
             self.visit(&schema["additionalProperties"], &format!("{at}/{name}"))?;
         }
+        self.sound = before;
         Ok(())
     }
 
@@ -320,7 +348,7 @@ impl Walk<'_> {
     fn add(&mut self, at: &str, what: &str, value: Value, accepted: bool) -> Result<()> {
         self.attempts.push(Attempt {
             what: format!("{at} {what}"),
-            object: with(self.sound, at, Some(value))?,
+            object: with(&self.sound, at, Some(value))?,
             accepted,
         });
         Ok(())

@@ -76,6 +76,7 @@ pub fn cases() -> Vec<Case> {
     cases.extend(overrides());
     cases.extend(owners());
     cases.extend(probes());
+    cases.extend(routers());
     cases
 }
 
@@ -228,7 +229,82 @@ fn probes() -> Vec<Case> {
     ]
 }
 
-/// A spec in which every field is set.
+fn routers() -> Vec<Case> {
+    let owners = json!({"selector": {"matchLabels": {"app": "docs"}}, "port": 80});
+    let of = |key: Value| json!({"owners": owners, "router": {"key": key}});
+    let one = Some("router.key needs exactly one of");
+    let header = Some("must be the name of a header");
+    let mut valkey = of(json!({"path": true}));
+    valkey["owners"]["valkey"] = json!({});
+    vec![
+        ("a header as key", of(json!({"header": "X-Room_1"})), None),
+        ("a parameter as key", of(json!({"query": "room[id]"})), None),
+        ("the path as key", of(json!({"path": true})), None),
+        (
+            "keys that are switched off",
+            of(json!({"host": true, "path": false, "header": null})),
+            None,
+        ),
+        ("no key", of(json!({})), one),
+        ("a key that is false", of(json!({"path": false})), one),
+        (
+            "two keys",
+            of(json!({"cookie": "a", "pathSegment": 1})),
+            one,
+        ),
+        (
+            "a header with a colon",
+            of(json!({"header": "x-room:"})),
+            header,
+        ),
+        (
+            "a header with a line end",
+            of(json!({"header": "x-room\n"})),
+            header,
+        ),
+        (
+            "a header of the router",
+            of(json!({"header": "SlotMesh-Slot"})),
+            Some("routers drop such headers"),
+        ),
+        (
+            "a parameter with ?",
+            of(json!({"query": "?room"})),
+            Some("must be the name of a query parameter"),
+        ),
+        (
+            "a cookie with =",
+            of(json!({"cookie": "id="})),
+            Some("must be the name of a cookie"),
+        ),
+        (
+            "a router without owners",
+            json!({"router": {"key": {"path": true}}}),
+            Some("router needs spec.owners"),
+        ),
+        (
+            "a router for Valkey",
+            valkey,
+            Some("router cannot be used with owners.valkey"),
+        ),
+    ]
+}
+
+/// Some fields exclude others. If the one at that place does, this puts it into the cluster in their stead.
+pub fn make_room_for(cluster: &mut Value, at: &str) {
+    let spec = &mut cluster["spec"];
+    if at == "/spec/router" {
+        spec["owners"]["valkey"] = Value::Null;
+        spec["router"] = json!({
+            "key": {"path": true}, "missingKey": "Reject", "ownerProtocol": "HTTP2", "replicas": 3,
+            "resources": spec["agent"]["resources"], "podOverrides": {},
+        });
+    } else if let Some(source) = at.strip_prefix("/spec/router/key/") {
+        spec["router"]["key"] = json!({source: null});
+    }
+}
+
+/// A spec in which every field is set, except those of [`make_room_for`].
 pub fn whole() -> Value {
     json!({
         "paused": false,
@@ -286,6 +362,7 @@ pub fn whole_status() -> Value {
         "owners": 3,
         "servedSlots": 16384,
         "cellCount": 1,
+        "router": {"service": "a-router", "desiredReplicas": 2, "availableReplicas": 2},
         "wireVersion": 1,
         "agentVersions": [{"version": "0.1.0", "members": 3}],
         "declaredEnded": ["00000000-0000-0000-0000-000000000001@7"],

@@ -25,7 +25,16 @@ const SERVED: Rights = &[
         "get list watch create update delete",
     ),
     ("slotmesh.dev", "gossipcells/status", "update"),
-    ("apps", "daemonsets", "get list watch create patch delete"),
+    (
+        "policy",
+        "poddisruptionbudgets",
+        "get list watch create patch delete",
+    ),
+    (
+        "apps",
+        "daemonsets deployments",
+        "get list watch create patch delete",
+    ),
     (
         "",
         "services serviceaccounts configmaps",

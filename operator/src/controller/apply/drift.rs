@@ -115,6 +115,11 @@ impl Memory {
         })
     }
 
+    /// Forgets a child that is no longer wanted.
+    pub fn forget(&mut self, child: &Child) {
+        self.children.remove(&key(child));
+    }
+
     /// Whether a child was applied.
     #[must_use]
     pub fn knows(&self, child: &Child) -> bool {

@@ -12,7 +12,7 @@ use serde_json::{Value, json};
 use slotmesh_api::names::FIELD_MANAGER;
 use thiserror::Error;
 
-use crate::controller::build::{Child, labels};
+use crate::controller::build::{Child, labels, router};
 use crate::interface::ClusterKey;
 
 const CALL_TIMEOUT: Duration = Duration::from_secs(10);
@@ -89,15 +89,17 @@ pub async fn apply(
 ) -> Result<Value, ApplyError> {
     let api = api_of(client, cluster, child);
     let parameters = PatchParams::apply(FIELD_MANAGER);
-    if let Some(found) = in_time(child, api.get_opt(&child.name)).await? {
-        let standing = standing(cluster, child, &found)?;
+    let mut live = in_time(child, api.get_opt(&child.name)).await?;
+    if let Some(found) = &live {
+        let standing = standing(cluster, child, found)?;
         if standing == Standing::Remains {
-            remove(&api, cluster, child, &found).await?;
+            remove(client, cluster, child, found).await?;
+            live = None;
         } else if let Some(ours) = ours {
             // Server-side apply never removes what another manager has added to a list, and a port whose number was
             // changed is such an addition.
             let patch = Patch::Merge(ours);
-            in_time(child, api.patch(&child.name, &parameters, &patch)).await?;
+            live = Some(in_time(child, api.patch(&child.name, &parameters, &patch)).await?);
         }
     }
     let forced = parameters.clone().force();
@@ -105,7 +107,9 @@ pub async fn apply(
         let patch = Patch::Apply(object);
         in_time(child, api.patch(&child.name, &forced, &patch)).await
     };
-    let mut stored = match (offer(&child.object).await, child.object_for_older()) {
+    let scaled = with_live_replicas(child, live.as_ref());
+    let object = scaled.as_ref().unwrap_or(&child.object);
+    let mut stored = match (offer(object).await, child.object_for_older()) {
         (Err(ApplyError::Invalid { .. }), Some(older)) => offer(&older).await?,
         (offered, _) => offered?,
     };
@@ -114,6 +118,50 @@ pub async fn apply(
         stored = in_time(child, api.patch(&child.name, &parameters, &patch)).await?;
     }
     value_of(child, stored)
+}
+
+/// A Deployment that leaves its replicas to others, with the number that it has now: without the field it could fall back
+/// to one. The resourceVersion makes the write fail if somebody has scaled it meanwhile.
+fn with_live_replicas(child: &Child, live: Option<&DynamicObject>) -> Option<Value> {
+    const REPLICAS: &str = "/spec/replicas";
+    if !child.is_deployment() || child.object.pointer(REPLICAS).is_some() {
+        return None;
+    }
+    let mut object = child.object.clone();
+    let mut replicas = json!(router::INITIAL_REPLICAS);
+    if let Some(live) = live {
+        replicas = live.data.pointer(REPLICAS)?.clone();
+        let metadata = object.get_mut("metadata")?.as_object_mut()?;
+        metadata.insert("resourceVersion".into(), live.resource_version().into());
+    }
+    let spec = object.get_mut("spec")?.as_object_mut()?;
+    spec.insert("replicas".into(), replicas);
+    Some(object)
+}
+
+/// Deletes the child with that UID, and everything that it owns.
+///
+/// # Errors
+/// If a permission is missing, or the call to the API server fails.
+pub async fn delete(
+    client: &Client,
+    cluster: &ClusterKey,
+    child: &Child,
+    uid: Option<String>,
+) -> Result<(), ApplyError> {
+    let api = api_of(client, cluster, child);
+    let parameters = DeleteParams::background().preconditions(Preconditions {
+        uid,
+        resource_version: None,
+    });
+    let call = async {
+        match api.delete(&child.name, &parameters).await {
+            // It is gone already, or another object has its name.
+            Err(kube::Error::Api(status)) if matches!(status.code, 404 | 409) => Ok(()),
+            answer => answer.map(drop),
+        }
+    };
+    in_time(child, call).await
 }
 
 /// A patch that removes the operator's merge from the managed fields. Otherwise a field would be owned twice, and would
@@ -219,20 +267,16 @@ fn is_observed(found: &DynamicObject) -> bool {
     generation.and_then(Value::as_i64) >= found.metadata.generation
 }
 
-/// Deletes exactly this object, and everything that it owns.
+/// Makes room for a child.
 async fn remove(
-    api: &Api<DynamicObject>,
+    client: &Client,
     cluster: &ClusterKey,
     child: &Child,
     found: &DynamicObject,
 ) -> Result<(), ApplyError> {
-    let parameters = DeleteParams::background().preconditions(Preconditions {
-        uid: found.uid(),
-        resource_version: None,
-    });
-    in_time(child, api.delete(&child.name, &parameters)).await?;
+    delete(client, cluster, child, found.uid()).await?;
     tracing::info!(%cluster, kind = child.kind, name = child.name, "replaced: it was left of a deleted cluster of this name");
-    match in_time(child, api.get_opt(&child.name)).await? {
+    match look(client, cluster, child).await? {
         // Somebody's finalizer still holds the object.
         Some(_) => Err(ApplyError::Leftover {
             kind: child.kind,

@@ -7,6 +7,7 @@ use slotmesh_api::{AgentResources, AgentSpec, UpdateSpec, UpdateType, names};
 use slotmesh_mesh::lease::Terms;
 
 use super::overrides::{self, PodOverridesError};
+use super::pod::{add_load_token, container_security, from_field, pod_security};
 use super::{Child, DAEMON_SET, Parent, child, labels, platforms, valkey};
 
 /// Lifetime of a projected token; the kubelet renews it.
@@ -35,6 +36,7 @@ pub fn agents(parent: &Parent<'_>) -> Result<Child, PodOverridesError> {
     {
         env.push(json!({"name": "SLOTMESH_VERIFY_SOURCE_ADDRESS", "value": "true"}));
     }
+    add_load_token(&mut template, parent);
     if let Some(valkey) = parent.valkey {
         valkey::add(&mut template, valkey);
     }
@@ -83,11 +85,7 @@ fn pod(parent: &Parent<'_>) -> Value {
         "automountServiceAccountToken": false,
         "enableServiceLinks": false,
         "terminationGracePeriodSeconds": grace_seconds(parent.lease_seconds),
-        // No user: the image names one, and OpenShift refuses all but those that it assigns.
-        "securityContext": {
-            "runAsNonRoot": true,
-            "seccompProfile": {"type": "RuntimeDefault"},
-        },
+        "securityContext": pod_security(),
         "containers": [container(parent)],
         "volumes": [
             {"name": "trust", "configMap": {"name": names::trust(parent.name)}},
@@ -130,7 +128,6 @@ fn resources(wanted: Option<&AgentResources>) -> Value {
 }
 
 fn container(parent: &Parent<'_>) -> Value {
-    let from_field = |name: &str, path: &str| json!({"name": name, "valueFrom": {"fieldRef": {"fieldPath": path}}});
     let probe = |path: &str, seconds: u32, failures: u32| {
         json!({
             "httpGet": {"path": path, "port": "http"},
@@ -162,11 +159,7 @@ fn container(parent: &Parent<'_>) -> Value {
         "startupProbe": probe("/livez", 1, 60),
         "livenessProbe": probe("/livez", 10, 3),
         "readinessProbe": probe("/readyz", 1, 3),
-        "securityContext": {
-            "allowPrivilegeEscalation": false,
-            "readOnlyRootFilesystem": true,
-            "capabilities": {"drop": ["ALL"]},
-        },
+        "securityContext": container_security(),
         "volumeMounts": [
             {"name": "trust", "mountPath": TRUST_DIR, "readOnly": true},
             {"name": "token", "mountPath": TOKEN_DIR, "readOnly": true},

@@ -39,6 +39,21 @@ pub fn selector(cluster: &str, cluster_uid: &str) -> BTreeMap<String, String> {
     .collect()
 }
 
+/// Labels of the routers' pods, and their selector. The instance label is left out: an application often has the
+/// name of its cluster, and its Services may select by that label alone.
+#[must_use]
+pub fn of_routers(cluster: &str) -> BTreeMap<String, String> {
+    [
+        ("app.kubernetes.io/name", names::ROUTER_NAME),
+        ("app.kubernetes.io/component", "router"),
+        ("app.kubernetes.io/part-of", names::PART_OF),
+        (names::LABEL_ROUTER, cluster),
+    ]
+    .into_iter()
+    .map(|(key, value)| (key.to_owned(), value.to_owned()))
+    .collect()
+}
+
 /// Labels of a Secret with keys, without the instance label. The Secret has no owner, because it is in another
 /// namespace than the cluster. So with that label, an Argo CD application with the cluster's name would take the Secret
 /// for its own and prune it.

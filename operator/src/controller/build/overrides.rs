@@ -1,5 +1,5 @@
-//! `agent.podOverrides`: merges a user's changes over the agents' pod template, and refuses those to fields that the
-//! mesh depends on.
+//! `podOverrides`: merges a user's changes over the pod template of agents or routers, and refuses those to fields that
+//! they depend on.
 
 use k8s_openapi::DeepMerge;
 use k8s_openapi::api::core::v1::PodTemplateSpec;
@@ -14,6 +14,8 @@ pub(super) const CONTAINER: &str = "agent";
 const ENV_PREFIX: &str = "SLOTMESH_";
 /// Prefix of environment variables that only set how the agent logs: users may set them.
 const ENV_OF_LOGS: &str = "SLOTMESH_LOG_";
+/// Prefix of a router's settings: users may set those that do not come from the spec.
+const ENV_OF_ROUTER: &str = "SLOTMESH_ROUTER_";
 /// Fields of a pod that users may not set, and why.
 const REFUSED_IN_POD: [(&str, &str); 7] = [
     (
@@ -29,11 +31,11 @@ const REFUSED_IN_POD: [(&str, &str); 7] = [
 ];
 const SERVICE_ACCOUNT: &str = "agents prove who they are by their own ServiceAccount's token";
 
-/// Why overrides are not merged. Each message names the path below `spec.agent`.
+/// Why overrides are not merged. Each message names the path below `spec.agent` or `spec.router`.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
 pub enum PodOverridesError {
     /// The overrides cannot be parsed.
-    #[error("spec.agent.{path} is no part of a pod template: {message}")]
+    #[error("{path} is no part of a pod template: {message}")]
     Malformed {
         /// Path of the field.
         path: String,
@@ -41,13 +43,13 @@ pub enum PodOverridesError {
         message: String,
     },
     /// A field that a pod template does not have.
-    #[error("spec.agent.{path} is not a field of a pod template (core/v1 PodTemplateSpec)")]
+    #[error("{path} is not a field of a pod template (core/v1 PodTemplateSpec)")]
     Unknown {
         /// Path of the field.
         path: String,
     },
     /// A field that the mesh depends on.
-    #[error("spec.agent.{path} must not be set: {because}")]
+    #[error("{path} must not be set: {because}")]
     Refused {
         /// Path of the field.
         path: String,
@@ -143,6 +145,8 @@ fn refuse(template: &Value, overrides: &Value, root: &str) -> Result<(), PodOver
             because: because.to_owned(),
         })
     };
+    let ours = at(template, "/spec/containers/0");
+    let program = ours["name"].as_str().unwrap_or_default();
     for (name, _) in fields(at(overrides, "/metadata")) {
         if !matches!(name.as_str(), "labels" | "annotations") {
             let path = format!("{root}.metadata.{name}");
@@ -153,7 +157,7 @@ fn refuse(template: &Value, overrides: &Value, root: &str) -> Result<(), PodOver
         let of_ours = at(template, "/metadata/labels").get(name).is_some();
         if of_ours || name.starts_with(names::LABEL_PREFIX) {
             let path = format!("{root}.metadata.labels[{name}]");
-            return refused(path, "agents are found by this label");
+            return refused(path, &format!("{program}s are found by this label"));
         }
     }
     for (name, because) in REFUSED_IN_POD {
@@ -161,6 +165,12 @@ fn refuse(template: &Value, overrides: &Value, root: &str) -> Result<(), PodOver
             .get(name)
             .is_some_and(|v| !v.is_null())
         {
+            let because = match program {
+                CONTAINER => because,
+                _ => {
+                    "routers run without privileges or permissions, where the scheduler places them"
+                }
+            };
             return refused(format!("{root}.spec.{name}"), because);
         }
     }
@@ -175,12 +185,11 @@ fn refuse(template: &Value, overrides: &Value, root: &str) -> Result<(), PodOver
         match container["name"].as_str() {
             None | Some("") => {
                 let path = format!("{path}.name");
-                let message = "it is missing; the agent's container is named agent".to_owned();
+                let message =
+                    format!("it is missing; the {program}'s container is named {program}");
                 return Err(PodOverridesError::Malformed { path, message });
             }
-            Some(CONTAINER) => {
-                refuse_in_container(at(template, "/spec/containers/0"), container, &path)?
-            }
+            Some(name) if name == program => refuse_in_container(ours, container, &path)?,
             Some(_) => {}
         }
     }
@@ -197,12 +206,15 @@ fn refuse_in_container(ours: &Value, given: &Value, path: &str) -> Result<(), Po
     for name in ["command", "args"] {
         if !is_empty(&given[name]) {
             let path = format!("{path}.{name}");
-            return refused(path, "the agent is set up by its environment");
+            return refused(path, "the program is set up by its environment");
         }
     }
     for (index, variable) in items(&given["env"]).enumerate() {
         let name = variable["name"].as_str().unwrap_or_default();
-        if name.starts_with(ENV_PREFIX) && !name.starts_with(ENV_OF_LOGS) {
+        let is_tunable = name.starts_with(ENV_OF_LOGS) || name.starts_with(ENV_OF_ROUTER);
+        if (name.starts_with(ENV_PREFIX) && !is_tunable)
+            || has(&ours["env"], "name", &variable["name"])
+        {
             let because = format!("{name} is the operator's to set");
             return refused(format!("{path}.env[{index}].name"), &because);
         }
@@ -214,7 +226,7 @@ fn refuse_in_container(ours: &Value, given: &Value, path: &str) -> Result<(), Po
             let path = format!("{path}.ports[{index}]");
             return refused(
                 path,
-                "this port is the mesh's; take another name and number",
+                "this port is SlotMesh's; take another name and number",
             );
         }
     }

@@ -19,7 +19,11 @@ pub(super) fn add_defaults(template: &mut Value) {
         },
     }});
     fill(template, metadata);
-    // The image of a container that the user added may ask for root, and would not start under `runAsNonRoot`.
+    add_user_for_sidecars(template);
+}
+
+/// The image of a container that the user added may ask for root, and would not start under `runAsNonRoot`.
+pub(super) fn add_user_for_sidecars(template: &mut Value) {
     let has = |pointer| template.pointer(pointer).is_some();
     if (has("/spec/containers/1") || has("/spec/initContainers/0")) && !has(REQUIRED_SCC) {
         let user = json!({"runAsUser": USER, "runAsGroup": USER});

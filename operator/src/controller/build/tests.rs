@@ -4,7 +4,7 @@ use std::path::Path;
 
 use super::*;
 
-fn parent(agent: &AgentSpec) -> Parent<'_> {
+pub(super) fn parent(agent: &AgentSpec) -> Parent<'_> {
     let uid = "6f1c2d3e-0000-4000-8000-000000000001";
     let owner = OwnerReference {
         api_version: "slotmesh.dev/v1alpha1".into(),
@@ -24,6 +24,7 @@ fn parent(agent: &AgentSpec) -> Parent<'_> {
         valkey: None,
         lease_seconds: None,
         verify_source_address: false,
+        load_token: None,
     }
 }
 

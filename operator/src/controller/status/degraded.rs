@@ -23,6 +23,7 @@ pub(super) fn degraded(cluster: &GossipCluster, known: &Known<'_>, now: Timestam
         of_cell(cluster, known, cell),
         failed_before(cluster, known, cell),
         missing(cluster, known, cell, now),
+        known.routers.as_ref().and_then(|it| it.degraded(cluster)),
         known
             .failover
             .clone()

@@ -17,6 +17,14 @@ pub(super) fn ready(
     known: &Known<'_>,
     status: &GossipClusterStatus,
 ) -> Holds {
+    let slots = slots_served(cluster, known, status);
+    let routers = known.routers.as_ref().filter(|_| slots.status);
+    routers
+        .and_then(|it| it.not_ready(cluster, known.stalled))
+        .unwrap_or(slots)
+}
+
+fn slots_served(cluster: &GossipCluster, known: &Known<'_>, status: &GossipClusterStatus) -> Holds {
     let Some(cell) = known.cell_at_work() else {
         return without_a_cell(cluster, known);
     };

@@ -37,6 +37,7 @@ fn known<'a>(
         unclear_capacities: NOWHERE,
         selection: None,
         failover: None,
+        routers: None,
     }
 }
 

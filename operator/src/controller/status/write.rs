@@ -7,8 +7,10 @@ use kube::api::PostParams;
 use slotmesh_api::GossipCluster;
 use slotmesh_api::names::FIELD_MANAGER_STATUS;
 
+use crate::controller::build::DEPLOYMENT;
 use crate::controller::context::Context;
 use crate::controller::queue::Name;
+use crate::controller::status::routers::Routers;
 use crate::controller::status::versions;
 use crate::controller::status::{self, Known};
 use crate::controller::{CALL_TIMEOUT, Managed, RETRY};
@@ -29,6 +31,17 @@ impl Managed {
             .cell
             .as_mut()
             .map(|cell| cell.status.borrow_and_update().clone());
+        let deployment = context.views.routers(key);
+        let applied = self.children.generation(DEPLOYMENT.2);
+        let routers = Routers::of(
+            cluster,
+            deployment.as_ref(),
+            applied,
+            jiff::Timestamp::now(),
+        );
+        if routers.as_ref().is_some_and(Routers::are_starting) {
+            self.wake_later(context, name, RETRY);
+        }
         let missing = self.missing(context, cluster, key, name, cell.as_ref());
         let by_record = self.by_record(context, key, cell.as_ref()).await;
         self.tell_of_capacities(context, cluster).await;
@@ -40,6 +53,7 @@ impl Managed {
             stalled: self.stalled.as_ref(),
             rollout: &self.rollout,
             missing: &missing,
+            routers,
             failover: cell
                 .as_ref()
                 .and_then(|cell| self.failover_problem(context, cluster, cell)),

@@ -79,6 +79,7 @@ pub fn facts() -> Facts {
         }]),
         refusals: Ok(Vec::new()),
         policies: Ok(Vec::new()),
+        routed: Ok(Vec::new()),
     }
 }
 

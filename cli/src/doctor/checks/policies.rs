@@ -1,0 +1,132 @@
+//! What NetworkPolicies allow between two pods of one namespace. A rule that may allow a connection counts as allowing
+//! it: the labels of namespaces are not read, and what an `ipBlock` means for pods depends on the CNI.
+
+use std::collections::BTreeMap;
+
+use k8s_openapi::api::core::v1::Pod;
+use k8s_openapi::api::networking::v1::{NetworkPolicy, NetworkPolicyPeer, NetworkPolicyPort};
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::LabelSelector;
+use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
+use kube::ResourceExt;
+use kube::core::{Selector, SelectorExt};
+
+/// The one label that every namespace has.
+const NAMESPACE_NAME: &str = "kubernetes.io/metadata.name";
+
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Direction {
+    Ingress,
+    Egress,
+}
+
+/// The policies that restrict a pod in that direction.
+pub(super) fn isolating<'a>(
+    policies: &'a [NetworkPolicy],
+    pod: &Pod,
+    direction: Direction,
+) -> Vec<&'a NetworkPolicy> {
+    let kind = match direction {
+        Direction::Ingress => "Ingress",
+        Direction::Egress => "Egress",
+    };
+    let isolates = |policy: &&NetworkPolicy| {
+        policy.namespace() == pod.namespace()
+            && policy.spec.as_ref().is_some_and(|spec| {
+                spec.policy_types.iter().flatten().any(|it| it == kind)
+                    && matches(spec.pod_selector.as_ref(), pod.labels())
+            })
+    };
+    policies.iter().filter(isolates).collect()
+}
+
+/// A TCP connection.
+pub(super) struct Connection<'a> {
+    pub from: &'a Pod,
+    pub to: &'a Pod,
+    pub port: i32,
+}
+
+impl Connection<'_> {
+    /// One of the policies that isolate that end of it, if none of them allows it.
+    pub(super) fn blocked_by<'a>(
+        &self,
+        policies: &'a [NetworkPolicy],
+        direction: Direction,
+    ) -> Option<&'a NetworkPolicy> {
+        let (own, other) = match direction {
+            Direction::Ingress => (self.to, self.from),
+            Direction::Egress => (self.from, self.to),
+        };
+        let allows = |peers: Option<&[NetworkPolicyPeer]>, ports: Option<&[NetworkPolicyPort]>| {
+            empty_or_any(peers, |peer| may_be(peer, other))
+                && empty_or_any(ports, |port| self.uses(port))
+        };
+        let policies = isolating(policies, own, direction);
+        let mut specs = policies.iter().flat_map(|policy| &policy.spec);
+        let is_allowed = specs.any(|spec| match direction {
+            Direction::Ingress => spec
+                .ingress
+                .iter()
+                .flatten()
+                .any(|rule| allows(rule.from.as_deref(), rule.ports.as_deref())),
+            Direction::Egress => spec
+                .egress
+                .iter()
+                .flatten()
+                .any(|rule| allows(rule.to.as_deref(), rule.ports.as_deref())),
+        });
+        policies.first().copied().filter(|_| !is_allowed)
+    }
+
+    fn uses(&self, allowed: &NetworkPolicyPort) -> bool {
+        let covers = |first: i32| (first..=allowed.end_port.unwrap_or(first)).contains(&self.port);
+        allowed.protocol.as_deref().is_none_or(|it| it == "TCP")
+            && allowed
+                .port
+                .as_ref()
+                .is_none_or(|port| port_number(self.to, port).is_some_and(covers))
+    }
+}
+
+pub(super) fn port_number(pod: &Pod, port: &IntOrString) -> Option<i32> {
+    let name = match port {
+        IntOrString::Int(number) => return Some(*number),
+        IntOrString::String(name) => name,
+    };
+    let spec = pod.spec.as_ref()?;
+    let containers = spec
+        .containers
+        .iter()
+        .chain(spec.init_containers.iter().flatten());
+    let mut ports = containers.flat_map(|it| it.ports.iter().flatten());
+    Some(
+        ports
+            .find(|it| it.name.as_ref() == Some(name))?
+            .container_port,
+    )
+}
+
+fn may_be(peer: &NetworkPolicyPeer, pod: &Pod) -> bool {
+    let mut by_name = peer.namespace_selector.clone().unwrap_or_default();
+    by_name
+        .match_labels
+        .get_or_insert_default()
+        .retain(|key, _| key == NAMESPACE_NAME);
+    by_name
+        .match_expressions
+        .get_or_insert_default()
+        .retain(|it| it.key == NAMESPACE_NAME);
+    let namespace = [(
+        NAMESPACE_NAME.to_owned(),
+        pod.namespace().unwrap_or_default(),
+    )];
+    matches(Some(&by_name), &namespace.into()) && matches(peer.pod_selector.as_ref(), pod.labels())
+}
+
+fn matches(selector: Option<&LabelSelector>, labels: &BTreeMap<String, String>) -> bool {
+    Selector::try_from(selector.cloned().unwrap_or_default()).is_ok_and(|it| it.matches(labels))
+}
+
+fn empty_or_any<T>(list: Option<&[T]>, holds: impl Fn(&T) -> bool) -> bool {
+    list.is_none_or(|list| list.is_empty() || list.iter().any(holds))
+}

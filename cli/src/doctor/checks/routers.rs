@@ -1,0 +1,104 @@
+//! Whether routers run, can reach the owners, and would outlive a node.
+
+use std::collections::BTreeSet;
+
+use kube::ResourceExt;
+use slotmesh_api::names;
+
+use super::clusters::works;
+use super::count;
+use super::policies::{Connection, Direction, isolating, port_number};
+use super::told::{Subject, place, told};
+use crate::doctor::facts::{Facts, Routed};
+use crate::doctor::pods::{is_ready, trouble};
+use crate::doctor::report::{Check, Finding};
+
+/// `None` if no cluster asks for routers.
+pub(super) fn routers(facts: &Facts) -> Option<Check> {
+    const NAME: &str = "routers";
+    let all = match &facts.routed {
+        Ok(all) if all.is_empty() => return None,
+        Ok(all) => all,
+        Err(failure) => return Some(Check::new(NAME, vec![failure.into()], "")),
+    };
+    let mut findings = Vec::new();
+    for routed in all {
+        // The operator sees only the Deployment, so a pod says more.
+        match unready(facts, routed) {
+            Some(finding) => findings.push(finding),
+            None if works(facts, &routed.cluster) => {
+                findings.extend(told(&routed.cluster, Subject::Routers, facts.now))
+            }
+            None => {}
+        }
+        findings.extend(blocked(facts, routed));
+        findings.extend(on_one_node(facts, routed));
+    }
+    findings.extend(facts.policies.as_ref().err().map(Finding::from));
+    let number = all.iter().map(|it| it.routers.len()).sum();
+    Some(Check::new(
+        NAME,
+        findings,
+        format!("{} ready", count(number, "router")),
+    ))
+}
+
+fn unready(facts: &Facts, routed: &Routed) -> Option<Finding> {
+    let pods = routed.routers.iter().filter(|pod| !is_ready(pod));
+    let troubles = pods.map(|pod| (pod, trouble(pod, facts.now)));
+    let (pod, trouble) = troubles.min_by_key(|(_, it)| (it.cause.is_none(), it.is_young))?;
+    let what = format!(
+        "{}: router {} is not ready",
+        place(&routed.cluster),
+        pod.name_any()
+    );
+    if trouble.is_young {
+        return Some(Finding::early(what));
+    }
+    let policies = facts.policies.as_deref().unwrap_or_default();
+    let cause = trouble.cause.unwrap_or_else(|| match isolating(policies, pod, Direction::Egress).first() {
+Some(policy) => format!("it may get no map: the NetworkPolicy {} must let it reach DNS, and the agents on port {}/TCP", policy.name_any(), names::PORT_HTTP),
+None => "it has no map from an agent, or its node is down".to_owned(),
+});
+    Some(Finding::wrong(format!("{what}: {cause}"), trouble.next))
+}
+
+fn blocked(facts: &Facts, routed: &Routed) -> Option<Finding> {
+    let (cluster, from) = (&routed.cluster, routed.routers.first()?);
+    let policies = facts.policies.as_deref().ok()?;
+    routed.owners.iter().find_map(|to| {
+let port = port_number(to, &cluster.spec.owners.as_ref()?.port)?;
+let connection = Connection { from, to, port };
+let mut ends = [(Direction::Ingress, "in"), (Direction::Egress, "out")].into_iter();
+let (policy, way) = ends.find_map(|(end, way)| Some((connection.blocked_by(policies, end)?.name_any(), way)))?;
+let what = format!("{}: the NetworkPolicy {policy} keeps routers from port {port} of {}", place(cluster), to.name_any());
+let next = format!("kubectl -n {} edit networkpolicy {policy}, and let pods with the label {}={} {way} to {port}/TCP", cluster.namespace()?, names::LABEL_ROUTER, cluster.name_any());
+Some(Finding::wrong(what, next))
+})
+}
+
+/// One router, or one node, is the user's choice. Agents show that there are other nodes, to users who may not list them.
+fn on_one_node(facts: &Facts, routed: &Routed) -> Option<Finding> {
+    let nodes = routed
+        .routers
+        .iter()
+        .map(|pod| pod.spec.as_ref()?.node_name.as_deref());
+    let nodes: BTreeSet<&str> = nodes.collect::<Option<_>>()?;
+    let node = nodes
+        .first()
+        .filter(|_| nodes.len() == 1 && routed.routers.len() > 1)?;
+    let cluster = (routed.cluster.namespace()?, routed.cluster.name_any());
+    let mut agents = facts.agents.iter().flatten();
+    agents.find(|it| it.cluster == cluster && it.unready.is_none() && it.node != *node)?;
+    let what = format!(
+        "{}: all {} routers run on {node}, so all requests fail if that node does",
+        place(&routed.cluster),
+        routed.routers.len()
+    );
+    let next = format!(
+        "kubectl -n {} rollout restart deployment {}",
+        cluster.0,
+        names::router(&cluster.1)
+    );
+    Some(Finding::wrong(what, next))
+}

@@ -1,0 +1,114 @@
+use super::fixture::{facts, finding, from_yaml, result};
+use crate::doctor::facts::{Facts, Routed};
+use crate::doctor::report::Outcome;
+use crate::doctor::rights::Right;
+
+fn with_routers_on(nodes: &[&str]) -> Facts {
+    let mut facts = facts();
+    let cluster = &mut facts.clusters.as_mut().unwrap()[0];
+    cluster.spec = from_yaml("{owners: {selector: {}, port: web}, router: {key: {path: true}}}");
+    let pod = |label: &str, node: &str| {
+        from_yaml(&format!(
+            "
+metadata: {{name: a, namespace: default, labels: {{{label}}}}}
+spec: {{nodeName: {node}, containers: [{{name: a, ports: [{{name: web, containerPort: 8080}}]}}]}}
+status: {{conditions: [{{type: Ready, status: 'True'}}]}}"
+        ))
+    };
+    facts.routed = Ok(vec![Routed {
+        cluster: cluster.clone(),
+        routers: nodes
+            .iter()
+            .map(|node| pod("slotmesh.dev/router: sessions", node))
+            .collect(),
+        owners: vec![pod("app: docs", "worker-1")],
+    }]);
+    facts
+}
+
+fn is_ok(facts: &Facts, check: &str) -> bool {
+    !matches!(result(facts, check), Outcome::Found(_))
+}
+
+#[test]
+fn routers_on_one_node_are_named_if_there_is_another() {
+    let (what, next) = finding(&with_routers_on(&["worker-2"; 2]), "routers");
+    assert!(what.contains("all 2 routers run on worker-2"), "{what}");
+    assert!(
+        next.ends_with("restart deployment sessions-router"),
+        "{next}"
+    );
+    for nodes in [
+        &["worker-2", "worker-3"][..],
+        &["worker-1"; 2],
+        &["worker-2"],
+    ] {
+        assert!(is_ok(&with_routers_on(nodes), "routers"), "{nodes:?}");
+    }
+}
+
+#[test]
+fn policies_between_routers_and_owners_are_evaluated_at_both_ends() {
+    for (kind, peers, other) in [
+        ("Ingress", "from", "slotmesh.dev/router: sessions"),
+        ("Egress", "to", "app: docs"),
+    ] {
+        for (rule, allows) in [
+            ("", false),
+            ("{}", true),
+            ("{PEERS: [{podSelector: {matchLabels: {OTHER}}}]}", true),
+            (
+                "{PEERS: [{podSelector: {matchLabels: {app: shop}}}]}",
+                false,
+            ),
+            (
+                "{PEERS: [{namespaceSelector: {matchLabels: {NAME: ingress}}}]}",
+                false,
+            ),
+            (
+                "{PEERS: [{namespaceSelector: {matchLabels: {NAME: default, team: a}}}]}",
+                true,
+            ),
+            ("{ports: [{port: web}]}", true),
+            ("{ports: [{port: 8000, endPort: 9000}]}", true),
+            ("{ports: [{port: 80}]}", false),
+            ("{ports: [{port: 8080, protocol: UDP}]}", false),
+        ] {
+            let rule = rule
+                .replace("PEERS", peers)
+                .replace("OTHER", other)
+                .replace("NAME", "kubernetes.io/metadata.name");
+            let policy = |rule: &str| {
+                from_yaml(&format!(
+                    "{{metadata: {{name: p, namespace: default}}, spec: {{policyTypes: [{kind}], {}: [{rule}]}}}}",
+                    kind.to_lowercase()
+                ))
+            };
+            let mut facts = with_routers_on(&["worker-1"]);
+            facts.policies = Ok(vec![policy(""), policy(&rule)]);
+            assert_eq!(is_ok(&facts, "routers"), allows, "{kind} {rule}");
+        }
+    }
+}
+
+#[test]
+fn a_router_that_cannot_start_is_named_with_its_cause() {
+    let mut facts = with_routers_on(&["worker-1"]);
+    facts.routed.as_mut().unwrap()[0].routers[0].status =
+        from_yaml("containerStatuses: [{name: router, state: {waiting: {reason: ErrImagePull}}}]");
+    assert!(finding(&facts, "routers").0.contains("ErrImagePull"));
+}
+
+#[test]
+fn permissions_for_routers_are_missed_only_where_there_are_routers() {
+    for (mut facts, is_enough) in [(facts(), true), (with_routers_on(&[]), false)] {
+        facts.releases.as_mut().unwrap()[0].lacks = Ok(vec![Right {
+            namespace: None,
+            object: None,
+            group: "apps",
+            resource: "deployments",
+            verb: "list",
+        }]);
+        assert_eq!(is_ok(&facts, "rights"), is_enough);
+    }
+}

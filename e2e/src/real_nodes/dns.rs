@@ -1,0 +1,96 @@
+//! The cluster DNS of real nodes: the IPv4 addresses of Services and nothing else (RFC 1035, section 4.1). It runs in the
+//! harness, so it outlives any node.
+
+use std::net::Ipv4Addr;
+
+use anyhow::{Context, Result};
+use futures::StreamExt;
+use k8s_openapi::api::core::v1::Service;
+use kube::runtime::reflector::{self, ObjectRef, Store};
+use kube::runtime::{WatchStreamExt, watcher};
+use kube::{Api, Client};
+use tokio::net::UdpSocket;
+use tokio::task::JoinSet;
+
+use crate::network::UPLINK_HARNESS;
+
+pub(super) const DOMAIN: &str = "cluster.local";
+const HEADER_BYTES: usize = 12;
+/// Type A of the class IN.
+const IPV4: [u8; 4] = [0, 1, 0, 1];
+const NO_SUCH_NAME: u8 = 3;
+
+/// Answers until the tasks are dropped.
+pub(super) async fn serve(client: Client) -> Result<JoinSet<()>> {
+    let socket = UdpSocket::bind((UPLINK_HARNESS, 53))
+        .await
+        .context("the port of the cluster DNS")?;
+    let (services, writer) = reflector::store();
+    let events = watcher(Api::<Service>::all(client), watcher::Config::default());
+    let mut tasks = JoinSet::new();
+    tasks.spawn(
+        events
+            .default_backoff()
+            .reflect(writer)
+            .for_each(|_| async {}),
+    );
+    tasks.spawn(async move {
+        let mut query = [0; 512];
+        while let Ok((length, pod)) = socket.recv_from(&mut query).await {
+            if let Some(answer) = query.get(..length).and_then(|it| answer(it, &services)) {
+                // A resolver asks again.
+                let _ = socket.send_to(&answer, pod).await;
+            }
+        }
+    });
+    Ok(tasks)
+}
+
+fn answer(query: &[u8], services: &Store<Service>) -> Option<Vec<u8>> {
+    let (mut labels, mut at) = (Vec::new(), HEADER_BYTES);
+    while let length @ 1.. = usize::from(*query.get(at)?) {
+        labels.push(str::from_utf8(query.get(at + 1..=at + length)?).ok()?);
+        at += 1 + length;
+    }
+    let question = query.get(HEADER_BYTES..=at + IPV4.len())?;
+    let address = address_of(&labels.join("."), services);
+    let code = if address.is_some() { 0 } else { NO_SUCH_NAME };
+    let address = address.filter(|_| question.ends_with(&IPV4));
+    // The flags of an authoritative answer, then the number of entries in each of four sections.
+    let header = [
+        0x85,
+        0x80 | code,
+        0,
+        1,
+        0,
+        address.is_some().into(),
+        0,
+        0,
+        0,
+        0,
+    ];
+    let mut answer = [query.get(..2)?, &header, question].concat();
+    if let Some(address) = address {
+        let (name_of_question, seconds, length) = ([0xc0, 12], [0, 0, 0, 5], [0, 4]);
+        answer.extend(
+            [
+                &name_of_question[..],
+                &IPV4,
+                &seconds,
+                &length,
+                &address.octets(),
+            ]
+            .concat(),
+        );
+    }
+    Some(answer)
+}
+
+fn address_of(name: &str, services: &Store<Service>) -> Option<Ipv4Addr> {
+    let (name, namespace) = name
+        .strip_suffix(DOMAIN)?
+        .strip_suffix(".svc.")?
+        .split_once('.')?;
+    let service = services.get(&ObjectRef::new(name).within(namespace))?;
+    service.spec.as_ref()?.cluster_ip.as_ref()?.parse().ok()
+}

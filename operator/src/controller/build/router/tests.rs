@@ -1,0 +1,81 @@
+#![allow(clippy::unwrap_used, clippy::indexing_slicing)]
+
+use slotmesh_api::AgentSpec;
+
+use super::super::agents;
+use super::super::tests::parent;
+use super::*;
+
+fn specs(parent: &Parent<'_>, mut router: Value) -> Result<[Value; 3], PodOverridesError> {
+    router["key"] = json!({"path": true});
+    let children = children(parent, &serde_json::from_value(router).unwrap())?;
+    Ok(children.map(|mut child| child.object["spec"].take()))
+}
+
+#[test]
+fn each_key_has_its_setting() {
+    for (key, setting) in [
+        (json!({"header": "x-room"}), "header:x-room"),
+        (json!({"query": "$(room)"}), "query:$$(room)"),
+        (json!({"cookie": "session"}), "cookie:session"),
+        (json!({"pathSegment": 2}), "pathSegment:2"),
+        (json!({"path": true}), "path"),
+        (json!({"path": false, "host": true}), "host"),
+    ] {
+        let key = serde_json::from_value(key).unwrap();
+        assert_eq!(key_setting(&key).unwrap(), setting);
+    }
+}
+
+#[test]
+fn routers_share_image_and_hardening_with_agents_but_not_their_labels() {
+    let agent = json!({"image": "own:1", "imagePullPolicy": "Always", "imagePullSecrets": [{"name": "pull"}]});
+    let agent = serde_json::from_value(agent).unwrap();
+    let [_, routers, _] = specs(&parent(&agent), json!({})).unwrap();
+    let agents = agents(&parent(&agent)).unwrap().object["spec"].take();
+    for field in [
+        "imagePullSecrets",
+        "securityContext",
+        "automountServiceAccountToken",
+        "containers/0/image",
+        "containers/0/imagePullPolicy",
+        "containers/0/securityContext",
+    ] {
+        let field = format!("/template/spec/{field}");
+        assert_eq!(
+            routers.pointer(&field).unwrap(),
+            agents.pointer(&field).unwrap()
+        );
+    }
+    for (label, value) in agents["selector"]["matchLabels"].as_object().unwrap() {
+        assert_ne!(&routers["template"]["metadata"]["labels"][label], value);
+    }
+}
+
+#[test]
+fn overrides_may_tune_a_router_but_not_contradict_the_spec() {
+    let agent = AgentSpec::default();
+    let with = |spec: Value| specs(&parent(&agent), json!({"podOverrides": {"spec": spec}}));
+    let env = |name: &str| json!({"containers": [{"name": "router", "env": [{"name": name, "value": "1"}]}]});
+    assert!(with(env("SLOTMESH_LOG_LEVEL")).is_ok());
+    assert!(with(env("SLOTMESH_ROUTER_MAX_CONNECTIONS")).is_ok());
+    for refused in [
+        env("SLOTMESH_ROUTER_KEY"),
+        env("SLOTMESH_URL"),
+        json!({"hostNetwork": true}),
+        json!({"containers": [{"name": "router", "command": ["sh"]}]}),
+    ] {
+        let message = with(refused).unwrap_err().to_string();
+        assert!(
+            message.contains("must not be set") && !message.contains("agent"),
+            "{message}"
+        );
+    }
+}
+
+#[test]
+fn the_load_token_depends_on_the_key_alone() {
+    let token = |byte| load_token(&SealKey::from_bytes([byte; 32])).unwrap();
+    assert_eq!(token(1), token(1));
+    assert_ne!(token(1), token(2));
+}

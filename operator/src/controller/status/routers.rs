@@ -1,0 +1,189 @@
+//! What the Deployment of a cluster's routers means for its status.
+
+use jiff::{SignedDuration, Timestamp};
+use k8s_openapi::api::apps::v1::Deployment;
+use slotmesh_api::conditions::reasons;
+use slotmesh_api::{GossipCluster, RouterStatus, names};
+
+use crate::controller::build::router::INITIAL_REPLICAS;
+
+use super::{Holds, Stalled, place};
+
+/// Time for a router to start, so that a scale-out does not make the cluster Degraded.
+const START: SignedDuration = SignedDuration::from_secs(30);
+
+/// The routers of a cluster that asks for some.
+#[derive(Clone, Debug)]
+pub struct Routers {
+    pub(super) status: RouterStatus,
+    exists: bool,
+    is_rolling: bool,
+    /// Routers have been missing for longer than a start takes.
+    is_overdue: bool,
+    /// Why the Deployment makes no progress, in its controller's words.
+    failure: Option<String>,
+}
+
+impl Routers {
+    /// `applied` is the generation of the Deployment at the operator's last write.
+    pub(super) fn of(
+        cluster: &GossipCluster,
+        deployment: Option<&Deployment>,
+        applied: Option<i64>,
+        now: Timestamp,
+    ) -> Option<Self> {
+        let spec = cluster.spec.router.as_ref()?;
+        let desired = deployment.and_then(|it| it.spec.as_ref()?.replicas);
+        let status = deployment
+            .and_then(|it| it.status.clone())
+            .unwrap_or_default();
+        let condition = |kind: &str, value: &str| {
+            let mut all = status.conditions.iter().flatten();
+            all.find(|it| it.type_ == kind && it.status == value)
+        };
+        let failure =
+            condition("ReplicaFailure", "True").or_else(|| condition("Progressing", "False"));
+        // With maxUnavailable 0 this is False as soon as one router is missing.
+        let since = condition("Available", "False").and_then(|it| it.last_transition_time.as_ref());
+        Some(Self {
+            status: RouterStatus {
+                service: names::router(place(cluster).1),
+                desired_replicas: desired.or(spec.replicas).unwrap_or(INITIAL_REPLICAS),
+                available_replicas: status.available_replicas.unwrap_or(0),
+            },
+            exists: deployment.is_some(),
+            is_rolling: applied > status.observed_generation
+                || status.updated_replicas.unwrap_or(0) < status.replicas.unwrap_or(0),
+            is_overdue: since.is_some_and(|since| now.duration_since(since.0) >= START),
+            failure: failure.and_then(|it| it.message.clone()),
+        })
+    }
+
+    /// Whether the status may change by time alone.
+    pub(super) fn are_starting(&self) -> bool {
+        self.exists
+            && !self.is_overdue
+            && self.status.available_replicas < self.status.desired_replicas
+    }
+
+    /// The condition Ready of a cluster whose slots are all served, if no request can reach them.
+    pub(super) fn not_ready(
+        &self,
+        cluster: &GossipCluster,
+        stalled: Option<&Stalled>,
+    ) -> Option<Holds> {
+        if self.status.available_replicas > 0 {
+            return None;
+        }
+        let why = match stalled {
+            Some(stalled) if !self.exists => {
+                format!("see the condition Stalled ({})", stalled.reason)
+            }
+            None if !self.exists && cluster.is_paused() => {
+                "none is created while spec.paused is true".to_owned()
+            }
+            _ => self.cause_and_next_step(cluster),
+        };
+        let message = format!("all slots have live owners, but no router is available; {why}");
+        Some(Holds::no(reasons::NO_ROUTER, message))
+    }
+
+    pub(super) fn degraded(&self, cluster: &GossipCluster) -> Option<(&'static str, String)> {
+        (self.is_overdue || self.failure.is_some()).then(|| {
+            let message = format!(
+                "{} of {} routers are available; {}",
+                self.status.available_replicas,
+                self.status.desired_replicas,
+                self.cause_and_next_step(cluster)
+            );
+            (reasons::ROUTERS_UNAVAILABLE, message)
+        })
+    }
+
+    pub(super) fn reconciling(&self, cluster: &GossipCluster) -> Option<(&'static str, String)> {
+        let (namespace, name) = (place(cluster).0, &self.status.service);
+        let message = format!(
+            "routers are being rolled out; see kubectl -n {namespace} rollout status deployment {name}"
+        );
+        self.is_rolling.then_some((reasons::ROLLING_OUT, message))
+    }
+
+    fn cause_and_next_step(&self, cluster: &GossipCluster) -> String {
+        let (namespace, name) = (place(cluster).0, &self.status.service);
+        if self.status.desired_replicas == 0 {
+            return format!(
+                "their Deployment is scaled to 0; next: kubectl -n {namespace} scale deployment {name} --replicas={INITIAL_REPLICAS}"
+            );
+        }
+        match &self.failure {
+            Some(failure) => {
+                format!("{failure}; next: kubectl -n {namespace} describe deployment {name}")
+            }
+            None => format!(
+                "next: kubectl -n {namespace} describe pods -l {}={}",
+                names::LABEL_ROUTER,
+                place(cluster).1
+            ),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+
+    use serde_json::{Value, json};
+
+    use super::*;
+
+    fn cluster() -> GossipCluster {
+        let spec = json!({"router": {"key": {"path": true}}});
+        GossipCluster::new("docs", serde_json::from_value(spec).unwrap())
+    }
+
+    fn routers(status: &Value, second: i64) -> Routers {
+        let deployment = json!({"spec": {"replicas": 3}, "status": status});
+        let deployment = serde_json::from_value(deployment).unwrap();
+        let now = Timestamp::from_second(second).unwrap();
+        Routers::of(&cluster(), Some(&deployment), Some(1), now).unwrap()
+    }
+
+    #[test]
+    fn a_missing_router_degrades_only_after_the_time_to_start() {
+        let missing = json!({"type": "Available", "status": "False", "lastTransitionTime": Timestamp::UNIX_EPOCH});
+        let status = json!({"availableReplicas": 2, "conditions": [missing]});
+        let (early, late) = (routers(&status, 29), routers(&status, 30));
+        assert!(early.are_starting() && early.degraded(&cluster()).is_none());
+        assert!(!late.are_starting() && late.not_ready(&cluster(), None).is_none());
+        assert!(
+            late.degraded(&cluster())
+                .unwrap()
+                .1
+                .starts_with("2 of 3 routers")
+        );
+    }
+
+    #[test]
+    fn refused_pods_are_reported_at_once() {
+        let refused =
+            json!({"type": "ReplicaFailure", "status": "True", "message": "exceeded quota"});
+        let routers = routers(&json!({"conditions": [refused]}), 0);
+        assert!(routers.degraded(&cluster()).is_some());
+        assert!(
+            routers
+                .not_ready(&cluster(), None)
+                .unwrap()
+                .message
+                .contains("exceeded quota")
+        );
+    }
+
+    #[test]
+    fn a_rollout_lasts_until_the_last_old_router_is_replaced() {
+        for (observed, updated, rolls) in [(0, 3, true), (1, 2, true), (1, 3, false)] {
+            let status =
+                json!({"observedGeneration": observed, "replicas": 3, "updatedReplicas": updated});
+            assert_eq!(routers(&status, 0).reconciling(&cluster()).is_some(), rolls);
+        }
+    }
+}
