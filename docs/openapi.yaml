@@ -241,6 +241,22 @@ components:
       properties:
         slots: {$ref: "#/components/schemas/Slots"}
         token: {$ref: "#/components/schemas/Epoch"}
+    Move:
+      type: object
+      description: How slots came to their present owners. A slot is in one move at most; in none if that is unknown or long ago.
+      required: [slots, reason]
+      properties:
+        slots: {$ref: "#/components/schemas/Slots"}
+        reason: {type: string, examples: [MembersFailed, OwnersFailed, OwnersEnded, MembersLeft, Handover, Join, Load, Rebalance]}
+        previousOwner: {$ref: "#/components/schemas/PreviousOwner"}
+    PreviousOwner:
+      type: object
+      description: The pod that had the slots before. Missing once it is dead or gone.
+      required: [name, uid, address]
+      properties:
+        name: {type: string}
+        uid: {type: string}
+        address: {$ref: "#/components/schemas/Address"}
     Lease:
       type: object
       required: [slots, token, deadlineBootTimeMilliseconds]
@@ -254,6 +270,7 @@ components:
       properties:
         owner: {$ref: "#/components/schemas/Owner"}
         held: {type: array, items: {$ref: "#/components/schemas/Held"}}
+        moves: {type: array, items: {$ref: "#/components/schemas/Move"}}
         leases: {type: array, items: {$ref: "#/components/schemas/Lease"}, description: Only for a holder. Give back what is missing since the last line.}
         bootID: {type: string, description: Do not act if /proc/sys/kernel/random/boot_id differs.}
         acknowledgeAt: {$ref: "#/components/schemas/Address", description: Missing if the agent takes no acknowledgements.}
@@ -282,6 +299,7 @@ components:
         tokens: {type: array, items: {$ref: "#/components/schemas/Held"}, description: Without them the epoch is the token of all slots.}
         directory: {type: array, items: {$ref: "#/components/schemas/OtherCell"}}
         transfers: {type: array, items: {$ref: "#/components/schemas/Transfer"}}
+        moves: {type: array, items: {$ref: "#/components/schemas/Move"}}
     MapMember:
       type: object
       required: [name, uid, incarnation, node, zone, address, failed, slots]

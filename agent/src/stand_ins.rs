@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use slotmesh_mesh::identity::{Epoch, MemberId, Uid};
-use slotmesh_mesh::map::{Map, Tokens};
+use slotmesh_mesh::map::{Map, Move, MoveReason, Tokens};
 use slotmesh_mesh::owners::{
     OwnerHealth, OwnerState, PodState, STAND_IN_TOKENS, stand_in_after, stand_ins,
 };
@@ -66,8 +66,10 @@ impl StandIns {
             before => {
                 let revision = before.as_ref().map_or(0, |before| before.revision) + 1;
                 let before = before.map_or_else(|| map.clone(), |before| before.map);
+                let mut next = with_stand_ins(map, &before, &late, revision);
+                next.moves = moves(&before, &next, &late, failed);
                 Seen {
-                    map: Arc::new(with_stand_ins(map, &before, &late, revision)),
+                    map: Arc::new(next),
                     revision,
                 }
             }
@@ -131,6 +133,32 @@ fn with_stand_ins(map: &Map, before: &Map, dead: &BTreeSet<Uid>, revision: u32) 
         ownership.tokens = tokens;
     }
     next
+}
+
+/// The moves of a map with provisional owners. Both maps list the same owners in the same order.
+fn moves(before: &Map, next: &Map, dead: &BTreeSet<Uid>, failed: &BTreeSet<MemberId>) -> Vec<Move> {
+    let owners = before.owners().zip(next.owners());
+    let lost = owners.filter_map(|((member, owner), (_, now))| {
+        let slots = owner.slots.difference(&now.slots);
+        (!slots.is_empty()).then(|| Move {
+            slots,
+            reason: match (dead.contains(&owner.uid), failed.contains(&member.id())) {
+                (true, true) => MoveReason::MembersFailed,
+                (true, false) => MoveReason::OwnersFailed,
+                (false, _) => MoveReason::Rebalance,
+            },
+            previous_owner: Some(owner.into()),
+        })
+    });
+    let mut moves: Vec<Move> = lost.collect();
+    let unmoved = next
+        .slots
+        .difference(&moves.iter().map(|it| &it.slots).collect());
+    moves.extend(before.moves_within(&unmoved));
+    for moved in &mut moves {
+        moved.previous_owner.take_if(|it| dead.contains(&it.uid));
+    }
+    moves
 }
 
 #[cfg(test)]

@@ -3,6 +3,7 @@
 
 #![allow(clippy::duplicated_attributes)] // the lint takes the columns' types for repetition
 
+mod moves;
 mod ownership;
 mod transfers;
 
@@ -10,6 +11,7 @@ use kube::{CustomResource, KubeSchema};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
+pub use moves::{CellMove, CellMoves, CellPreviousOwner};
 pub use ownership::{CellLeases, CellOwnerProbe, CellOwnership, CellToken, CellVoter};
 pub use transfers::{CellTransfer, CellTransfers};
 
@@ -101,7 +103,11 @@ pub struct GossipCellSpec {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub transfers: Option<CellTransfers>,
 
-    /// HMAC-SHA256 over the canonical map without `ownership` and `transfers`, base64; its key lies in
+    /// Why slots last moved, and from whom; unset if none did recently.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub moves: Option<CellMoves>,
+
+    /// HMAC-SHA256 over the canonical map without `ownership`, `transfers` and `moves`, base64; its key lies in
     /// the operator's namespace only.
     #[schemars(length(min = 44, max = 44))]
     pub seal: String,

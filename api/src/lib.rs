@@ -11,9 +11,10 @@ pub mod crds;
 pub mod names;
 
 pub use cell::{
-    CellDelegation, CellDirectoryEntry, CellLeases, CellMember, CellMode, CellOwner,
-    CellOwnerProbe, CellOwnership, CellProtocol, CellToken, CellTransfer, CellTransfers, CellVoter,
-    ClusterReference, GossipCell, GossipCellSpec, MEMBERS_MAX, OWNERS_PER_MEMBER_MAX,
+    CellDelegation, CellDirectoryEntry, CellLeases, CellMember, CellMode, CellMove, CellMoves,
+    CellOwner, CellOwnerProbe, CellOwnership, CellPreviousOwner, CellProtocol, CellToken,
+    CellTransfer, CellTransfers, CellVoter, ClusterReference, GossipCell, GossipCellSpec,
+    MEMBERS_MAX, OWNERS_PER_MEMBER_MAX,
 };
 pub use cluster::{
     AgentResources, AgentSpec, AgentVersion, Automation, BalancingObjective, BalancingSpec,

@@ -16,15 +16,13 @@ use std::collections::BTreeMap;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
-use crate::bounded;
-use crate::limits;
-use crate::map::{Leases, Map, MapError};
+use crate::map::{Leases, Map, MapError, moves, transfers};
 
 /// Tells sections from leases, which begin with a duration that is never zero.
 const SECTIONS_MARK: u8 = 0;
 
 macro_rules! sections {
-    ($($tag:literal: $name:ident = $field:ident, read by $read:expr;)+) => {
+    ($($tag:literal: $name:ident = $field:ident;)+) => {
         /// A field of the map that is encoded with a tag.
         #[derive(Clone, Copy, Debug, PartialEq, Eq)]
         #[repr(u8)]
@@ -37,14 +35,14 @@ macro_rules! sections {
 
             fn body(self, map: &Map) -> Option<Vec<u8>> {
                 match self {
-                    $(Self::$name => (!map.$field.is_empty()).then(|| encode(&map.$field)),)+
+                    $(Self::$name => (!map.$field.is_empty()).then(|| encode(&$field::write(map))),)+
                 }
             }
 
             fn read_into(self, map: &mut Map, body: &[u8]) -> Result<(), MapError> {
                 let mut from = postcard::Deserializer::from_bytes(body);
                 match self {
-                    $(Self::$name => map.$field = $read(&mut from).map_err(malformed)?,)+
+                    $(Self::$name => map.$field = $field::read(&mut from, map).map_err(malformed)?,)+
                 }
                 Reader(from.finalize().map_err(malformed)?).finish()
             }
@@ -52,9 +50,11 @@ macro_rules! sections {
     };
 }
 
-// Signed and sealed bytes contain the tags, so a tag never gets another meaning.
+// Signed and sealed bytes contain the tags, so a tag never gets another meaning. The module of the field's name
+// writes and reads the body.
 sections! {
-    1: Transfers = transfers, read by bounded::list::<_, _, { limits::TRANSFERS_MAX }>;
+    1: Transfers = transfers;
+    2: Moves = moves;
 }
 
 /// Encoded sections by their tags.
@@ -169,6 +169,14 @@ impl Reader<'_> {
 pub(crate) fn encode_map(map: &Map, unknown: &Sections) -> Vec<u8> {
     let ownership = map.ownership.as_ref();
     Trailer::new(ownership, map, unknown).after(version_1(map, ownership.is_some()))
+}
+
+/// The bytes that tell two maps of one epoch apart: all but the [`moves`].
+pub(crate) fn encode_identity(map: &Map, unknown: &Sections) -> Vec<u8> {
+    let ownership = map.ownership.as_ref();
+    let mut trailer = Trailer::new(ownership, map, unknown);
+    trailer.sections.0.remove(&(Section::Moves as u8));
+    trailer.after(version_1(map, ownership.is_some()))
 }
 
 /// Reads a map and its unknown sections, without checking the content.

@@ -77,6 +77,7 @@ pub fn map(count: u16) -> Map {
         members,
         delegation: Vec::new(),
         transfers: Vec::new(),
+        moves: Vec::new(),
         directory: Vec::new(),
         ownership: None,
         leases: None,

@@ -16,6 +16,8 @@ pub const CELL_ENTRIES_MAX: usize = 3;
 pub const DELEGATION_PARTS: usize = 2;
 /// Transfers in one map: one for each slot.
 pub const TRANSFERS_MAX: usize = crate::slot::SLOT_COUNT as usize;
+/// Moves in one map, each of one reason and previous owner. So many take about 200 KiB of the record.
+pub const MOVES_MAX: usize = 1024;
 /// Characters in a name, node or zone (a Kubernetes name has at most 253).
 pub const NAME_BYTES_MAX: usize = 253;
 /// Weight of an owner; 100 is usual, 0 drains it.

@@ -2,8 +2,9 @@
 
 mod cells;
 mod leases;
+pub(crate) mod moves;
 mod ownership;
-mod transfers;
+pub(crate) mod transfers;
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
@@ -20,6 +21,7 @@ use crate::slot::{Claims, Slot, SlotSet};
 
 pub use cells::{Delegation, DirectoryEntry};
 pub use leases::Leases;
+pub use moves::{Move, MoveReason, PreviousOwner};
 pub use ownership::{
     HttpProbe, OwnerProbe, OwnerSettings, Ownership, Tokens, WIRE_VERSION_WITH_OWNERSHIP,
 };
@@ -153,6 +155,9 @@ pub struct Map {
     /// Slots that this cell is giving to others, sorted by cell and owner.
     #[serde(skip)]
     pub transfers: Vec<Transfer>,
+    /// The last moves of slots that moved recently.
+    #[serde(skip)]
+    pub moves: Vec<Move>,
 }
 
 /// Why bytes, or a map, are refused.
@@ -203,7 +208,7 @@ impl MapError {
 }
 
 impl Map {
-    /// The only valid encoding of a map: the bytes that are signed and hashed.
+    /// The only valid encoding of a map: the bytes that are signed.
     #[must_use]
     pub fn canonical(&self) -> Vec<u8> {
         codec::encode_map(self, &Sections::default())
@@ -224,10 +229,10 @@ impl Map {
         Ok(map)
     }
 
-    /// SHA-256 of the canonical form.
+    /// SHA-256 of the canonical form without the moves.
     #[must_use]
     pub fn sha256(&self) -> [u8; 32] {
-        Sha256::digest(self.canonical()).into()
+        Sha256::digest(codec::encode_identity(self, &Sections::default())).into()
     }
 
     /// (era, epoch): the larger wins.
@@ -320,6 +325,7 @@ impl Map {
         ownership::validate(self)?;
         leases::validate(self)?;
         transfers::validate(self)?;
+        moves::validate(self)?;
         cells::validate(self)
     }
 

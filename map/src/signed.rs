@@ -54,12 +54,21 @@ impl SignedMap {
         let unknown = Sections::default();
         let sha256 = bounded_sha256(&map, &unknown)?;
         let signature = key.sign(DOMAIN, &[map.cluster.as_bytes(), &sha256]);
-        Ok(Self {
+        Ok(Self::new(map, unknown, sha256, signature))
+    }
+
+    /// `signed` is the hash that the signature covers.
+    fn new(map: Map, unknown: Sections, signed: [u8; 32], signature: Signature) -> Self {
+        let sha256 = match map.moves.is_empty() {
+            true => signed,
+            false => Sha256::digest(codec::encode_identity(&map, &unknown)).into(),
+        };
+        Self {
             map: Arc::new(map),
             unknown,
             sha256,
             signature,
-        })
+        }
     }
 
     /// The map.
@@ -68,7 +77,7 @@ impl SignedMap {
         &self.map
     }
 
-    /// SHA-256 of the canonical map.
+    /// SHA-256 of the canonical map without its moves.
     #[must_use]
     pub fn sha256(&self) -> &[u8; 32] {
         &self.sha256
@@ -149,12 +158,7 @@ fn verify(
         return Err(MapError::BadSignature);
     }
     map.validate()?;
-    Ok(SignedMap {
-        map: Arc::new(map),
-        unknown,
-        sha256,
-        signature,
-    })
+    Ok(SignedMap::new(map, unknown, sha256, signature))
 }
 
 /// SHA-256 of the canonical form, if that is within its limit.

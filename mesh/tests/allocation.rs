@@ -139,6 +139,7 @@ fn map(members: usize, owners: usize) -> Map {
         members: (0..members).map(member).collect(),
         delegation: Vec::new(),
         transfers: Vec::new(),
+        moves: Vec::new(),
         directory: Vec::new(),
         ownership: None,
         leases: None,

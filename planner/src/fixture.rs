@@ -63,6 +63,7 @@ pub fn map(holders: u16, idle: u16, zones: u16, run: u16) -> Map {
         members: members.collect(),
         delegation: Vec::new(),
         transfers: Vec::new(),
+        moves: Vec::new(),
         directory: Vec::new(),
         ownership: None,
         leases: None,

@@ -14,6 +14,7 @@ pub mod in_force;
 mod inventory;
 pub mod load;
 mod members;
+mod moves;
 mod owners;
 mod placement;
 pub mod plan;

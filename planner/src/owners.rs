@@ -137,6 +137,31 @@ fn judge_cell<'a>(
     JudgedCell { map, owners }
 }
 
+/// Whether a listed owner may still work on slots that it has lost, or have their state.
+pub(crate) fn is_alive(facts: &Facts<'_>, map: &Map, member: &Member, owner: &Owner) -> bool {
+    let Some(pod) = facts.inventory.selected_pod(owner.uid) else {
+        return owner.uid == member.uid && !member.failed;
+    };
+    let probe = facts.findings.of(&map.cell).probe(owner.uid);
+    let agent_is_gone =
+        member.failed && !has_just_left(facts, map, member) && !is_unheard_of(facts, map, member);
+    let (probe, state) = match pod.readiness {
+        // Many servers close their port on SIGTERM, and then finish the requests that they have.
+        _ if pod.ending => (
+            probe.filter(|it| *it != OwnerState::Refuses),
+            PodState::Terminating,
+        ),
+        Readiness::Lost => (probe, PodState::NotReady),
+        Readiness::Ready | Readiness::NotYet => (probe, PodState::Running),
+    };
+    match OwnerHealth::of(owner, agent_is_gone, probe, state) {
+        OwnerHealth::Dead => false,
+        // If it keeps its slots, the fault is taken to be elsewhere.
+        OwnerHealth::Unhealthy => !owner.slots.is_empty(),
+        OwnerHealth::Starting | OwnerHealth::Healthy | OwnerHealth::Terminating => true,
+    }
+}
+
 /// Whether the members of a cell probe its pods.
 fn is_probed(map: &Map) -> bool {
     let ownership = map.ownership.as_ref();

@@ -102,6 +102,7 @@ pub fn first_maps(parent: &Map) -> Result<Vec<Map>, MapError> {
             members: Vec::new(),
             delegation: Vec::new(),
             transfers: Vec::new(),
+            moves: parent.moves_within(&part.slots),
             directory: Vec::new(),
             ownership: parent.ownership.as_ref().map(|ownership| Ownership {
                 tokens: ownership.tokens.within(&part.slots),

@@ -1,8 +1,8 @@
 //! One round of planning, stage by stage. Each stage reads the [`Facts`] and changes the drafts of the next maps.
 //!
 //! ```text
-//!   go on with what is under way ──▶ members ──▶ owner health ──▶ shares, placement ──▶ voters ──▶ cells
-//!   (at once)                        └──────────────── when the batch of changes is complete ────────────┘
+//!   go on with what is under way ──▶ members ──▶ owner health ──▶ shares, placement ──▶ voters ──▶ moves ──▶ cells
+//!   (at once)                        └──────────────── when the batch of changes is complete ──────────────────────┘
 //! ```
 
 use std::sync::Arc;
@@ -21,6 +21,7 @@ use crate::facts::Facts;
 use crate::members::fates::{Fate, Fates};
 use crate::members::freeze::Freezes;
 use crate::members::{self, admission};
+use crate::moves::RecentMoves;
 use crate::owners::history::History;
 use crate::owners::quarantine::Quarantine;
 use crate::owners::{self, JudgedCell, Role, listing};
@@ -47,6 +48,7 @@ pub(crate) struct Stages {
     pub(crate) election: Election,
     pub(crate) sizing: Sizing,
     directories: Directories,
+    moves: RecentMoves,
 }
 
 impl Stages {
@@ -87,6 +89,7 @@ impl Stages {
         if records.are_trusted() {
             self.directories.update(facts, &mut drafts, decides);
         }
+        self.moves.update(facts, &mut drafts, decides);
         if decides && !in_transit && !self.is_frozen() {
             writes.extend(self.sizing.retire(facts, &drafts)?.map(Write::put));
         }
@@ -254,6 +257,7 @@ fn first_draft(facts: &Facts<'_>) -> Option<Draft> {
             ownership: None,
             leases: None,
             transfers: Vec::new(),
+            moves: Vec::new(),
         }))
     })
 }

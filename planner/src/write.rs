@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use slotmesh_mesh::map::{Map, MapError};
+use slotmesh_mesh::map::{Map, MapError, MoveReason};
 use slotmesh_mesh::slot::SlotSet;
 use slotmesh_mesh::time::Instant;
 use thiserror::Error;
@@ -97,22 +97,31 @@ impl Changes {
     /// What the map was made for, in a word or two.
     #[must_use]
     pub fn cause(&self) -> &'static str {
-        if !self.dead().is_empty() {
-            "MembersFailed"
+        let reason = if !self.dead().is_empty() {
+            MoveReason::MembersFailed
         } else if !self.owners_failed.is_empty() {
-            "OwnersFailed"
+            MoveReason::OwnersFailed
         } else if !self.owners_ended.is_empty() {
-            "OwnersEnded"
+            MoveReason::OwnersEnded
         } else if !self.left.is_empty() {
-            "MembersLeft"
-        } else if !self.joined.is_empty() || !self.recovered.is_empty() {
-            "Join"
-        } else if self.load_gain.is_some() {
-            "Load"
-        } else if self.moves > 0 {
-            "Rebalance"
+            MoveReason::MembersLeft
         } else {
-            "Settings"
+            self.reason_to_balance()
+        };
+        match reason {
+            MoveReason::Rebalance if self.moves == 0 => "Settings",
+            _ => reason.as_str(),
+        }
+    }
+
+    /// Why slots leave owners that stay.
+    pub(crate) fn reason_to_balance(&self) -> MoveReason {
+        if !self.joined.is_empty() || !self.recovered.is_empty() {
+            MoveReason::Join
+        } else if self.load_gain.is_some() {
+            MoveReason::Load
+        } else {
+            MoveReason::Rebalance
         }
     }
 }

@@ -14,7 +14,7 @@ use super::holding::OwnerName;
 use super::leases::{LeaseBody, boot_id};
 use super::problem::Refusal;
 use crate::snapshot::{Departed, Snapshot};
-use crate::table::cell_map::{CellMap, Held, guarantee};
+use crate::table::cell_map::{CellMap, Held, Move, guarantee};
 use crate::table::{Claim, Table};
 
 /// The owner of a key or a slot.
@@ -103,6 +103,8 @@ impl OwnerBody {
 pub(super) struct HoldingBody {
     owner: OwnerBody,
     held: Vec<Held>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    moves: Vec<Move>,
     /// Only for the holder that acts for the owner.
     #[serde(skip_serializing_if = "Option::is_none")]
     leases: Option<Vec<LeaseBody>>,
@@ -127,9 +129,11 @@ impl HoldingBody {
     ) -> Result<Self, Refusal> {
         let map = &snapshot.map;
         let (member, owner) = name.find(map)?;
+        let slots = table.not_taken(owner.uid, &owner.slots);
         Ok(Self {
             owner: OwnerBody::of(member, owner),
-            held: Held::of(map, &table.not_taken(owner.uid, &owner.slots)),
+            held: Held::of(map, &slots),
+            moves: Move::of(map, &slots),
             leases: None,
             boot_id: None,
             acknowledge_at: None,
@@ -153,7 +157,8 @@ impl HoldingBody {
     /// The part that does not change with every map.
     pub(super) fn holding(&self) -> String {
         // Encoding a plain structure cannot fail.
-        serde_json::to_string(&(&self.owner, &self.held, &self.leases)).unwrap_or_default()
+        serde_json::to_string(&(&self.owner, &self.held, &self.moves, &self.leases))
+            .unwrap_or_default()
     }
 }
 

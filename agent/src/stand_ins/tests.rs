@@ -102,3 +102,45 @@ fn slots_in_transfer_keep_their_dead_owner_and_their_token() {
         Tokens::new(vec![(7, slots)])
     );
 }
+
+#[test]
+fn provisional_moves_name_no_dead_owner_and_the_way_back_names_the_provisional_one() {
+    let mut map = Map::clone(&map(7));
+    let [living, dead] = [0, 1].map(|n| map.members[n].clone());
+    let moved = |slots: &str, reason, previous_owner| Move {
+        slots: slots.parse().unwrap(),
+        reason,
+        previous_owner,
+    };
+    map.moves = vec![
+        moved("0", MoveReason::Load, Some((&dead.owners[0]).into())),
+        moved("8000", MoveReason::Load, Some((&living.owners[0]).into())),
+    ];
+    let (map, start) = (Arc::new(map), Instant::now());
+    let late = start + Duration::from_secs(1);
+    for (reason, failed, states) in [
+        (MoveReason::MembersFailed, [dead.id()].into(), nobody()),
+        (
+            MoveReason::OwnersFailed,
+            BTreeSet::new(),
+            [(dead.uid, OwnerState::Refuses)].into(),
+        ),
+    ] {
+        let mut stand_ins = StandIns::default();
+        stand_ins.seat(start, &map, &failed, &states);
+        let seen = stand_ins.seat(late, &map, &failed, &states);
+        assert_eq!(
+            seen.map.moves,
+            [
+                moved("8000-15999", reason, None),
+                moved("0", MoveReason::Load, None)
+            ]
+        );
+        let seen = stand_ins.seat(late, &map, &BTreeSet::new(), &nobody());
+        let provisional = Some((&living.owners[0]).into());
+        assert_eq!(
+            seen.map.moves[0],
+            moved("8000-15999", MoveReason::Rebalance, provisional)
+        );
+    }
+}

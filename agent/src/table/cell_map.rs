@@ -43,6 +43,8 @@ pub(crate) struct CellMap {
     pub(crate) directory: Vec<OtherCell>,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(crate) transfers: Vec<Transfer>,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(crate) moves: Vec<Move>,
     /// Whether slots can cross cells. Known only of this agent's cell.
     #[serde(skip)]
     pub(crate) allows_transfers: bool,
@@ -114,6 +116,26 @@ pub(crate) struct Transfer {
     pub(crate) slots: SlotSet,
 }
 
+/// How slots came to their owners.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub(crate) struct Move {
+    #[serde(with = "text")]
+    pub(crate) slots: SlotSet,
+    /// Text, because another cell may run a later release.
+    reason: String,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    previous_owner: Option<PreviousOwner>,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+struct PreviousOwner {
+    name: String,
+    #[serde(with = "text")]
+    uid: Uid,
+    address: SocketAddr,
+}
+
 impl CellMap {
     pub(crate) fn of(snapshot: &Snapshot) -> Self {
         let map = &snapshot.map;
@@ -161,6 +183,7 @@ impl CellMap {
             },
             directory: map.directory.iter().map(other).collect(),
             transfers: map.transfers.iter().map(transfer).collect(),
+            moves: Move::of(map, &map.owned()),
             allows_transfers: map.protocol.wire_version >= WIRE_VERSION_WITH_TRANSFERS,
         }
     }
@@ -220,6 +243,31 @@ impl Held {
             None if slots.is_empty() => Vec::new(),
             None => vec![held((map.epoch, slots))],
         }
+    }
+}
+
+impl Move {
+    /// The moves of owned slots. What the map says of a slot in transfer is meant for its next owner.
+    pub(crate) fn of(map: &Map, slots: &SlotSet) -> Vec<Self> {
+        let moves = map.moves_within(&slots.difference(&map.outgoing()));
+        let of = |moved: map::Move| Self {
+            slots: moved.slots,
+            reason: moved.reason.as_str().to_owned(),
+            previous_owner: moved.previous_owner.map(|it| PreviousOwner {
+                name: it.name,
+                uid: it.uid,
+                address: it.address,
+            }),
+        };
+        moves.into_iter().map(of).collect()
+    }
+
+    pub(super) fn within(&self, slots: &SlotSet) -> Option<Self> {
+        let slots = self.slots.intersection(slots);
+        (!slots.is_empty()).then(|| Self {
+            slots,
+            ..self.clone()
+        })
     }
 }
 

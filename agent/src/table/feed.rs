@@ -217,7 +217,9 @@ fn settled(table: &Table, cell: &Cell, bridged: &SlotSet) -> CellMap {
         .collect();
     let mut places: BTreeMap<Uid, usize> = owners.iter().map(|it| it.uid).zip(0..).collect();
     let mut tokens: BTreeMap<Epoch, Vec<SlotSet>> = BTreeMap::new();
+    map.moves.clear();
     for other in table.cells() {
+        let mut shown = Vec::new();
         let elsewhere = Some(&other.map.cell).filter(|name| **name != map.cell);
         for claim in &other.claims {
             let slots = match elsewhere {
@@ -234,8 +236,12 @@ fn settled(table: &Table, cell: &Cell, bridged: &SlotSet) -> CellMap {
             if let Some(owner) = owners.get_mut(place) {
                 owner.slots = owner.slots.union(&slots);
             }
+            shown.extend(slots.ranges());
             tokens.entry(claim.token).or_default().push(slots);
         }
+        let shown: SlotSet = shown.into_iter().collect();
+        map.moves
+            .extend(other.map.moves.iter().filter_map(|it| it.within(&shown)));
     }
     let mut by_member: BTreeMap<&str, Vec<&SlotSet>> = BTreeMap::new();
     for owner in &owners {

@@ -56,6 +56,17 @@ impl Client {
         } else {
             let map: CellMap = serde_json::from_value(line["object"].take()).unwrap();
             let short = format!("{cell} {}", union(map.owners.iter().map(|it| &it.slots)));
+            for moved in &map.moves {
+                let named = &serde_json::to_value(moved).unwrap()["previousOwner"]["name"];
+                let held = map
+                    .tokens
+                    .iter()
+                    .find(|it| named.as_str() == Some(&it.token.to_string()));
+                assert!(
+                    moved.slots.difference(&held.unwrap().slots).is_empty(),
+                    "{moved:?} in `{short}`"
+                );
+            }
             if self
                 .maps
                 .get(&cell)
@@ -114,6 +125,20 @@ fn a_busy_giver_does_not_win_its_slots_back() {
     table.set_own(cluster.sent("a"));
     assert_eq!(client.read(&mut feed, &table, 9), ["a 100-7999"]);
     assert_eq!(owner(&table, 0), Some(address(2)));
+}
+
+#[test]
+fn a_move_comes_in_the_first_line_that_shows_the_new_owner() {
+    let mut cluster = two_cells();
+    let moved = |map: &CellMap| union(map.moves.iter().map(|it| &it.slots)).to_string();
+    cluster.give("a", "0-99", "b", 2);
+    let mut table = table_of(&cluster, "a");
+    assert_eq!(moved(table.own()), "100-7999");
+    cluster.take("a");
+    table.take(cluster.sent("b"));
+    let mut client = Client::default();
+    assert_eq!(client.read(&mut watch(), &table, 1), ["a 0-16383"]);
+    assert_eq!(moved(&client.maps["a"]), "0-16383");
 }
 
 #[test]

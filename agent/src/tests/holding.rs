@@ -1,7 +1,7 @@
 //! What one owner holds (`/v1/self`).
 
 use serde_json::json;
-use slotmesh_mesh::map::{Map, OwnerSettings, Ownership, Tokens};
+use slotmesh_mesh::map::{Map, Move, MoveReason, OwnerSettings, Ownership, Tokens, WIRE_VERSION};
 use tokio::net::TcpStream;
 
 use super::fixture::map;
@@ -79,4 +79,31 @@ async fn an_owner_is_found_by_uid_name_and_address_and_led_to_its_agent() {
     for path in ["/v1/self", "/v1/self?owner=nobody"] {
         assert_eq!(ask(&server, path).await.status, 404, "{path}");
     }
+}
+
+#[tokio::test]
+async fn an_owner_is_told_who_had_its_slots_and_when_that_pod_is_gone() {
+    let server = Server::start(patient()).await;
+    let mut map = with_tokens(8, 5);
+    map.protocol.wire_version = WIRE_VERSION;
+    let previous = map.members[1].owners[0].clone();
+    map.moves = vec![Move {
+        slots: "7000-8999".parse().unwrap(),
+        reason: MoveReason::OwnersEnded,
+        previous_owner: Some((&previous).into()),
+    }];
+    server.publish(sign(map.clone()));
+    let mut lines = ask(&server, "/v1/self?owner=sessions-agent-a&watch=true").await;
+    let named =
+        json!({"name": previous.name, "uid": previous.uid.to_string(), "address": "10.0.0.2:7402"});
+    assert_eq!(
+        lines.next().await.unwrap()["object"]["moves"],
+        json!([{"slots": "7000-7999", "reason": "OwnersEnded", "previousOwner": named}])
+    );
+    (map.epoch, map.moves[0].previous_owner) = (9, None);
+    server.publish(sign(map));
+    assert_eq!(
+        lines.next().await.unwrap()["object"]["moves"],
+        json!([{"slots": "7000-7999", "reason": "OwnersEnded"}])
+    );
 }

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use serde_json::{Value, json};
-use slotmesh_mesh::map::{DirectoryEntry, Transfer, WIRE_VERSION_WITH_TRANSFERS};
+use slotmesh_mesh::map::{DirectoryEntry, Move, MoveReason, Transfer, WIRE_VERSION_WITH_TRANSFERS};
 
 use super::fixture::snapshot;
 use super::leases::{OWNER, WATCH, ask, exclusive, watch};
@@ -148,7 +148,7 @@ async fn the_agent_reads_each_parameter() {
     }
 }
 
-/// The cell with all that is optional: it is stale, has an unhealthy owner, and gives a slot to another cell.
+/// The cell with all that is optional: it is stale, has an unhealthy owner and moves, and gives a slot to another cell.
 fn troubled(server: &Server, other: &Server) -> Snapshot {
     let mut map = (*server.shared.load_full().unwrap().map).clone();
     (map.epoch, map.leases, map.protocol) = (9, None, snapshot().map.protocol);
@@ -164,6 +164,15 @@ fn troubled(server: &Server, other: &Server) -> Snapshot {
         owner: map.cluster,
         slots: "9000".parse().unwrap(),
     }];
+    let moves = MoveReason::ALL
+        .into_iter()
+        .zip(0..)
+        .map(|(reason, slot)| Move {
+            slots: [(slot, slot)].into_iter().collect(),
+            reason,
+            previous_owner: (slot > 1).then(|| (&map.members[1].owners[0]).into()),
+        });
+    map.moves = moves.collect();
     Snapshot {
         lost_owners: [map.members[0].owners[0].uid].into(),
         ..sign(map).with_freshness(MapFreshness::Former)

@@ -32,6 +32,9 @@ pub fn cell(change: impl FnOnce(&mut Value)) -> Value {
         "delegation": [{"cell": "c-a", "slots": "0-16383", "firstMapSha256": key, "startEpoch": 11}],
         "directory": [{"cell": "c-b", "slots": "", "entries": ["10.0.0.2:7402"]}],
         "transfers": {"outgoing": [{"cell": "c-b", "owner": uid, "slots": "7"}], "seal": key},
+        "moves": {"seal": key, "recent": [
+            {"slots": "7", "reason": "Rebalance", "previousOwner": {"name": "p", "uid": uid, "address": "10.0.0.3:8080"}},
+        ]},
         "ownership": {
             "probe": {"httpPath": "/healthz", "httpPort": 8081, "periodMilliseconds": 500, "failureThreshold": 3},
             "maxUnhealthyPercent": 40, "tokens": [{"token": 9, "slots": "0-16383"}], "seal": key,

@@ -4,11 +4,11 @@
 //! 2. Take: the other cell adds the slots, with a higher token.
 //! 3. Forget: this cell drops the slots and the transfer.
 
-use serde::{Deserialize, Serialize};
+use serde::{Deserialize, Deserializer, Serialize};
 
 use crate::identity::Uid;
-use crate::limits;
 use crate::slot::{Claims, SlotSet};
+use crate::{bounded, limits};
 
 use super::{Map, MapError, inconsistent, limit, text};
 
@@ -35,6 +35,14 @@ impl Map {
             .map(|transfer| &transfer.slots)
             .collect()
     }
+}
+
+pub(crate) fn write(map: &Map) -> impl Serialize {
+    &map.transfers
+}
+
+pub(crate) fn read<'de, D: Deserializer<'de>>(from: D, _: &Map) -> Result<Vec<Transfer>, D::Error> {
+    bounded::list::<_, _, { limits::TRANSFERS_MAX }>(from)
 }
 
 /// Checks limits and order, and that the cell gives only its own slots, each once.

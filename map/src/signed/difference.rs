@@ -166,6 +166,7 @@ impl Difference {
             ownership: None,
             leases: None,
             transfers: Vec::new(),
+            moves: Vec::new(),
         };
         let (ownership, unknown) = self.trailer.read_into(&mut map)?;
         if let Some(change) = ownership {

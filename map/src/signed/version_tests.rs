@@ -5,7 +5,9 @@ use proptest::prelude::*;
 
 use super::*;
 use crate::fixture::released::{SAMPLES, decode, map_key};
-use crate::map::{Delegation, Tokens, Transfer, WIRE_VERSION_WITH_TRANSFERS};
+use crate::map::{
+    Delegation, Move, MoveReason, PreviousOwner, Tokens, Transfer, WIRE_VERSION_WITH_TRANSFERS,
+};
 
 fn sign(map: &Map) -> SignedMap {
     SignedMap::sign(map.clone(), &map_key()).unwrap()
@@ -145,6 +147,92 @@ fn contradictory_transfers_are_refused() {
         change(&mut map);
         let error = map.validate().unwrap_err().to_string();
         assert!(error.contains(expected), "{error}, not {expected}");
+    }
+}
+
+/// The next map, with moves from a dead owner, a listed one, and one of another cell.
+fn with_moves(base: &Map) -> Map {
+    let elsewhere = PreviousOwner {
+        name: "x".into(),
+        uid: Uid::from_bytes([8; 16]),
+        address: "10.0.0.8:80".parse().unwrap(),
+    };
+    let listed = base.owners().nth(1).unwrap().1;
+    let moves = [
+        ("1", MoveReason::OwnersFailed, None),
+        ("2", MoveReason::Rebalance, Some(listed.into())),
+        ("3", MoveReason::OwnersEnded, Some(elsewhere)),
+    ];
+    let moves = moves.map(|(slots, reason, previous_owner)| Move {
+        slots: slots.parse().unwrap(),
+        reason,
+        previous_owner,
+    });
+    Map {
+        epoch: 102,
+        moves: moves.into(),
+        ..base.clone()
+    }
+}
+
+#[test]
+fn moves_travel_as_a_section_that_names_listed_owners_by_their_place() {
+    for base in at_rest() {
+        let moved = with_moves(&base);
+        let section: [&[u8]; 6] = [
+            &[0, 1, 2, 41, 3],
+            &[1, 1, 1, 1, 0],
+            &[1, 2, 2, 7, 1, 1],
+            &[1, 3, 3, 2, 2, 1, b'x'],
+            &[8; 16],
+            &[0, 10, 0, 0, 8, 80],
+        ];
+        assert!(moved.canonical().ends_with(&section.concat()));
+        assert_travels(&sign(&base), &sign(&moved));
+        assert_travels(&sign(&moved), &sign(&Map { epoch: 103, ..base }));
+    }
+}
+
+/// After a rollback the operator signs the recorded map anew, without the moves that its members have.
+#[test]
+fn moves_are_signed_but_a_map_without_them_is_the_same_map() {
+    let [.., base] = at_rest();
+    let keys = [map_key().public()];
+    let [without, next] = [102, 103].map(|epoch| {
+        sign(&Map {
+            epoch,
+            ..base.clone()
+        })
+    });
+    let with = sign(&with_moves(&base));
+    assert_eq!(with.sha256(), without.sha256());
+    assert_eq!(with.map().sha256(), *without.sha256());
+    assert_eq!(
+        SignedMap::apply(&with, &next.difference_from(&without), &keys),
+        Ok(next)
+    );
+    let added = SignedMap {
+        signature: without.signature,
+        ..with
+    };
+    assert_eq!(
+        SignedMap::decode(&added.encode(), base.cluster, &keys),
+        Err(MapError::BadSignature)
+    );
+}
+
+#[test]
+fn contradictory_moves_are_refused() {
+    let changes: [fn(&mut Map); 4] = [
+        |map| map.protocol.wire_version = 2,
+        |map| map.moves[0].slots.insert_range(2, 2),
+        |map| map.moves[0].slots.insert_range(16000, 16000),
+        |map| map.moves[2].previous_owner.as_mut().unwrap().name.clear(),
+    ];
+    for change in changes {
+        let mut map = with_moves(&at_rest()[2]);
+        change(&mut map);
+        assert!(map.validate().is_err(), "{:?}", map.moves);
     }
 }
 

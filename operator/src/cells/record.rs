@@ -3,6 +3,7 @@
 //! The seals are computed over the canonical map, so they are checked after the conversion back. Whatever an editor
 //! changes in the object changes the map or makes it invalid.
 
+mod moves;
 mod ownership;
 mod transfers;
 
@@ -61,6 +62,7 @@ pub fn to_object(
         directory: map.directory.iter().map(directory_out).collect(),
         ownership: ownership::out(map, key)?,
         transfers: transfers::out(map, key),
+        moves: moves::out(map, key),
         seal: seal_out(map, Part::Core, key),
     };
     Ok(GossipCell {
@@ -125,10 +127,16 @@ pub fn reseal(
     to_object(cluster, owner, Some(&RecordVersion(version)), &map, key)
 }
 
-/// Whether the API server dropped a part of the record, because its CRD is that of an earlier release.
+/// Whether the API server dropped a part of the record, because its CRD is that of an earlier release. Moves do not count:
+/// without them it is the same map.
 #[must_use]
 pub fn is_shortened(sent: &GossipCell, stored: &GossipCell) -> bool {
-    seals(&stored.spec).count() < seals(&sent.spec).count()
+    let parts = |cell: &GossipCell| {
+        seals(&cell.spec)
+            .filter(|(part, _)| *part != moves::PART)
+            .count()
+    };
+    parts(stored) < parts(sent)
 }
 
 /// The parts that a record has, each with its seal.
@@ -141,7 +149,8 @@ fn seals(spec: &GossipCellSpec) -> impl Iterator<Item = (Part, &String)> {
         .transfers
         .as_ref()
         .map(|it| (transfers::PART, &it.seal));
-    [Some((Part::Core, &spec.seal)), ownership, transfers]
+    let moves = spec.moves.as_ref().map(|it| (moves::PART, &it.seal));
+    [Some((Part::Core, &spec.seal)), ownership, transfers, moves]
         .into_iter()
         .flatten()
 }
@@ -181,6 +190,7 @@ fn parse(name: &str, spec: &GossipCellSpec) -> Result<Map, RecordFailure> {
             .map(ownership::leases_in)
             .transpose()?,
         transfers: transfers::read(spec.transfers.as_ref())?,
+        moves: moves::read(spec.moves.as_ref())?,
     };
     map.validate()
         .map_err(|error| RecordFailure::Invalid(error.to_string()))?;

@@ -162,6 +162,7 @@ fn sample() -> GossipCell {
             members: Vec::new(),
             delegation: Vec::new(),
             transfers: None,
+            moves: None,
             directory: Vec::new(),
             ownership: None,
             seal: "0".repeat(44),

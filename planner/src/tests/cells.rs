@@ -212,3 +212,26 @@ fn lost_records_are_restored_from_memory_or_freeze_the_cluster() {
         assert!(cluster.table() == before);
     }
 }
+
+#[test]
+fn moves_go_with_their_slots_through_a_transfer_a_merge_and_a_split() {
+    for dies in [false, true] {
+        let mut cluster = Cluster::split();
+        let drained = cluster.first_cell(|pod| pod.capacity = 0);
+        for (max_members, cells) in [(8, 2), (18, 1), (8, 2)] {
+            cluster.policy.splitting.max_members = max_members;
+            cluster.run(10, dies);
+            assert_eq!(cluster.records.len(), cells);
+            for (_, owner) in drained.owners() {
+                let moves = cluster.records.values().flat_map(|map| &map.moves);
+                let from_it = moves.filter(|it| {
+                    it.previous_owner == Some(owner.into()) && it.reason.as_str() == "Rebalance"
+                });
+                assert_eq!(
+                    from_it.map(|it| &it.slots).collect::<SlotSet>(),
+                    owner.slots
+                );
+            }
+        }
+    }
+}

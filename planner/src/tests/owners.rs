@@ -1,3 +1,5 @@
+mod moves;
+
 use super::*;
 
 const PROBE: OwnerProbe = OwnerProbe {

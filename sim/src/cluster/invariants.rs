@@ -2,6 +2,7 @@
 
 mod acting;
 mod ledger;
+mod moves;
 mod recovery;
 mod rest;
 
@@ -23,6 +24,8 @@ pub enum Rule {
     OneActs,
     /// Always: a merge moves no slot from a living pod.
     MergesMoveNothing,
+    /// Always: the map that moves a slot says why, and names no other pod than its last owner. At rest: that pod lives.
+    MovesAreTruthful,
     /// While the operator is unhindered: the slots on a dead node move within 5 s after Kubernetes has lost it.
     RecoversInTime,
     /// At rest: while one healthy pod exists, each slot has a live owner that may act.

@@ -86,6 +86,7 @@ fn cell(count: u8) -> Cell {
         members,
         delegation: Vec::new(),
         transfers: Vec::new(),
+        moves: Vec::new(),
         directory: Vec::new(),
         ownership: None,
         leases: None,

@@ -5,8 +5,8 @@ use std::net::SocketAddr;
 
 use slotmesh_mesh::identity::{Keypair, Uid};
 use slotmesh_mesh::map::{
-    DirectoryEntry, Map, Member, OwnerSettings, Ownership, Tokens, Transfer,
-    WIRE_VERSION_WITH_TRANSFERS,
+    DirectoryEntry, Map, Member, Move, MoveReason, OwnerSettings, Ownership, PreviousOwner, Tokens,
+    Transfer, WIRE_VERSION_WITH_TRANSFERS,
 };
 use slotmesh_mesh::owners::STAND_IN_TOKENS;
 use slotmesh_mesh::slot::{Slot, SlotSet};
@@ -96,6 +96,18 @@ impl Cluster {
             settings: OwnerSettings::default(),
             tokens: Tokens::following(&before, &map),
         });
+        // Each slot has a move whose previous owner is called as the slot's token, so a line shows whether both belong together.
+        let tokens = map.ownership.iter().flat_map(|it| it.tokens.iter());
+        let moves = tokens.map(|(token, slots)| Move {
+            slots: slots.clone(),
+            reason: MoveReason::Rebalance,
+            previous_owner: Some(PreviousOwner {
+                name: token.to_string(),
+                uid: uid(99),
+                address: address(99),
+            }),
+        });
+        map.moves = moves.collect();
         let mut named = map.slots.clone();
         let entry = |other: &Map| {
             let slots = other.slots.difference(&named);

@@ -82,6 +82,7 @@ impl Operator {
             members: Vec::new(),
             delegation: Vec::new(),
             transfers: Vec::new(),
+            moves: Vec::new(),
             directory: Vec::new(),
             ownership: None,
             leases: None,

@@ -229,6 +229,64 @@ spec:
                 maxItems: 1000
                 type: array
                 x-kubernetes-list-type: atomic
+              moves:
+                description: Why slots last moved, and from whom; unset if none did recently.
+                nullable: true
+                properties:
+                  recent:
+                    description: The moves. No slot is in two of them.
+                    items:
+                      description: The last move of some slots.
+                      properties:
+                        previousOwner:
+                          description: That owner; unset once it is dead or gone.
+                          nullable: true
+                          properties:
+                            address:
+                              description: Address that clients were sent to, `ip:port`.
+                              maxLength: 64
+                              minLength: 3
+                              type: string
+                            name:
+                              description: Name of the pod.
+                              maxLength: 253
+                              minLength: 1
+                              type: string
+                            uid:
+                              description: UID of the pod.
+                              maxLength: 36
+                              minLength: 36
+                              type: string
+                          required:
+                          - address
+                          - name
+                          - uid
+                          type: object
+                        reason:
+                          description: Why they left their owner, such as `OwnersEnded` or `Rebalance`.
+                          maxLength: 64
+                          minLength: 1
+                          type: string
+                        slots:
+                          description: The slots, in Redis notation.
+                          maxLength: 65536
+                          type: string
+                      required:
+                      - reason
+                      - slots
+                      type: object
+                    maxItems: 1024
+                    type: array
+                    x-kubernetes-list-type: atomic
+                  seal:
+                    description: HMAC-SHA256 over the moves and the record's seal, base64.
+                    maxLength: 44
+                    minLength: 44
+                    type: string
+                required:
+                - recent
+                - seal
+                type: object
               ownership:
                 description: |-
                   What agents need to know about owners beyond their slots; unset while a member speaks only wire
@@ -398,7 +456,7 @@ spec:
                 type: object
               seal:
                 description: |-
-                  HMAC-SHA256 over the canonical map without `ownership` and `transfers`, base64; its key lies in
+                  HMAC-SHA256 over the canonical map without `ownership`, `transfers` and `moves`, base64; its key lies in
                   the operator's namespace only.
                 maxLength: 44
                 minLength: 44

@@ -9,7 +9,9 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::OwnerReference;
 use slotmesh_api::GossipCell;
 use slotmesh_map::fixture::released;
 use slotmesh_mesh::identity::{Keypair, Uid};
-use slotmesh_mesh::map::{Delegation, DirectoryEntry, Map, Member, Owner, Protocol, Transfer};
+use slotmesh_mesh::map::{
+    Delegation, DirectoryEntry, Map, Member, Move, MoveReason, Owner, Protocol, Transfer,
+};
 use slotmesh_mesh::seal::SealKey;
 use slotmesh_mesh::slot::SlotSet;
 
@@ -64,6 +66,7 @@ fn map() -> Map {
         ],
         delegation: Vec::new(),
         transfers: Vec::new(),
+        moves: Vec::new(),
         directory: Vec::new(),
         ownership: None,
         leases: None,
@@ -264,4 +267,33 @@ fn transfers_are_sealed_and_the_record_stays_valid_without_them() {
     for cell in [edited, replayed] {
         assert!(matches!(read(&cell), Err(RecordFailure::Tampered(_))));
     }
+}
+
+#[test]
+fn moves_are_sealed_and_a_record_that_lost_them_has_the_same_map() {
+    let [.., at_rest] = released::SAMPLES;
+    let mut map = Map::clone(released::decode(at_rest.map).map());
+    map.cluster = cluster().uid;
+    let moves = MoveReason::ALL
+        .into_iter()
+        .zip(0..)
+        .map(|(reason, slot)| Move {
+            slots: [(slot, slot)].into_iter().collect(),
+            reason,
+            previous_owner: map.owners().nth(slot.into()).map(|(_, it)| it.into()),
+        });
+    map.moves = moves.collect();
+    let read = |cell: &GossipCell| from_object(&cluster(), cell, &key()).map(|it| it.map);
+    let sent = object(&map);
+    assert_eq!(read(&sent).unwrap(), map);
+
+    let mut pruned = sent.clone();
+    pruned.spec.moves = None;
+    assert_eq!(read(&pruned).unwrap().sha256(), map.sha256());
+    assert!(!is_shortened(&sent, &pruned));
+
+    let mut edited = sent;
+    let first = &mut edited.spec.moves.as_mut().unwrap().recent[0];
+    first.previous_owner.as_mut().unwrap().address = "10.9.9.9:80".into();
+    assert!(matches!(read(&edited), Err(RecordFailure::Tampered(_))));
 }

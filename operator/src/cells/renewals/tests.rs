@@ -34,6 +34,7 @@ fn map(members: &[u8]) -> Map {
         members: members.iter().map(member).collect(),
         delegation: Vec::new(),
         transfers: Vec::new(),
+        moves: Vec::new(),
         directory: Vec::new(),
         ownership: None,
         leases: None,

@@ -9,7 +9,7 @@ use slotmesh_mesh::slot::{SLOT_COUNT, Slot, SlotSet};
 use slotmesh_mesh::time::Instant;
 use slotmesh_planner::Write;
 
-use super::{Rule, Violation};
+use super::{Rule, Violation, moves};
 use crate::cluster::kubernetes::Kubernetes;
 
 #[derive(Debug)]
@@ -24,6 +24,8 @@ pub(in crate::cluster) struct Ledger {
     cells: BTreeMap<String, Cell>,
     /// The last owner of each slot, and its token.
     last: Vec<(Uid, Epoch)>,
+    /// The owner of each slot before the last one.
+    previous: Vec<Uid>,
     /// Changes of owner so far.
     pub(in crate::cluster) moves: u64,
     pub(in crate::cluster) written_at: Instant,
@@ -36,6 +38,7 @@ impl Default for Ledger {
         Self {
             cells: BTreeMap::new(),
             last: vec![(Uid::NIL, 0); SLOT_COUNT.into()],
+            previous: vec![Uid::NIL; SLOT_COUNT.into()],
             moves: 0,
             written_at: Instant::ZERO,
             hindered_at: Instant::ZERO,
@@ -134,6 +137,15 @@ impl Ledger {
         let new = before
             .as_ref()
             .map_or_else(|| map.slots.clone(), |it| map.slots.difference(&it.slots));
+        let givers = self
+            .cells
+            .values()
+            .filter(|it| !it.decides.intersection(&new).is_empty());
+        let sources = givers.map(|it| &it.map).chain(&before);
+        let had_owners: SlotSet = sources
+            .flat_map(|it| holdings(it))
+            .map(|(_, slots)| slots)
+            .collect();
         self.take_over(map, &new, kubernetes)?;
         let decides = decided.union(&new);
         let before = || before.iter().map(AsRef::as_ref);
@@ -144,7 +156,8 @@ impl Ledger {
         Rule::OneOwner.demands(twice == 0, || {
             format!("{name} claims {twice} slots that another cell has taken")
         })?;
-        self.follow_tokens(map, &changed)?;
+        let moved = self.follow_tokens(map, &changed)?.intersection(&had_owners);
+        moves::check(before().next(), map, &moved, &self.previous)?;
         self.cells.insert(
             name.to_owned(),
             Cell {
@@ -198,26 +211,33 @@ impl Ledger {
         Ok(())
     }
 
-    fn follow_tokens(&mut self, map: &Map, changed: &SlotSet) -> Result<(), Violation> {
+    /// Returns the slots that have another owner than their last one.
+    fn follow_tokens(&mut self, map: &Map, changed: &SlotSet) -> Result<SlotSet, Violation> {
+        let mut moved = Vec::new();
         for (token, slots) in tokens(map).filter(|_| !changed.is_empty()) {
             let slots = slots.intersection(changed);
             for (uid, held) in holdings(map).take_while(|_| !slots.is_empty()) {
                 for (first, last) in held.intersection(&slots).ranges() {
-                    for (owner, old) in self
+                    let entries = self
                         .last
-                        .get_mut(first.into()..=last.into())
-                        .unwrap_or_default()
-                    {
+                        .iter_mut()
+                        .zip(&mut self.previous)
+                        .skip(first.into());
+                    for (slot, ((owner, old), previous)) in (first..=last).zip(entries) {
                         let moves = u64::from(*owner != uid);
                         Rule::TokensNeverFall.demands(token >= *old + moves, || {
                             format!("in {first}-{last} token {token} follows {old}")
                         })?;
                         self.moves += moves;
+                        if *owner != uid {
+                            *previous = *owner;
+                            moved.push((slot, slot));
+                        }
                         (*owner, *old) = (uid, token);
                     }
                 }
             }
         }
-        Ok(())
+        Ok(moved.into_iter().collect())
     }
 }

@@ -37,7 +37,10 @@ impl Cluster {
                     (begun, busy_at) = (self.now, self.now);
                     continue;
                 }
-                outcome = self.check_shares().and_then(|()| self.check_cells());
+                outcome = self
+                    .check_shares()
+                    .and_then(|()| self.check_cells())
+                    .and_then(|()| self.check_previous_owners());
             }
             if outcome.is_ok() || self.now >= begun + SETTLING_MAX {
                 return outcome;
@@ -125,6 +128,15 @@ impl Cluster {
             })?;
         }
         Ok(())
+    }
+
+    fn check_previous_owners(&self) -> Result<(), Violation> {
+        let moves = self.records.maps.values().flat_map(|map| &map.moves);
+        moves.flat_map(|it| &it.previous_owner).try_for_each(|it| {
+            Rule::MovesAreTruthful.demands(self.answers(it.uid), || {
+                format!("{} is dead, and still named as a previous owner", it.name)
+            })
+        })
     }
 
     fn check_cells(&self) -> Result<(), Violation> {

@@ -1,6 +1,6 @@
 //! The rules can fail: each story breaks one where the product lacks something, and none where it does not.
 
-use slotmesh_mesh::map::WIRE_VERSION_WITH_OWNERSHIP;
+use slotmesh_mesh::map::{Move, MoveReason, WIRE_VERSION_WITH_OWNERSHIP};
 
 use super::*;
 use crate::cluster::operators::Handover;
@@ -144,7 +144,7 @@ fn random_lives_find_a_flaw_by_themselves() {
 }
 
 #[test]
-fn the_ledger_refuses_a_second_owner_and_a_token_that_does_not_rise() {
+fn the_ledger_refuses_a_second_owner_a_wrong_previous_one_and_a_token_that_does_not_rise() {
     let forged = |forge: fn(&mut slotmesh_mesh::map::Map)| {
         let mut cluster = settled(Setup::new(1, 3));
         let mut map = cluster.records.maps.values().next().unwrap().clone();
@@ -162,6 +162,15 @@ fn the_ledger_refuses_a_second_owner_and_a_token_that_does_not_rise() {
     };
     assert_eq!(forged(|_| {}), None);
     assert_eq!(forged(|map| map.cell.push('x')), Some(Rule::OneOwner));
+    let misnamed = forged(|map| {
+        let previous_owner = map.owners().next().map(|(_, it)| it.into());
+        map.moves = vec![Move {
+            slots: map.owned(),
+            reason: MoveReason::Load,
+            previous_owner,
+        }];
+    });
+    assert_eq!(misnamed, Some(Rule::MovesAreTruthful));
     let swapped = forged(|map| {
         let [a, b] = map.members.first_chunk_mut().unwrap();
         std::mem::swap(

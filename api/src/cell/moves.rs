@@ -1,0 +1,47 @@
+//! What a record says about the last moves of its slots, once all members speak wire version 3.
+
+use kube::KubeSchema;
+use serde::{Deserialize, Serialize};
+
+/// Why slots last left an owner, and who that was. Applications use it to let state follow its keys.
+#[derive(KubeSchema, Serialize, Deserialize, Clone, Debug, PartialEq, Eq)]
+#[serde(rename_all = "camelCase")]
+pub struct CellMoves {
+    /// The moves. No slot is in two of them.
+    #[schemars(length(max = 1024))]
+    #[x_kube(merge_strategy = ListMerge::Atomic)]
+    pub recent: Vec<CellMove>,
+    /// HMAC-SHA256 over the moves and the record's seal, base64.
+    #[schemars(length(min = 44, max = 44))]
+    pub seal: String,
+}
+
+/// The last move of some slots.
+#[derive(KubeSchema, Serialize, Deserialize, Clone, Debug, PartialEq, Eq)]
+#[serde(rename_all = "camelCase")]
+pub struct CellMove {
+    /// The slots, in Redis notation.
+    #[schemars(length(max = 65536))]
+    pub slots: String,
+    /// Why they left their owner, such as `OwnersEnded` or `Rebalance`.
+    #[schemars(length(min = 1, max = 64))]
+    pub reason: String,
+    /// That owner; unset once it is dead or gone.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub previous_owner: Option<CellPreviousOwner>,
+}
+
+/// A pod that had slots, in this cell or another one.
+#[derive(KubeSchema, Serialize, Deserialize, Clone, Debug, PartialEq, Eq)]
+#[serde(rename_all = "camelCase")]
+pub struct CellPreviousOwner {
+    /// Name of the pod.
+    #[schemars(length(min = 1, max = 253))]
+    pub name: String,
+    /// UID of the pod.
+    #[schemars(length(min = 36, max = 36))]
+    pub uid: String,
+    /// Address that clients were sent to, `ip:port`.
+    #[schemars(length(min = 3, max = 64))]
+    pub address: String,
+}

@@ -1,0 +1,195 @@
+//! Why slots last left an owner, and who that was. With it state can follow its keys.
+//!
+//! Moves are advice: they decide nothing. They are signed and sealed, but no part of a map's hash. So an operator or a
+//! CRD that drops them from the record does not make a second map of the same epoch.
+
+use std::collections::BTreeMap;
+use std::net::SocketAddr;
+
+use serde::de::Error;
+use serde::{Deserialize, Deserializer, Serialize};
+
+use crate::identity::Uid;
+use crate::slot::{Claims, SlotSet};
+use crate::{bounded, limits};
+
+use super::{Map, MapError, Owner, WIRE_VERSION_WITH_TRANSFERS, inconsistent, limit, text};
+
+/// The last move of some slots. For slots that are in a transfer or have no owner, it is not complete yet.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Move {
+    /// The slots.
+    pub slots: SlotSet,
+    /// Why they left their owner.
+    pub reason: MoveReason,
+    /// That owner, while it is alive. It may be in another cell.
+    pub previous_owner: Option<PreviousOwner>,
+}
+
+/// Why slots move. The wire has the place in this list, so another reason needs a higher wire version.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub enum MoveReason {
+    /// The owner's node failed, or the agent that was the owner.
+    MembersFailed,
+    /// The pod failed.
+    OwnersFailed,
+    /// The pod terminates.
+    OwnersEnded,
+    /// The agent that was the owner left.
+    MembersLeft,
+    /// An agent's successor on the same node took over.
+    Handover,
+    /// Shares were evened out as a member joined.
+    Join,
+    /// Load was evened out.
+    Load,
+    /// Shares were evened out, as for a new pod or a drain.
+    Rebalance,
+}
+
+/// A pod that had slots.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct PreviousOwner {
+    /// Name of the pod.
+    pub name: String,
+    /// UID of the pod.
+    pub uid: Uid,
+    /// The address that clients were given.
+    pub address: SocketAddr,
+}
+
+impl MoveReason {
+    /// All of them.
+    pub const ALL: [Self; 8] = [
+        Self::MembersFailed,
+        Self::OwnersFailed,
+        Self::OwnersEnded,
+        Self::MembersLeft,
+        Self::Handover,
+        Self::Join,
+        Self::Load,
+        Self::Rebalance,
+    ];
+
+    /// Its word in records, answers and metrics.
+    #[must_use]
+    pub fn as_str(self) -> &'static str {
+        match self {
+            Self::MembersFailed => "MembersFailed",
+            Self::OwnersFailed => "OwnersFailed",
+            Self::OwnersEnded => "OwnersEnded",
+            Self::MembersLeft => "MembersLeft",
+            Self::Handover => "Handover",
+            Self::Join => "Join",
+            Self::Load => "Load",
+            Self::Rebalance => "Rebalance",
+        }
+    }
+}
+
+impl From<&Owner> for PreviousOwner {
+    fn from(owner: &Owner) -> Self {
+        Self {
+            name: owner.name.clone(),
+            uid: owner.uid,
+            address: owner.address,
+        }
+    }
+}
+
+impl Map {
+    /// The moves of some slots.
+    #[must_use]
+    pub fn moves_within(&self, slots: &SlotSet) -> Vec<Move> {
+        let within = |all: &Move| {
+            let slots = all.slots.intersection(slots);
+            (!slots.is_empty()).then(|| Move {
+                slots,
+                reason: all.reason,
+                previous_owner: all.previous_owner.clone(),
+            })
+        };
+        self.moves.iter().filter_map(within).collect()
+    }
+}
+
+/// A previous owner on the wire. Each difference carries all moves, so an owner that the map lists is not spelt out.
+#[derive(Serialize, Deserialize)]
+enum Reference {
+    Nobody,
+    /// Its place among the owners of the map.
+    Listed(usize),
+    Elsewhere(PreviousOwner),
+}
+
+pub(crate) fn write(map: &Map) -> impl Serialize {
+    let owners = map.owners().map(|(_, owner)| owner).enumerate();
+    let listed: BTreeMap<Uid, _> = owners.map(|(place, it)| (it.uid, (place, it))).collect();
+    let reference = |previous: &PreviousOwner| match listed.get(&previous.uid) {
+        Some((place, it)) if (&it.name, it.address) == (&previous.name, previous.address) => {
+            Reference::Listed(*place)
+        }
+        _ => Reference::Elsewhere(previous.clone()),
+    };
+    let moves = map.moves.iter().map(|it| {
+        let previous = it.previous_owner.as_ref();
+        (
+            &it.slots,
+            it.reason,
+            previous.map_or(Reference::Nobody, reference),
+        )
+    });
+    moves.collect::<Vec<_>>()
+}
+
+pub(crate) fn read<'de, D: Deserializer<'de>>(from: D, map: &Map) -> Result<Vec<Move>, D::Error> {
+    let listed: Vec<&Owner> = map.owners().map(|(_, owner)| owner).collect();
+    let resolve = |(slots, reason, reference)| {
+        let previous_owner = match reference {
+            Reference::Nobody => None,
+            Reference::Elsewhere(previous) => Some(previous),
+            Reference::Listed(place) => {
+                // The map is not checked yet, and each reference copies the name.
+                let owner = listed
+                    .get(place)
+                    .filter(|it| it.name.len() <= limits::NAME_BYTES_MAX);
+                Some((*owner.ok_or_else(|| D::Error::custom("no such owner"))?).into())
+            }
+        };
+        Ok(Move {
+            slots,
+            reason,
+            previous_owner,
+        })
+    };
+    let moves = bounded::list::<_, _, { limits::MOVES_MAX }>(from)?;
+    moves.into_iter().map(resolve).collect()
+}
+
+/// Checks limits, and that moves are about the cell's own slots, each once.
+pub(super) fn validate(map: &Map) -> Result<(), MapError> {
+    if map.moves.is_empty() {
+        return Ok(());
+    }
+    if map.protocol.wire_version < WIRE_VERSION_WITH_TRANSFERS || map.ownership.is_none() {
+        return Err(inconsistent(
+            "moves need wire version 3, and tokens",
+            &map.cell,
+        ));
+    }
+    limit("moves", map.moves.len(), limits::MOVES_MAX)?;
+    let mut named = Claims::new();
+    named.claim(&SlotSet::full().difference(&map.slots));
+    for moved in &map.moves {
+        if let Some(previous) = &moved.previous_owner {
+            text("a previous owner's name", &previous.name)?;
+        }
+        if !named.claim(&moved.slots) {
+            return Err(inconsistent(
+                "a move names a slot of another move or cell",
+                &map.cell,
+            ));
+        }
+    }
+    Ok(())
+}

@@ -1,0 +1,54 @@
+//! The part of a record that says why slots last moved, and from whom.
+
+use slotmesh_api::{CellMove, CellMoves, CellPreviousOwner};
+use slotmesh_mesh::map::{Map, Move, MoveReason, PreviousOwner};
+use slotmesh_mesh::seal::{Part, SealKey, Section};
+
+use crate::interface::RecordFailure;
+
+use super::{address, invalid, seal_out, slots, uid};
+
+pub(super) const PART: Part = Part::Section(Section::Moves);
+
+pub(super) fn out(map: &Map, key: &SealKey) -> Option<CellMoves> {
+    let recent = map.moves.iter().map(|moved| CellMove {
+        slots: moved.slots.to_string(),
+        reason: moved.reason.as_str().to_owned(),
+        previous_owner: moved.previous_owner.as_ref().map(|it| CellPreviousOwner {
+            name: it.name.clone(),
+            uid: it.uid.to_string(),
+            address: it.address.to_string(),
+        }),
+    });
+    (!map.moves.is_empty()).then(|| CellMoves {
+        recent: recent.collect(),
+        seal: seal_out(map, PART, key),
+    })
+}
+
+pub(super) fn read(moves: Option<&CellMoves>) -> Result<Vec<Move>, RecordFailure> {
+    moves
+        .into_iter()
+        .flat_map(|it| &it.recent)
+        .map(move_in)
+        .collect()
+}
+
+fn move_in(moved: &CellMove) -> Result<Move, RecordFailure> {
+    let reason = MoveReason::ALL
+        .into_iter()
+        .find(|it| it.as_str() == moved.reason);
+    Ok(Move {
+        slots: slots(&moved.slots)?,
+        reason: reason.ok_or_else(|| invalid("a move has an unknown reason"))?,
+        previous_owner: moved.previous_owner.as_ref().map(owner_in).transpose()?,
+    })
+}
+
+fn owner_in(owner: &CellPreviousOwner) -> Result<PreviousOwner, RecordFailure> {
+    Ok(PreviousOwner {
+        name: owner.name.clone(),
+        uid: uid(&owner.uid)?,
+        address: address(&owner.address)?,
+    })
+}

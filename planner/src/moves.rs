@@ -1,0 +1,239 @@
+//! Stage "moves": writes into each map why slots left their owner, and who that was.
+//!
+//! ```text
+//!   a slot leaves its owner ──▶ reason and owner ── the owner is dead or gone ──▶ reason alone
+//!                                      └────── the slot moves again, or the move is old ──┴──▶ forgotten
+//! ```
+//!
+//! A move goes with its slots through transfers, splits and merges. That it is old causes no map: it is left out of one
+//! that is written anyway.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::SocketAddr;
+use std::time::Duration;
+
+use slotmesh_mesh::identity::Uid;
+use slotmesh_mesh::limits;
+use slotmesh_mesh::map::{Map, Member, Move, MoveReason, Owner, WIRE_VERSION_WITH_TRANSFERS};
+use slotmesh_mesh::slot::SlotSet;
+use slotmesh_mesh::time::Instant;
+
+use crate::draft::Draft;
+use crate::facts::Facts;
+use crate::owners;
+
+/// A move is old after one to two such periods.
+const PERIOD: Duration = Duration::from_secs(300);
+
+/// The slots that moved in this period, and in the one before.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct RecentMoves {
+    period_ends: Option<Instant>,
+    current: SlotSet,
+    earlier: SlotSet,
+}
+
+impl RecentMoves {
+    /// Runs when the owners of all drafts are final.
+    pub(crate) fn update(&mut self, facts: &Facts<'_>, drafts: &mut [Draft], decides: bool) {
+        self.advance(facts.now);
+        let changed: Vec<bool> = drafts.iter().map(Draft::is_changed).collect();
+        for (draft, _) in drafts.iter_mut().zip(&changed).filter(|(_, it)| **it) {
+            draft.map.moves = self.moves_of(facts, draft);
+        }
+        let alive = alive(facts, drafts);
+        for (draft, is_changed) in drafts.iter_mut().zip(changed) {
+            for moved in draft.map.moves.iter_mut().filter(|_| decides || is_changed) {
+                moved
+                    .previous_owner
+                    .take_if(|it| !alive.contains(&(it.uid, it.address)));
+            }
+            if is_changed {
+                draft.map.moves = compact(std::mem::take(&mut draft.map.moves));
+            }
+        }
+    }
+
+    fn advance(&mut self, now: Instant) {
+        self.earlier = match self.period_ends {
+            // An operator that begins to lead does not know how old the recorded moves are.
+            None => SlotSet::full(),
+            Some(end) if now < end => return,
+            Some(end) if now < end + PERIOD => self.current.clone(),
+            Some(_) => SlotSet::empty(),
+        };
+        self.current = SlotSet::empty();
+        let next = self.period_ends.map(|end| end + PERIOD);
+        self.period_ends = Some(next.filter(|end| now < *end).unwrap_or(now + PERIOD));
+    }
+
+    /// The newest are first.
+    fn moves_of(&mut self, facts: &Facts<'_>, draft: &Draft) -> Vec<Move> {
+        let map = &draft.map;
+        if map.protocol.wire_version < WIRE_VERSION_WITH_TRANSFERS || map.ownership.is_none() {
+            return Vec::new();
+        }
+        let outgoing = map.outgoing();
+        let staying = map
+            .owners()
+            .map(|(_, it)| (it.uid, it.slots.difference(&outgoing)));
+        let staying: BTreeMap<Uid, SlotSet> = staying.collect();
+        let (mut moves, mut open) = departures(draft, &staying);
+        let gained = map.slots.difference(&draft.before.slots);
+        for giver in facts.records.current() {
+            let taken = giver.outgoing().intersection(&gained).intersection(&open);
+            if !taken.is_empty() {
+                moves.extend(giver.moves_within(&taken));
+                open.remove(&taken);
+            }
+        }
+        self.current = self.current.union(&map.slots.difference(&open));
+
+        // A transfer that was called off was no move.
+        let called_off = draft.before.outgoing().difference(&outgoing);
+        open.remove(&called_off.intersection(&draft.before.owned()));
+        open = open.intersection(&self.current.union(&self.earlier).union(&outgoing));
+        for source in sources(draft) {
+            moves.extend(source.moves_within(&open));
+            open.remove(&source.slots);
+        }
+        // Slots can return to a pod without another owner in between.
+        for moved in &mut moves {
+            if let Some(held) = moved
+                .previous_owner
+                .as_ref()
+                .and_then(|it| staying.get(&it.uid))
+            {
+                moved.slots.remove(held);
+            }
+        }
+        moves.retain(|moved| !moved.slots.is_empty());
+        moves
+    }
+}
+
+/// The maps that a draft follows.
+fn sources(draft: &Draft) -> impl Iterator<Item = &Map> {
+    std::iter::once(&draft.before)
+        .chain(&draft.merged)
+        .map(AsRef::as_ref)
+}
+
+/// The moves that begin with this map, and the slots that leave nobody.
+fn departures(draft: &Draft, staying: &BTreeMap<Uid, SlotSet>) -> (Vec<Move>, SlotSet) {
+    let under_way = draft.before.outgoing().intersection(&draft.map.outgoing());
+    let mut open = draft.map.slots.difference(&under_way);
+    let mut moves = Vec::new();
+    for source in sources(draft) {
+        let mut left = Vec::new();
+        for (member, owner) in source.owners() {
+            let slots = match staying.get(&owner.uid) {
+                Some(held) if *held == owner.slots => continue,
+                Some(held) => owner.slots.difference(held).intersection(&open),
+                None => owner.slots.intersection(&open),
+            };
+            if slots.is_empty() {
+                continue;
+            }
+            left.push(slots.clone());
+            let reason = reason(draft, member, owner);
+            let has_failed = matches!(reason, MoveReason::MembersFailed | MoveReason::OwnersFailed);
+            moves.push(Move {
+                slots,
+                reason,
+                previous_owner: (!has_failed).then(|| owner.into()),
+            });
+        }
+        open.remove(&left.iter().collect());
+    }
+    (moves, open.union(&under_way))
+}
+
+/// As [`crate::Changes::cause`], for one owner: a map can have several causes.
+fn reason(draft: &Draft, member: &Member, owner: &Owner) -> MoveReason {
+    let changes = &draft.changes;
+    let is_agent = owner.uid == member.uid;
+    // Suspect slots are taken from a failed pod without a plan, so `changes` does not name it.
+    let has_failed = changes.owners_failed.contains(&owner.name)
+        || !is_agent && owner.slots.intersection(&draft.moved).is_empty();
+    let dead = [
+        &changes.failed,
+        &changes.presumed,
+        &changes.overdue,
+        &changes.dropped,
+    ];
+    if changes.inherited_from.contains(&owner.name) {
+        MoveReason::Handover
+    } else if changes.owners_ended.contains(&owner.name) {
+        MoveReason::OwnersEnded
+    } else if (is_agent || has_failed) && dead.iter().any(|it| it.contains(&member.name)) {
+        MoveReason::MembersFailed
+    } else if has_failed {
+        MoveReason::OwnersFailed
+    } else if is_agent && changes.left.contains(&member.name) {
+        MoveReason::MembersLeft
+    } else {
+        changes.reason_to_balance()
+    }
+}
+
+/// The previous owners that are alive. Only a pod that some cell lists is watched, and so known to be.
+fn alive(facts: &Facts<'_>, drafts: &[Draft]) -> BTreeSet<(Uid, SocketAddr)> {
+    let drafted = || drafts.iter().map(|draft| &draft.map);
+    let named = drafted()
+        .flat_map(|map| &map.moves)
+        .flat_map(|it| &it.previous_owner);
+    let named: BTreeSet<Uid> = named.map(|it| it.uid).collect();
+    let others = facts.records.current().map(AsRef::as_ref);
+    let others = others.filter(|map| {
+        drafts
+            .iter()
+            .flat_map(sources)
+            .all(|it| it.cell != map.cell)
+    });
+    let mut alive = BTreeSet::new();
+    for map in drafted().chain(others) {
+        for (member, owner) in map.owners() {
+            if named.contains(&owner.uid) && owners::is_alive(facts, map, member, owner) {
+                alive.insert((owner.uid, owner.address));
+            }
+        }
+    }
+    alive
+}
+
+/// Joins moves that say the same. Beyond the limit the oldest go, but none of the few that tell of a death.
+fn compact(moves: Vec<Move>) -> Vec<Move> {
+    let (mut joined, mut places) = (Vec::<Move>::new(), BTreeMap::new());
+    for moved in moves {
+        let key = (moved.reason, moved.previous_owner.as_ref().map(|it| it.uid));
+        let place = *places.entry(key).or_insert(joined.len());
+        match joined.get_mut(place) {
+            Some(same) => same.slots = same.slots.union(&moved.slots),
+            None => joined.push(moved),
+        }
+    }
+    joined.sort_by_key(|moved| moved.previous_owner.is_some());
+    joined.truncate(limits::MOVES_MAX);
+    joined
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn beyond_the_limit_the_oldest_moves_go_and_deaths_stay() {
+        let map = crate::fixture::map(1100, 0, 1, 15);
+        let moves = map.owners().zip(0..).map(|((_, owner), age)| Move {
+            slots: owner.slots.clone(),
+            reason: MoveReason::Rebalance,
+            previous_owner: (age < 1050).then(|| owner.into()),
+        });
+        let moves: Vec<Move> = moves.collect();
+        let kept = compact(moves.clone());
+        let of_the_dead: SlotSet = moves.iter().skip(1050).map(|it| &it.slots).collect();
+        assert_eq!(kept.first().map(|it| &it.slots), Some(&of_the_dead));
+        assert_eq!(kept.get(1..), moves.get(..limits::MOVES_MAX - 1));
+    }
+}

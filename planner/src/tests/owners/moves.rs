@@ -1,0 +1,127 @@
+//! What maps say about the last moves.
+
+use super::*;
+
+impl Cell {
+    fn settled() -> Self {
+        let mut cell = Self::new(4);
+        cell.run();
+        cell
+    }
+
+    /// The moves as `reason previous-owner slots`, sorted.
+    fn moves(&self) -> Vec<String> {
+        let moves = self.planner.map().unwrap().moves.iter().map(|moved| {
+            let previous = moved.previous_owner.as_ref().map_or("-", |it| &it.name);
+            format!("{} {previous} {}", moved.reason.as_str(), moved.slots.len())
+        });
+        moves.collect::<BTreeSet<_>>().into_iter().collect()
+    }
+
+    fn pod(&mut self, n: u8) -> &mut SelectedPod {
+        self.pods().get_mut(&uid(n)).unwrap()
+    }
+}
+
+#[test]
+fn a_terminating_pod_is_named_until_it_is_gone_even_with_its_port_closed() {
+    let mut cell = Cell::settled();
+    assert!(cell.moves().is_empty(), "first owners follow nobody");
+    cell.pod(101).ending = true;
+    assert_eq!(cell.run().len(), 1);
+    cell.states.insert(uid(101), OwnerState::Refuses);
+    assert!(cell.run().is_empty());
+    assert_eq!(cell.moves(), ["OwnersEnded rooms-101 4096"]);
+    cell.pods().remove(&uid(101));
+    assert_eq!(cell.run().len(), 1);
+    assert_eq!(cell.moves(), ["OwnersEnded - 4096"]);
+}
+
+#[test]
+fn each_owner_has_its_own_reason_and_those_that_failed_are_not_named() {
+    let mut cell = Cell::settled();
+    cell.pod(101).capacity = 0;
+    cell.states.insert(uid(102), OwnerState::Silent);
+    die(&mut cell.planner, cell.now, [3]);
+    assert_eq!(cell.run().len(), 1);
+    assert_eq!(
+        cell.moves(),
+        [
+            "MembersFailed - 4096",
+            "OwnersFailed - 4096",
+            "Rebalance rooms-101 4096"
+        ]
+    );
+}
+
+#[test]
+fn a_previous_owner_that_dies_is_never_named_again() {
+    let deaths: [fn(&mut Cell); 4] = [
+        |cell| cell.states.extend([(uid(101), OwnerState::Refuses)]),
+        |cell| cell.states.extend([(uid(101), OwnerState::Silent)]),
+        |cell| cell.pod(101).address.set_ip([10, 2, 0, 1].into()),
+        |cell| {
+            cell.pod(101).ending = true;
+            die(&mut cell.planner, cell.now, [1]);
+        },
+    ];
+    for death in deaths {
+        let mut cell = Cell::settled();
+        cell.pod(101).capacity = 0;
+        cell.run();
+        death(&mut cell);
+        cell.run();
+        cell.states.clear();
+        cell.run();
+        assert_eq!(cell.moves(), ["Rebalance - 4096"]);
+    }
+}
+
+#[test]
+fn a_slot_that_moves_twice_names_its_last_owner() {
+    let mut cell = Cell::new(3);
+    cell.run();
+    cell.pod(101).ending = true;
+    let before = cell.slots()["rooms-103"].len();
+    cell.run();
+    cell.pod(102).ending = true;
+    cell.run();
+    let once = format!("OwnersEnded rooms-101 {}", 8192 - before);
+    assert_eq!(cell.moves(), [&once, "OwnersEnded rooms-102 8192"]);
+}
+
+#[test]
+fn old_moves_cause_no_map_and_go_with_the_next() {
+    let mut cell = Cell::settled();
+    cell.now += 280_000;
+    cell.pod(101).capacity = 0;
+    cell.run();
+    for (n, moves) in [(105, 1), (106, 0)] {
+        cell.now += 279_000;
+        cell.inventory.old_pods += 1;
+        assert!(cell.run().is_empty());
+        cell.pods().insert(
+            uid(n),
+            SelectedPod {
+                capacity: 0,
+                ..pod(n, 1)
+            },
+        );
+        assert_eq!((cell.run().len(), cell.moves().len()), (1, moves));
+    }
+}
+
+#[test]
+fn a_member_of_wire_version_2_gets_a_map_without_moves() {
+    let mut cell = Cell::settled();
+    cell.pod(101).ending = true;
+    cell.run();
+    cell.planner.join(
+        at(cell.now),
+        Candidate {
+            wire_version: 2,
+            ..candidate(2, 22)
+        },
+    );
+    assert!(cell.run()[0].map.moves.is_empty());
+}

@@ -1,0 +1,48 @@
+//! Compares what maps say about moves with who really had each slot.
+
+use slotmesh_mesh::identity::Uid;
+use slotmesh_mesh::map::{Map, MoveReason, WIRE_VERSION_WITH_TRANSFERS};
+use slotmesh_mesh::slot::SlotSet;
+
+use super::{Rule, Violation};
+
+/// `moved` has the slots that go from one owner to another with this map. `previous` has, for each slot, the owner
+/// before the present one.
+pub(super) fn check(
+    before: Option<&Map>,
+    map: &Map,
+    moved: &SlotSet,
+    previous: &[Uid],
+) -> Result<(), Violation> {
+    let (rule, cell) = (Rule::MovesAreTruthful, &map.cell);
+    // A cluster that begins anew knows nothing of its former owners.
+    let is_first = map.members.iter().all(|it| it.incarnation == map.epoch);
+    let untold = moved.difference(&map.moves.iter().map(|it| &it.slots).collect());
+    rule.demands(
+        untold.is_empty() || is_first || map.protocol.wire_version < WIRE_VERSION_WITH_TRANSFERS,
+        || format!("{cell} does not say why {untold} moved"),
+    )?;
+    if moved.is_empty() && before.is_some_and(|it| it.moves == map.moves) {
+        return Ok(());
+    }
+    // The giver of a transfer has had time to die.
+    let within_cell = before
+        .map(|it| it.slots.intersection(moved))
+        .unwrap_or_default();
+    for told in map.moves_within(&map.owned().difference(&map.outgoing())) {
+        let is_true = match (&told.previous_owner, told.reason) {
+            (Some(owner), _) => told.slots.ranges().all(|(first, last)| {
+                let run = previous.get(first.into()..=last.into());
+                run.is_some_and(|run| run.iter().all(|uid| *uid == owner.uid))
+            }),
+            (None, MoveReason::Join | MoveReason::Load | MoveReason::Rebalance) => {
+                told.slots.intersection(&within_cell).is_empty()
+            }
+            (None, _) => true,
+        };
+        rule.demands(is_true, || {
+            format!("{cell} is wrong about the previous owner in {told:?}")
+        })?;
+    }
+    Ok(())
+}
