@@ -86,6 +86,7 @@ type claim struct {
 	token   uint64
 	isEpoch bool // Agents of the earlier release send no tokens, so the epoch of the map stands in.
 	isMine  bool
+	move    *Move
 }
 
 // cell is the object of a line.
@@ -99,6 +100,10 @@ type cell struct {
 	Tokens              []struct {
 		Slots string
 		Token uint64
+	}
+	Moves []struct {
+		Slots string
+		Move
 	}
 	connection int // The last one that named this cell.
 }
@@ -170,6 +175,31 @@ func (c *Client) Wait(ctx context.Context) error {
 func (c *Client) Owner(key string) (address string, ok bool) {
 	address = c.table.Load().slots[Slot(key)].address
 	return address, address != ""
+}
+
+// Move says how a slot came to its present owner.
+type Move struct {
+	// Reason is a word such as OwnersEnded, OwnersFailed or Rebalance. Later releases may add more.
+	Reason string
+	// PreviousOwner is nil once that pod is dead or gone.
+	PreviousOwner *PreviousOwner
+}
+
+// PreviousOwner is the pod that had a slot before its present owner.
+type PreviousOwner struct{ Name, UID, Address string }
+
+// LastMove says why a slot came to its present owner, and from whom, or false if that is unknown or long ago.
+func (c *Client) LastMove(slot int) (Move, bool) {
+	slots := &c.table.Load().slots
+	if slot < 0 || slot >= slotCount || slots[slot].move == nil {
+		return Move{}, false
+	}
+	move := *slots[slot].move
+	if move.PreviousOwner != nil {
+		previous := *move.PreviousOwner // A copy, because all goroutines share the table.
+		move.PreviousOwner = &previous
+	}
+	return move, true
 }
 
 // Hold is a key that this pod owned when Client.Hold returned.
@@ -400,7 +430,13 @@ func (c *Client) publish(cells map[string]*cell, cause *cell) error {
 	for _, cell := range newestFirst {
 		next.isExclusive = next.isExclusive || cell.Mode == "Exclusive"
 		var tokens [slotCount]uint64
-		tokensLeft, slotsLeft := slotCount, slotCount
+		var moves [slotCount]*Move
+		tokensLeft, movesLeft, slotsLeft := slotCount, slotCount, slotCount
+		for _, entry := range cell.Moves {
+			if err := eachSlot(entry.Slots, &movesLeft, func(slot int) { moves[slot] = &entry.Move }); err != nil {
+				return err
+			}
+		}
 		for _, entry := range cell.Tokens {
 			if err := eachSlot(entry.Slots, &tokensLeft, func(slot int) { tokens[slot] = entry.Token }); err != nil {
 				return err
@@ -412,7 +448,7 @@ func (c *Client) publish(cells map[string]*cell, cause *cell) error {
 			if err := eachSlot(owner.Slots, &slotsLeft, func(slot int) {
 				token := cmp.Or(tokens[slot], cell.Epoch)
 				if known := &next.slots[slot]; known.address == "" || token > known.token {
-					*known = claim{owner.Address, token, tokens[slot] == 0, isMine}
+					*known = claim{owner.Address, token, tokens[slot] == 0, isMine, moves[slot]}
 				}
 			}); err != nil {
 				return err

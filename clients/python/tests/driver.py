@@ -35,6 +35,10 @@ class Driver:
     def owner(self, key: str) -> str | None:
         return self._mesh.owner(key)
 
+    def move(self, key: str) -> str | None:
+        move = self._mesh.last_move(slot(key))
+        return " ".join([move.reason, *(move.previous_owner or ())]) if move else None
+
     def stale(self) -> bool:
         return self._mesh.stale
 
@@ -86,4 +90,4 @@ if __name__ == "__main__":
     for line in sys.stdin:
         command, *arguments = line.rstrip("\n").split(" ")
         answer = getattr(driver, command)(*arguments)
-        print("-" if answer is None else str(answer).lower(), flush=True)
+        print("-" if answer is None else str(answer).lower() if isinstance(answer, bool) else answer, flush=True)

@@ -5,7 +5,7 @@ use std::sync::mpsc::channel;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use slotmesh_client::{Client, Hold, Lease, Options, slot};
+use slotmesh_client::{Client, Hold, Lease, Move, Options, slot};
 
 fn main() -> io::Result<()> {
     let mesh = Client::start(Options::default())?;
@@ -30,6 +30,7 @@ fn main() -> io::Result<()> {
         match command {
             "slot" => answer = slot(key).to_string(),
             "owner" => answer = mesh.owner(key).map_or(answer, |it| it.to_string()),
+            "move" => answer = mesh.last_move(slot(key)).map_or(answer, |it| words_of(&it)),
             "stale" => answer = mesh.stale().to_string(),
             "hold" => {
                 if let Some(new) = mesh.hold(key) {
@@ -66,4 +67,11 @@ fn main() -> io::Result<()> {
         println!("{answer}");
     }
     Ok(())
+}
+
+fn words_of(moved: &Move) -> String {
+    match &moved.previous_owner {
+        Some(pod) => format!("{} {} {} {}", moved.reason, pod.name, pod.uid, pod.address),
+        None => moved.reason.clone(),
+    }
 }

@@ -20,7 +20,7 @@ use http::Agent;
 use lease::Leases;
 pub use lease::{Lease, NoLease};
 use load::Costs;
-pub use map::slot;
+pub use map::{Move, PreviousOwner, slot};
 use map::{Slot, Table};
 use watch::Watch;
 
@@ -91,6 +91,12 @@ impl Client {
     /// The address of the pod that owns the key, if one is known. It asks nobody and never waits for the network.
     pub fn owner(&self, key: impl AsRef<[u8]>) -> Option<Arc<str>> {
         self.shared.slot(slot(key), |slot| slot.owner.clone())
+    }
+
+    /// Why a [`slot`] came to its present owner, and from whom. `None` if that is unknown or long ago.
+    #[must_use]
+    pub fn last_move(&self, slot: u16) -> Option<Arc<Move>> {
+        self.shared.slot(slot, |slot| slot.last_move.clone())
     }
 
     /// Says that the key belongs to this pod, and lets you check later whether it still does. In a cluster of mode

@@ -51,6 +51,8 @@ pub(crate) struct Map {
     #[serde(default)]
     tokens: Vec<Token>,
     #[serde(default)]
+    moves: Vec<Moved>,
+    #[serde(default)]
     pub(crate) members: Vec<Member>,
     #[serde(default)]
     pub(crate) directory: Vec<OtherCell>,
@@ -78,6 +80,36 @@ struct Owner {
 struct Token {
     slots: Ranges,
     token: u64,
+}
+
+#[derive(Deserialize)]
+struct Moved {
+    slots: Ranges,
+    #[serde(flatten)]
+    how: Move,
+}
+
+/// How a slot came to its present owner.
+#[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
+#[serde(rename_all = "camelCase")]
+#[non_exhaustive]
+pub struct Move {
+    /// A word such as `OwnersEnded`, `OwnersFailed` or `Rebalance`. Later releases may add more.
+    pub reason: String,
+    /// `None` once that pod is dead or gone.
+    pub previous_owner: Option<PreviousOwner>,
+}
+
+/// The pod that had a slot before its present owner.
+#[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
+#[non_exhaustive]
+pub struct PreviousOwner {
+    /// Name of the pod.
+    pub name: String,
+    /// UID of the pod.
+    pub uid: String,
+    /// Where it serves: `ip:port`.
+    pub address: String,
 }
 
 #[derive(Deserialize)]
@@ -166,12 +198,14 @@ pub(crate) struct Slot {
     pub(crate) token: u64,
     /// Number of the table since which this pod has had the slot without a gap. 0: it does not have it.
     pub(crate) since: u64,
+    pub(crate) last_move: Option<Arc<Move>>,
 }
 
 static UNKNOWN: Slot = Slot {
     owner: None,
     token: 0,
     since: 0,
+    last_move: None,
 };
 
 /// All slots, made of the maps of all cells.
@@ -211,6 +245,12 @@ impl Table {
             let tokens = map.tokens.iter();
             let tokens = tokens.flat_map(|it| it.slots.numbers().map(|number| (number, it.token)));
             let tokens: BTreeMap<u16, u64> = tokens.take(SLOTS.into()).collect();
+            let moves = map.moves.iter().flat_map(|it| {
+                it.slots
+                    .numbers()
+                    .zip(std::iter::repeat(Arc::new(it.how.clone())))
+            });
+            let moves: BTreeMap<u16, Arc<Move>> = moves.take(SLOTS.into()).collect();
             for owner in &map.owners {
                 let address: Arc<str> = owner.address.as_str().into();
                 let since = if owner.is(me) { table.number } else { 0 };
@@ -223,6 +263,7 @@ impl Table {
                             owner,
                             token,
                             since,
+                            last_move: moves.get(&number).cloned(),
                         };
                     }
                 }

@@ -54,6 +54,13 @@ func (d *driver) answer(command, key string, number int) any {
 		if address, ok := d.mesh.Owner(key); ok {
 			return address
 		}
+	case "move":
+		if move, ok := d.mesh.LastMove(slotmesh.Slot(key)); ok {
+			if pod := move.PreviousOwner; pod != nil {
+				return strings.Join([]string{move.Reason, pod.Name, pod.UID, pod.Address}, " ")
+			}
+			return move.Reason
+		}
 	case "stale":
 		return d.mesh.Stale()
 	case "hold":
