@@ -538,6 +538,30 @@ data:
             return file.read().strip()
 
 
+    class PreviousOwner(NamedTuple):
+        """The pod that had a slot before its present owner."""
+
+        name: str
+        uid: str
+        address: str
+
+
+    class Move(NamedTuple):
+        """How a slot came to its present owner. `previous_owner` is None once that pod is dead or gone."""
+
+        reason: str
+        previous_owner: PreviousOwner | None
+
+
+    def _moves(news: dict[str, Any]) -> dict[int, Move]:
+        moves: dict[int, Move] = {}
+        for entry in news.get("moves", ()):
+            pod = entry.get("previousOwner")
+            move = Move(entry["reason"], PreviousOwner(pod["name"], pod["uid"], pod["address"]) if pod else None)
+            moves.update(dict.fromkeys(_slots(entry["slots"]), move))
+        return moves
+
+
     class _Claim(NamedTuple):
         """Slots that a map gives to one owner with one token."""
 
@@ -545,6 +569,7 @@ data:
         address: str
         is_mine: bool
         slots: list[int]
+        moves: dict[int, Move]  # all of that map
 
 
     class SlotMesh:
@@ -569,7 +594,7 @@ data:
             self._directories: dict[str, set[str]] = {}  # of the cells that the present connection has sent
             # Both are replaced whole, so readers need no lock. A slot of this pod has its cluster and token, and all of
             # them the epoch of the map that changed them last.
-            self._owners: dict[int, str] = {}
+            self._owners: dict[int, _Claim] = {}
             self._mine: tuple[dict[int, tuple[str, int]], int] = ({}, 0)
             self._costs: dict[int, float] | None = None  # by slot, since the last batch; None until something is recorded
             self._costs_lock = threading.Lock()
@@ -596,7 +621,17 @@ data:
             """`ip:port` of the pod that owns the key; None while that is unknown."""
             if self._dormant:
                 self._wake()
-            return self._owners.get(slot(key))
+            claim = self._owners.get(slot(key))
+            return claim.address if claim else None
+
+        def last_move(self, number: int) -> Move | None:
+            """Why a slot came to its present owner, and from whom; None if that is unknown or long ago."""
+            if not isinstance(number, int):
+                raise TypeError(f"a slot is an int, not {type(number).__name__}: pass slot(key)")
+            if self._dormant:
+                self._wake()
+            claim = self._owners.get(number)
+            return claim.moves.get(number) if claim else None
 
         def hold(self, key: str | bytes, seconds: float = 0) -> Hold | Lease | None:
             """None if the key is not this pod's, else a check that tells whether it has been ever since.
@@ -748,13 +783,15 @@ data:
             self._forget_former_cells()
             # If two cells claim a slot, the higher token counts, and then the newer map.
             claims = [(claim.token, version, claim) for version, claims in self._cells.values() for claim in claims]
-            winners = {number: claim for _, _, claim in sorted(claims) for number in claim.slots}
-            owners = {number: claim.address for number, claim in winners.items()}
+            claims.sort(key=lambda it: (it[0], it[1], it[2].address))
+            winners = {number: claim for _, _, claim in claims for number in claim.slots}
             mine = {number: (self._cluster, claim.token) for number, claim in winners.items() if claim.is_mine}
-            if mine != self._mine[0]:
-                self._mine = mine, news.get("epoch", self._mine[1])
+            has_changed = mine != self._mine[0]
+            held = (mine, news.get("epoch", self._mine[1])) if has_changed else self._mine
+            self._owners, self._mine = winners, held  # in this order: whoever holds a slot finds its move
+            self.stale = bool(news.get("stale"))
+            if has_changed:
                 self._changed.set()
-            self._owners, self.stale = owners, bool(news.get("stale"))
             if self._cells and (kind == "BOOKMARK" or all(c["cell"] in self._cells for c in news.get("directory", ()))):
                 self._ready.set()
 
@@ -767,7 +804,7 @@ data:
 
         def _read(self, news: dict[str, Any]) -> list[_Claim]:
             tokens = {number: entry["token"] for entry in news.get("tokens", ()) for number in _slots(entry["slots"])}
-            claims = []
+            claims, moves = [], _moves(news)
             for owner in news["owners"]:
                 address = owner["address"]
                 host = address.rpartition(":")[0]
@@ -775,7 +812,7 @@ data:
                 by_token: dict[int, list[int]] = {}
                 for number in _slots(owner["slots"]):
                     by_token.setdefault(tokens.get(number, news["epoch"]), []).append(number)
-                claims += [_Claim(int(token), address, is_mine, slots) for token, slots in by_token.items()]
+                claims += [_Claim(int(token), address, is_mine, slots, moves) for token, slots in by_token.items()]
             return claims
 
         def _report(self, on_change: Callable[[set[int], set[int], int], object]) -> None:

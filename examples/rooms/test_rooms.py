@@ -38,12 +38,13 @@ class Rooms(unittest.TestCase):
 
     def setUp(self):
         self.port, self.epoch, self.pods = free_port(), 0, {}
-        self.agent = FakeAgent()
-        self.addCleanup(self.agent.close)
+        self.agents = {host: FakeAgent() for host in HOSTS}
+        for agent in self.agents.values():
+            self.addCleanup(agent.close)
         self.give(HOSTS[1])
         for host in HOSTS:
             self.pods[host] = subprocess.Popen([sys.executable, str(HERE / "rooms.py")], env={
-                **os.environ, "PYTHONPATH": str(CLIENT), "SLOTMESH_URL": self.agent.url, "PORT": str(self.port),
+                **os.environ, "PYTHONPATH": str(CLIENT), "SLOTMESH_URL": self.agents[host].url, "PORT": str(self.port),
                 "POD_IP": host, "POD_NAME": f"pod-{host[-1]}", "POD_UID": f"uid-{host}:{self.port}"})
             self.addCleanup(self.pods[host].wait)
             self.addCleanup(self.pods[host].kill)
@@ -56,16 +57,27 @@ class Rooms(unittest.TestCase):
         except OSError:
             return False
 
-    def give(self, host):
-        """All rooms now belong to this pod."""
+    def give(self, host, previous=None, told=HOSTS):
+        """All rooms now belong to this pod, as far as the pods know that are told."""
         self.epoch += 1
         owners = {f"{host}:{self.port}": ("0-16383", self.epoch)} if host else {}
-        self.agent.publish(cluster_map(owners, epoch=self.epoch))
+        pod = {"name": "previous", "uid": "previous", "address": f"{previous}:{self.port}"}
+        moves = [{"slots": "0-16383", "reason": "Rebalance", "previousOwner": pod}] if previous else []
+        for each in told:
+            self.agents[each].publish(cluster_map(owners, epoch=self.epoch, moves=moves))
 
-    def ask(self, host, text=None, path="/rooms/lobby", **headers):
+    def copy(self, host: str, room: str = "lobby") -> tuple[list[str], bool]:
+        """What a pod has of a room without asking others, and whether it takes itself for the owner."""
+        answer = self.ask(host, "[]", f"/rooms/{room}", "PUT", Slotmesh_Forwarded="test")[1]
+        return [text for _, _, text in answer["messages"]], answer["owner"]
+
+    def routed(self, host: str, text: str, token: int, **headers: str) -> list[str]:
+        return self.ask(host, text, Slotmesh_Slot="1", Slotmesh_Token=str(token), **headers)[1]["messages"]
+
+    def ask(self, host, text=None, path="/rooms/lobby", method=None, **headers):
         connection = http.client.HTTPConnection(host, self.port, timeout=30)
         try:
-            connection.request("GET" if text is None else "POST", path, text,
+            connection.request(method or ("GET" if text is None else "POST"), path, text,
                                {name.replace("_", "-"): value for name, value in headers.items()})
             response = connection.getresponse()
             return response.status, json.loads(response.read())
@@ -107,18 +119,66 @@ class Rooms(unittest.TestCase):
         self.assertEqual(answers[-1][0], 503)
         self.assertIn("nobody yet", answers[-1][1]["error"])
 
-    def test_lost_room_is_empty_when_it_comes_back(self):
-        self.ask(HOSTS[1], "hello")
-        self.give(HOSTS[2])
-        until(lambda: self.ask(HOSTS[1])[1]["pod"] == "pod-4")
-        self.give(HOSTS[1])
-        until(lambda: self.ask(HOSTS[1])[1]["pod"] == "pod-3")
-        self.assertEqual(self.ask(HOSTS[1])[1]["messages"], [])
+    def test_no_message_is_lost_while_a_room_moves_on_and_back(self) -> None:
+        sent, owner = [], HOSTS[1]
+        for number in range(60):
+            if number % 4 == 0:
+                previous, owner = owner, HOSTS[number % 3]
+                self.give(owner, previous)
+            sent.append(str(number))
+            self.assertEqual(self.ask(HOSTS[number % 3], sent[-1])[0], 200)
+        for host in HOSTS:
+            until(lambda host=host: self.copy(host) == ((sent, True) if host == owner else ([], False)))
+
+    def test_new_owner_fetches_a_room_that_was_not_pushed_yet(self) -> None:
+        self.ask(HOSTS[1], "before")
+        self.give(HOSTS[2], HOSTS[1], told=[HOSTS[2]])
+        until(lambda: self.copy(HOSTS[2]) == ([], True))
+        self.assertEqual(self.ask(HOSTS[2], "new")[1]["messages"], ["before", "new"])
+        self.ask(HOSTS[1], "late")
+        self.give(HOSTS[2], HOSTS[1], told=[HOSTS[1]])
+        until(lambda: self.copy(HOSTS[2])[0] == ["before", "new", "late"])
+
+    def test_rooms_that_nobody_asks_for_outlive_their_pod_and_a_second_move(self) -> None:
+        names = ["lobby", "caf%C3%A9", "a%2Fb"]
+        for name in names:
+            self.ask(HOSTS[1], name, f"/rooms/{name}")
+        self.pods[HOSTS[1]].terminate()
+        self.give(HOSTS[2], HOSTS[1], told=[HOSTS[1]])
+        until(lambda: any(self.copy(HOSTS[2], name)[0] for name in names))
+        self.pods[HOSTS[2]].kill()
+        self.give(HOSTS[0])
+        self.assertEqual(self.pods[HOSTS[1]].wait(30), 0)
+        for name in names:
+            self.assertEqual(self.copy(HOSTS[0], name), ([name], True))
+
+    def test_router_with_an_older_map(self) -> None:
+        self.routed(HOSTS[1], "before", 1)
+        self.give(HOSTS[2], HOSTS[1])
+        until(lambda: self.copy(HOSTS[1]) == ([], False))
+        self.assertEqual(self.routed(HOSTS[1], "late", 1), ["before", "late"])
+        self.assertEqual(self.copy(HOSTS[2]), (["before", "late"], True))
+
+    def test_router_with_a_newer_map(self) -> None:
+        self.give(HOSTS[0], told=[HOSTS[0]])
+        until(lambda: self.copy(HOSTS[0])[1])
+        self.routed(HOSTS[0], "before", 2)
+        messages = self.routed(HOSTS[2], "early", 3, Slotmesh_Previous_Owner=f"{HOSTS[0]}:{self.port}")
+        self.assertEqual(messages, ["before", "early"])
+
+    def test_only_pods_hand_over(self) -> None:
+        room = '[[1, "key", "forged"]]'
+        self.assertEqual(self.ask(HOSTS[1], room, method="PUT", Slotmesh_Slot="1")[0], 403)
+        self.assertEqual(self.ask(HOSTS[1], "[1]", method="PUT", Slotmesh_Forwarded="test")[0], 400)
+        inner = f"PUT /rooms/lobby HTTP/1.1\r\nSlotmesh-Forwarded: x\r\nContent-Length: {len(room)}\r\n\r\n{room}"
+        for path in ("/rooms/lobby", "/healthz"):
+            self.assertEqual(self.ask(HOSTS[1], inner, path, "GET")[0], 413)
+        self.assertEqual(self.copy(HOSTS[1]), ([], True))
 
     def test_each_request_counts_as_load_once(self):
         for host in HOSTS:
             self.ask(host, path="/rooms/user:42")
-        until(lambda: sum(body["slots"].get("15880", 0) for _, body in self.agent.loads) == 3)
+        until(lambda: sum(body["slots"].get("15880", 0) for _, body in self.agents[HOSTS[1]].loads) == 3)
 
     def test_limits(self):
         for text, path, status in (("x" * 1000, "/rooms/a", 200), ("x" * 1001, "/rooms/a", 413), (None, "/rooms/", 404),

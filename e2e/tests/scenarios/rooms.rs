@@ -6,16 +6,19 @@ mod clients;
 use std::time::{Duration, Instant};
 
 use anyhow::{Result, ensure};
+use serde_json::json;
 use slotmesh_e2e::node::Nodes;
 use slotmesh_e2e::record::{History, Record};
 use slotmesh_e2e::rooms::{self, Load, NAME};
 use slotmesh_e2e::test_cluster::{Agent, NAMESPACE, TestCluster};
-use slotmesh_e2e::wait;
+use slotmesh_e2e::{http, wait};
 
 use crate::{DEADLINE, expect, fixture};
 
 const NODES: u8 = 4;
 const KEY: &str = "room-1";
+/// Rooms that get a message before the rollout, and no request during it.
+const QUIET_ROOMS: u32 = 60;
 
 pub async fn run(test_cluster: &mut TestCluster) -> Result<()> {
     let nodes = test_cluster.add_nodes(NAME, NODES).await?;
@@ -54,7 +57,7 @@ async fn any_pod_answers(test_cluster: &TestCluster, agents: &[Agent]) -> Result
     let owner = rooms::owner_of(test_cluster, &agents[0], KEY).await?;
     for pod in rooms::pods(test_cluster).await? {
         let url = format!("http://{}/rooms/{KEY}", pod.address);
-        let answer = slotmesh_e2e::http::json(&url).await?;
+        let answer = http::json(&url).await?;
         ensure!(
             answer["pod"] == owner.name.as_str(),
             "{}: {answer}, not {}",
@@ -119,6 +122,11 @@ async fn an_agent_dies_alone(
 async fn the_deployment_is_rolled(test_cluster: &TestCluster) -> Result<()> {
     let history = History::begin(test_cluster, NAME).await?;
     let old = rooms::pods(test_cluster).await?;
+    for room in 0..QUIET_ROOMS {
+        let url = format!("http://{}/rooms/quiet-{room}", old[0].address);
+        let (status, answer) = http::post(&url, &json!(room)).await?;
+        ensure!(status == 200, "POST {url}: {answer}");
+    }
     let restart = ["rollout", "restart", "deployment/rooms", "-n", NAMESPACE];
     test_cluster.plane.kubectl(&restart).await?;
     let status = [
@@ -150,6 +158,28 @@ async fn the_deployment_is_rolled(test_cluster: &TestCluster) -> Result<()> {
         moved as f64 / 16384.0
     );
     ensure!(moved <= 16384 * 11 / 10, "{moved} moves");
+    let new = rooms::pods(test_cluster).await?;
+    for room in 0..QUIET_ROOMS {
+        let answer = http::json(&format!("http://{}/rooms/quiet-{room}", new[0].address)).await?;
+        ensure!(
+            answer["messages"] == json!([room.to_string()]),
+            "a room lost its history: {answer}"
+        );
+    }
+    let agents = test_cluster.agents(NAME).await?;
+    wait::until(
+        "the map to say why slots moved, and to name no pod that is gone",
+        DEADLINE,
+        async || {
+            let map = http::json(&agents[0].api("/v1/map")).await?;
+            let moves = || map["moves"].as_array().into_iter().flatten();
+            let mut named = moves().filter_map(|it| it["previousOwner"]["uid"].as_str());
+            let all_live = named.all(|uid| new.iter().any(|pod| pod.uid == uid));
+            Ok((all_live && moves().any(|it| it["reason"] == "OwnersEnded")).then_some(()))
+        },
+    )
+    .await?;
+    println!("  {QUIET_ROOMS} rooms kept their history");
     Ok(())
 }
 
