@@ -150,6 +150,8 @@ metrics:
     enabled: false
     # Labels that your Prometheus selects PrometheusRules by, as `release: kube-prometheus-stack`.
     labels: {}
+    # Where your people read docs/runbooks.md, as `https://git.example/slotmesh/blob/main/docs/runbooks.md`. Each alert's `runbook_url` is this and an anchor; empty leaves the path within the repository.
+    runbookUrl: ""
   annotations:
     # Annotate the operators' pods with `prometheus.io/scrape`, `port` and `path`, for a Prometheus without prometheus-operator that looks for these. `deploy/monitoring/scrape.yaml` finds operators and agents without them.
     enabled: false

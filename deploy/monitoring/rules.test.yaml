@@ -50,7 +50,7 @@ tests:
               description: >-
                 Some or all slots of web/rooms have had no living owner for 2 minutes, and nobody takes over. Requests
                 for their keys fail.
-              runbook_url: https://github.com/slotmesh/slotmesh/blob/main/docs/runbooks.md#slotmeshslotsunserved
+              runbook_url: docs/runbooks.md#slotmeshslotsunserved
       - {eval_time: 21m, alertname: SlotMeshSlotsUnserved, exp_alerts: *unserved}
       - {eval_time: 60m, alertname: SlotMeshSlotsUnserved, exp_alerts: *unserved}
     promql_expr_test:
@@ -77,7 +77,7 @@ tests:
               description: >-
                 web/rooms has not been ready in the last 15 minutes, nor in the day before. Something keeps it from
                 starting.
-              runbook_url: https://github.com/slotmesh/slotmesh/blob/main/docs/runbooks.md#slotmeshclusternotready
+              runbook_url: docs/runbooks.md#slotmeshclusternotready
     promql_expr_test:
       - {<<: *fired, exp_samples: [{labels: '{alertname="SlotMeshClusterNotReady"}', value: 1}]}
 
@@ -101,7 +101,7 @@ tests:
                 Agents of web/rooms that saw two different maps with the same epoch, and apply no further one: 2. They
                 name owners that may be out of date. Either etcd was restored from a backup, or somebody else has the
                 key that signs maps.
-              runbook_url: https://github.com/slotmesh/slotmesh/blob/main/docs/runbooks.md#slotmeshmapconflict
+              runbook_url: docs/runbooks.md#slotmeshmapconflict
     promql_expr_test:
       - {<<: *fired, exp_samples: [{labels: '{alertname="SlotMeshMapConflict"}', value: 1}]}
 
@@ -123,7 +123,7 @@ tests:
               description: >-
                 The operator has moved no slot of web/rooms for 5 minutes, because it does not trust what it sees. All
                 slots have living owners, but pods that start get none.
-              runbook_url: https://github.com/slotmesh/slotmesh/blob/main/docs/runbooks.md#slotmeshclusterfrozen
+              runbook_url: docs/runbooks.md#slotmeshclusterfrozen
     promql_expr_test:
       - {<<: *fired, exp_samples: [{labels: '{alertname="SlotMeshClusterFrozen"}', value: 1}]}
 
@@ -146,7 +146,7 @@ tests:
               summary: Agents failed and did not come back.
               description: >-
                 Agents of web/rooms that failed and have not come back for 10 minutes: 2. All slots have living owners.
-              runbook_url: https://github.com/slotmesh/slotmesh/blob/main/docs/runbooks.md#slotmeshmembersfailed
+              runbook_url: docs/runbooks.md#slotmeshmembersfailed
     promql_expr_test:
       - {<<: *fired, exp_samples: [{labels: '{alertname="SlotMeshMembersFailed"}', value: 1}]}
 
@@ -168,7 +168,7 @@ tests:
               summary: A roll-out of agents is stuck.
               description: >-
                 Agents of web/rooms that run an older pod template: 10. None was replaced in the last hour.
-              runbook_url: https://github.com/slotmesh/slotmesh/blob/main/docs/runbooks.md#slotmeshagentsoutdated
+              runbook_url: docs/runbooks.md#slotmeshagentsoutdated
     promql_expr_test:
       - {<<: *fired, eval_time: 120m, exp_samples: [{labels: '{alertname="SlotMeshAgentsOutdated"}', value: 1}]}
 
@@ -190,7 +190,7 @@ tests:
               description: >-
                 Agents of web/rooms that fail to renew their certificates, which expire within 4 hours or have expired:
                 1.
-              runbook_url: https://github.com/slotmesh/slotmesh/blob/main/docs/runbooks.md#slotmeshcertificatesexpiring
+              runbook_url: docs/runbooks.md#slotmeshcertificatesexpiring
     promql_expr_test:
       - {<<: *fired, eval_time: 120m, exp_samples: [{labels: '{alertname="SlotMeshCertificatesExpiring"}', value: 1}]}
 
@@ -210,9 +210,9 @@ tests:
             exp_annotations: &leaderless
               summary: No operator leads.
               description: >-
-                No operator of SlotMesh has led for 5 minutes. Agents still name owners and stand in for the dead, but
+                No operator of SlotMesh has led for 5 minutes. Agents still answer and agree on deaths, but
                 no agent can join and pods that start get no slots. Other alerts about clusters are silent meanwhile.
-              runbook_url: https://github.com/slotmesh/slotmesh/blob/main/docs/runbooks.md#slotmeshnooperatorleads
+              runbook_url: docs/runbooks.md#slotmeshnooperatorleads
     promql_expr_test:
       - {<<: *fired, exp_samples: [{labels: '{alertname="SlotMeshNoOperatorLeads"}', value: 1}]}
 
@@ -243,7 +243,7 @@ tests:
               description: >-
                 For 10 minutes the operator in slotmesh-system has failed to write maps to the API server (forbidden).
                 Until it can, no agent joins and pods that start get no slots.
-              runbook_url: https://github.com/slotmesh/slotmesh/blob/main/docs/runbooks.md#slotmeshrecordsnotwritten
+              runbook_url: docs/runbooks.md#slotmeshrecordsnotwritten
     promql_expr_test:
       - {<<: *fired, exp_samples: [{labels: '{alertname="SlotMeshRecordsNotWritten"}', value: 1}]}
 
@@ -264,7 +264,7 @@ tests:
               description: >-
                 web/jobs has lost the majority of the agents that grant leases. No pod may act until they are back, or
                 proven to have ended.
-              runbook_url: https://github.com/slotmesh/slotmesh/blob/main/docs/runbooks.md#slotmeshvoterslost
+              runbook_url: docs/runbooks.md#slotmeshvoterslost
       - {eval_time: 40m, alertname: SlotMeshVotersLost}
     promql_expr_test:
       - {<<: *fired, exp_samples: [{labels: '{alertname="SlotMeshVotersLost"}', value: 1}]}

@@ -36,7 +36,7 @@ groups:
           description: >-
             {{ $labels.namespace }}/{{ $labels.gossipcluster }} has lost the majority of the agents that grant leases.
             No pod may act until they are back, or proven to have ended.
-          runbook_url: https://github.com/slotmesh/slotmesh/blob/main/docs/runbooks.md#slotmeshvoterslost
+          runbook_url: docs/runbooks.md#slotmeshvoterslost
 
       - alert: SlotMeshSlotsUnserved
         # Ready within the last day: a cluster that never was ready keeps nobody's keys.
@@ -52,7 +52,7 @@ groups:
           description: >-
             Some or all slots of {{ $labels.namespace }}/{{ $labels.gossipcluster }} have had no living owner for 2
             minutes, and nobody takes over. Requests for their keys fail.
-          runbook_url: https://github.com/slotmesh/slotmesh/blob/main/docs/runbooks.md#slotmeshslotsunserved
+          runbook_url: docs/runbooks.md#slotmeshslotsunserved
 
       - alert: SlotMeshClusterNotReady
         expr: |
@@ -67,7 +67,7 @@ groups:
           description: >-
             {{ $labels.namespace }}/{{ $labels.gossipcluster }} has not been ready in the last 15 minutes, nor in the
             day before. Something keeps it from starting.
-          runbook_url: https://github.com/slotmesh/slotmesh/blob/main/docs/runbooks.md#slotmeshclusternotready
+          runbook_url: docs/runbooks.md#slotmeshclusternotready
 
       - alert: SlotMeshMapConflict
         expr: count by (cluster, namespace, gossipcluster) (slotmesh_agent_map_conflict == 1)
@@ -80,7 +80,7 @@ groups:
             Agents of {{ $labels.namespace }}/{{ $labels.gossipcluster }} that saw two different maps with the same
             epoch, and apply no further one: {{ $value }}. They name owners that may be out of date. Either etcd was
             restored from a backup, or somebody else has the key that signs maps.
-          runbook_url: https://github.com/slotmesh/slotmesh/blob/main/docs/runbooks.md#slotmeshmapconflict
+          runbook_url: docs/runbooks.md#slotmeshmapconflict
 
       - alert: SlotMeshClusterFrozen
         expr: |
@@ -95,7 +95,7 @@ groups:
           description: >-
             The operator has moved no slot of {{ $labels.namespace }}/{{ $labels.gossipcluster }} for 5 minutes, because
             it does not trust what it sees. All slots have living owners, but pods that start get none.
-          runbook_url: https://github.com/slotmesh/slotmesh/blob/main/docs/runbooks.md#slotmeshclusterfrozen
+          runbook_url: docs/runbooks.md#slotmeshclusterfrozen
 
       - alert: SlotMeshMembersFailed
         expr: |
@@ -110,7 +110,7 @@ groups:
           description: >-
             Agents of {{ $labels.namespace }}/{{ $labels.gossipcluster }} that failed and have not come back for 10
             minutes: {{ $value }}. All slots have living owners.
-          runbook_url: https://github.com/slotmesh/slotmesh/blob/main/docs/runbooks.md#slotmeshmembersfailed
+          runbook_url: docs/runbooks.md#slotmeshmembersfailed
 
       - alert: SlotMeshAgentsOutdated
         # A roll-out that goes on changes the number, however large the cluster is.
@@ -127,7 +127,7 @@ groups:
           description: >-
             Agents of {{ $labels.namespace }}/{{ $labels.gossipcluster }} that run an older pod template: {{ $value }}.
             None was replaced in the last hour.
-          runbook_url: https://github.com/slotmesh/slotmesh/blob/main/docs/runbooks.md#slotmeshagentsoutdated
+          runbook_url: docs/runbooks.md#slotmeshagentsoutdated
 
       - alert: SlotMeshCertificatesExpiring
         # Agents renew in the middle of a certificate's life, 24 hours unless set otherwise. An agent that fails tries
@@ -147,7 +147,7 @@ groups:
           description: >-
             Agents of {{ $labels.namespace }}/{{ $labels.gossipcluster }} that fail to renew their certificates, which
             expire within 4 hours or have expired: {{ $value }}.
-          runbook_url: https://github.com/slotmesh/slotmesh/blob/main/docs/runbooks.md#slotmeshcertificatesexpiring
+          runbook_url: docs/runbooks.md#slotmeshcertificatesexpiring
 
       - alert: SlotMeshNoOperatorLeads
         # Operators run and none leads; those of one Kubernetes cluster vanished within a day; none is found anywhere.
@@ -164,9 +164,9 @@ groups:
         annotations:
           summary: No operator leads.
           description: >-
-            No operator of SlotMesh has led for 5 minutes. Agents still name owners and stand in for the dead, but no
+            No operator of SlotMesh has led for 5 minutes. Agents still answer and agree on deaths, but no
             agent can join and pods that start get no slots. Other alerts about clusters are silent meanwhile.
-          runbook_url: https://github.com/slotmesh/slotmesh/blob/main/docs/runbooks.md#slotmeshnooperatorleads
+          runbook_url: docs/runbooks.md#slotmeshnooperatorleads
 
       - alert: SlotMeshRecordsNotWritten
         # Conflicts are part of a change of leaders, and a record that somebody edited freezes its cluster.
@@ -182,4 +182,4 @@ groups:
           description: >-
             For 10 minutes the operator in {{ $labels.namespace }} has failed to write maps to the API server
             ({{ $labels.cause }}). Until it can, no agent joins and pods that start get no slots.
-          runbook_url: https://github.com/slotmesh/slotmesh/blob/main/docs/runbooks.md#slotmeshrecordsnotwritten
+          runbook_url: docs/runbooks.md#slotmeshrecordsnotwritten

@@ -84,6 +84,7 @@ pub async fn run(test_cluster: &TestCluster) -> Result<()> {
         REFUSED.len()
     );
     names_stay_text(test_cluster).await?;
+    own_runbooks(test_cluster).await?;
     another_cluster_label(test_cluster).await
 }
 
@@ -114,6 +115,23 @@ async fn names_stay_text(test_cluster: &TestCluster) -> Result<()> {
         let number = text.lines().find(is_number);
         ensure!(number.is_none(), "{} has {number:?}", object["kind"]);
     }
+    Ok(())
+}
+
+async fn own_runbooks(test_cluster: &TestCluster) -> Result<()> {
+    let values = [
+        MONITORING,
+        "metrics.prometheusRule.runbookUrl=https://wiki.example/slotmesh",
+    ];
+    let manifest = render(test_cluster, None, &values, &[]).await?;
+    let alerts = manifest.matches("- alert: ").count();
+    let linked = manifest
+        .matches("runbook_url: https://wiki.example/slotmesh#")
+        .count();
+    ensure!(
+        alerts > 0 && linked == alerts,
+        "{linked} of {alerts} alerts follow runbookUrl"
+    );
     Ok(())
 }
 
