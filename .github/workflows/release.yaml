@@ -1,0 +1,72 @@
+# A tag vX.Y.Z publishes images, chart and plugin under the name of the repository in which this runs.
+name: Release
+
+on:
+  push:
+    tags: ["v*"]
+
+permissions:
+  contents: read
+
+jobs:
+  ci:
+    uses: ./.github/workflows/ci.yaml
+
+  publish:
+    needs: ci
+    runs-on: ubuntu-24.04
+    timeout-minutes: 120
+    permissions:
+      contents: write
+      packages: write
+    env:
+      RUSTUP_TOOLCHAIN: 1.95.0
+    steps:
+      - uses: actions/checkout@v5
+        with:
+          persist-credentials: false
+      - uses: actions/setup-go@v6
+        with:
+          go-version: "1.26"
+          cache: false
+      - name: Name the release
+        run: |
+          version=$(yq .appVersion charts/slotmesh/Chart.yaml)
+          [ "$GITHUB_REF_NAME" = "v$version" ] || { echo "this is version $version: tag it v$version" >&2; exit 1; }
+          echo "VERSION=$version" >> "$GITHUB_ENV"
+          echo "REPOSITORY=${GITHUB_REPOSITORY,,}" >> "$GITHUB_ENV"
+      - name: Point the chart at this repository
+        env:
+          URL: ${{ github.server_url }}/${{ github.repository }}
+        run: |
+          yq -i '.home = strenv(URL) | .sources = [strenv(URL)]' charts/slotmesh/Chart.yaml
+          yq -i '.global.imageRegistry = "ghcr.io"
+            | .image.repository = strenv(REPOSITORY) + "/slotmesh-operator"
+            | .agent.image.repository = strenv(REPOSITORY) + "/slotmesh-agent"
+            | .metrics.prometheusRule.runbookUrl = strenv(URL) + "/blob/v" + strenv(VERSION) + "/docs/runbooks.md"
+            ' charts/slotmesh/values.yaml
+      - name: Build
+        run: |
+          sudo apt-get update
+          sudo apt-get install --yes gcc-aarch64-linux-gnu skopeo
+          rustup toolchain install "$RUSTUP_TOOLCHAIN" --profile minimal --target aarch64-unknown-linux-gnu
+          make release
+          # That leaves out an architecture which it cannot build. Publish all or nothing.
+          ls target/dist/slotmesh-{agent,operator}-"$VERSION"-linux-{amd64,arm64}.oci.tar
+      - name: Publish
+        env:
+          GH_TOKEN: ${{ github.token }}
+        run: |
+          # skopeo reads Docker's credentials.
+          docker login ghcr.io --username "$GITHUB_ACTOR" --password-stdin <<< "$GH_TOKEN"
+          helm registry login ghcr.io --username "$GITHUB_ACTOR" --password-stdin <<< "$GH_TOKEN"
+          for program in slotmesh-agent slotmesh-operator; do
+            image=ghcr.io/$REPOSITORY/$program:$VERSION
+            for architecture in amd64 arm64; do
+              skopeo copy "oci-archive:target/dist/$program-$VERSION-linux-$architecture.oci.tar" "docker://$image-$architecture"
+            done
+            docker buildx imagetools create --tag "$image" "$image-amd64" "$image-arm64"
+          done
+          helm push target/dist/slotmesh-*.tgz "oci://ghcr.io/$REPOSITORY/charts"
+          gh release create "$GITHUB_REF_NAME" --verify-tag --notes "helm install slotmesh oci://ghcr.io/$REPOSITORY/charts/slotmesh -n slotmesh-system --create-namespace" \
+            target/dist/*
