@@ -2,6 +2,8 @@
 
 #![allow(clippy::unwrap_used)]
 
+mod links;
+
 use std::path::{Path, PathBuf};
 
 /// Folders that exist on one machine only. Each name is written in two parts, because the test reads this file too.
@@ -12,11 +14,18 @@ const OF_A_MACHINE: [&str; 3] = [
 ];
 
 /// Hidden files that are committed; all others belong to Git, editors and shells.
-const HIDDEN: [&str; 3] = [".ci", ".dockerignore", ".gitignore"];
+const HIDDEN: [&str; 4] = [".ci", ".dockerignore", ".github", ".gitignore"];
+
+fn root() -> PathBuf {
+    Path::new(env!("CARGO_MANIFEST_DIR"))
+        .join("..")
+        .canonicalize()
+        .unwrap()
+}
 
 /// All files of the repository, except those that tools have made.
 fn files() -> Vec<PathBuf> {
-    let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("..");
+    let root = root();
     let mut found = Vec::new();
     let mut left = vec![root.clone()];
     while let Some(folder) = left.pop() {

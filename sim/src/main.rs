@@ -108,18 +108,17 @@ enum Command {
         #[arg(long, value_parser = clap::value_parser!(u64).range(1..))]
         seeds: Option<u64>,
     },
-    /// Writes docs/benchmarks.md and docs/plots/*.svg from the measurements.
+    /// Writes docs/benchmarks.json and docs/plots/*.svg from the measurements.
     ///
     /// Rows come from mesh.json: `make bench-mesh` measures all of them, `mesh-sim bench` the simulated ones. A plot is
-    /// drawn from series/NAME.json, which its row writes; when that file is missing, the page shows the command for
-    /// that row instead of the plot, and the command is printed too. The reasons for missed aims are written by hand,
-    /// in sim/remarks.md. The same input gives the same bytes. Exit code 0, also when aims are missed: that is a
-    /// result; 2 for input that cannot be read, and then nothing is written.
+    /// drawn from series/NAME.json, which its row writes; when that file is missing, the command for that row is
+    /// printed. The same input gives the same bytes. Exit code 0, also when aims are missed: that is a result; 2 for
+    /// input that cannot be read, and then nothing is written.
     Plots {
         /// Folder of mesh.json and series/; target/report of this clone when not given.
         #[arg(long, value_name = "FOLDER")]
         report: Option<PathBuf>,
-        /// Folder of the page and of plots/; docs of this clone when not given.
+        /// Folder of benchmarks.json and of plots/; docs of this clone when not given.
         #[arg(long, value_name = "FOLDER")]
         docs: Option<PathBuf>,
     },

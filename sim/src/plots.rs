@@ -1,19 +1,16 @@
-//! Writes the measurements as a page with plots: `docs/benchmarks.md` and `docs/plots/*.svg`.
+//! Keeps the measurements in `docs/benchmarks.json`, and draws `docs/plots/*.svg`.
 //!
 //! ```text
 //!   target/report/mesh.json, series/*   what this clone measured
 //!            │ the newer of each row
 //!            ▼
-//!   docs/benchmarks.json, plots/*.json  what is known, committed ──┐
-//!   sim/remarks.md ────────────────────────────────────────────────┴─▶ page and plots
+//!   docs/benchmarks.json, plots/*.json  what is known, committed ──▶ plots/*.svg
 //! ```
 //!
 //! A complete run takes hours, and the live rows need a machine without other work. So the parts are measured at
-//! different times, and their results are committed beside the page. The same results give the same bytes.
+//! different times, and their results are committed. The same results give the same bytes.
 
 mod draw;
-mod page;
-mod remarks;
 
 use std::path::{Path, PathBuf};
 
@@ -37,7 +34,6 @@ struct Plot {
     log_x: bool,
 }
 
-/// In the order of the page.
 const PLOTS: [Plot; 4] = [
     Plot {
         name: "detection-cdf",
@@ -66,7 +62,6 @@ const PLOTS: [Plot; 4] = [
 pub struct Folders {
     report: PathBuf,
     docs: PathBuf,
-    remarks: PathBuf,
 }
 
 impl Folders {
@@ -75,25 +70,23 @@ impl Folders {
         Self {
             report: report.unwrap_or_else(folder),
             docs: docs.unwrap_or_else(|| clone_folder().join("docs")),
-            remarks: clone_folder().join("sim/remarks.md"),
         }
     }
 }
 
-/// Writes page and plots, and prints which series are missing. Always returns true: a missed aim is a result too.
+/// Writes table and plots, and prints which series are missing. Always returns true: a missed aim is a result too.
 ///
 /// Everything is read and drawn before anything is written.
 pub fn plots(folders: &Folders) -> Result<bool> {
     let mut table = Report::read_in(&folders.docs, RECORD)?;
     for row in table.merge_newer(Report::read_in(&folders.report, TABLE)?) {
-        println!("not shown: {} (a whole run's row is kept)", row.case);
+        println!("not kept: {} (a whole run's row is kept)", row.case);
     }
     ensure!(
         !table.rows.is_empty(),
         "{} has no rows: run `make bench-mesh` first, or a part of it",
         folders.report.join("mesh.json").display()
     );
-    let remarks = remarks::read(&folders.remarks)?;
     let (from, kept) = (folders.report.join("series"), folders.docs.join("plots"));
     let mut drawn = Vec::new();
     for plot in PLOTS {
@@ -104,25 +97,17 @@ pub fn plots(folders: &Folders) -> Result<bool> {
         };
         let Some(series) = series else {
             println!("no series {}: `{}` writes it", plot.name, plot.command);
-            drawn.push((plot, None));
             continue;
         };
         let picture =
             draw::svg(&series, plot.log_x).with_context(|| format!("plot {}", plot.name))?;
-        drawn.push((plot, Some((series, picture))));
+        drawn.push((plot, series, picture));
     }
-    for (plot, done) in &drawn {
-        if let Some((series, picture)) = done {
-            series.write(&kept, plot.name)?;
-            write(&kept, &format!("{}.svg", plot.name), picture)?;
-        }
+    for (plot, series, picture) in &drawn {
+        series.write(&kept, plot.name)?;
+        write(&kept, &format!("{}.svg", plot.name), picture)?;
     }
     table.write_in(&folders.docs, RECORD)?;
-    let shown = drawn
-        .iter()
-        .map(|(plot, done)| (*plot, done.as_ref().map(|(series, _)| series)));
-    let text = page::text(&table, &shown.collect::<Vec<_>>(), &remarks);
-    write(&folders.docs, "benchmarks.md", &text)?;
     Ok(true)
 }
 

@@ -1,4 +1,4 @@
-//! Tests the whole way from a folder of reports to a page with plots.
+//! Tests the whole way from a folder of reports to the committed table and plots.
 #![allow(clippy::unwrap_used, clippy::indexing_slicing)]
 
 use super::*;
@@ -11,7 +11,6 @@ fn clone() -> (TempDir, Folders) {
     let folders = Folders {
         report: folder.path().join("report"),
         docs: folder.path().join("docs"),
-        remarks: folder.path().join("remarks.md"),
     };
     let mut table = Report::default();
     table.plain("P1 crash", 0.5, "s");
@@ -43,7 +42,7 @@ fn read(folder: &Path, name: &str) -> String {
 }
 
 #[test]
-fn a_series_becomes_a_plot_on_the_page() {
+fn a_series_becomes_a_plot() {
     let (_keep, folders) = clone();
     let from = folders.report.join("series");
     series().write(&from, "detection-by-n").unwrap();
@@ -57,10 +56,6 @@ fn a_series_becomes_a_plot_on_the_page() {
     let dots = picture.matches("<circle").count();
     assert!(lines >= 4, "{lines}: two lines, and two in the legend");
     assert_eq!(dots, 6);
-    let page = read(&folders.docs, "benchmarks.md");
-    assert!(page.contains("](plots/detection-by-n.svg)"));
-    assert!(page.contains("Seeds 1 to 20; `make again`."));
-    assert!(page.contains("No plot `detection-cdf`: `make mesh-sim ARGS=\"bench --only P1p\"`"));
 }
 
 #[test]
@@ -70,9 +65,10 @@ fn the_same_reports_give_the_same_bytes() {
         .write(&folders.report.join("series"), "traffic-by-n")
         .unwrap();
     plots(&folders).unwrap();
-    let first = ["benchmarks.md", "plots/traffic-by-n.svg"].map(|name| read(&folders.docs, name));
+    let first = ["benchmarks.json", "plots/traffic-by-n.svg"].map(|name| read(&folders.docs, name));
     plots(&folders).unwrap();
-    let second = ["benchmarks.md", "plots/traffic-by-n.svg"].map(|name| read(&folders.docs, name));
+    let second =
+        ["benchmarks.json", "plots/traffic-by-n.svg"].map(|name| read(&folders.docs, name));
     assert_eq!(first, second);
 }
 
@@ -88,7 +84,7 @@ fn a_broken_series_stops_everything_and_nothing_is_written() {
 }
 
 #[test]
-fn without_rows_there_is_no_page() {
+fn without_rows_nothing_is_written() {
     let (_keep, mut folders) = clone();
     folders.report = folders.report.join("elsewhere");
     let error = plots(&folders).unwrap_err().to_string();
@@ -118,7 +114,7 @@ fn every_valid_series_can_be_drawn() {
     }
 }
 
-/// The page shows the results of an earlier clone, unless this one has newer ones.
+/// The table keeps the results of an earlier clone, unless this one has newer ones.
 #[test]
 fn the_record_beside_the_page_is_kept() {
     let (_keep, folders) = clone();
@@ -131,12 +127,8 @@ fn the_record_beside_the_page_is_kept() {
     table.plain("P4 a map", 7.25, "ms");
     table.write_in(&folders.report, TABLE).unwrap();
     plots(&folders).unwrap();
-    let page = read(&folders.docs, "benchmarks.md");
-    for text in [
-        "| crash | 0.5 s |",
-        "| a map | 7.25 ms |",
-        "](plots/traffic-by-n.svg)",
-    ] {
-        assert!(page.contains(text), "no {text} in {page}");
-    }
+    let kept = Report::read_in(&folders.docs, RECORD).unwrap();
+    let cases: Vec<&str> = kept.rows.iter().map(|row| row.case.as_str()).collect();
+    assert_eq!(cases, ["P1 crash", "P4 a map"]);
+    assert!(read(&folders.docs, "plots/traffic-by-n.svg").contains("foca"));
 }

@@ -13,7 +13,7 @@ use super::*;
 use crate::peers::crash;
 use crate::peers::world::World;
 
-/// Medians of the real memberlist in seconds, measured live (P1r in docs/benchmarks.md).
+/// Medians of the real memberlist in seconds, measured live (P1r in docs/benchmarks.json).
 const REAL: [(u16, f64); 2] = [(30, 7.831), (100, 10.323)];
 
 fn loopback() -> NetworkSettings {
