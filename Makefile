@@ -13,6 +13,8 @@ PROGRAMS = -p slotmesh-agent -p slotmesh-router -p slotmesh-operator -p slotmesh
 E2E = $(TARGET)/release/slotmesh-e2e
 QUICK = $(TARGET)/debug/slotmesh-e2e
 export CARGO_TERM_COLOR ?= auto
+# In CI a green run means that everything was tested.
+SKIP = skip() { echo "skipped: $$1"; [ "$$CI" != true ] || { echo "CI=true allows no skip" >&2; exit 1; }; }; skip
 
 .PHONY: help demo test build quick images release deny lint lint-python unit clients rules dashboards scenarios test-nodes bench-main bench-apps bench-balance bench-valkey bench-ownership bench-operator bench-mesh bench-nodes mesh-sim soak crds chart-docs manifests assets up clean model
 
@@ -34,6 +36,10 @@ quick:
 	echo "and helm into $${XDG_CACHE_HOME:-~/.cache}/slotmesh, about $$((11 / cores + 1)) min where they are not there yet."; }
 	@$(CARGO) build --locked $(PROGRAMS)
 
+.PHONY: install
+install: ## build and push the images, and install or upgrade SlotMesh in kubectl's current context (REGISTRY=registry.example; ARGS go to Helm)
+	@DIST="$(if $(shell command -v $(CARGO)),$(TARGET)/dist)" deploy/install.sh $(ARGS)
+
 images: quick ## both images as OCI archives for this machine's architecture, without Docker
 	@$(QUICK) images
 
@@ -54,30 +60,30 @@ TYPED_PYTHON = clients/conformance/run.py clients/python/tests/driver.py clients
 lint-python: ## ruff and mypy (pip install ruff mypy)
 	@if command -v $(PYTHON_LINTERS)ruff >/dev/null && command -v $(PYTHON_LINTERS)mypy >/dev/null; then $(PYTHON_LINTERS)ruff check --no-cache $(TYPED_PYTHON) && \
 	MYPYPATH=clients/python:clients/python/tests $(PYTHON_LINTERS)mypy --strict --allow-untyped-calls --follow-imports=silent --cache-dir=/dev/null $(TYPED_PYTHON); \
-	else echo "skipped: lints and types of Python, because ruff or mypy is missing"; fi
+	else $(SKIP) "lints and types of Python, because ruff or mypy is missing"; fi
 
-unit: ## unit, property and simulator tests
-	$(CARGO) test --workspace --locked --all-features
+unit: ## unit, property and simulator tests (SEED=36 for the properties)
+	PROPTEST_RNG_SEED=$(or $(SEED),36) $(CARGO) test --workspace --locked --all-features
 
 clients: ## tests of the clients in Python and Go and of the examples; the conformance suite for all three clients
 	@if command -v python3 >/dev/null; then for folder in clients/python/tests examples/rooms examples/jobs; do \
 	echo "$$folder"; python3 -m unittest discover $$folder || exit 1; done; \
-	else echo "skipped: tests of the Python client and of the examples, because python3 is missing"; fi
-	cd clients/go && go vet ./... && go test ./... && go build -o $(TARGET)/conformance-go ./internal/conformance
+	else $(SKIP) "tests of the Python client and of the examples, because python3 is missing"; fi
+	cd clients/go && go vet ./... && go test -race ./... && go build -o $(TARGET)/conformance-go ./internal/conformance
 	$(CARGO) build --workspace --locked --all-features --example conformance
 	@if command -v python3 >/dev/null; then \
 	for driver in "python3 clients/python/tests/driver.py" $(TARGET)/conformance-go $(TARGET)/debug/examples/conformance; do \
 	python3 clients/conformance/run.py $$driver || exit 1; done; \
-	else echo "skipped: the conformance suite, because python3 is missing"; fi
+	else $(SKIP) "the conformance suite, because python3 is missing"; fi
 
 rules: ## tests of the alerts (needs promtool, which is in Debian's package prometheus)
 	@if command -v promtool >/dev/null; then \
 	promtool check rules deploy/monitoring/rules.yaml && promtool test rules deploy/monitoring/rules.test.yaml; \
-	else echo "skipped: tests of the alerts, because promtool is missing"; fi
+	else $(SKIP) "tests of the alerts, because promtool is missing"; fi
 
 dashboards: ## what the panels display, by Grafana's own library (needs Node.js 20 and npm)
 	@if command -v npm >/dev/null; then cd e2e/dashboards && npm ci --ignore-scripts --no-audit --no-fund && npm test; \
-	else echo "skipped: tests of the dashboards, because npm is missing"; fi
+	else $(SKIP) "tests of the dashboards, because npm is missing"; fi
 
 # The packages and features of `unit`: what that has compiled is not compiled again.
 SCENARIOS = --locked --workspace --all-features --test control_plane --test scenarios --test real_nodes
@@ -109,9 +115,9 @@ bench-ownership: build ## measure how long nobody acts for a slot where at most 
 bench-operator: build ## measure the product on Kubernetes, about 30 min; with ARGS=--all CI in a clean clone too, about 50 min more (ARGS="--help" lists the parts, ARGS="--only split" runs one)
 	@$(E2E) bench operator $(ARGS)
 
-# With ARGS the live parts that they name, else the simulated rows as well. The page is written whatever is
+# With ARGS the live parts that they name, else the simulated rows as well. The results are written whatever is
 # missed or fails, and the last failure is the exit code.
-bench-mesh: build ## measure the health mesh, live beside its peers (about 75 min) and simulated (about 6 hours); write docs/benchmarks.md (ARGS as above)
+bench-mesh: build ## measure the health mesh, live beside its peers (about 75 min) and simulated (about 6 hours); write docs/benchmarks.json (ARGS as above)
 	@trap 'exit 130' INT; code=0; $(E2E) bench mesh $(ARGS) || code=$$?; \
 	$(if $(ARGS),,$(SIM) bench || code=$$?;) \
 	$(if $(filter --help -h,$(ARGS)),,$(SIM) plots || code=$$?;) exit $$code
@@ -126,9 +132,11 @@ model: ## explore what members can do with leases: at most one may act for a slo
 mesh-sim: ## build the simulator's tool; ARGS runs it, e.g. ARGS="sweep crash-100", ARGS="bench --only P1" (ARGS="--help")
 	$(SIM) $(or $(ARGS),list)
 
-soak: ## arbitrary inputs (CASES=20000 to member and watch, PROPERTIES=5000 of each property), random faults (FAULTS=300), lives of clusters (LIVES=10000), every scenario (SEEDS=4 of each): about 2 hours
+soak: ## arbitrary inputs (CASES=20000 to member and watch, PROPERTIES=5000 of each property, with a random SEED), random faults (FAULTS=300), lives of clusters (LIVES=10000), every scenario (SEEDS=4 of each): about 2 hours
 	SLOTMESH_FUZZ_CASES=$(or $(CASES),20000) $(CARGO) test --release --locked -p slotmesh-mesh --test machine -- --nocapture
-	PROPTEST_CASES=$(or $(PROPERTIES),5000) $(CARGO) test --release --locked -p slotmesh-map -p slotmesh-mesh --all-features
+	export PROPTEST_RNG_SEED=$(or $(SEED),$$RANDOM$$RANDOM); echo "properties: SEED=$$PROPTEST_RNG_SEED"; \
+	PROPTEST_CASES=$(or $(PROPERTIES),5000) $(CARGO) test --release --locked -p slotmesh-map -p slotmesh-mesh --all-features && \
+	$(CARGO) test --release --locked -p slotmesh-agent -p slotmesh-operator -p slotmesh-planner -p slotmesh-router --all-features
 	SLOTMESH_SIM_SEEDS=$(or $(FAULTS),300) $(CARGO) test --release --locked -p slotmesh-sim --lib mesh::tests::random
 	$(CARGO) run --release --locked -q -p slotmesh-sim -- lives --seeds $(or $(LIVES),10000)
 	$(SIM) sweep --seeds $(or $(SEEDS),4)

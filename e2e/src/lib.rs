@@ -29,6 +29,7 @@ pub mod record;
 pub mod release;
 pub mod rooms;
 pub mod run_folder;
+pub mod skip;
 pub mod stock_clients;
 pub mod test_cluster;
 pub mod tokens;

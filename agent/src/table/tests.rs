@@ -3,7 +3,6 @@
 mod cluster;
 
 use proptest::prelude::*;
-use proptest::test_runner::RngSeed;
 use serde_json::Value;
 
 use super::feed::Feed;
@@ -270,7 +269,7 @@ fn operate(cluster: &mut Cluster, kind: u8, (x, y): (usize, usize)) {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig { rng_seed: RngSeed::Fixed(36), failure_persistence: None, max_shrink_iters: 50, ..ProptestConfig::default() })]
+    #![proptest_config(ProptestConfig { failure_persistence: None, max_shrink_iters: 50, ..ProptestConfig::default() })]
 
     /// Maps of transfers, splits and merges reach the agent of member 1 late, twice or never. One client reads slowly, and
     /// another one is connected only now and then.

@@ -39,7 +39,7 @@ pub(super) const HELP: &str = "\
 Parts, and how long they take on 2 cores:
   nodes      a node goes silent, 40 times: until every agent names the new owner       about 8 min
   processes  a pod's process dies while its node lives: the same                       about 4 min
-  agents     an agent is killed while the pods on its node are well, 10 times          about 2 min
+  agents     an agent is killed while the pods on its node are healthy, 10 times       about 2 min
   endpoints  the same deaths, with keys divided among the ready endpoints of a Service about 3 min
   away       a node dies while neither operator nor API server runs                    about 1 min
   rollouts   Deployment and agents are rolled under 200 requests a second              about 2 min

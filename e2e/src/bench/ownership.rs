@@ -32,11 +32,11 @@ const JOBS: (u64, u64) = (12, 20);
 pub(super) const HELP: &str = "\
 Parts, and how long they take on 2 cores:
   nodes      a node goes silent, 40 times: until another pod acts                     about 4 min
-  ends       a pod is told to end, or its process is killed, as often                 about 5 min
+  ends       a pod terminates, or its process is killed, as often                     about 5 min
   frozen     a pod's process is frozen, as often                                      about 6 min
   leases     a death beside it, with a Kubernetes Lease for each shard (needs Go)     about 2 min
   rollouts   agents and Deployment are rolled: the longest time in which nobody acts  about 1 min
-  cost       what it costs an agent to borrow, and to lend                            about 3 min
+  cost       what it costs an agent to hold leases, and to vote                       about 3 min
 
 In each part, two pods must never act for one job. It needs network namespaces (root, or a user namespace) and
 python3. The rows are written to target/report/ownership.json after each part, and those of parts that were run
@@ -79,6 +79,13 @@ impl Table for Arguments {
 
     fn chosen(&self) -> &Chosen<Part> {
         &self.chosen
+    }
+
+    async fn fetch(&self, part: Part) -> Result<()> {
+        if part == Part::Leases {
+            peer::build().await?;
+        }
+        Ok(())
     }
 
     async fn measure(&self, part: Part, report: &mut Report) -> Result<()> {

@@ -19,6 +19,12 @@ pub(super) trait Table {
     /// Which parts were asked for.
     fn chosen(&self) -> &Chosen<Self::Part>;
 
+    /// Downloads what a part needs. This is called before any part is measured, because a part that has left the
+    /// machine's network cannot come back.
+    async fn fetch(&self, _part: Self::Part) -> Result<()> {
+        Ok(())
+    }
+
     /// Measures one part. Rows that were added before a failure still count.
     async fn measure(&self, part: Self::Part, report: &mut Report) -> Result<()>;
 }
@@ -73,11 +79,18 @@ pub(super) async fn run<T: Table>(table: &T) -> Result<bool> {
     // Reads the table first, so that an unreadable file is found now and not after an hour.
     Report::read(T::NAME)?;
     let (mut well, mut failed) = (true, Vec::new());
+    let mut parts = Vec::new();
     for part in table.chosen().parts() {
+        parts.push((part, table.fetch(part).await));
+    }
+    for (part, fetched) in parts {
         println!("part {}", part.name());
         let clock = Instant::now();
         let mut measured = Report::default();
-        let outcome = table.measure(part, &mut measured).await;
+        let outcome = match fetched {
+            Ok(()) => table.measure(part, &mut measured).await,
+            failed => failed,
+        };
         let again = format!("make bench-{} ARGS=\"--only {}\"", T::NAME, part.name());
         measured.stamp(&origin, &again);
         well &= measured.all_met();

@@ -86,7 +86,7 @@ impl Table for Arguments {
 
     async fn measure(&self, part: Part, report: &mut Report) -> Result<()> {
         valkey::prepare().await?;
-        let clients = stock_clients::prepare().await;
+        let clients = stock_clients::prepare().await?;
         let (clients, rounds) = (clients.as_slice(), self.rounds);
         match part {
             Part::Servers => {

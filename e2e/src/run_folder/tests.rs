@@ -149,7 +149,7 @@ fn a_network_namespace_of_a_crashed_run_is_removed() {
     let name = format!("{}-node-1", resource::tag_of(&path));
     let made = Command::new("ip").args(["netns", "add", &name]).output();
     if !made.is_ok_and(|output| output.status.success()) {
-        println!("skipped: network namespaces cannot be made here (needs root and iproute2)");
+        crate::skip::skip("network namespaces", "they need root and iproute2").unwrap();
         return;
     }
     fs::write(path.join("resources"), format!("netns {name}\n")).unwrap();

@@ -6,21 +6,25 @@ use anyhow::Result;
 
 use super::{ALL, Outage, StockClient, Writer};
 use crate::run_folder::RunFolder;
+use crate::skip::skip;
 use crate::wait;
 
 /// Longest wait for all of them to write again.
 const DEADLINE: Duration = Duration::from_secs(120);
 
 /// Prepares all clients, and says which this machine has to do without.
-pub async fn prepare() -> Vec<&'static StockClient> {
+///
+/// # Errors
+/// In CI, when one is missing.
+pub async fn prepare() -> Result<Vec<&'static StockClient>> {
     let mut clients = Vec::new();
     for client in &ALL {
         match client.prepare().await {
             Ok(()) => clients.push(client),
-            Err(error) => println!("  without {}: {error:#}", client.name),
+            Err(error) => skip(client.name, &format!("{error:#}"))?,
         }
     }
-    clients
+    Ok(clients)
 }
 
 /// The clients that have been prepared.

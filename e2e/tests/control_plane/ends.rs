@@ -11,6 +11,7 @@ use anyhow::{Context, Result, ensure};
 use slotmesh_e2e::assets::Assets;
 use slotmesh_e2e::control_plane::{ControlPlane, Options};
 use slotmesh_e2e::run_folder::{Resource, RunFolder};
+use slotmesh_e2e::skip::skip;
 use slotmesh_e2e::{http, wait};
 use tempfile::TempDir;
 use tokio::io::{AsyncBufReadExt, BufReader};
@@ -59,8 +60,7 @@ pub async fn bridge_address(assets: &Assets) -> Result<()> {
         && ip(&["address", "add", "198.18.77.1/24", "dev", &link]).await
         && ip(&["link", "set", &link, "up"]).await;
     if !made {
-        println!("  skipped: no network interface can be made here (needs root and iproute2)");
-        return Ok(());
+        return skip("bridges", "they need root and iproute2");
     }
     let address: IpAddr = "198.18.77.1".parse()?;
     let options = Options {

@@ -12,6 +12,7 @@ use anyhow::{Context, Result, bail, ensure};
 use slotmesh_e2e::network::{Fabric, Form, Namespace};
 use slotmesh_e2e::process::{Process, Program};
 use slotmesh_e2e::run_folder::RunFolder;
+use slotmesh_e2e::skip::skip;
 use slotmesh_e2e::wait;
 use tokio::io::{AsyncBufReadExt, BufReader};
 use tokio::process::Command;
@@ -37,9 +38,8 @@ pub async fn killed() -> Result<()> {
     let mut lines = BufReader::new(child.stdout.take().context("no pipe")?).lines();
     let said = tokio::time::timeout(DEADLINE, lines.next_line()).await??;
     let said = said.context("it ended without a word")?;
-    if said.starts_with("skipped") {
-        println!("  {said}");
-        return Ok(());
+    if let Some(why) = said.strip_prefix("skipped: ") {
+        return skip("network namespaces", why);
     }
     let pid = said.strip_prefix("in the node: ").context(said.clone())?;
     let inside = Noted::of(pid.parse()?, "sleep").context("nothing runs in the node")?;

@@ -27,6 +27,7 @@ use futures::FutureExt;
 use futures::future::LocalBoxFuture;
 use slotmesh_e2e::process::{self, until_signal};
 use slotmesh_e2e::real_nodes::{self, Fixture};
+use slotmesh_e2e::skip::skip;
 use slotmesh_e2e::valkey as servers;
 use slotmesh_e2e::wide;
 
@@ -95,12 +96,14 @@ fn main() -> ExitCode {
     }
     let asked = arguments.all || !arguments.scenarios.is_empty();
     if let Some(missing) = real_nodes::missing() {
-        println!("scenarios on real nodes: skipped: {missing}");
         // A user who asked for scenarios by name must get an error when they cannot run.
-        return if asked {
-            ExitCode::FAILURE
-        } else {
-            ExitCode::SUCCESS
+        return match skip("real nodes", &missing) {
+            Ok(()) if !asked => ExitCode::SUCCESS,
+            Ok(()) => ExitCode::FAILURE,
+            Err(error) => {
+                println!("FAILED: {error:#}");
+                ExitCode::FAILURE
+            }
         };
     }
     // One thread only: the kernel kills the children of a thread when that thread ends.

@@ -4,6 +4,7 @@ use std::time::Instant;
 
 use anyhow::{Result, ensure};
 use slotmesh_e2e::real_nodes::Fixture;
+use slotmesh_e2e::skip::skip;
 use slotmesh_e2e::test_cluster::NAMESPACE;
 use slotmesh_e2e::valkey::{self, MANIFEST, PODS};
 
@@ -12,8 +13,7 @@ const KEY: &str = "key-1";
 
 pub async fn run(fixture: &mut Fixture) -> Result<()> {
     if valkey::programs::fetched().is_none() {
-        println!("  skipped: Valkey could not be fetched before this run");
-        return Ok(());
+        return skip("valkey", "the server could not be fetched before this run");
     }
     let plane = &fixture.test_cluster.plane;
     let begun = Instant::now();

@@ -89,6 +89,7 @@ use slotmesh_e2e::monitoring as prometheus;
 use slotmesh_e2e::network::{self, Form};
 use slotmesh_e2e::process::{self, until_signal};
 use slotmesh_e2e::run_folder::RunFolder;
+use slotmesh_e2e::skip::skip;
 use slotmesh_e2e::stock_clients;
 use slotmesh_e2e::test_cluster::{self, TestCluster};
 use slotmesh_e2e::valkey as servers;
@@ -220,9 +221,13 @@ fn run_workers(arguments: &Arguments) -> Result<bool> {
     if scenarios.iter().any(|it| it.0.starts_with("valkey")) {
         match runtime.block_on(servers::prepare()) {
             Ok(()) if scenarios.iter().all(|it| it.0 != "valkey") => {}
-            Ok(()) => drop(runtime.block_on(stock_clients::prepare())),
+            Ok(()) => drop(runtime.block_on(stock_clients::prepare())?),
             Err(error) => println!("no Valkey servers: {error:#}"),
         }
+    }
+    if scenarios.iter().any(|it| it.0 == "across_cells") {
+        // Their lock file may name crates that this machine has not downloaded.
+        runtime.block_on(released_clients::Programs::build())?;
     }
     let result = runtime.block_on(runner::run(&scenarios, count))?;
     Ok(result.unwrap_or(false))
@@ -305,8 +310,11 @@ async fn run_all(
     let mut all_well = true;
     while let Some((name, _, run)) = queue.take()? {
         if let Some(why) = missing(name, form) {
-            println!("scenario {name}: skipped: {why}");
-            runner::write_result(results, name, Outcome::Skipped)?;
+            let outcome = match skip(name, why) {
+                Ok(()) => Outcome::Skipped,
+                Err(error) => Outcome::Failed(format!("{error:#}")),
+            };
+            runner::write_result(results, name, outcome)?;
             continue;
         }
         println!("scenario {name}");

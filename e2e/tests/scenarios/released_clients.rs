@@ -8,6 +8,7 @@ use std::time::Duration;
 use anyhow::{Context, Result, bail, ensure};
 use slotmesh_e2e::record::Record;
 use slotmesh_e2e::rooms::Pod;
+use slotmesh_e2e::skip::{is_not_installed, skip};
 use slotmesh_e2e::test_cluster::Agent;
 use slotmesh_e2e::wait;
 use slotmesh_mesh::slot::slot_of_key;
@@ -34,7 +35,7 @@ const PROGRAMS: [(&str, &str, &str); 3] = [
     ),
     (
         "Rust",
-        "cargo build --frozen --target-dir target -p slotmesh-client --example follow",
+        "cargo build --locked --target-dir target -p slotmesh-client --example follow",
         "target/debug/examples/follow",
     ),
 ];
@@ -67,14 +68,18 @@ impl Programs {
         let mut built = Vec::new();
         let mut archive = command(&repository, &format!("git archive {COMMIT} -o"));
         if let Err(error) = succeed(archive.arg(folder.join("sources.tar"))).await {
-            println!("  released clients are skipped: this checkout lacks {COMMIT}: {error:#}");
+            skip(
+                "released clients",
+                &format!("this checkout lacks {COMMIT}: {error:#}"),
+            )?;
             return Ok(Self { folder, built });
         }
         succeed(&mut command(&folder, "tar xf sources.tar")).await?;
         for (language, build, run) in PROGRAMS {
             match succeed(&mut command(&folder, build)).await {
                 Ok(()) => built.push((language, run)),
-                Err(error) => println!("  the {language} client is skipped: {error:#}"),
+                Err(error) if is_not_installed(&error) => skip(language, "it is not installed")?,
+                Err(error) => return Err(error.context(format!("the released {language} client"))),
             }
         }
         Ok(Self { folder, built })
@@ -192,6 +197,10 @@ fn command(folder: &Path, line: &str) -> Command {
 
 async fn succeed(command: &mut Command) -> Result<()> {
     let output = command.output().await?;
+    // That is how `env` says that there is no such program.
+    if output.status.code() == Some(127) {
+        return Err(std::io::Error::from(std::io::ErrorKind::NotFound).into());
+    }
     ensure!(
         output.status.success(),
         "{}",

@@ -98,22 +98,36 @@ fn golden_canonical_form() {
     );
 }
 
+#[test]
+fn a_map_that_is_cut_short_is_refused() {
+    let bytes = map(4).canonical();
+    for length in 0..bytes.len() {
+        assert!(Map::from_canonical(&bytes[..length]).is_err(), "{length}");
+    }
+}
+
+/// Counts for itself: the decoder has asked `validate` already.
+#[test]
+fn no_flipped_bit_goes_unnoticed_or_gives_a_slot_two_owners() {
+    let original = map(2);
+    let mut accepted = 0;
+    for bit in 0..original.canonical().len() * 8 {
+        let mut bytes = original.canonical();
+        bytes[bit / 8] ^= 1 << (bit % 8);
+        let Ok(read) = Map::from_canonical(&bytes) else {
+            continue;
+        };
+        accepted += 1;
+        assert_ne!(read, original, "bit {bit}");
+        let (one, other) = (read.members[0].slots(), read.members[1].slots());
+        assert!(one.iter().all(|slot| !other.contains(slot)), "bit {bit}");
+    }
+    assert!(accepted > 0, "a key with a flipped bit is still a key");
+}
+
 proptest! {
     #[test]
-    fn damaged_bytes_are_refused_or_sound(position in 0_usize..600, value: u8, cut in 0_usize..600) {
-        let mut bytes = map(4).canonical();
-        let length = bytes.len();
-        bytes[position % length] = value;
-        bytes.truncate(length - cut % length);
-        if let Ok(map) = Map::from_canonical(&bytes) {
-            map.validate().unwrap();
-        }
-    }
-
-    #[test]
-    fn any_bytes_are_refused_or_sound(bytes in prop::collection::vec(any::<u8>(), 0..200)) {
-        if let Ok(map) = Map::from_canonical(&bytes) {
-            map.validate().unwrap();
-        }
+    fn random_bytes_are_refused(bytes in prop::collection::vec(any::<u8>(), 0..200)) {
+        prop_assert!(Map::from_canonical(&bytes).is_err());
     }
 }

@@ -1,6 +1,6 @@
 //! The same death where each shard has a Lease of Kubernetes, as the leader election of its own components.
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::{Context, Result};
@@ -23,8 +23,12 @@ const SHARDS: usize = 12;
 const ROUNDS: usize = 5;
 const DEADLINE: Duration = Duration::from_secs(60);
 
+pub(super) async fn build() -> Result<PathBuf> {
+    go::build(SOURCE, "leases").await
+}
+
 pub(super) async fn measure(report: &mut Report) -> Result<()> {
-    let binary = go::build(SOURCE, "leases").await?;
+    let binary = build().await?;
     let times = with_test_cluster(Options::default(), async |test_cluster| {
         deaths(test_cluster, &binary).await
     });

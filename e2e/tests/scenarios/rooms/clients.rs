@@ -9,6 +9,7 @@ use serde_json::Value;
 use slotmesh_client::{Client, Options};
 use slotmesh_e2e::http::Asker;
 use slotmesh_e2e::rooms::{self, Pod};
+use slotmesh_e2e::skip::{is_not_installed, skip};
 use slotmesh_e2e::test_cluster::{Agent, TestCluster, python};
 use slotmesh_mesh::slot::{SlotSet, slot_of_key};
 use tokio::io::AsyncWriteExt;
@@ -40,7 +41,8 @@ pub async fn agree(test_cluster: &TestCluster, agents: &[Agent]) -> Result<()> {
             ensure!(said == expected, "the Go client differs: {said:?}");
             tried.push("Go");
         }
-        Err(error) => println!("  the Go client is skipped: {error:#}"),
+        Err(error) if is_not_installed(&error) => skip("Go", "it is not installed")?,
+        Err(error) => return Err(error.context("the Go client does not build")),
     }
     println!(
         "  the clients in {} name the same owners and tokens as the agents",

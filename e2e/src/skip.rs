@@ -1,0 +1,44 @@
+//! The one way in which a test is left out: aloud on a developer's machine, and not at all in CI.
+
+use anyhow::{Result, ensure};
+
+/// Names, separated by commas, what a CI machine is known to be unable to run.
+const MAY_SKIP: &str = "SLOTMESH_MAY_SKIP";
+
+/// Says that `what` is not tested, and why.
+///
+/// # Errors
+/// With `CI=true`, where a green run must mean that everything was tested.
+pub fn skip(what: &str, why: &str) -> Result<()> {
+    let variable = |name| std::env::var(name).unwrap_or_default();
+    ensure!(
+        is_allowed(what, &variable("CI"), &variable(MAY_SKIP)),
+        "cannot test {what}: {why}; CI=true allows no skip, unless {MAY_SKIP} names `{what}`"
+    );
+    println!("skipped: {what}: {why}");
+    Ok(())
+}
+
+/// Whether a program could not be started because it is not installed. One that ran and failed is never a reason to skip.
+#[must_use]
+pub fn is_not_installed(error: &anyhow::Error) -> bool {
+    let error = error.downcast_ref::<std::io::Error>();
+    error.is_some_and(|error| error.kind() == std::io::ErrorKind::NotFound)
+}
+
+fn is_allowed(what: &str, ci: &str, may_skip: &str) -> bool {
+    ci != "true" || may_skip.split(',').any(|name| name.trim() == what)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::is_allowed;
+
+    #[test]
+    fn ci_skips_only_what_is_named() {
+        assert!(is_allowed("valkey", "", ""));
+        assert!(!is_allowed("valkey", "true", ""));
+        assert!(!is_allowed("valkey", "true", "valkey_moves"));
+        assert!(is_allowed("real nodes", "true", "page, real nodes"));
+    }
+}
