@@ -39,6 +39,8 @@ pub struct Member {
 pub struct Owner {
     pub name: String,
     pub uid: String,
+    #[serde(default)]
+    pub node: String,
     pub address: SocketAddr,
     #[serde(deserialize_with = "slots")]
     pub slots: SlotSet,

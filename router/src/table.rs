@@ -13,6 +13,8 @@ pub struct Table {
     pub pods: Vec<Pod>,
     /// The healthy agents of each cell.
     pub agents: Vec<Vec<IpAddr>>,
+    /// The nodes of those agents.
+    nodes: BTreeSet<String>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -21,6 +23,7 @@ pub struct Pod {
     /// What tells pods apart: names and addresses are used again.
     pub uid: String,
     pub address: SocketAddr,
+    node: String,
     pub unhealthy: bool,
     /// Index into [`Table::agents`].
     pub cell: usize,
@@ -40,7 +43,7 @@ pub struct Assignment {
 enum Predecessor {
     Unknown,
     Alive(SocketAddr),
-    /// It gave the slot up in good order, and has closed its port since.
+    /// It gave the slot up in good order, and is dead or gone by now.
     Ended,
     Failed,
 }
@@ -59,6 +62,7 @@ impl Table {
     pub fn of(maps: &Maps) -> Self {
         let mut table = Self {
             slots: vec![None; SLOT_COUNT.into()],
+            nodes: maps.healthy_members().map(|it| it.node.clone()).collect(),
             ..Self::default()
         };
         let mut maps: Vec<&Map> = maps.iter().collect();
@@ -76,6 +80,7 @@ impl Table {
                     name: owner.name.clone(),
                     uid: owner.uid.clone(),
                     address: owner.address,
+                    node: owner.node.clone(),
                     unhealthy: owner.unhealthy,
                     cell,
                 };
@@ -146,11 +151,34 @@ impl Table {
                 failed.insert(&*former.uid);
             }
         }
+        failed.extend(self.died_while_draining(before));
         // The router can miss a map, and then it was an owner in between that failed.
         for pod in serving.into_iter().filter_map(|index| self.pods.get(index)) {
             failed.remove(&*pod.uid);
         }
         failed
+    }
+
+    /// Previous owners that the map has stopped naming although the slot has not moved again. One that has exited on a
+    /// healthy node is not among them: its last responses may still be on their way to slow clients.
+    fn died_while_draining<'a>(&self, before: &'a Self) -> impl Iterator<Item = &'a str> {
+        let withdrawn = before
+            .slots
+            .iter()
+            .zip(&self.slots)
+            .filter_map(|(then, now)| {
+                let (then, now) = then.zip(*now)?;
+                then.previous_owner()
+                    .filter(|_| then.token == now.token && now.predecessor == Predecessor::Ended)
+            });
+        let withdrawn: BTreeSet<SocketAddr> = withdrawn.collect();
+        let pods = before
+            .pods
+            .iter()
+            .filter(move |pod| withdrawn.contains(&pod.address));
+        let is_listed = |pod: &Pod| self.pods.iter().any(|it| it.uid == pod.uid);
+        pods.filter(move |pod| is_listed(pod) || !self.nodes.contains(&pod.node))
+            .map(|pod| &*pod.uid)
     }
 }
 

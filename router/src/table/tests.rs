@@ -126,3 +126,23 @@ fn a_pod_has_failed_only_if_that_cost_it_its_slots() {
         );
     }
 }
+
+#[test]
+fn a_terminating_pod_fails_with_its_node_and_not_by_exiting() {
+    let terminating = with(owner(1, ""), "node", "n".into());
+    let moved = json!({"slots": "0", "reason": "OwnersEnded"});
+    for node_is_dead in [false, true] {
+        let maps = &mut Maps::default();
+        let mut map = map("a", 2, &[terminating.clone(), owner(2, "0")]);
+        map["tokens"] = json!([{"slots": "0", "token": 2}]);
+        map["moves"] = json!([with(moved.clone(), "previousOwner", terminating.clone())]);
+        let before = read(maps, map.clone()).unwrap();
+        (map["epoch"], map["owners"], map["moves"]) =
+            (3.into(), json!([owner(2, "0")]), json!([moved]));
+        map["members"] = json!([{"node": "n", "address": "10.0.0.9:7400", "failed": node_is_dead}]);
+        assert_eq!(
+            read(maps, map).unwrap().failed_since(&before).contains("1"),
+            node_is_dead
+        );
+    }
+}
