@@ -24,7 +24,7 @@ help: ## print this list
 demo: quick ## watch SlotMesh on a real Kubernetes: install, shard a workload, kill, roll (KEEP=1 leaves it running)
 	@$(QUICK) demo $(if $(filter-out 0,$(KEEP)),--keep)
 
-test: lint lint-python rules dashboards unit clients scenarios ## everything CI runs: format, lints, alerts, unit, property and simulator tests, scenarios
+test: lint lint-python lint-js rules dashboards unit clients scenarios ## everything CI runs: format, lints, alerts, unit, property and simulator tests, scenarios
 
 build: ## build the binaries (release)
 	@$(CARGO) build --release --locked $(PROGRAMS)
@@ -61,6 +61,12 @@ lint-python: ## ruff and mypy (pip install ruff mypy)
 	@if command -v $(PYTHON_LINTERS)ruff >/dev/null && command -v $(PYTHON_LINTERS)mypy >/dev/null; then $(PYTHON_LINTERS)ruff check --no-cache $(TYPED_PYTHON) && \
 	MYPYPATH=clients/python:clients/python/tests $(PYTHON_LINTERS)mypy --strict --allow-untyped-calls --follow-imports=silent --cache-dir=/dev/null $(TYPED_PYTHON); \
 	else $(SKIP) "lints and types of Python, because ruff or mypy is missing"; fi
+
+.PHONY: lint-js bench-router
+lint-js: ## ESLint and tsc (needs Node.js 20 and npm)
+	@if command -v npm >/dev/null; then for folder in examples/yjs e2e/clients/grpc; do \
+	(cd $$folder && npm ci --ignore-scripts --no-audit --no-fund && npm test) || exit 1; done; \
+	else $(SKIP) "lints and types of JavaScript, because npm is missing"; fi
 
 unit: ## unit, property and simulator tests (SEED=36 for the properties)
 	PROPTEST_RNG_SEED=$(or $(SEED),36) $(CARGO) test --workspace --locked --all-features
@@ -101,6 +107,9 @@ bench-main: build ## measure what is promised, about 40 min; with ARGS=--all the
 
 bench-apps: build ## measure what an application notices whose pods own the slots, about 20 min (ARGS as above)
 	@$(E2E) bench apps $(ARGS)
+
+bench-router: build ## measure the router beside nginx and HAProxy, about 7 min (ARGS as above)
+	@$(E2E) bench router $(ARGS)
 
 bench-balance: build ## measure how slots are divided, by number, by load and under an autoscaler, about 10 min (ARGS as above)
 	@$(CARGO) build --release --locked $(PROGRAMS) -p slotmesh-sim --bin autoscaler-day

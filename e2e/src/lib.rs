@@ -28,6 +28,7 @@ pub mod real_nodes;
 pub mod record;
 pub mod release;
 pub mod rooms;
+pub mod routed;
 pub mod run_folder;
 pub mod skip;
 pub mod stock_clients;

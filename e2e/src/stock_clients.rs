@@ -33,10 +33,10 @@ const START_DEADLINE: Duration = Duration::from_secs(60);
 pub struct StockClient {
     /// Its name.
     pub name: &'static str,
-    needs: &'static str,
-    sources: &'static [(&'static str, &'static str)],
-    build: &'static str,
-    start: &'static str,
+    pub(crate) needs: &'static str,
+    pub(crate) sources: &'static [(&'static str, &'static str)],
+    pub(crate) build: &'static str,
+    pub(crate) start: &'static str,
 }
 
 macro_rules! sources {
@@ -142,10 +142,24 @@ impl StockClient {
         namespace: Option<PathBuf>,
         run: &RunFolder,
     ) -> Result<Writer> {
+        Writer::start(&self.program(seeds, key, namespace)?, run)
+    }
+
+    pub(crate) fn prepared_in(&self) -> Result<PathBuf> {
         let folder = self.folder()?;
         ensure!(self.is_in(&folder), "{} is not prepared", self.name);
+        Ok(folder)
+    }
+
+    pub(crate) fn program(
+        &self,
+        seeds: &str,
+        key: &str,
+        namespace: Option<PathBuf>,
+    ) -> Result<Program> {
+        let folder = self.prepared_in()?;
         let script = format!("cd \"$0\" && exec {} \"$@\"", self.start);
-        let program = Program {
+        Ok(Program {
             name: format!("{}-{key}", self.name),
             binary: "sh".into(),
             arguments: vec![
@@ -157,8 +171,7 @@ impl StockClient {
             ],
             environment: Vec::new(),
             namespace,
-        };
-        Writer::start(&program, run)
+        })
     }
 
     fn folder(&self) -> Result<PathBuf> {

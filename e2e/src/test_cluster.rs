@@ -412,6 +412,7 @@ fn images() -> Result<BTreeMap<String, PathBuf>> {
     // For the example workload.
     images.extend(python().map(|path| ("python:3-alpine".to_owned(), path)));
     images.extend(valkey::images());
+    images.extend(crate::routed::images());
     Ok(images)
 }
 

@@ -65,6 +65,17 @@ impl Clients {
         .await
     }
 
+    /// The network of the client on a node.
+    ///
+    /// # Errors
+    /// When there is none.
+    pub fn network_on(&self, node: &str) -> Result<Arc<Namespace>> {
+        self.0
+            .get(node)
+            .cloned()
+            .with_context(|| format!("no client on {node}"))
+    }
+
     /// Waits until each client gets an answer from a Service of agents.
     ///
     /// # Errors

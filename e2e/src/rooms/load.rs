@@ -94,7 +94,7 @@ impl Served {
         Ok(())
     }
 
-    fn add(&mut self, other: Self) {
+    pub(crate) fn add(&mut self, other: Self) {
         self.answers += other.answers;
         self.failed += other.failed;
         self.complaint = self.complaint.take().or(other.complaint);

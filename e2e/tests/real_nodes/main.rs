@@ -14,6 +14,7 @@ mod failures;
 mod first_day;
 mod outages;
 mod rollout;
+mod router;
 mod service_failover;
 mod valkey;
 
@@ -46,7 +47,7 @@ use Form::{Long, Short, Wide};
 
 /// In the order in which they run. Each must leave a cluster in which every agent is a member.
 #[rustfmt::skip]
-const SCENARIOS: [Scenario; 19] = [
+const SCENARIOS: [Scenario; 20] = [
     ("look_ups", "pods and nodes look keys up by the Service's address", Short, |s| Box::pin(first_day::look_ups(s))),
     ("port_forward", "kubectl port-forward to an agent, the Service and an operator", Short, |s| Box::pin(first_day::port_forward(s))),
     ("helm_test", "helm test --logs", Short, |s| Box::pin(first_day::helm_test(s))),
@@ -63,6 +64,7 @@ const SCENARIOS: [Scenario; 19] = [
     ("without_agent", "look-ups from a node that has no agent", Long, |s| Box::pin(first_day::without_agent(s))),
     ("valkey", "Valkey servers follow the slots: replaced, and lost with their node", Long, |s| Box::pin(valkey::run(s))),
     ("two_clusters", "a second cluster on the same nodes comes and goes", Long, |s| Box::pin(first_day::two_clusters(s))),
+    ("router", "routers are replaced under requests, and the node of one loses its power", Long, |s| Box::pin(router::run(s))),
     ("pods_leave_a_cell", "new pods land in one cell, and the other is drained", Wide, |s| Box::pin(cells::pods_leave(s))),
     ("nodes_leave_a_cell", "the nodes of one cell go, one at a time", Wide, |s| Box::pin(cells::nodes_leave(s))),
     ("four_of_nine", "power cut of four of nine nodes", Wide, |s| Box::pin(cells::four_of_nine(s))),

@@ -59,6 +59,7 @@ mod restart;
 mod restored;
 mod rollout;
 mod rooms;
+mod router;
 mod router_objects;
 mod runner;
 mod scale;
@@ -129,6 +130,9 @@ const SCENARIOS: &[Scenario] = &[
     ("rooms", "pods own the slots: processes, agents and nodes die, the Deployment is rolled", |s| Box::pin(rooms::run(s))),
     ("router_objects", "routers are created, scaled, rolled and removed; a taken name and a missing permission are reported", |s| Box::pin(router_objects::run(s))),
     ("valkey", "Valkey servers follow the slots: rolled, killed, lost with their node, all gone at once", |s| Box::pin(valkey::run(s))),
+    ("router_yjs", "editors of 30 documents stay in sync through scale-out, roll-outs, a kill and a lost node", |s| Box::pin(router::yjs(s))),
+    ("router_grpc", "a stock gRPC client in two cells: streams follow their keys, and no call fails", |s| Box::pin(router::grpc(s))),
+    ("router_load", "slots are balanced by the load that routers report", |s| Box::pin(router::load(s))),
     ("valkey_moves", "Valkey with TLS and passwords as documented: keys move, a server dies meanwhile, a target is too small", |s| Box::pin(valkey::moves::run(s))),
     ("valkey_cells", "Valkey servers keep their keys through a split, transfers between the cells, and a merge", |s| Box::pin(valkey::cells::run(s))),
     ("exclusive", "at most one pod acts for a slot: frozen, killed, drained, rolled, nobody decides", |s| Box::pin(exclusive::run(s))),
@@ -165,7 +169,9 @@ const SCENARIOS: &[Scenario] = &[
     ("install_uninstall", "helm uninstall and install again; a deleted cluster leaves nothing", |s| Box::pin(install_uninstall::run(s))),
 ];
 /// Scenarios that need nodes in network namespaces.
-const ISOLATED: [&str; 3] = ["nodes_lost", "silence", "cut"];
+const ISOLATED: [&str; 4] = ["nodes_lost", "silence", "cut", "router_yjs"];
+/// Scenarios whose servers and clients come from npm.
+const FROM_NPM: [&str; 3] = ["router_yjs", "router_grpc", "router_load"];
 const DEADLINE: Duration = Duration::from_secs(120);
 
 /// Runs scenarios on a real Kubernetes API.
@@ -225,6 +231,11 @@ fn run_workers(arguments: &Arguments) -> Result<bool> {
             Err(error) => println!("no Valkey servers: {error:#}"),
         }
     }
+    if scenarios.iter().any(|it| FROM_NPM.contains(&it.0))
+        && let Err(error) = runtime.block_on(slotmesh_e2e::routed::prepare())
+    {
+        println!("no packages from npm: {error:#}");
+    }
     if scenarios.iter().any(|it| it.0 == "across_cells") {
         // Their lock file may name crates that this machine has not downloaded.
         runtime.block_on(released_clients::Programs::build())?;
@@ -278,6 +289,9 @@ fn missing<'a>(name: &str, form: &'a Form) -> Option<&'a str> {
             _,
         ) if test_cluster::python().is_none() => {
             Some("its pods run Python, and python3 is missing")
+        }
+        (name, _) if FROM_NPM.contains(&name) && slotmesh_e2e::routed::images().len() < 2 => {
+            Some("it needs packages from npm; why they are missing, this run told at its start")
         }
         ("page", _) if browser::find().is_none() => {
             Some("it looks at a page, and chromium is missing")
