@@ -4,12 +4,14 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use anyhow::{Context, Result, ensure};
+use serde::Deserialize;
 use serde_json::Value;
 
 use crate::assets::Assets;
 use crate::node::Nodes;
 use crate::record::{History, Record};
-use crate::rooms::{self, Load, NAME, Outage, PODS, Pod};
+use crate::rooms::{self, NAME, Outage, PODS, Pod};
+use crate::routed::{self, Requests, Service, Workload};
 use crate::run_folder::RunFolder;
 use crate::test_cluster::{Agent, NAMESPACE, TestCluster, python};
 use crate::{http, wait};
@@ -26,7 +28,8 @@ const PER_SECOND: u32 = 50;
 #[derive(Debug)]
 pub struct Demo {
     test_cluster: TestCluster,
-    nodes: Vec<Nodes>,
+    nodes: Nodes,
+    router: Service,
     /// Whether every step worked as promised, however long it took.
     pub all_met: bool,
 }
@@ -38,18 +41,17 @@ impl Demo {
         let tools = self.test_cluster.plane.tools_folder();
         let tools = tools.map_or_else(|_| String::new(), |path| path.display().to_string());
         format!(
-            "Still running. In another terminal:\n  export KUBECONFIG={} PATH=\"{}:$PATH\"\n  kubectl get gossip,gcell,pods\nCtrl-C here (or `kill {}`) stops and removes everything.",
+            "Still running. In another terminal:\n  export KUBECONFIG={} PATH=\"{}:$PATH\"\n  kubectl get gossip,gcell,pods\n  curl -d hello http://{}/rooms/{KEY}\nCtrl-C here (or `kill {}`) stops and removes everything.",
             self.test_cluster.plane.kubeconfig().display(),
             tools,
+            self.router.address,
             std::process::id()
         )
     }
 
     /// Ends everything.
     pub async fn end(self) {
-        for nodes in self.nodes {
-            nodes.remove().await;
-        }
+        self.nodes.remove().await;
         self.test_cluster.stop().await;
     }
 }
@@ -70,7 +72,7 @@ pub async fn run(run: Arc<RunFolder>) -> Result<Demo> {
     println!();
     report.print();
     println!("written to {}", report.write("demo")?.display());
-    let (test_cluster, nodes) = result?;
+    let (test_cluster, nodes, router) = result?;
     let (slower, wrong): (Vec<&Row>, Vec<&Row>) = report
         .rows
         .iter()
@@ -85,11 +87,15 @@ pub async fn run(run: Arc<RunFolder>) -> Result<Demo> {
     Ok(Demo {
         test_cluster,
         nodes,
+        router,
         all_met: wrong.is_empty(),
     })
 }
 
-async fn run_steps(run: Arc<RunFolder>, report: &mut Report) -> Result<(TestCluster, Vec<Nodes>)> {
+async fn run_steps(
+    run: Arc<RunFolder>,
+    report: &mut Report,
+) -> Result<(TestCluster, Nodes, Service)> {
     ensure!(
         python().is_some(),
         "the demo runs pods in Python: put python3 on the PATH"
@@ -98,24 +104,22 @@ async fn run_steps(run: Arc<RunFolder>, report: &mut Report) -> Result<(TestClus
     let (test_cluster, nodes) = set(run, report).await?;
     let page = page(&test_cluster).await?;
     println!("  open {} in a browser to watch", page.api("/"));
-    any_pod_answers(&test_cluster).await?;
-    let load = Load::start(&test_cluster, PER_SECOND).await?;
-    println!("  from here on {PER_SECOND} requests a second, each to any pod");
+    let router = Service::of(&test_cluster, Workload(NAME)).await?;
+    the_owner_answers(&test_cluster, &router).await?;
+    let requests = Requests::to(router.address, PER_SECOND);
+    println!(
+        "  from here on {PER_SECOND} requests a second through the router, none of them tried twice"
+    );
     process(&test_cluster, &nodes, report).await?;
     agent_alone(&test_cluster, &nodes, report).await?;
-    rollout(&test_cluster, report).await?;
+    rollout(&test_cluster, &router, report).await?;
     split_and_merge(&test_cluster, report).await?;
-    let served = load.stop().await?;
-    println!("  so far {served}");
-    report.exactly(
-        "requests that failed until then",
-        served.failed as f64,
-        "",
-        0.0,
-    );
-    node(&test_cluster, &nodes, &page, report).await?;
+    node(&test_cluster, &nodes, &page, &router, report).await?;
+    let served = requests.stop().await?;
+    println!("  in all {served}");
+    report.exactly("requests that failed", served.failed as f64, "", 0.0);
     report.plain("the whole demo", begun.elapsed().as_secs_f64(), "s");
-    Ok((test_cluster, vec![nodes]))
+    Ok((test_cluster, nodes, router))
 }
 
 /// Starts a control plane, SlotMesh, nodes, and the workload, and waits until its pods own every slot.
@@ -178,23 +182,31 @@ async fn owner(test_cluster: &TestCluster, key: &str) -> Result<(Vec<Agent>, Pod
     Ok((agents, owner))
 }
 
-async fn any_pod_answers(test_cluster: &TestCluster) -> Result<()> {
-    let (_, owner) = owner(test_cluster, KEY).await?;
-    let pods = rooms::pods(test_cluster).await?;
-    for pod in &pods {
-        let answer = http::json(&format!("http://{}/rooms/{KEY}", pod.address)).await?;
-        let by = answer.get("pod").and_then(Value::as_str);
-        ensure!(
-            by == Some(&owner.name),
-            "{} had it answered by {by:?}",
-            pod.name
-        );
-    }
+#[derive(Deserialize)]
+struct Room {
+    pod: String,
+    messages: Vec<String>,
+}
+
+fn url(router: &Service, room: &str) -> String {
+    format!("http://{}/rooms/{room}", router.address)
+}
+
+async fn room(router: &Service, name: &str) -> Result<Room> {
+    Ok(serde_json::from_str(
+        &routed::get(url(router, name)).await?,
+    )?)
+}
+
+async fn the_owner_answers(test_cluster: &TestCluster, router: &Service) -> Result<()> {
+    let owner = wait::until("the owner to answer", rooms::DEADLINE, async || {
+        let (_, owner) = owner(test_cluster, KEY).await?;
+        Ok((room(router, KEY).await?.pod == owner.name).then_some(owner))
+    })
+    .await?;
     println!(
-        "  the room {KEY} lives in {} on {}: each of {} pods passes requests on to it",
-        owner.name,
-        owner.node,
-        pods.len()
+        "  the room {KEY} lives in {} on {}: the router sends its requests there",
+        owner.name, owner.node
     );
     Ok(())
 }
@@ -258,7 +270,9 @@ async fn agent_alone(test_cluster: &TestCluster, nodes: &Nodes, report: &mut Rep
     .await
 }
 
-async fn rollout(test_cluster: &TestCluster, report: &mut Report) -> Result<()> {
+async fn rollout(test_cluster: &TestCluster, router: &Service, report: &mut Report) -> Result<()> {
+    let message = Value::from(42);
+    http::post(&url(router, KEY), &message).await?;
     let history = History::begin(test_cluster, NAME).await?;
     let old = rooms::pods(test_cluster).await?;
     let rolled = async {
@@ -280,7 +294,12 @@ async fn rollout(test_cluster: &TestCluster, report: &mut Report) -> Result<()> 
     let pairs = records.iter().zip(records.iter().skip(1));
     let moved: u64 = pairs.map(|(before, after)| after.since(before).moved).sum();
     let each = moved as f64 / 16384.0;
-    println!("            each slot moved {each:.2} times");
+    let history = room(router, KEY).await?.messages;
+    ensure!(
+        history == [message.to_string()],
+        "after the roll-out the room has {history:?}"
+    );
+    println!("            each slot moved {each:.2} times, and the room {KEY} kept its history");
     report.plain(
         "rolling update of the Deployment: moves of each slot",
         each,
@@ -329,20 +348,17 @@ async fn node(
     test_cluster: &TestCluster,
     nodes: &Nodes,
     page: &Agent,
+    router: &Service,
     report: &mut Report,
 ) -> Result<()> {
     let mut key = KEY.to_owned();
     let (mut agents, mut owner) = self::owner(test_cluster, &key).await?;
-    // Another room if this one lives beside the page.
-    while owner.node == page.node {
+    // Another room if this one lives beside the page or a router.
+    let routers = Workload(NAME).routers(&test_cluster.plane.client()).await?;
+    while owner.node == page.node || routers.iter().any(|it| it.node == owner.node) {
         key.push('2');
         (agents, owner) = self::owner(test_cluster, &key).await?;
     }
-    let pods = rooms::pods(test_cluster).await?;
-    let living: Vec<Pod> = pods
-        .into_iter()
-        .filter(|pod| pod.node != owner.node)
-        .collect();
     let left: Vec<Agent> = agents
         .into_iter()
         .filter(|it| it.node != owner.node)
@@ -354,11 +370,15 @@ async fn node(
     let died = Instant::now();
     nodes.power_off(&owner.node)?;
     let named = rooms::replaced(&left, &key, &owner, died);
-    let answered = rooms::by_slotmesh(&outage, &living, died);
+    let answered = async {
+        // The first request can still be faster than the end of the process.
+        while room(router, &key).await?.pod == owner.name {}
+        Ok(died.elapsed())
+    };
     let ((_, seconds), ours) = tokio::try_join!(named, answered)?;
     println!("{seconds:>8.2} s  power cut of the owner's node: all agents name another owner");
     println!(
-        "{:>8.2} s  and the room {key} answers again",
+        "{:>8.2} s  and a request for the room {key}, which waited in the router, is answered",
         ours.as_secs_f64()
     );
     report.at_most(

@@ -8,6 +8,8 @@ spec:
     selector:
       matchLabels: {app: rooms}
     port: 8080
+  router:
+    key: {pathSegment: 2}    # /rooms/NAME
 ---
 apiVersion: v1
 kind: Service
