@@ -20,6 +20,7 @@ mod ownership;
 mod promises;
 mod quiet;
 mod resources;
+mod router;
 mod table;
 mod valkey;
 mod writes;
@@ -36,6 +37,9 @@ pub enum Bench {
     /// Measures what an application notices whose pods own the slots.
     #[command(after_help = apps::HELP)]
     Apps(apps::Arguments),
+    /// Measures the router beside nginx and HAProxy.
+    #[command(after_help = router::HELP)]
+    Router(router::Arguments),
     /// Measures how slots are divided, by number and by load.
     #[command(after_help = balance::HELP)]
     Balance(balance::Arguments),
@@ -64,6 +68,7 @@ pub async fn run(bench: &Bench) -> Result<bool> {
     match bench {
         Bench::Main(arguments) => table::run(arguments).await,
         Bench::Apps(arguments) => table::run(arguments).await,
+        Bench::Router(arguments) => table::run(arguments).await,
         Bench::Balance(arguments) => table::run(arguments).await,
         Bench::Valkey(arguments) => table::run(arguments).await,
         Bench::Ownership(arguments) => table::run(arguments).await,

@@ -13,7 +13,7 @@ const TICKS_PER_SECOND: f64 = 100.0;
 pub(super) struct Usage {
     at: Instant,
     pid: u32,
-    cpu_seconds: f64,
+    pub(super) cpu_seconds: f64,
     pub(super) resident_mib: f64,
 }
 

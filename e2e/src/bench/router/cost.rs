@@ -1,0 +1,119 @@
+//! CPU a request and added latency. The proxies take turns in short rounds, so that noise hits all alike.
+
+use std::path::Path;
+
+use anyhow::{Context, Result, ensure};
+use nix::sched::{CpuSet, sched_getaffinity, sched_setaffinity};
+use nix::unistd::Pid;
+use serde::Deserialize;
+use slotmesh_report::Report;
+use tokio::process::Command;
+
+use super::proxies::{Kind, PROXIES, Proxy, free_address, launcher};
+use crate::bench::figures::{median, sorted};
+use crate::bench::resources::Usage;
+use crate::run_folder::RunFolder;
+
+const ROUNDS: usize = 7;
+const AIM: f64 = 1.25;
+const SCRIPT: &str = r#"
+local requests, turn = {}, 0
+function init()
+  local headers = {["User-Agent"] = "wrk", ["Accept"] = "*/*"}
+  for room = 1, 1000 do requests[room] = wrk.format("GET", "/rooms/room-" .. room, headers) end
+end
+function request()
+  turn = turn % 1000 + 1
+  return requests[turn]
+end
+function done(summary, latency)
+  local errors = 0
+  for _, count in pairs(summary.errors) do errors = errors + count end
+  print(string.format('{"requests": %d, "errors": %d, "p99": %d}', summary.requests, errors, latency:percentile(99)))
+end
+"#;
+
+#[derive(Deserialize)]
+struct Run {
+    requests: f64,
+    errors: u64,
+    /// In microseconds.
+    p99: f64,
+}
+
+pub(super) async fn measure(report: &mut Report, run: &RunFolder) -> Result<()> {
+    let script = run.path().join("wrk.lua");
+    std::fs::write(&script, SCRIPT)?;
+    let pods = [free_address()?, free_address()?, free_address()?];
+    let server = Proxy::single(Kind::Server, &pods, run).await?;
+    pin(server.process.pid(), 0)?;
+    let mut proxies = Vec::new();
+    for kind in PROXIES {
+        let proxy = Proxy::single(kind, &pods, run).await?;
+        pin(proxy.process.pid(), 1)?;
+        proxies.push(proxy);
+    }
+    let [mut cpu, mut added]: [[Vec<f64>; 3]; 2] = Default::default();
+    for _ in 0..ROUNDS {
+        let direct = wrk(&server, 1, &script).await?;
+        for ((proxy, cpu), added) in proxies.iter().zip(&mut cpu).zip(&mut added) {
+            let before = Usage::of(proxy.pid())?;
+            let busy = wrk(proxy, 16, &script).await?;
+            cpu.push(
+                (Usage::of(proxy.pid())?.cpu_seconds - before.cpu_seconds) * 1e6 / busy.requests,
+            );
+            // With more connections the latency would be the length of the queue.
+            added.push(wrk(proxy, 1, &script).await?.p99 - direct.p99);
+        }
+    }
+    compare(report, "CPU a request, 16 connections", cpu);
+    compare(report, "added to the 99th percentile, 1 connection", added);
+    Ok(())
+}
+
+fn compare(report: &mut Report, case: &str, samples: [Vec<f64>; 3]) {
+    let samples = samples.map(sorted);
+    let [ours, nginx, haproxy] = samples.each_ref().map(|it| median(it));
+    for (kind, samples) in PROXIES.into_iter().zip(samples) {
+        report.plain(format!("{case}: {}", kind.name()), median(&samples), "µs");
+        report.samples(samples);
+    }
+    report.at_most(
+        format!("{case}: SlotMesh to the better peer"),
+        ours / nginx.min(haproxy),
+        "times",
+        AIM,
+    );
+}
+
+/// The proxy gets one core, and client and server share another.
+fn pin(process: Pid, core: usize) -> Result<()> {
+    let allowed = sched_getaffinity(Pid::this())?;
+    let mut cores = (0..CpuSet::count()).filter(|core| allowed.is_set(*core) == Ok(true));
+    let mut only = CpuSet::new();
+    only.set(cores.nth(core).context("this part needs two cores")?)?;
+    Ok(sched_setaffinity(process, &only)?)
+}
+
+async fn wrk(target: &Proxy, connections: u32, script: &Path) -> Result<Run> {
+    let wrk = Command::new(launcher()?)
+        .args(["wrk", "-t1", "-d2s", &format!("-c{connections}"), "-s"])
+        .arg(script)
+        .arg(format!("http://{}", target.address))
+        .stdout(std::process::Stdio::piped())
+        .kill_on_drop(true)
+        .spawn()?;
+    pin(
+        Pid::from_raw(wrk.id().context("wrk has ended")?.try_into()?),
+        0,
+    )?;
+    let output = String::from_utf8(wrk.wait_with_output().await?.stdout)?;
+    let run: Run = serde_json::from_str(output.lines().next_back().unwrap_or_default())
+        .with_context(|| format!("wrk said: {output}"))?;
+    ensure!(
+        run.errors == 0 && run.requests > 0.0,
+        "{}: {output}",
+        target.kind.name()
+    );
+    Ok(run)
+}

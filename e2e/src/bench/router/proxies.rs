@@ -1,0 +1,247 @@
+//! The three proxies, each with one thread.
+
+use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
+use std::net::{Ipv4Addr, SocketAddr};
+use std::path::PathBuf;
+use std::time::Duration;
+
+use anyhow::Result;
+use nix::sys::resource::{Resource, getrlimit, setrlimit};
+use nix::sys::signal::Signal;
+use serde_json::json;
+use slotmesh_mesh::slot::SLOT_COUNT;
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::{TcpListener, TcpStream};
+use tokio::task::JoinSet;
+
+use crate::process::{Process, Program};
+use crate::routed;
+use crate::run_folder::RunFolder;
+use crate::stock_clients::StockClient;
+use crate::test_cluster::binary;
+use crate::wait;
+
+/// Unpacked with the libraries that this machine lacks, so that nothing is installed and no service starts.
+pub(super) const PACKAGES: StockClient = StockClient {
+    name: "proxies",
+    needs: "Debian's apt-get, with current lists of packages",
+    sources: &[(
+        "run",
+        "#!/bin/sh\nusr=${0%/*}/usr\nPATH=$usr/sbin:$usr/bin LD_LIBRARY_PATH=$(echo \"$usr\"/lib/*-linux-gnu)\n\
+         export LD_LIBRARY_PATH\nexec \"$@\"\n",
+    )],
+    build: "mkdir partial && apt-get -qq --yes -o Dir::Cache::archives=\"$PWD\" -o Debug::NoLocking=1 install \
+        --download-only --reinstall --no-install-recommends nginx haproxy wrk \
+        && for package in *.deb; do dpkg-deb -x $package . || exit; done && chmod +x run",
+    start: "./run",
+};
+
+/// Runs one of the programs of [`PACKAGES`].
+pub(super) fn launcher() -> Result<PathBuf> {
+    Ok(PACKAGES.prepared_in()?.join("run"))
+}
+
+/// 10,000, or as many as fit into this machine's limit on open files.
+pub(super) fn websockets_max() -> Result<u64> {
+    let (_, files) = getrlimit(Resource::RLIMIT_NOFILE)?;
+    setrlimit(Resource::RLIMIT_NOFILE, files, files)?;
+    Ok((files.saturating_sub(600) / 2).min(10_000))
+}
+
+pub(super) fn free_address() -> Result<SocketAddr> {
+    Ok(std::net::TcpListener::bind((Ipv4Addr::LOCALHOST, 0))?.local_addr()?)
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Kind {
+    SlotMesh,
+    Nginx,
+    HaProxy,
+    /// No proxy: an nginx that answers at the addresses of the pods.
+    Server,
+}
+
+pub(super) const PROXIES: [Kind; 3] = [Kind::SlotMesh, Kind::Nginx, Kind::HaProxy];
+
+impl Kind {
+    pub(super) fn name(self) -> &'static str {
+        match self {
+            Self::SlotMesh => "SlotMesh",
+            Self::Nginx => "nginx",
+            Self::HaProxy => "HAProxy",
+            Self::Server => "server",
+        }
+    }
+
+    fn configuration(self, address: SocketAddr, pods: &[SocketAddr]) -> Result<String> {
+        let template = match self {
+            Self::SlotMesh => "",
+            Self::Nginx => include_str!("../../../peers/nginx.conf"),
+            Self::HaProxy => include_str!("../../../peers/haproxy.cfg"),
+            Self::Server => include_str!("../../../peers/nginx-server.conf"),
+        };
+        let connections = websockets_max()? + 100;
+        let text = template
+            .replace("@LISTEN@", &address.to_string())
+            .replace("@CONNECTIONS@", &connections.to_string())
+            .replace("@FILES@", &(2 * connections).to_string());
+        let for_pod = |line: &str, pod: &SocketAddr| {
+            let id = BuildHasherDefault::<DefaultHasher>::default().hash_one(pod) % 1_000_000 + 1;
+            line.replace("@POD@", &pod.to_string())
+                .replace("@ID@", &id.to_string())
+        };
+        let lines = text
+            .split_inclusive('\n')
+            .map(|line| match line.contains("@POD@") {
+                true => pods.iter().map(|pod| for_pod(line, pod)).collect(),
+                false => line.to_owned(),
+            });
+        Ok(lines.collect())
+    }
+}
+
+pub(super) struct Proxy {
+    pub(super) kind: Kind,
+    pub(super) address: SocketAddr,
+    pub(super) process: Process,
+    file: PathBuf,
+    _agent: JoinSet<Result<()>>,
+}
+
+impl Proxy {
+    /// One process, whose CPU and memory are all that the proxy uses.
+    pub(super) async fn single(kind: Kind, pods: &[SocketAddr], run: &RunFolder) -> Result<Self> {
+        Self::start(kind, pods, run, false).await
+    }
+
+    /// With a master process, for [`Self::reload`].
+    pub(super) async fn reloadable(
+        kind: Kind,
+        pods: &[SocketAddr],
+        run: &RunFolder,
+    ) -> Result<Self> {
+        Self::start(kind, pods, run, true).await
+    }
+
+    async fn start(
+        kind: Kind,
+        pods: &[SocketAddr],
+        run: &RunFolder,
+        has_master: bool,
+    ) -> Result<Self> {
+        let address = free_address()?;
+        let name = format!("{}-{}", kind.name(), address.port());
+        let folder = run.path().join(&name);
+        let file = folder.join("configuration");
+        std::fs::create_dir_all(&folder)?;
+        std::fs::write(&file, kind.configuration(address, pods)?)?;
+        let mut agent = JoinSet::new();
+        let (binary, arguments) = match kind {
+            Kind::SlotMesh => {
+                let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await?;
+                let flags = format!(
+                    "--key=path --url=http://{} --port={} --metrics-port=0",
+                    listener.local_addr()?,
+                    address.port()
+                );
+                agent.spawn(serve_map(listener, pods.to_vec()));
+                (
+                    binary("slotmesh-router")?,
+                    flags.split(' ').map(Into::into).collect(),
+                )
+            }
+            Kind::HaProxy => {
+                let mode = if has_master { "-W" } else { "-db" };
+                (
+                    launcher()?,
+                    vec![
+                        "haproxy".into(),
+                        mode.into(),
+                        "-f".into(),
+                        file.clone().into(),
+                    ],
+                )
+            }
+            Kind::Nginx | Kind::Server => {
+                let master = if has_master { "on" } else { "off" };
+                let global = format!("daemon off; master_process {master}; user root;");
+                let words = [
+                    "nginx",
+                    "-e",
+                    "stderr",
+                    "-g",
+                    &global,
+                    "-c",
+                    "configuration",
+                    "-p",
+                ];
+                (
+                    launcher()?,
+                    words
+                        .map(Into::into)
+                        .into_iter()
+                        .chain([folder.into()])
+                        .collect(),
+                )
+            }
+        };
+        let program = Program {
+            name,
+            binary,
+            arguments,
+            environment: Vec::new(),
+            namespace: None,
+        };
+        let process = Process::start_container(&program, run)?;
+        wait::until(
+            &format!("{} to answer", kind.name()),
+            Duration::from_secs(20),
+            async || routed::get(format!("http://{address}/")).await.map(Some),
+        )
+        .await?;
+        Ok(Self {
+            kind,
+            address,
+            process,
+            file,
+            _agent: agent,
+        })
+    }
+
+    pub(super) fn pid(&self) -> u32 {
+        self.process.pid().as_raw().unsigned_abs()
+    }
+
+    /// Takes other pods without dropping a connection.
+    pub(super) fn reload(&self, pods: &[SocketAddr]) -> Result<()> {
+        let next = self.file.with_extension("next");
+        std::fs::write(&next, self.kind.configuration(self.address, pods)?)?;
+        std::fs::rename(next, &self.file)?;
+        let signal = if self.kind == Kind::HaProxy {
+            Signal::SIGUSR2
+        } else {
+            Signal::SIGHUP
+        };
+        Ok(nix::sys::signal::kill(self.process.pid(), signal)?)
+    }
+}
+
+/// An agent whose map never changes. A control plane on the same cores would be noise in the measurement.
+async fn serve_map(listener: TcpListener, pods: Vec<SocketAddr>) -> Result<()> {
+    let first = |index: usize| index * usize::from(SLOT_COUNT) / pods.len();
+    let owners = pods.iter().enumerate().map(|(index, pod)| {
+        json!({"name": pod, "uid": pod, "address": pod, "slots": format!("{}-{}", first(index), first(index + 1) - 1)})
+    });
+    let owners: Vec<_> = owners.collect();
+    let map = json!({"cluster": "c", "cell": "a", "era": 0, "epoch": 1, "stale": false, "members": [], "owners": owners});
+    let line = |kind: &str| format!("{}\n", json!({"type": kind, "object": map}));
+    let (mut router, _): (TcpStream, _) = listener.accept().await?;
+    let _request = router.read(&mut [0; 1024]).await?;
+    router
+        .write_all(format!("HTTP/1.1 200 OK\r\n\r\n{}", line("MODIFIED")).as_bytes())
+        .await?;
+    loop {
+        tokio::time::sleep(Duration::from_secs(1)).await;
+        router.write_all(line("BOOKMARK").as_bytes()).await?;
+    }
+}
