@@ -294,7 +294,7 @@ spec:
                 nullable: true
                 properties:
                   leases:
-                    description: Who lends slots; unset where ownership is best effort.
+                    description: Who grants leases; unset where ownership is best effort.
                     nullable: true
                     properties:
                       milliseconds:
@@ -309,9 +309,9 @@ spec:
                         minimum: 1.0
                         type: integer
                       voters:
-                        description: "The agents that lend slots: a majority of them decides."
+                        description: "The agents that grant leases: a majority of them decides."
                         items:
-                          description: An agent that lends slots.
+                          description: An agent that grants leases.
                           properties:
                             ended:
                               description: There is proof that this process ended.

@@ -361,7 +361,7 @@ spec:
                     - message: owners.port must be 1 to 65535, or the name of a container's port
                       rule: "type(self) == string ? self.matches('^[a-z0-9]([a-z0-9-]{0,13}[a-z0-9])?$') && !self.matches('^[0-9]+$') : (self >= 1 && self <= 65535)"
                   probe:
-                    description: How the agent on a pod's node finds out whether the pod is well.
+                    description: How the agent on a pod's node finds out whether the pod is healthy.
                     nullable: true
                     properties:
                       failureThreshold:
@@ -403,7 +403,7 @@ spec:
                         default: TCP
                         description: |-
                           TCP: the port accepts a connection. HTTP: the answer has a status from 200 to 399. None: only
-                          Kubernetes says whether a pod is well, which takes seconds longer, and if a node's agent dies
+                          Kubernetes says whether a pod is healthy, which takes seconds longer, and if a node's agent dies
                           alone, its pods lose their slots.
                         enum:
                         - TCP

@@ -372,7 +372,8 @@ spec:
                 nullable: true
                 properties:
                   leases:
-                    description: Who lends slots; unset where ownership is best effort.
+                    description: Who grants leases; unset where ownership is best
+                      effort.
                     nullable: true
                     properties:
                       milliseconds:
@@ -388,10 +389,10 @@ spec:
                         minimum: 1
                         type: integer
                       voters:
-                        description: 'The agents that lend slots: a majority of them
-                          decides.'
+                        description: 'The agents that grant leases: a majority of
+                          them decides.'
                         items:
-                          description: An agent that lends slots.
+                          description: An agent that grants leases.
                           properties:
                             ended:
                               description: There is proof that this process ended.
@@ -994,7 +995,7 @@ spec:
                         && !self.matches(''^[0-9]+$'') : (self >= 1 && self <= 65535)'
                   probe:
                     description: How the agent on a pod's node finds out whether the
-                      pod is well.
+                      pod is healthy.
                     nullable: true
                     properties:
                       failureThreshold:
@@ -1037,7 +1038,7 @@ spec:
                         default: TCP
                         description: |-
                           TCP: the port accepts a connection. HTTP: the answer has a status from 200 to 399. None: only
-                          Kubernetes says whether a pod is well, which takes seconds longer, and if a node's agent dies
+                          Kubernetes says whether a pod is healthy, which takes seconds longer, and if a node's agent dies
                           alone, its pods lose their slots.
                         enum:
                         - TCP

@@ -33,7 +33,7 @@ Examples:
   kubectl slotmesh locate user:42          which pod owns a key
   kubectl slotmesh drain worker-2 --wait   moves all slots off a node; its pods go on running
 
-Exit codes: 0 all is well, 1 something is not, 2 cannot tell.";
+Exit codes: 0 all is healthy, 1 something is not, 2 cannot tell.";
 
 const STATUS_EXAMPLES: &str = "\
 Examples:
@@ -77,7 +77,7 @@ struct Arguments {
 
 #[derive(Subcommand, Debug)]
 enum Command {
-    /// Shows whether clusters are well, who is missing, and what to do.
+    /// Shows whether clusters are healthy, who is missing, and what to do.
     #[command(after_help = STATUS_EXAMPLES)]
     Status(status::Arguments),
     /// Examines an installation and its clusters (with -n, those of one namespace), and says what to do.
@@ -106,7 +106,7 @@ pub enum Output {
 /// What a command found out. A [`Failure`] means that it cannot tell.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Outcome {
-    /// All is well, or done: exit code 0.
+    /// All is healthy, or done: exit code 0.
     Well,
     /// Something is not: exit code 1.
     Unwell,

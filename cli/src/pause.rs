@@ -82,7 +82,7 @@ fn told(paused: bool, namespace: &str, name: &str) -> Vec<Line> {
         return vec![Line::new().add(Style::Good, text).wrapped(2)];
     }
     let text = format!(
-        "{name}: paused; no slot moves and no agent joins. Agents still find the dead, and name stand-ins for them"
+        "{name}: paused; no slot moves and no agent joins. Agents still find the dead, and name provisional owners (except in mode Exclusive)"
     );
     vec![
         Line::new().add(Style::Wait, text).wrapped(2),

@@ -39,7 +39,7 @@ func (c *Client) Lease(key string, atLeast time.Duration) (*Lease, bool) {
 	return &Lease{term.token, &c.leases, term, slot, atLeast}, true
 }
 
-// LeaseErr says why no agent lends slots to this process, for your log. It is nil while one does.
+// LeaseErr says why no agent grants leases to this process, for your log. It is nil while one does.
 func (c *Client) LeaseErr() error {
 	c.leases.mutex.Lock()
 	defer c.leases.mutex.Unlock()

@@ -94,7 +94,7 @@ pub enum RecordFailure {
     Conflict(String),
     /// It was written, but without what the definition of GossipCell does not know: that is of an earlier release.
     #[error(
-        "the CustomResourceDefinition of GossipCell is of an earlier release; apply the present one"
+        "the CustomResourceDefinition of GossipCell is older than this operator; apply the present one"
     )]
     Shortened,
     #[error("the operator may not keep the record: {0}; compare its ClusterRole with the chart's")]

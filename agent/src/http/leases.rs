@@ -79,7 +79,7 @@ pub(super) fn act(
     }
     if member.uid != snapshot.me.uid {
         return Err(Problem::NotAMember.because(format!(
-            "the agent on {} is away, and only it can lend slots to {}",
+            "the agent on {} is away, and only it can give leases to {}",
             member.node, owner.name
         )));
     }

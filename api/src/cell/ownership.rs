@@ -18,7 +18,7 @@ pub struct CellOwnership {
     #[schemars(length(max = 16384))]
     #[x_kube(merge_strategy = ListMerge::Atomic)]
     pub tokens: Vec<CellToken>,
-    /// Who lends slots; unset where ownership is best effort.
+    /// Who grants leases; unset where ownership is best effort.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub leases: Option<CellLeases>,
     /// HMAC-SHA256 over these fields and the record's seal, base64.
@@ -46,7 +46,7 @@ pub struct CellOwnerProbe {
     pub failure_threshold: i32,
 }
 
-/// Who lends slots, and for how long.
+/// Who grants leases, and for how long.
 #[derive(KubeSchema, Serialize, Deserialize, Clone, Debug, PartialEq, Eq)]
 #[serde(rename_all = "camelCase")]
 pub struct CellLeases {
@@ -56,13 +56,13 @@ pub struct CellLeases {
     /// Epoch of the map that named these voters first.
     #[schemars(range(min = 1))]
     pub since: i64,
-    /// The agents that lend slots: a majority of them decides.
+    /// The agents that grant leases: a majority of them decides.
     #[schemars(length(max = 5))]
     #[x_kube(merge_strategy = ListMerge::Atomic)]
     pub voters: Vec<CellVoter>,
 }
 
-/// An agent that lends slots.
+/// An agent that grants leases.
 #[derive(KubeSchema, Serialize, Deserialize, Clone, Debug, PartialEq, Eq)]
 #[serde(rename_all = "camelCase")]
 pub struct CellVoter {

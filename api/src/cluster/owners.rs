@@ -31,7 +31,7 @@ pub struct OwnersSpec {
         .message("owners.port must be 1 to 65535, or the name of a container's port"))]
     pub port: IntOrString,
 
-    /// How the agent on a pod's node finds out whether the pod is well.
+    /// How the agent on a pod's node finds out whether the pod is healthy.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub probe: Option<OwnerProbeSpec>,
 
@@ -47,14 +47,14 @@ pub struct OwnersSpec {
     pub valkey: Option<ValkeySpec>,
 }
 
-/// How the agent on a pod's node finds out whether the pod is well.
+/// How the agent on a pod's node finds out whether the pod is healthy.
 #[derive(KubeSchema, Serialize, Deserialize, Clone, Debug, PartialEq)]
 #[x_kube(validation = Rule::new("self.type == 'HTTP' || !has(self.http)")
     .message("probe.http needs probe.type HTTP"))]
 #[serde(rename_all = "camelCase")]
 pub struct OwnerProbeSpec {
     /// TCP: the port accepts a connection. HTTP: the answer has a status from 200 to 399. None: only
-    /// Kubernetes says whether a pod is well, which takes seconds longer, and if a node's agent dies
+    /// Kubernetes says whether a pod is healthy, which takes seconds longer, and if a node's agent dies
     /// alone, its pods lose their slots.
     #[serde(rename = "type", default)]
     pub type_: OwnerProbeType,

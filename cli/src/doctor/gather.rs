@@ -234,7 +234,7 @@ async fn lacks(connection: &Connection, deployment: &Deployment, lease: &str) ->
         let api = api.clone();
         async move {
             let call = async { api.create(&PostParams::default(), &review).await };
-            let what = "ask which rights the operator has";
+            let what = "ask which permissions the operator has";
             let can_i = "create subjectaccessreviews.authorization.k8s.io";
             let answer = connection.call(what, can_i, call).await?;
             let is_allowed = answer.status.is_some_and(|status| status.allowed);

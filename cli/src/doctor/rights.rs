@@ -1,4 +1,4 @@
-//! The rights that the operator needs. docs/operations.md says what for, and a test compares them with the roles that
+//! The rights that the operator needs. docs/permissions.md says what for, and a test compares them with the roles that
 //! are installed.
 
 use std::collections::BTreeMap;

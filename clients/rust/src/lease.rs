@@ -65,7 +65,7 @@ pub enum NoLease {
     NotMine,
     /// The lease could end before the work does: only so much time is left.
     Ending(Duration),
-    /// No agent lends anything to this process, and why.
+    /// No agent grants leases to this process, and why.
     NotLent(String),
 }
 
@@ -74,7 +74,7 @@ impl fmt::Display for NoLease {
         match self {
             Self::NotMine => formatter.write_str("this pod may not act for the key"),
             Self::Ending(left) => write!(formatter, "the work may take longer than {left:.3?}"),
-            Self::NotLent(problem) => write!(formatter, "no agent lends slots: {problem}"),
+            Self::NotLent(problem) => write!(formatter, "no agent grants leases: {problem}"),
         }
     }
 }

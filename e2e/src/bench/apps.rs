@@ -307,7 +307,7 @@ async fn away(report: &mut Report, fixture: &mut Fixture) -> Result<()> {
         .await?;
     fixture.test_cluster.return_operators(&operators)?;
     ensure!(owners.len() == 1, "the agents name {owners:?}");
-    let case = "no operator, no API server, a node goes silent: until all agents name one stand-in";
+    let case = "no operator, no API server, a node goes silent: until all agents name one provisional owner";
     report.at_most(case, seconds, "s", 2.5);
     fixture.bring_back(&owner, Death::Node).await
 }

@@ -39,7 +39,7 @@ function showNodes() {
   const isCard = (member) => cards === Infinity || (!isWell(member) && cards-- > 0);
   const section = ([zone, members]) => {
     const ill = members.filter((member) => !isWell(member)).length;
-    const size = counted(members.length, "node") + (ill ? `, ${number(ill)} not well` : "");
+    const size = counted(members.length, "node") + (ill ? `, ${number(ill)} unhealthy` : "");
     const title = `${zone ? `Zone ${zone}` : "No zone"}: ${size}`;
     const [large, small] = [[], []];
     for (const member of members) {

@@ -270,7 +270,7 @@ function changeLine(change) {
         ? `${counted(change.moved, "slot")} moved`
         : "no slot moved",
     change.epoch && `epoch ${change.epoch}`,
-    change.provisional && "to stand-ins",
+    change.provisional && "to provisional owners",
   ];
   const time = (change.since ? `${clock(change.since)} – ` : "") + clock(change.at);
   return make(

@@ -47,7 +47,7 @@ function verdict() {
     );
   }
   if (maps.some((map) => map.provisional)) {
-    notes.push("Stand-ins answer for dead owners, because no operator has given their slots away yet.");
+    notes.push("Provisional owners answer for dead ones, because no operator has given their slots away yet.");
   }
   if (alone.length) {
     notes.push(

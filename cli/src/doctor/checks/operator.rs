@@ -192,7 +192,7 @@ pub(super) fn rights(facts: &Facts) -> Check {
             return None;
         }
         let what = format!(
-            "the ServiceAccount {} in {} lacks rights: {}",
+            "the ServiceAccount {} in {} lacks permissions: {}",
             rights::account(&release.deployment),
             release.namespace(),
             some(&rights::list(&lacks))

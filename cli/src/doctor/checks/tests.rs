@@ -320,7 +320,7 @@ fn a_condition_without_a_command_leads_to_the_documentation() {
     facts.clusters = Ok(vec![cluster_with("Frozen", "MassFailure", "many failed")]);
     let (_, next) = finding(&facts, "mesh");
     assert!(
-        next.contains("Frozen/MassFailure in docs/operations.md"),
+        next.contains("Frozen/MassFailure in docs/conditions.md"),
         "{next}"
     );
 }

@@ -91,11 +91,7 @@ fn finding(cluster: &GossipCluster, condition: &Condition, now: Timestamp) -> Fi
     if kind == types::READY && age(condition, now) < START_SECONDS {
         return Finding::early(what);
     }
-    let next = next.unwrap_or_else(|| {
-        format!(
-            "look up {kind}/{reason} in docs/operations.md, \"Conditions, and what to do at each\""
-        )
-    });
+    let next = next.unwrap_or_else(|| format!("look up {kind}/{reason} in docs/conditions.md"));
     Finding::wrong(what, next)
 }
 

@@ -50,7 +50,7 @@ pub(super) async fn measure(report: &mut Report) -> Result<()> {
         each(with.lenders.1, without.all.1),
     );
     report.at_most(
-        format!("{case}: CPU of one that lends to 250"),
+        format!("{case}: CPU of a voter for 250"),
         cpu * 250.0,
         "% core",
         6.0,
@@ -58,13 +58,13 @@ pub(super) async fn measure(report: &mut Report) -> Result<()> {
     report.note(format!("from what {NODES} members cost it"));
     for members in [250.0, 1000.0] {
         report.plain(
-            format!("{case}: bytes out of one that lends to {members}"),
+            format!("{case}: bytes out of a voter for {members}"),
             bytes * members,
             "KB/s",
         );
     }
     report.plain(
-        format!("{case}: CPU of one that lends to 1000"),
+        format!("{case}: CPU of a voter for 1000"),
         cpu * 1000.0,
         "% core",
     );
