@@ -139,7 +139,7 @@ metrics:
   # Label that tells Kubernetes clusters apart, for alerts and dashboards on a store that holds several (Thanos, Mimir). Series need not have it.
   clusterLabel: cluster
   podMonitor:
-    # Let prometheus-operator scrape the operators, and the agents of every namespace that the release serves. Needs its PodMonitor definition.
+    # Let prometheus-operator scrape the operators, and the agents and routers of every namespace that the release serves. Needs its PodMonitor definition.
     enabled: false
     # Labels that your Prometheus selects PodMonitors by, as `release: kube-prometheus-stack`.
     labels: {}
@@ -153,7 +153,7 @@ metrics:
     # Where your people read docs/runbooks.md, as `https://git.example/slotmesh/blob/main/docs/runbooks.md`. Each alert's `runbook_url` is this and an anchor; empty leaves the path within the repository.
     runbookUrl: ""
   annotations:
-    # Annotate the operators' pods with `prometheus.io/scrape`, `port` and `path`, for a Prometheus without prometheus-operator that looks for these. `deploy/monitoring/scrape.yaml` finds operators and agents without them.
+    # Annotate the operators' pods with `prometheus.io/scrape`, `port` and `path`, for a Prometheus without prometheus-operator that looks for these. `deploy/monitoring/scrape.yaml` finds operators, agents and routers without them.
     enabled: false
 
 dashboards:

@@ -285,3 +285,50 @@ tests:
           - {labels: '{alertname="SlotMeshSlotsUnserved", cluster="unserved"}', value: 1}
           - {labels: '{alertname="SlotMeshNoOperatorLeads", cluster="leaderless"}', value: 1}
           - {labels: '{alertname="SlotMeshNoOperatorLeads", cluster="vanished"}', value: 1}
+
+  - name: all routers become unavailable, and still fail requests of open connections
+    interval: 30s
+    input_series:
+      - {series: 'slotmesh_operator_leader{namespace="slotmesh-system", pod="a"}', values: '1+0x120'}
+      - {series: 'slotmesh_cluster_ready{namespace="web", gossipcluster="rooms"}', values: '1+0x20 0+0x100'}
+      - {series: 'slotmesh_cluster_no_router{namespace="web", gossipcluster="rooms"}', values: '0+0x20 1+0x100'}
+      - {series: 'slotmesh_router_requests_total{namespace="web", gossipcluster="rooms"}', values: '0+100x120'}
+      - {series: 'slotmesh_router_errors_total{namespace="web", gossipcluster="rooms", reason="NoOwner"}', values: '0+0x20 0+100x100'}
+    alert_rule_test:
+      - {eval_time: 12m, alertname: SlotMeshNoRouter}
+      - eval_time: 13m
+        alertname: SlotMeshNoRouter
+        exp_alerts:
+          - exp_labels: {severity: critical, namespace: web, gossipcluster: rooms}
+            exp_annotations:
+              summary: No router is available.
+              description: web/rooms has had no available router for 2 minutes. All requests to their Service fail.
+              runbook_url: docs/runbooks.md#slotmeshnorouter
+    promql_expr_test:
+      - eval_time: 60m
+        expr: group by (alertname, gossipcluster) (max_over_time(ALERTS{alertstate="firing"}[60m]))
+        exp_samples: [{labels: '{alertname="SlotMeshNoRouter", gossipcluster="rooms"}', value: 1}]
+
+  - name: routers of one cluster cannot reach an owner; those of another see one fail-over and requests without a key
+    interval: 30s
+    input_series:
+      - {series: 'slotmesh_operator_leader{namespace="slotmesh-system", pod="a"}', values: '1+0x120'}
+      - {series: 'slotmesh_router_requests_total{namespace="web", gossipcluster="rooms"}', values: '0+100x120'}
+      - {series: 'slotmesh_router_errors_total{namespace="web", gossipcluster="rooms", reason="OwnerUnreachable"}', values: '0+10x120'}
+      - {series: 'slotmesh_router_requests_total{namespace="web", gossipcluster="docs"}', values: '0+100x120'}
+      - {series: 'slotmesh_router_errors_total{namespace="web", gossipcluster="docs", reason="MissingKey"}', values: '0+50x120'}
+      - {series: 'slotmesh_router_errors_total{namespace="web", gossipcluster="docs", reason="OwnerFailed"}', values: '0+0x20 50+0x100'}
+    alert_rule_test:
+      - {eval_time: 5m, alertname: SlotMeshRouterErrors}
+      - eval_time: 10m
+        alertname: SlotMeshRouterErrors
+        exp_alerts:
+          - exp_labels: {severity: critical, namespace: web, gossipcluster: rooms}
+            exp_annotations:
+              summary: Routers fail requests.
+              description: Routers of web/rooms get no answer from an owner for 10% of all requests.
+              runbook_url: docs/runbooks.md#slotmeshroutererrors
+    promql_expr_test:
+      - eval_time: 60m
+        expr: group by (alertname, gossipcluster) (max_over_time(ALERTS{alertstate="firing"}[60m]))
+        exp_samples: [{labels: '{alertname="SlotMeshRouterErrors", gossipcluster="rooms"}', value: 1}]

@@ -1,4 +1,4 @@
-# Scrapes each agent and each operator, for a Prometheus that runs in the Kubernetes cluster. Copy the two jobs below
+# Scrapes each agent, operator and router, for a Prometheus that runs in the Kubernetes cluster. Copy the jobs below
 # `scrape_configs` of its prometheus.yml. From version 2.43 on it can read this file itself: name it below
 # `scrape_config_files`. Its ServiceAccount needs permission to get, list and watch pods in every namespace.
 scrape_configs:
@@ -28,3 +28,18 @@ scrape_configs:
       - {source_labels: [__meta_kubernetes_pod_phase], regex: Succeeded|Failed, action: drop}
       - {source_labels: [__meta_kubernetes_namespace], target_label: namespace}
       - {source_labels: [__meta_kubernetes_pod_name], target_label: pod}
+
+  - job_name: slotmesh-routers
+    kubernetes_sd_configs:
+      - role: pod
+        selectors:
+          - {role: pod, label: slotmesh.dev/router}
+    relabel_configs:
+      - {source_labels: [__meta_kubernetes_pod_container_port_name], regex: metrics, action: keep}
+      - {source_labels: [__meta_kubernetes_pod_phase], regex: Succeeded|Failed, action: drop}
+      - {source_labels: [__meta_kubernetes_namespace], target_label: namespace}
+      - {source_labels: [__meta_kubernetes_pod_name], target_label: pod}
+      - {source_labels: [__meta_kubernetes_pod_node_name], target_label: node}
+      - {source_labels: [__meta_kubernetes_pod_label_slotmesh_dev_router], target_label: gossipcluster}
+      # Panels about agents leave routers out by this label.
+      - {replacement: router, target_label: component}

@@ -1,7 +1,7 @@
 # Alerts for Prometheus. `critical` wakes people: keys have no owner, or soon may have none, and nothing mends that by
 # itself. `warning` can wait for the morning. docs/runbooks.md has an entry for each alert.
 #
-# One cause raises one alert: whatever keeps a cluster from being ready is told by SlotMeshVotersLost,
+# One cause raises one alert: whatever keeps a cluster from being ready is told by SlotMeshVotersLost, SlotMeshNoRouter,
 # SlotMeshSlotsUnserved or SlotMeshClusterNotReady alone, a map conflict goes before Frozen, Frozen before failed
 # members, and these before a stuck roll-out.
 #
@@ -22,6 +22,8 @@ groups:
         expr: max by (cluster, namespace, gossipcluster) (last_over_time(slotmesh_cluster_outdated_agents[3m]))
       - record: gossipcluster:slotmesh_cluster_voters_lost:max
         expr: max by (cluster, namespace, gossipcluster) (last_over_time(slotmesh_cluster_voters_lost[3m]))
+      - record: gossipcluster:slotmesh_cluster_no_router:max
+        expr: max by (cluster, namespace, gossipcluster) (last_over_time(slotmesh_cluster_no_router[3m]))
 
       - alert: SlotMeshVotersLost
         expr: |
@@ -43,6 +45,7 @@ groups:
           gossipcluster:slotmesh_cluster_ready:max == 0
           and max_over_time(gossipcluster:slotmesh_cluster_ready:max[1d]) == 1
           unless gossipcluster:slotmesh_cluster_voters_lost:max == 1
+          unless gossipcluster:slotmesh_cluster_no_router:max == 1
         for: 2m
         labels:
           severity: critical
@@ -67,6 +70,38 @@ groups:
             {{ $labels.namespace }}/{{ $labels.gossipcluster }} has not been ready in the last 15 minutes, nor in the
             day before. Something keeps it from starting.
           runbook_url: docs/runbooks.md#slotmeshclusternotready
+
+      - alert: SlotMeshNoRouter
+        expr: |
+          gossipcluster:slotmesh_cluster_no_router:max == 1
+          and gossipcluster:slotmesh_cluster_ready:max == 0
+          and max_over_time(gossipcluster:slotmesh_cluster_ready:max[1d]) == 1
+        for: 2m
+        labels:
+          severity: critical
+        annotations:
+          summary: No router is available.
+          description: >-
+            {{ $labels.namespace }}/{{ $labels.gossipcluster }} has had no available router for 2 minutes. All requests
+            to their Service fail.
+          runbook_url: docs/runbooks.md#slotmeshnorouter
+
+      - alert: SlotMeshRouterErrors
+        # The window is shorter than `for`, so the errors of one fail-over raise no alert.
+        expr: |
+          sum by (cluster, namespace, gossipcluster) (rate(slotmesh_router_errors_total{reason!~"MissingKey|BadRequest"}[3m]))
+          / sum by (cluster, namespace, gossipcluster) (rate(slotmesh_router_requests_total[3m]))
+          > 0.05
+          unless gossipcluster:slotmesh_cluster_ready:max == 0
+        for: 5m
+        labels:
+          severity: critical
+        annotations:
+          summary: Routers fail requests.
+          description: >-
+            Routers of {{ $labels.namespace }}/{{ $labels.gossipcluster }} get no answer from an owner for
+            {{ $value | humanizePercentage }} of all requests.
+          runbook_url: docs/runbooks.md#slotmeshroutererrors
 
       - alert: SlotMeshMapConflict
         expr: count by (cluster, namespace, gossipcluster) (slotmesh_agent_map_conflict == 1)

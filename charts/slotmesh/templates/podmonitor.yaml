@@ -14,10 +14,11 @@ spec:
       {{- with .interval }}
       interval: {{ . }}
       {{- end }}
+{{- range $component, $label := dict "agent" "cluster" "router" "router" }}
 ---
 apiVersion: monitoring.coreos.com/v1
 kind: PodMonitor
-metadata: {{- include "slotmesh.metadata" (merge (dict "name" (printf "%s-agents" (include "slotmesh.fullname" $))) $place) | nindent 2 }}
+metadata: {{- include "slotmesh.metadata" (merge (dict "name" (printf "%s-%ss" (include "slotmesh.fullname" $) $component)) $place) | nindent 2 }}
 spec:
   namespaceSelector:
     {{- if $.Values.watchNamespaces }}
@@ -27,17 +28,23 @@ spec:
     {{- end }}
   selector:
     matchLabels:
-      app.kubernetes.io/name: slotmesh-agent
-      app.kubernetes.io/component: agent
+      app.kubernetes.io/name: slotmesh-{{ $component }}
+      app.kubernetes.io/component: {{ $component }}
   podMetricsEndpoints:
     - port: metrics
-      {{- with .interval }}
+      {{- with $.Values.metrics.podMonitor.interval }}
       interval: {{ . }}
       {{- end }}
       relabelings:
-        - sourceLabels: [__meta_kubernetes_pod_label_slotmesh_dev_cluster]
+        - sourceLabels: [__meta_kubernetes_pod_label_slotmesh_dev_{{ $label }}]
           targetLabel: gossipcluster
         - sourceLabels: [__meta_kubernetes_pod_node_name]
           targetLabel: node
+        {{- if eq $component "router" }}
+        # Panels about agents leave routers out by this label.
+        - replacement: router
+          targetLabel: component
+        {{- end }}
+{{- end }}
 {{- end }}
 {{- end }}

@@ -7,14 +7,16 @@ use std::time::SystemTime;
 
 use anyhow::{Context, Result, ensure};
 use serde_json::{Value, json};
+use slotmesh_api::names::PORT_ROUTER;
 use slotmesh_e2e::monitoring::Prometheus;
 use slotmesh_e2e::monitoring::dashboards::{self, Dashboard};
 use slotmesh_e2e::rooms::{self, NAME};
 use slotmesh_e2e::test_cluster::{
     Agent, CHART, NAMESPACE, OPERATOR_NAMESPACE, OPERATOR_USER, TestCluster,
 };
-use slotmesh_e2e::wait;
+use slotmesh_e2e::{http, wait};
 
+use crate::router_objects::set_router;
 use crate::{DEADLINE, fixture};
 
 const NODES: u8 = 6;
@@ -26,7 +28,9 @@ pub async fn run(test_cluster: &mut TestCluster) -> Result<()> {
     let begun = SystemTime::now();
     let prometheus = Prometheus::start(test_cluster).await?;
     rooms::apply(test_cluster, NODES.into()).await?;
+    set_router(test_cluster, json!({"key": {"pathSegment": 2}})).await?;
     labels(test_cluster, &prometheus).await?;
+    routers(test_cluster, &prometheus).await?;
     alerts_hold(&prometheus, &[]).await?;
 
     let agents = test_cluster.agents(NAME).await?;
@@ -74,6 +78,28 @@ pub async fn run(test_cluster: &mut TestCluster) -> Result<()> {
     fixture::pods_gone(test_cluster, NAME).await?;
     nodes.remove().await;
     Ok(())
+}
+
+/// Routers are scraped, but not as agents. Their loss raises an alert of its own.
+async fn routers(test_cluster: &TestCluster, prometheus: &Prometheus) -> Result<()> {
+    let client = test_cluster.plane.client();
+    let requests = r#"rate(slotmesh_router_requests_total{gossipcluster="rooms", component="router"}[10s]) > 0"#;
+    wait::until("requests through routers to show", DEADLINE, async || {
+        for router in rooms::labelled(&client, "slotmesh.dev/router", PORT_ROUTER).await? {
+            http::get(&format!("http://{}/rooms/lobby", router.address)).await?;
+        }
+        Ok(prometheus.query(requests).await?.pop())
+    })
+    .await?;
+    let agents = prometheus
+        .query(r#"up{gossipcluster="rooms", component!="router"}"#)
+        .await?;
+    ensure!(agents.len() == usize::from(NODES), "{agents:?}");
+    alerts_hold(prometheus, &[]).await?;
+    let none = ["scale", "deployment/rooms-router", "--replicas=0"];
+    test_cluster.plane.kubectl(&none).await?;
+    alerts_hold(prometheus, &["SlotMeshNoRouter"]).await?;
+    set_router(test_cluster, Value::Null).await
 }
 
 async fn scale(test_cluster: &TestCluster, pods: usize) -> Result<()> {

@@ -13,7 +13,7 @@ rows:
   - title: Is everybody served?
     panels:
       - title: Clusters that are not ready
-        help: Some of their slots have no living owner, so requests for the keys in these fail.
+        help: Some of their slots have no living owner, or they have no router, so requests fail.
         kind: stat
         bad: 1
         query: sum(1 - max by (namespace, gossipcluster) (slotmesh_cluster_ready{$selected}))
@@ -78,7 +78,7 @@ rows:
         kind: table
         width: 10
         none: None of those that Prometheus scrapes.
-        query: max by (namespace, gossipcluster, node) (up{$selected}) == 0
+        query: max by (namespace, gossipcluster, node) (up{$selected, component!="router"}) == 0
       - title: Which clusters were in trouble, and when?
         help: "`kubectl describe gossipcluster` gives the cause of each condition, and says what to do."
         kind: states
@@ -119,6 +119,63 @@ rows:
         kind: bars
         query: sum by (cause) (rate(slotmesh_cluster_moved_slots_total{$selected}[$__rate_interval]))
         legend: "{{cause}}"
+
+  - title: Do requests get through the routers?
+    panels:
+      - title: Requests a second
+        help: By the status of the answer, whether it came from an owner or from the router.
+        width: 8
+        none: No router reports this.
+        queries:
+          - legend: "{{code}}"
+            query: sum by (code) (rate(slotmesh_router_requests_total{$selected}[$__rate_interval]))
+      - title: Why do routers answer themselves? (a second)
+        help: MissingKey and BadRequest are the client's fault. All other reasons are failed requests.
+        width: 8
+        none: No router reports this.
+        queries:
+          - legend: "{{reason}}"
+            query: sum by (reason) (rate(slotmesh_router_errors_total{$selected}[$__rate_interval]))
+      - title: How long until an answer begins? (seconds)
+        help: The time of the application, and any wait for an owner, are part of it.
+        width: 8
+        unit: s
+        none: No router reports this.
+        queries:
+          - legend: "median"
+            query: >-
+              histogram_quantile(0.5,
+              sum by (le) (rate(slotmesh_router_request_duration_seconds_bucket{$selected}[$__rate_interval])))
+          - legend: "slowest 1 %"
+            query: >-
+              histogram_quantile(0.99,
+              sum by (le) (rate(slotmesh_router_request_duration_seconds_bucket{$selected}[$__rate_interval])))
+      - title: What is open?
+        help: Streams are WebSockets and long answers. Requests wait while their key has no owner that answers.
+        width: 8
+        none: No router reports this.
+        queries:
+          - legend: "connections"
+            query: sum(slotmesh_router_connections{$selected})
+          - legend: "streams"
+            query: sum(slotmesh_router_streams{$selected})
+          - legend: "waiting requests"
+            query: sum(slotmesh_router_waiting_requests{$selected})
+      - title: Why are streams closed? (a second)
+        help: A router closes a stream when its key moves, so that the client connects to the new owner.
+        width: 8
+        none: No router reports this.
+        queries:
+          - legend: "{{reason}}"
+            query: sum by (reason) (rate(slotmesh_router_streams_closed_total{$selected}[$__rate_interval]))
+      - title: How old is the oldest map? (seconds)
+        help: Time since an agent confirmed the map of a router, normally below 2 s. An old map may name dead owners.
+        width: 8
+        unit: s
+        none: No router reports this.
+        queries:
+          - legend: "{{namespace}}/{{gossipcluster}}"
+            query: max by (namespace, gossipcluster) (slotmesh_router_map_age_seconds{$selected})
 
   - title: How large are the clusters?
     panels:

@@ -22,7 +22,7 @@ rows:
         help: Prometheus does not reach them.
         kind: stat
         warn: 1
-        query: sum(1 - up{$selected})
+        query: sum(1 - up{$selected, component!="router"})
       - title: Failed members
         help: Agents that their peers found dead, and that have not come back.
         kind: stat
@@ -49,7 +49,7 @@ rows:
         none: None of those that Prometheus scrapes.
         states: {0: red does not answer, 1: orange is not a member}
         query: >-
-          max by (node) (up{$selected}) == 0
+          max by (node) (up{$selected, component!="router"}) == 0
           or 1 + (max by (node) (slotmesh_agent_joined{$selected}) == 0)
         legend: "{{node}}"
 
@@ -135,15 +135,15 @@ rows:
         unit: percentunit
         queries:
           - legend: on average
-            query: avg(rate(process_cpu_seconds_total{$selected}[10m]))
+            query: avg(rate(process_cpu_seconds_total{$selected, component!="router"}[10m]))
           - legend: highest
-            query: max(rate(process_cpu_seconds_total{$selected}[10m]))
+            query: max(rate(process_cpu_seconds_total{$selected, component!="router"}[10m]))
       - title: Memory of an agent (bytes)
         help: Resident memory. The container is killed when it needs more than its limit.
         width: 8
         unit: bytes
         queries:
           - legend: on average
-            query: avg(process_resident_memory_bytes{$selected})
+            query: avg(process_resident_memory_bytes{$selected, component!="router"})
           - legend: highest
-            query: max(process_resident_memory_bytes{$selected})
+            query: max(process_resident_memory_bytes{$selected, component!="router"})

@@ -76,7 +76,7 @@ fn panels_stand_beside_each_other() {
 #[test]
 fn each_metric_that_is_queried_is_documented() {
     let docs = Path::new(DEPLOY).join("../docs");
-    let documented = ["metrics.md", "agent-api.md"]
+    let documented = ["metrics.md", "agent-api.md", "router.md"]
         .map(|page| std::fs::read_to_string(docs.join(page)).unwrap())
         .concat();
     let mut seen = 0;
@@ -93,8 +93,13 @@ fn each_metric_that_is_queried_is_documented() {
                     .iter()
                     .find_map(|part| name.strip_suffix(part))
                     .unwrap_or(name);
-                let name = format!("`{metric}`");
-                assert!(documented.contains(&name), "no page explains {metric}");
+                // The router's page gives the prefix once, and labels beside the names.
+                let short = metric.strip_prefix("slotmesh_router_").unwrap_or(metric);
+                let forms = [format!("`{short}`"), format!("`{short}{{")];
+                assert!(
+                    forms.iter().any(|it| documented.contains(it)),
+                    "no page explains {metric}"
+                );
                 seen += 1;
             }
         }
