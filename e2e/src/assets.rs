@@ -3,11 +3,12 @@
 //! The folder `KUBEBUILDER_ASSETS` comes first, then binaries that were built before, then `PATH`; those in the first
 //! and the last must report a fitting version. Missing ones are built from `e2e/kubernetes/` into the user's cache,
 //! under a key of everything that influences a build. All of them are one binary, because they share most of their
-//! code.
+//! code. `SLOTMESH_KUBERNETES` chooses another version for the three servers, which are then a binary of their own.
 
 mod build;
 #[cfg(test)]
 mod tests;
+mod version;
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -18,6 +19,7 @@ use anyhow::{Context, Result};
 use tokio::process::Command;
 
 use crate::run_folder::cache_folder;
+use version::Version;
 
 /// Longest time for a binary to print its version.
 const TELL: Duration = Duration::from_secs(10);
@@ -29,7 +31,7 @@ const CHOSEN: &str = "KUBEBUILDER_ASSETS";
 struct Asset {
     name: &'static str,
     version_arguments: &'static [&'static str],
-    // Minor versions must be equal: `v1.35` does not fit `v1.3`.
+    // Minor versions must be equal: `v1.35` does not fit `v1.3`. MINOR stands for that of Kubernetes.
     fits: &'static str,
 }
 
@@ -42,22 +44,22 @@ const ASSETS: [Asset; 6] = [
     Asset {
         name: "kube-apiserver",
         version_arguments: &["--version"],
-        fits: "Kubernetes v1.35",
+        fits: "Kubernetes v1.MINOR",
     },
     Asset {
         name: "kube-controller-manager",
         version_arguments: &["--version"],
-        fits: "Kubernetes v1.35",
+        fits: "Kubernetes v1.MINOR",
     },
     Asset {
         name: "kube-scheduler",
         version_arguments: &["--version"],
-        fits: "Kubernetes v1.35",
+        fits: "Kubernetes v1.MINOR",
     },
     Asset {
         name: "kubectl",
         version_arguments: &["version", "--client"],
-        fits: "Client Version: v1.35",
+        fits: "Client Version: v1.MINOR",
     },
     Asset {
         name: "helm",
@@ -78,20 +80,29 @@ impl Assets {
     /// # Errors
     /// When something is missing that cannot be built.
     pub async fn ensure(mut say: impl FnMut(&str)) -> Result<Self> {
-        let sources = Sources::of_environment(built_folder()?, &mut say);
+        let (of_tools, of_servers) = (Version::of_go_mod()?, Version::of_environment()?);
+        let version_of = |asset: &Asset| match asset.name.starts_with("kube-") {
+            true => &of_servers,
+            false => &of_tools,
+        };
+        let mut versions = vec![&of_tools, &of_servers];
+        versions.dedup();
         let mut paths = BTreeMap::new();
-        let mut missing = Vec::new();
-        for asset in &ASSETS {
-            match sources.find(asset, &mut say).await {
-                Some(path) => drop(paths.insert(asset.name, path)),
-                None => missing.push(asset.name),
+        for version in versions {
+            let sources = Sources::of_environment(version.clone(), &mut say)?;
+            let mut missing = Vec::new();
+            for asset in ASSETS.iter().filter(|asset| version_of(asset) == version) {
+                match sources.find(asset, &mut say).await {
+                    Some(path) => drop(paths.insert(asset.name, path)),
+                    None => missing.push(asset.name),
+                }
             }
-        }
-        if !missing.is_empty() {
-            build::build(&missing, &sources.cache, &mut say).await?;
-        }
-        for name in missing {
-            paths.insert(name, sources.cache.join(name));
+            build::build(version, &missing, &sources.cache, &mut say).await?;
+            paths.extend(
+                missing
+                    .into_iter()
+                    .map(|name| (name, sources.cache.join(name))),
+            );
         }
         Ok(Self { paths })
     }
@@ -114,25 +125,29 @@ impl Assets {
 /// # Errors
 /// When they cannot be built.
 pub async fn build(names: &[&str], mut say: impl FnMut(&str)) -> Result<PathBuf> {
-    let folder = built_folder()?;
-    build::build(names, &folder, &mut say).await?;
+    let version = Version::of_go_mod()?;
+    let folder = built_folder(&version)?;
+    build::build(&version, names, &folder, &mut say).await?;
     Ok(folder)
 }
 
 /// The folder of programs that were built from these sources.
-fn built_folder() -> Result<PathBuf> {
-    Ok(cache_folder()?.join("kubernetes").join(build::key()?))
+fn built_folder(version: &Version) -> Result<PathBuf> {
+    Ok(cache_folder()?
+        .join("kubernetes")
+        .join(build::key(version)?))
 }
 
 /// Where to look for binaries.
 struct Sources {
+    version: Version,
     chosen: Option<PathBuf>,
     cache: PathBuf,
     path: Vec<PathBuf>,
 }
 
 impl Sources {
-    fn of_environment(cache: PathBuf, say: &mut impl FnMut(&str)) -> Self {
+    fn of_environment(version: Version, say: &mut impl FnMut(&str)) -> Result<Self> {
         let path = std::env::var_os("PATH").unwrap_or_default();
         let chosen = std::env::var_os(CHOSEN).filter(|folder| !folder.is_empty());
         let chosen = chosen.map(PathBuf::from);
@@ -142,11 +157,12 @@ impl Sources {
                 "{CHOSEN} names {folder}, which is no folder: not used"
             ));
         }
-        Self {
+        Ok(Self {
             chosen,
-            cache,
+            cache: built_folder(&version)?,
+            version,
             path: std::env::split_paths(&path).collect(),
-        }
+        })
     }
 
     /// If the user chose a folder and a program in it is not used, `say` gets the reason. The folder need not be
@@ -154,7 +170,7 @@ impl Sources {
     async fn find(&self, asset: &Asset, say: &mut impl FnMut(&str)) -> Option<PathBuf> {
         let chosen = self.chosen.as_ref().map(|folder| folder.join(asset.name));
         if let Some(chosen) = chosen.filter(|chosen| chosen.exists()) {
-            match fits(asset, &chosen).await {
+            match fits(asset, self.version.minor(), &chosen).await {
                 Ok(()) => return Some(chosen),
                 Err(why) => say(&format!("{CHOSEN}/{} {why}: not used", asset.name)),
             }
@@ -167,7 +183,7 @@ impl Sources {
         }
         for folder in &self.path {
             let candidate = folder.join(asset.name);
-            if candidate.is_file() && fits(asset, &candidate).await.is_ok() {
+            if candidate.is_file() && fits(asset, self.version.minor(), &candidate).await.is_ok() {
                 return Some(candidate);
             }
         }
@@ -176,7 +192,7 @@ impl Sources {
 }
 
 /// Asks a binary for its version; the error says why it does not fit.
-async fn fits(asset: &Asset, path: &Path) -> Result<(), String> {
+async fn fits(asset: &Asset, minor: &str, path: &Path) -> Result<(), String> {
     let output = Command::new(path)
         .args(asset.version_arguments)
         .env_clear()
@@ -190,10 +206,11 @@ async fn fits(asset: &Asset, path: &Path) -> Result<(), String> {
         Ok(Err(error)) => return Err(format!("cannot be run ({error})")),
         Err(_) => return Err(format!("says nothing within {} s", TELL.as_secs())),
     };
-    if tells(&said, asset.fits) {
+    let fits = asset.fits.replace("MINOR", minor);
+    if tells(&said, &fits) {
         return Ok(());
     }
-    let (begin, version) = asset.fits.rsplit_once(' ').unwrap_or(("", asset.fits));
+    let (begin, version) = fits.rsplit_once(' ').unwrap_or(("", &fits));
     let line = said.lines().find(|line| line.starts_with(begin));
     let told = line.and_then(|line| line.get(begin.len()..));
     let told = told.map_or("nothing of its version", str::trim);

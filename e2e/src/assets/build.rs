@@ -10,10 +10,8 @@ use anyhow::{Context, Result, ensure};
 use sha2::{Digest, Sha256};
 use tokio::process::Command;
 
-const KUBERNETES: &str = "v1.35.4";
-const MAJOR: &str = "1";
-const MINOR: &str = "35";
-const MODULE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/kubernetes");
+use super::version::{MODULE, Version};
+
 /// Raise this when the environment of the build changes, or its flags other than those below.
 const RECIPE: &str = "2";
 /// Without inlining Go compiles a quarter faster, and a control plane for a few nodes is fast enough. Debug information
@@ -33,15 +31,18 @@ const LOG_LINES: usize = 15;
 const NO_GO: &str = "cannot run `go`: install Go 1.26 or later (https://go.dev/dl/), or set KUBEBUILDER_ASSETS to a folder with the binaries";
 
 /// A key that changes whenever something changes that influences the binaries.
-pub(super) fn key() -> Result<String> {
+pub(super) fn key(version: &Version) -> Result<String> {
     let mut hash = Sha256::new();
-    for path in sources(Path::new(MODULE))? {
+    for path in sources(Path::new(MODULE))?
+        .into_iter()
+        .chain(version.module_file.clone())
+    {
         hash.update(fs::read(&path).with_context(|| format!("cannot read {}", path.display()))?);
         hash.update([0]);
     }
     // Several machines may share a home folder.
     for part in [
-        stamp().as_str(),
+        stamp(version).as_str(),
         COMPILER,
         RECIPE,
         std::env::consts::OS,
@@ -77,7 +78,12 @@ fn sources(folder: &Path) -> Result<Vec<PathBuf>> {
 
 /// Builds programs into a folder, unless they are there. All are one binary, which acts as the program by whose name it
 /// is called.
-pub(super) async fn build(names: &[&str], cache: &Path, say: &mut impl FnMut(&str)) -> Result<()> {
+pub(super) async fn build(
+    version: &Version,
+    names: &[&str],
+    cache: &Path,
+    say: &mut impl FnMut(&str),
+) -> Result<()> {
     let are_there = || names.iter().all(|name| cache.join(name).is_file());
     if are_there() {
         return Ok(());
@@ -90,11 +96,12 @@ pub(super) async fn build(names: &[&str], cache: &Path, say: &mut impl FnMut(&st
     }
     remove_parts(cache);
     say(&format!(
-        "building {} (Kubernetes {KUBERNETES}) once with Go, into {}",
+        "building {} (Kubernetes {}) once with Go, into {}",
         names.join(", "),
+        version.full,
         cache.display(),
     ));
-    let estimate = Estimate::here(not_compiled(names).await?);
+    let estimate = Estimate::here(not_compiled(version, names).await?);
     let (packages, left) = (estimate.packages, estimate.left(0, Duration::ZERO));
     say(&format!(
         "{packages} packages to compile: about {}",
@@ -102,7 +109,7 @@ pub(super) async fn build(names: &[&str], cache: &Path, say: &mut impl FnMut(&st
     ));
     // The name contains our process number: a `go` that outlived a killed run may still write to its own file.
     let part = cache.join(format!("{}.part", std::process::id()));
-    compile(names, &part, &estimate, say).await?;
+    compile(version, names, &part, &estimate, say).await?;
     for name in names {
         let path = cache.join(name);
         // The name appears only when the whole program is there.
@@ -116,8 +123,8 @@ pub(super) async fn build(names: &[&str], cache: &Path, say: &mut impl FnMut(&st
 }
 
 /// How many packages Go still has to compile for them. Downloads the modules.
-async fn not_compiled(names: &[&str]) -> Result<usize> {
-    let mut list = go("list", names);
+async fn not_compiled(version: &Version, names: &[&str]) -> Result<usize> {
+    let mut list = go("list", version, names);
     list.args(["-deps", "-f", "{{if .Stale}}{{.ImportPath}}{{end}}"]);
     let output = list.output().await.context(NO_GO)?;
     let said = String::from_utf8_lossy(&output.stderr);
@@ -126,6 +133,7 @@ async fn not_compiled(names: &[&str]) -> Result<usize> {
 }
 
 async fn compile(
+    version: &Version,
     names: &[&str],
     part: &Path,
     estimate: &Estimate,
@@ -133,7 +141,7 @@ async fn compile(
 ) -> Result<()> {
     let log = part.with_extension("log.part");
     let output = File::create(&log)?;
-    let mut child = go("build", names)
+    let mut child = go("build", version, names)
         .args(["-v", "-o"])
         .arg(part)
         .stdout(output.try_clone()?)
@@ -162,12 +170,12 @@ async fn compile(
 }
 
 /// Runs Go on the module, always with the same flags: with other flags Go would compile everything again.
-fn go(verb: &str, names: &[&str]) -> Command {
+fn go(verb: &str, version: &Version, names: &[&str]) -> Command {
     let mut go = Command::new("go");
     // Each program has a build tag, in which Go allows no hyphen.
     let tags = names.join(",").replace('-', "_");
     // Unlike other children it gets our own environment: a download of modules may need a proxy and its CA.
-    go.args([verb, "-trimpath", COMPILER, "-ldflags", &stamp()])
+    go.args([verb, "-trimpath", COMPILER, "-ldflags", &stamp(version)])
         .args(["-tags", &tags])
         .current_dir(MODULE)
         .env("CGO_ENABLED", "0")
@@ -177,6 +185,9 @@ fn go(verb: &str, names: &[&str]) -> Command {
         .env_remove("GOARCH")
         .stdin(Stdio::null())
         .kill_on_drop(true);
+    if let Some(file) = &version.module_file {
+        go.arg("-modfile").arg(file);
+    }
     go
 }
 
@@ -224,11 +235,10 @@ fn remove_parts(cache: &Path) {
 }
 
 /// Without this stamp a server reports version v0.0.0, and version checks fail.
-fn stamp() -> String {
+fn stamp(version: &Version) -> String {
     let stamp = "k8s.io/component-base/version";
-    format!(
-        "-s -w -X {stamp}.gitVersion={KUBERNETES} -X {stamp}.gitMajor={MAJOR} -X {stamp}.gitMinor={MINOR}"
-    )
+    let (full, minor) = (&version.full, version.minor());
+    format!("-s -w -X {stamp}.gitVersion={full} -X {stamp}.gitMajor=1 -X {stamp}.gitMinor={minor}")
 }
 
 /// Estimates the remaining time: for each package that is left, the average time of those compiled so far. The assumed

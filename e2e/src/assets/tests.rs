@@ -5,8 +5,8 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
 
-use super::build::Estimate;
-use super::{ASSETS, Asset, Sources, fits, tells};
+use super::build::{Estimate, key};
+use super::{ASSETS, Asset, Sources, Version, fits, tells};
 
 #[test]
 fn only_the_same_minor_version_fits() {
@@ -63,7 +63,7 @@ const NEWER_HELM: &str = "#!/bin/sh\necho v4.2.0\n";
 async fn a_binary_is_asked_and_one_that_fails_does_not_fit() {
     let folder = tempfile::tempdir().unwrap();
     let path = put(folder.path(), "helm", HELM);
-    assert_eq!(fits(asset("helm"), &path).await, Ok(()));
+    assert_eq!(fits(asset("helm"), "35", &path).await, Ok(()));
     for (name, script, why) in [
         ("helm", NEWER_HELM, "says v4.2.0, v4.1 is needed"),
         (
@@ -78,10 +78,10 @@ async fn a_binary_is_asked_and_one_that_fails_does_not_fit() {
         ),
     ] {
         let path = put(folder.path(), name, script);
-        assert_eq!(fits(asset(name), &path).await, Err(why.to_owned()));
+        assert_eq!(fits(asset(name), "35", &path).await, Err(why.to_owned()));
     }
     let path = put(folder.path(), "helm", "not a program");
-    let why = fits(asset("helm"), &path).await.unwrap_err();
+    let why = fits(asset("helm"), "35", &path).await.unwrap_err();
     assert!(why.starts_with("cannot be run"), "{why}");
 }
 
@@ -90,6 +90,7 @@ async fn the_users_folder_comes_first_then_earlier_builds_then_the_path() {
     let folder = tempfile::tempdir().unwrap();
     let [chosen, cache, path] = ["chosen", "cache", "path"].map(|name| folder.path().join(name));
     let sources = Sources {
+        version: Version::of_go_mod().unwrap(),
         chosen: Some(chosen.clone()),
         cache: cache.clone(),
         path: vec![path.clone()],
@@ -112,6 +113,37 @@ async fn the_users_folder_comes_first_then_earlier_builds_then_the_path() {
     put(&path, "helm", NEWER_HELM);
     std::fs::remove_dir_all(&cache).unwrap();
     assert_eq!(find().await, (None, vec![line.to_owned()]));
+}
+
+#[tokio::test]
+async fn another_version_has_its_own_cache_and_takes_no_server_of_the_default_one() {
+    let folder = tempfile::tempdir().unwrap();
+    let default = Version::of_go_mod().unwrap();
+    let script = format!("#!/bin/sh\necho Kubernetes {}\n", default.full);
+    let (server, path) = (
+        asset("kube-apiserver"),
+        put(folder.path(), "server", &script),
+    );
+    assert_eq!(fits(server, default.minor(), &path).await, Ok(()));
+    // The oldest one that the chart allows must be one that can be tested.
+    let chart = include_str!("../../../charts/slotmesh/Chart.yaml");
+    let oldest = Version::named(
+        chart
+            .split_once("kubeVersion: \">=")
+            .unwrap()
+            .1
+            .get(..4)
+            .unwrap(),
+    )
+    .unwrap();
+    assert!(fits(server, oldest.minor(), &path).await.is_err());
+    assert_ne!(key(&oldest).unwrap(), key(&default).unwrap());
+    assert!(
+        Version::named("1.3")
+            .unwrap_err()
+            .to_string()
+            .contains("is not pinned")
+    );
 }
 
 #[test]
