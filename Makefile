@@ -16,7 +16,7 @@ export CARGO_TERM_COLOR ?= auto
 # In CI a green run means that everything was tested.
 SKIP = skip() { echo "skipped: $$1"; [ "$$CI" != true ] || { echo "CI=true allows no skip" >&2; exit 1; }; }; skip
 
-.PHONY: help demo test build quick images release deny lint lint-python unit clients rules dashboards scenarios test-nodes bench-main bench-apps bench-balance bench-valkey bench-ownership bench-operator bench-mesh bench-nodes mesh-sim soak crds chart-docs manifests assets up clean model
+.PHONY: help demo test build quick images release deny lint lint-python unit clients rules dashboards scenarios test-upgrade test-versions test-nodes bench-main bench-apps bench-balance bench-valkey bench-ownership bench-operator bench-mesh bench-nodes mesh-sim soak crds chart-docs manifests assets up clean model
 
 help: ## print this list
 	@awk -F ':.*## ' '/^[a-z-]+:.*## / { printf "  make %-14s %s\n", $$1, $$2 }' $(MAKEFILE_LIST)
@@ -97,6 +97,20 @@ scenarios: ## scenarios on a real Kubernetes API, on two control planes at once
 	$(CARGO) build $(SCENARIOS) --bins
 	@$(QUICK) assets
 	$(CARGO) test $(SCENARIOS)
+
+test-upgrade: ## build the commit FROM, run each kind of cluster that it has, upgrade under work, and go back (ARGS="from_valkey" runs one)
+	@from=$$(e2e/released/build "$(FROM)" "$(TARGET)/releases") && $(CARGO) build $(ON_PROCESS_NODES) --bins && \
+	SLOTMESH_UPGRADE_FROM=$$from $(CARGO) test $(ON_PROCESS_NODES) -- $(or $(ARGS),from_)
+
+ON_PROCESS_NODES = --locked --workspace --all-features --test scenarios
+# Those that lean most on Kubernetes: schemas, policies, defaults, tokens, roll-outs, evictions. A word selects each name that has it.
+MAIN_SCENARIOS = api chart gitops children kill_and_hold drain kubectl_ rollout rooms router valkey_moves exclusive pods_refused \
+	other_release unauthorized across_cells two_of_three upgrade install_uninstall
+test-versions: ## the main scenarios on the oldest and the newest Kubernetes (VERSIONS="1.33" and ARGS="rooms" choose)
+	$(CARGO) build $(ON_PROCESS_NODES) --bins
+	@trap 'exit 130' INT; failed=; for version in $(or $(VERSIONS),$(basename $(notdir $(wildcard e2e/kubernetes-versions/*.mod)))); do \
+	SLOTMESH_KUBERNETES=$$version $(CARGO) test $(ON_PROCESS_NODES) -- $(or $(ARGS),$(MAIN_SCENARIOS)) || failed+=" $$version"; done; \
+	[ -z "$$failed" ] || { echo "failed on Kubernetes$$failed" >&2; exit 1; }
 
 test-nodes: build ## every scenario on real nodes: kubelet, containerd, kube-proxy (root; ARGS="--list" names them, ARGS="kill" plays one)
 	@$(E2E) assets

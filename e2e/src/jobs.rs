@@ -2,6 +2,7 @@
 
 use std::fmt;
 use std::net::SocketAddr;
+use std::path::Path;
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
@@ -73,12 +74,21 @@ impl Jobs {
     ///
     /// # Errors
     /// When the deadline passes.
-    pub async fn apply(
+    pub async fn apply(test_cluster: &TestCluster, members: i32, jobs: (u64, u64)) -> Result<Self> {
+        Self::apply_file(test_cluster, Path::new(MANIFEST), members, jobs).await
+    }
+
+    /// The same with the example of another release.
+    ///
+    /// # Errors
+    /// When the deadline passes.
+    pub async fn apply_file(
         test_cluster: &TestCluster,
+        manifest: &Path,
         members: i32,
         (jobs, runs_a_second): (u64, u64),
     ) -> Result<Self> {
-        let manifest = std::fs::read_to_string(MANIFEST)?;
+        let manifest = std::fs::read_to_string(manifest)?;
         let store = "          command: [\"python3\", \"/app/store.py\"]\n          env:\n";
         ensure!(
             manifest.contains(store),

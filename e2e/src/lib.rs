@@ -27,6 +27,7 @@ pub mod process;
 pub mod real_nodes;
 pub mod record;
 pub mod release;
+pub mod released;
 pub mod rooms;
 pub mod routed;
 pub mod run_folder;

@@ -160,6 +160,11 @@ impl Record {
                     record.capacities.insert(owner.uid.clone(), capacity);
                     record.nodes.insert(owner.uid.clone(), member.node.clone());
                     for slot in slots(&owner.slots)? {
+                        if cell.ownership.is_none() {
+                            // At wire version 1 the epoch is the token of all slots.
+                            *record.tokens.get_mut(slot).context("no such slot")? =
+                                Some(cell.epoch);
+                        }
                         let place = record.owners.get_mut(slot).context("no such slot")?;
                         let other = place.replace(owner.uid.clone());
                         ensure!(other.is_none(), "slot {slot} is recorded with two owners");
@@ -168,6 +173,25 @@ impl Record {
             }
         }
         Ok(record)
+    }
+
+    /// Checks records, the oldest first: no token falls, and each new owner has a higher one.
+    ///
+    /// # Errors
+    /// Names the first slot that breaks a rule.
+    pub fn ensure_tokens_rise(records: &[Self]) -> Result<()> {
+        for slot in 0..SLOTS {
+            let held = records
+                .iter()
+                .filter_map(|it| Some((it.owners.get(slot)?.as_ref()?, it.tokens.get(slot)?)));
+            for (old, new) in held.clone().zip(held.skip(1)) {
+                ensure!(
+                    old == new || old.1 < new.1,
+                    "slot {slot} went from {old:?} to {new:?}"
+                );
+            }
+        }
+        Ok(())
     }
 
     /// Whether the pod of that UID is a member.

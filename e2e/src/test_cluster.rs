@@ -23,6 +23,7 @@ use crate::control_plane::{ControlPlane, Options};
 use crate::network::{Entered, Fabric, Form, Place, UPLINK_HARNESS};
 use crate::node::{Nodes, NodesOptions};
 use crate::process::{Process, Program};
+use crate::released;
 use crate::run_folder::{Network, RunFolder};
 use crate::valkey;
 use crate::wait;
@@ -408,6 +409,14 @@ fn images() -> Result<BTreeMap<String, PathBuf>> {
     let mut images = BTreeMap::new();
     for name in ["slotmesh-agent", "slotmesh-operator"] {
         images.insert(format!("slotmesh/{name}:{version}"), binary(name)?);
+    }
+    if let Some(folder) = released::folder() {
+        for name in ["slotmesh-agent", "slotmesh-operator"] {
+            images.insert(
+                format!("slotmesh/{name}:{}", released::TAG),
+                folder.join("bin").join(name),
+            );
+        }
     }
     // For the example workload.
     images.extend(python().map(|path| ("python:3-alpine".to_owned(), path)));

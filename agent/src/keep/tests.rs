@@ -181,3 +181,24 @@ fn maps_that_earlier_releases_kept_are_loaded() {
         assert_eq!(kept.unwrap().unwrap().signed, signed);
     }
 }
+
+#[test]
+fn files_that_released_agents_wrote_are_loaded() {
+    let stored = Path::new(env!("CARGO_MANIFEST_DIR")).join("../e2e/released/stored");
+    for folder in stored.read_dir().unwrap() {
+        let folder = folder.unwrap().path();
+        let text = |file| std::fs::read_to_string(folder.join(file)).unwrap();
+        let cluster: serde_json::Value = serde_json::from_str(&text("cluster.json")).unwrap();
+        let uid = cluster["metadata"]["uid"]
+            .as_str()
+            .unwrap()
+            .parse()
+            .unwrap();
+        let pod = text("pod-uid").parse().unwrap();
+        let kept = load(&folder, uid, pod, &map_keys(&folder).unwrap())
+            .unwrap()
+            .unwrap();
+        let members = &kept.signed.map().members;
+        assert!(members.iter().any(|it| it.uid == pod), "{folder:?}");
+    }
+}

@@ -229,6 +229,16 @@ impl Nodes {
             .with_context(|| format!("{pod} has no metric {name}"))
     }
 
+    /// The URL by which pods of a node reach a Service, given as `http://NAME:PORT`.
+    ///
+    /// # Errors
+    /// When there is no such node, or the URL has another form.
+    pub async fn service_url(&self, node: &str, namespace: &str, url: &str) -> Result<String> {
+        let host = &self.machine(node)?.host;
+        let reached = host.services.url(host, namespace, url).await;
+        reached.with_context(|| format!("{url} names no Service"))
+    }
+
     fn fabric(&self) -> Result<&Fabric> {
         self.fabric
             .as_deref()

@@ -4,13 +4,13 @@
 use std::collections::BTreeMap;
 use std::pin::pin;
 
-use anyhow::{Context, Result, bail, ensure};
+use anyhow::{Context, Result, bail};
 use futures::TryStreamExt;
 use kube::api::{ListParams, WatchEvent, WatchParams};
 use kube::{Api, ResourceExt};
 use slotmesh_api::{GossipCell, names};
 
-use super::{Record, SLOTS};
+use super::Record;
 use crate::test_cluster::{NAMESPACE, TestCluster};
 
 /// The API server ends a watch without events after this many seconds.
@@ -85,17 +85,7 @@ impl History {
                 versions(cells) == versions(&now.cells)
             })
             .await?;
-        for slot in 0..SLOTS {
-            let held = records
-                .iter()
-                .filter_map(|it| Some((it.owners.get(slot)?.as_ref()?, it.tokens.get(slot)?)));
-            for (old, new) in held.clone().zip(held.skip(1)) {
-                ensure!(
-                    old == new || old.1 < new.1,
-                    "slot {slot} went from {old:?} to {new:?}"
-                );
-            }
-        }
+        Record::ensure_tokens_rise(&records)?;
         *self = now;
         Ok(records.len() - 1)
     }

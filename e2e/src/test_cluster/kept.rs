@@ -7,7 +7,7 @@ use slotmesh_mesh::signed::SignedMap;
 
 use super::{Agent, TestCluster};
 use crate::join_requests::Cluster;
-use crate::wait;
+use crate::{http, wait};
 
 const DEADLINE: Duration = Duration::from_secs(120);
 /// The file has the pod's UID between the first line, which names the format, and the map.
@@ -15,11 +15,11 @@ const UID_BYTES: usize = 16;
 
 impl TestCluster {
     /// Waits until an agent has stored the map that it has in force. The agent writes it in the background: a test that
-    /// kills the agent earlier finds an older map on disk, or none.
+    /// kills the agent earlier finds an older map on disk, or none. Returns the file.
     ///
     /// # Errors
     /// When the deadline passes, with what the agent has stored.
-    pub async fn wait_kept(&self, cluster: &str, agent: &Agent) -> Result<()> {
+    pub async fn wait_kept(&self, cluster: &str, agent: &Agent) -> Result<Vec<u8>> {
         let cluster = Cluster::load(self, cluster).await?;
         let keys = cluster.map_keys()?;
         let pod = self.run.path().join("nodes").join(&agent.node);
@@ -30,12 +30,17 @@ impl TestCluster {
             let line = bytes.iter().position(|byte| *byte == b'\n');
             let map = line.and_then(|end| bytes.get(end + 1 + UID_BYTES..));
             let kept = SignedMap::decode(map.context("no map in it")?, cluster.uid, &keys)?;
-            let (kept, in_force) = (kept.map().epoch, agent.locate("user:42").await?.epoch);
+            let map = http::json(&agent.api("/v1/map")).await?;
+            let in_force = map.get("epoch").and_then(serde_json::Value::as_u64);
+            let (kept, in_force) = (
+                kept.map().epoch,
+                in_force.context("a map without an epoch")?,
+            );
             ensure!(
                 kept == in_force,
                 "it has kept that of epoch {kept}, in force is {in_force}"
             );
-            Ok(Some(()))
+            Ok(Some(bytes))
         })
         .await
     }

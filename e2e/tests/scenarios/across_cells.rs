@@ -42,7 +42,10 @@ pub async fn run(test_cluster: &mut TestCluster) -> Result<()> {
         .await?
         .into_iter()
         .find(|pod| second.contains(&pod.node));
-    let clients = programs.start(&asked, &me.context("no pod in the second cell")?)?;
+    let clients = programs.start(
+        &asked.map(|it| it.api("")),
+        &me.context("no pod in the second cell")?,
+    )?;
     let mut scenario = Scenario {
         test_cluster,
         wide,

@@ -25,6 +25,7 @@ mod expect;
 mod fixture;
 mod four_of_ten;
 mod freeze_and_wake;
+mod from_commit;
 mod gitops;
 mod hand_edited;
 mod install_uninstall;
@@ -160,6 +161,12 @@ const SCENARIOS: &[Scenario] = &[
     ("nodes_lost", "Kubernetes loses four of nine nodes, then a whole cell, which comes back", |s| Box::pin(nodes_lost::run(s))),
     ("two_of_three", "Kubernetes loses two of three nodes: the third gets all slots", |s| Box::pin(nodes_lost::two_of_three(s))),
     ("upgrade", "an earlier chart is upgraded under a cluster, uninstalled, installed again", |s| Box::pin(upgrade::run(s))),
+    ("from_agents", "make test-upgrade: agents own the slots, in two cells", |s| Box::pin(from_commit::agents(s))),
+    ("from_mixed", "make test-upgrade: agents of both commits in one cell die and join", |s| Box::pin(from_commit::mixed(s))),
+    ("from_pods", "make test-upgrade: pods own the slots, under requests", |s| Box::pin(from_commit::pods(s))),
+    ("from_cells", "make test-upgrade: pods in two cells, followed by the clients of that commit", |s| Box::pin(from_commit::cells(s))),
+    ("from_exclusive", "make test-upgrade: at most one pod acts for a slot", |s| Box::pin(from_commit::exclusive(s))),
+    ("from_valkey", "make test-upgrade: Valkey servers keep their keys, under writes", |s| Box::pin(from_commit::servers(s))),
     ("reconcile_killed", "operators are killed at each step in which a cluster is made", |s| Box::pin(reconcile_killed::run(s))),
     ("two_leaders", "two operators both believe that they lead: one change, one map", |s| Box::pin(two_leaders::run(s))),
     ("leaders", "the lead is handed over during a join; certificates expire while no operator leads", |s| Box::pin(leaders::run(s))),
@@ -224,7 +231,7 @@ fn run_workers(arguments: &Arguments) -> Result<bool> {
     if ensured.is_none() {
         return Ok(false);
     }
-    if scenarios.iter().any(|it| it.0.starts_with("valkey")) {
+    if scenarios.iter().any(|it| it.0.contains("valkey")) {
         match runtime.block_on(servers::prepare()) {
             Ok(()) if scenarios.iter().all(|it| it.0 != "valkey") => {}
             Ok(()) => drop(runtime.block_on(stock_clients::prepare())?),
@@ -252,15 +259,17 @@ fn runtime() -> Result<tokio::runtime::Runtime> {
 
 /// The scenarios whose names contain one of the words.
 fn wanted(words: &[String]) -> Vec<Scenario> {
-    let is_named = |word: &str| SCENARIOS.iter().any(|(name, _, _)| name.contains(word));
+    let mut scenarios = SCENARIOS.to_vec();
+    scenarios.retain(|(name, _, _)| from_commit::applies(name));
+    let is_named = |word: &str| scenarios.iter().any(|(name, _, _)| name.contains(word));
     // A misspelt name must be an error: it would select nothing, and the run would pass.
     if let Some(word) = words.iter().find(|word| !is_named(word)) {
-        let complaint = format!("no scenario's name holds `{word}`; --list shows them");
+        let complaint =
+            format!("no scenario of this run has `{word}` in its name; --list shows them");
         Arguments::command()
             .error(ErrorKind::InvalidValue, complaint)
             .exit();
     }
-    let mut scenarios = SCENARIOS.to_vec();
     scenarios
         .retain(|(name, _, _)| words.is_empty() || words.iter().any(|word| name.contains(word)));
     scenarios
@@ -283,7 +292,9 @@ fn run_worker(results: &Path) -> Result<bool> {
 /// What this machine lacks for a scenario.
 fn missing<'a>(name: &str, form: &'a Form) -> Option<&'a str> {
     match (name, form) {
-        (name, Form::Loopback(why)) if ISOLATED.contains(&name) => Some(why),
+        (name, Form::Loopback(why)) if ISOLATED.contains(&name) || name.starts_with("from_") => {
+            Some(why)
+        }
         (
             "across_cells" | "nodes_lost" | "monitoring" | "rooms" | "router_objects" | "exclusive",
             _,
@@ -321,6 +332,8 @@ async fn run_all(
         anyhow::Ok(test_cluster)
     };
     let mut test_cluster = set.await.context("the test cluster did not start")?;
+    let version = test_cluster.plane.client().apiserver_version().await?;
+    println!("Kubernetes {}", version.git_version);
     let mut all_well = true;
     while let Some((name, _, run)) = queue.take()? {
         if let Some(why) = missing(name, form) {

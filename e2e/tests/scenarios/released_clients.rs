@@ -1,4 +1,4 @@
-//! The clients of the last release whose cells kept their slots for ever. Applications still have them built in.
+//! The clients of an earlier release, which applications still have built in.
 
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
@@ -8,9 +8,7 @@ use std::time::Duration;
 use anyhow::{Context, Result, bail, ensure};
 use slotmesh_e2e::record::Record;
 use slotmesh_e2e::rooms::Pod;
-use slotmesh_e2e::skip::{is_not_installed, skip};
-use slotmesh_e2e::test_cluster::Agent;
-use slotmesh_e2e::wait;
+use slotmesh_e2e::{released, wait};
 use slotmesh_mesh::slot::slot_of_key;
 use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
 use tokio::process::{Child, Command};
@@ -18,32 +16,23 @@ use tokio::task::JoinSet;
 
 use crate::DEADLINE;
 
-const COMMIT: &str = "0e3728e";
+const STORED: &str = concat!(
+    env!("CARGO_MANIFEST_DIR"),
+    "/released/clients-0e3728e.tar.gz"
+);
 const KEYS: usize = 200;
 const PAUSE: Duration = Duration::from_millis(100);
-/// The language, how its program is built, and how it is run. Each answers a key with its owner and token, or `-`.
-const PROGRAMS: [(&str, &str, &str); 3] = [
-    (
-        "Python",
-        "python3 --version",
-        "python3 clients/python/tests/follow.py",
-    ),
-    (
-        "Go",
-        "go -C clients/go build -buildvcs=false ./internal/follow",
-        "clients/go/follow",
-    ),
-    (
-        "Rust",
-        "cargo build --locked --target-dir target -p slotmesh-client --example follow",
-        "target/debug/examples/follow",
-    ),
+/// The language, and how its program is run. Each answers a key with its owner and token, or `-`.
+const PROGRAMS: [(&str, &str); 3] = [
+    ("Python", "python3 clients/python/tests/follow.py"),
+    ("Go", "clients/go/follow"),
+    ("Rust", "bin/follow"),
 ];
 
-/// The programs that this machine could build.
+/// The programs, built.
 pub struct Programs {
     folder: PathBuf,
-    built: Vec<(&'static str, &'static str)>,
+    built: &'static [(&'static str, &'static str)],
 }
 
 /// Clients that are asked all the time; dropping this ends them.
@@ -60,49 +49,38 @@ struct Seen {
 }
 
 impl Programs {
-    /// Takes the sources from the history of the repository.
+    /// Those of the commit of `make test-upgrade`, or else the stored ones. Rust's is not stored: it needs its workspace.
     pub async fn build() -> Result<Self> {
-        let folder = Path::new(env!("CARGO_TARGET_TMPDIR")).join(format!("release-{COMMIT}"));
-        std::fs::create_dir_all(&folder)?;
-        let repository = Path::new(env!("CARGO_MANIFEST_DIR")).join("..");
-        let mut built = Vec::new();
-        let mut archive = command(&repository, &format!("git archive {COMMIT} -o"));
-        if let Err(error) = succeed(archive.arg(folder.join("sources.tar"))).await {
-            skip(
-                "released clients",
-                &format!("this checkout lacks {COMMIT}: {error:#}"),
-            )?;
-            return Ok(Self { folder, built });
-        }
-        succeed(&mut command(&folder, "tar xf sources.tar")).await?;
-        for (language, build, run) in PROGRAMS {
-            match succeed(&mut command(&folder, build)).await {
-                Ok(()) => built.push((language, run)),
-                Err(error) if is_not_installed(&error) => skip(language, "it is not installed")?,
-                Err(error) => return Err(error.context(format!("the released {language} client"))),
+        let (folder, built) = match released::folder().filter(|it| it.join("clients").is_dir()) {
+            Some(folder) => (folder, &PROGRAMS[..]),
+            None => {
+                let folder = Path::new(env!("CARGO_TARGET_TMPDIR")).join("released-clients");
+                std::fs::create_dir_all(&folder)?;
+                succeed(command(&folder, "tar xzf").arg(STORED)).await?;
+                (folder, &PROGRAMS[..2])
             }
-        }
+        };
+        succeed(&mut command(
+            &folder,
+            "go -C clients/go build -buildvcs=false ./internal/follow",
+        ))
+        .await?;
         Ok(Self { folder, built })
     }
 
-    /// Starts each program once for each agent, as that pod.
-    pub fn start(&self, agents: &[&Agent], me: &Pod) -> Result<Clients> {
+    /// Starts each program once for each URL of agents, as that pod.
+    pub fn start(&self, urls: &[String], me: &Pod) -> Result<Clients> {
         let (mut seen, mut tasks) = (Vec::new(), JoinSet::new());
-        for (language, run) in &self.built {
-            for agent in agents {
+        for (language, run) in self.built {
+            for url in urls {
                 let mut program = command(&self.folder, run);
-                program
-                    .env("SLOTMESH_URL", agent.api(""))
-                    .env("POD_UID", &me.uid);
+                program.env("SLOTMESH_URL", url).env("POD_UID", &me.uid);
                 let child = program
                     .stdin(Stdio::piped())
                     .stdout(Stdio::piped())
                     .stderr(Stdio::null())
                     .spawn()?;
-                let (name, shared) = (
-                    format!("the {language} client on {}", agent.node),
-                    Arc::default(),
-                );
+                let (name, shared) = (format!("the {language} client of {url}"), Arc::default());
                 seen.push((name.clone(), Arc::clone(&shared)));
                 tasks.spawn(async move { ask(child, &shared).await.context(name) });
             }
@@ -197,10 +175,6 @@ fn command(folder: &Path, line: &str) -> Command {
 
 async fn succeed(command: &mut Command) -> Result<()> {
     let output = command.output().await?;
-    // That is how `env` says that there is no such program.
-    if output.status.code() == Some(127) {
-        return Err(std::io::Error::from(std::io::ErrorKind::NotFound).into());
-    }
     ensure!(
         output.status.success(),
         "{}",

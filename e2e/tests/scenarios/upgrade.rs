@@ -8,7 +8,9 @@ use anyhow::{Context, Result, ensure};
 use serde_json::Value;
 use slotmesh_e2e::lookups::LookUps;
 use slotmesh_e2e::node::Nodes;
-use slotmesh_e2e::test_cluster::{CHART, CHART_BEFORE, OPERATOR_NAMESPACE, TestCluster};
+use slotmesh_e2e::test_cluster::{
+    CHART, CHART_BEFORE, OPERATOR_NAMESPACE, OPERATOR_USER, TestCluster,
+};
 use slotmesh_e2e::wait;
 
 use crate::baseline::Baseline;
@@ -17,6 +19,7 @@ use crate::{DEADLINE, Fixture};
 const MEMBERS: u8 = 4;
 
 pub async fn run(test_cluster: &mut TestCluster) -> Result<()> {
+    stored_objects_are_valid(test_cluster).await?;
     remove_everything(test_cluster).await?;
     let new = ["install", "--create-namespace"];
     test_cluster.release(&new, CHART_BEFORE).await?;
@@ -43,6 +46,30 @@ pub async fn run(test_cluster: &mut TestCluster) -> Result<()> {
     fixture.delete(test_cluster).await?;
     guest.remove().await;
     other.remove().await;
+    Ok(())
+}
+
+/// Today's definitions know each field that earlier releases have stored, and allow the values of the specs.
+async fn stored_objects_are_valid(test_cluster: &TestCluster) -> Result<()> {
+    let stored = concat!(env!("CARGO_MANIFEST_DIR"), "/released/stored");
+    let as_operator = ["--as", OPERATOR_USER];
+    for folder in std::fs::read_dir(stored)? {
+        let folder = folder?.path();
+        for (file, user) in [("cluster.json", &[][..]), ("cells.json", &as_operator)] {
+            let file = folder.join(file).display().to_string();
+            let create = [
+                "create",
+                "--dry-run=server",
+                "--validate=strict",
+                "-f",
+                &file,
+            ];
+            test_cluster
+                .plane
+                .kubectl(&[&create, user].concat())
+                .await?;
+        }
+    }
     Ok(())
 }
 

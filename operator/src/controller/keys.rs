@@ -3,6 +3,8 @@
 //! memory: if somebody deletes or edits the Secrets, it writes them again ([`KeyStore::restore`]).
 
 mod held;
+#[cfg(test)]
+mod released_tests;
 mod shown;
 pub mod sweep;
 

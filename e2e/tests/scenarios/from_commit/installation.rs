@@ -1,0 +1,287 @@
+//! An earlier commit, installed with one cluster, and what must hold for every kind of cluster when it is replaced.
+
+use std::path::PathBuf;
+use std::time::Instant;
+
+use anyhow::{Context, Result, ensure};
+use k8s_openapi::api::apps::v1::DaemonSet;
+use kube::Api;
+use slotmesh_api::names;
+use slotmesh_e2e::lookups::LookUps;
+use slotmesh_e2e::node::Nodes;
+use slotmesh_e2e::record::{History, Record};
+use slotmesh_e2e::test_cluster::{Agent, CHART, NAMESPACE, TestCluster};
+use slotmesh_e2e::{released, wait};
+use slotmesh_mesh::map::WIRE_VERSION;
+
+use crate::fixture::unhurried;
+use crate::upgrade::remove_everything;
+use crate::{DEADLINE, clean, expect};
+
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub enum Direction {
+    /// To this tree.
+    Up,
+    /// To the earlier commit.
+    Back,
+}
+
+pub const THERE_AND_BACK: [Direction; 2] = [Direction::Up, Direction::Back];
+
+pub struct Installation<'a> {
+    pub test_cluster: &'a TestCluster,
+    pub nodes: Nodes,
+    /// Sources of the earlier commit.
+    folder: PathBuf,
+    cluster: &'static str,
+}
+
+impl<'a> Installation<'a> {
+    /// Installs the earlier commit in place of this tree, and adds nodes for a cluster of that name.
+    pub async fn create(
+        test_cluster: &'a mut TestCluster,
+        cluster: &'static str,
+        nodes: u8,
+    ) -> Result<Self> {
+        remove_everything(test_cluster).await?;
+        let installation = Self {
+            // On loopback an agent that terminates would not wait until its clients ask another.
+            nodes: test_cluster.add_isolated_nodes(cluster, nodes).await?,
+            test_cluster,
+            folder: released::folder().context("run it by `make test-upgrade FROM=COMMIT`")?,
+            cluster,
+        };
+        installation.replace_operators(Direction::Back).await?;
+        Ok(installation)
+    }
+
+    pub async fn kubectl(&self, words: &str) -> Result<String> {
+        let words = Vec::from_iter(words.split(' ').chain(["-n", NAMESPACE]));
+        self.test_cluster.plane.kubectl(&words).await
+    }
+
+    /// A manifest of the earlier commit, with heartbeats slow enough for a busy machine.
+    pub fn manifest(&self, file: &str) -> Result<PathBuf> {
+        let text = std::fs::read_to_string(self.folder.join(file))?;
+        let health = format!("\nspec:\n  health: {}\n", unhurried()["health"]);
+        let copy = self
+            .test_cluster
+            .folder(self.cluster)?
+            .join("released.yaml");
+        std::fs::write(&copy, text.replacen("\nspec:\n", &health, 1))?;
+        Ok(copy)
+    }
+
+    pub async fn apply(&self, file: &str) -> Result<()> {
+        let file = self.manifest(file)?.display().to_string();
+        let apply = ["apply", "-n", NAMESPACE, "-f", &file];
+        self.test_cluster.plane.kubectl(&apply).await.map(drop)
+    }
+
+    pub async fn replace_operators(&self, direction: Direction) -> Result<()> {
+        if direction == Direction::Up {
+            return self.test_cluster.release(&["upgrade"], CHART).await;
+        }
+        let tag = released::TAG;
+        let values =
+            format!("--set=image.tag={tag},agent.image.tag={tag},join.service.enabled=false");
+        let chart = self.folder.join("charts/slotmesh").display().to_string();
+        self.test_cluster
+            .release(&["upgrade", "--install", &values], &chart)
+            .await
+    }
+
+    /// Waits until new agents would be those of that side.
+    pub async fn template_is(&self, direction: Direction) -> Result<()> {
+        let sets: Api<DaemonSet> = Api::namespaced(self.test_cluster.plane.client(), NAMESPACE);
+        wait::until("the agents' image to change", DEADLINE, async || {
+            let set = sets.get(&names::agent(self.cluster)).await?;
+            let pod = set
+                .spec
+                .and_then(|it| it.template.spec)
+                .context("no template")?;
+            let image = pod.containers[0].image.as_ref().context("no image")?;
+            Ok((image.ends_with(released::TAG) == (direction == Direction::Back)).then_some(()))
+        })
+        .await
+    }
+
+    /// Waits until the cluster is Ready with one agent on each node, and each has the recorded map.
+    pub async fn settled(&self) -> Result<Vec<Agent>> {
+        let (test_cluster, count) = (self.test_cluster, self.nodes.names().len());
+        let agents = wait::until("one member on each node", DEADLINE, async || {
+            let agents = test_cluster.agents(self.cluster).await?;
+            let record = Record::whole(test_cluster, self.cluster).await?;
+            let listed = agents.iter().filter(|it| record.lists(&it.uid)).count();
+            let found = [agents.len(), record.members.len(), listed];
+            ensure!(found == [count; 3], "agents, members, both: {found:?}");
+            Ok((!record.in_transit).then_some(agents))
+        })
+        .await?;
+        test_cluster
+            .wait_ready(self.cluster, count.try_into()?)
+            .await?;
+        Record::in_force(test_cluster, self.cluster, &agents).await?;
+        Ok(agents)
+    }
+
+    pub async fn wire_version(&self) -> Result<i32> {
+        let status = self.test_cluster.cluster(self.cluster).await?.status;
+        status
+            .and_then(|it| it.wire_version)
+            .context("the status has no wire version")
+    }
+
+    /// Replaces operators and agents under look-ups. Returns the new agents.
+    pub async fn change(&self, direction: Direction) -> Result<Vec<Agent>> {
+        let (test_cluster, cluster) = (self.test_cluster, self.cluster);
+        let old = self.settled().await?;
+        let before = Record::whole(test_cluster, cluster).await?;
+        let (wire_before, failures) = (self.wire_version().await?, self.failures().await?);
+        let look_ups = LookUps::start_on(10, test_cluster, cluster, self.nodes.names());
+        let begun = Instant::now();
+
+        if direction == Direction::Back {
+            self.pause(true).await?;
+        }
+        self.replace_operators(direction).await?;
+        // Not earlier: the API server forgets the history of a kind when its definition changes.
+        let mut history = History::begin(test_cluster, cluster).await?;
+        if direction == Direction::Back {
+            self.pause(false).await?;
+        }
+        self.template_is(direction).await?;
+        for Agent { name, .. } in &old {
+            self.kubectl(&format!("wait --for=delete --timeout=170s pod/{name}"))
+                .await?;
+        }
+        let agents = self.settled().await?;
+        let wire = wait::until("the wire version to rise", DEADLINE, async || {
+            let wire = self.wire_version().await?;
+            Ok((direction == Direction::Back || wire == i32::from(WIRE_VERSION)).then_some(wire))
+        })
+        .await?;
+        for kind in ["Reconciling", "Degraded"] {
+            expect::condition(test_cluster, cluster, kind, "AsExpected").await?;
+        }
+
+        let tally = look_ups.stop().await?;
+        let after = Record::whole(test_cluster, cluster).await?;
+        let moved = after.rehomed_since(&before).on_other_node;
+        let seconds = begun.elapsed().as_secs_f64();
+        println!(
+            "  {direction:?} in {seconds:.0} s, wire version {wire_before} to {wire}; {moved} slots changed their node"
+        );
+        println!("  {tally}");
+        if wire_before > 1 {
+            tally.ensure_served()?;
+        } else {
+            // Those agents exit as soon as they are deleted, and look-ups that are on their way to them fail.
+            ensure!(tally.errors < tally.answers / 100, "{tally}");
+        }
+        ensure!(moved == 0, "{moved} slots changed their node");
+        ensure!(
+            after.cells == before.cells,
+            "the cells are now {:?}",
+            after.cells
+        );
+        Record::ensure_tokens_rise(&[before, after])?;
+        history.ensure_tokens_rise(test_cluster).await?;
+        let restarts = test_cluster.restarts(cluster).await?;
+        ensure!(
+            restarts.values().all(|it| *it == 0),
+            "agents crashed: {restarts:?}"
+        );
+        let now = self.failures().await?;
+        ensure!(now == failures, "agents were found failed: {now:?}");
+        expect::ensure_never_frozen(test_cluster, cluster).await?;
+        Ok(agents)
+    }
+
+    async fn pause(&self, paused: bool) -> Result<()> {
+        let patch = format!(
+            r#"patch gossip {} --type=merge -p {{"spec":{{"paused":{paused}}}}}"#,
+            self.cluster
+        );
+        self.kubectl(&patch).await.map(drop)
+    }
+
+    async fn failures(&self) -> Result<Vec<(String, String)>> {
+        let mut events = expect::events(self.test_cluster, self.cluster).await?;
+        events.retain(|(reason, _)| reason == "MembersFailed");
+        Ok(events)
+    }
+
+    /// Kills an owner until its slots have others, and lets it come back to its share.
+    pub async fn lose(&self, pod: &str, uid: &str) -> Result<()> {
+        let held = async || {
+            anyhow::Ok(
+                Record::whole(self.test_cluster, self.cluster)
+                    .await?
+                    .held_by(uid),
+            )
+        };
+        let share = held().await?;
+        ensure!(share > 1, "{pod} owns {share} slots");
+        let killed = Instant::now();
+        self.nodes.hold(NAMESPACE, pod)?;
+        wait::until("its slots to move", DEADLINE, async || {
+            Ok((held().await? == 0).then_some(()))
+        })
+        .await?;
+        println!(
+            "  {pod} was killed: new owners after {:.1} s",
+            killed.elapsed().as_secs_f64()
+        );
+        self.nodes.return_pod(NAMESPACE, pod)?;
+        wait::until("it to have its share again", DEADLINE, async || {
+            Ok((held().await?.abs_diff(share) <= 1).then_some(()))
+        })
+        .await?;
+        self.settled().await.map(drop)
+    }
+
+    /// Writes what the earlier commit has stored into its folder, in the form of the fixtures in `e2e/released/`.
+    pub async fn store(&self) -> Result<()> {
+        let (test_cluster, cluster) = (self.test_cluster, self.cluster);
+        let agent = &self.settled().await?[0];
+        let commit = self.folder.file_name().unwrap_or_default().display();
+        let folder = self.folder.join(format!("stored/{commit}-{cluster}"));
+        std::fs::create_dir_all(&folder)?;
+        let kept = test_cluster.wait_kept(cluster, agent).await?;
+        std::fs::write(folder.join("map"), kept)?;
+        std::fs::write(folder.join("pod-uid"), &agent.uid)?;
+        let uid = test_cluster
+            .cluster(cluster)
+            .await?
+            .metadata
+            .uid
+            .context("no UID")?;
+        let of_cluster = format!("-A -l {}={uid} -o json", names::LABEL_CLUSTER_UID);
+        let trust = names::trust(cluster);
+        for (file, get) in [
+            ("cluster.json", format!("gossip {cluster} -o json")),
+            ("cells.json", format!("gcell {of_cluster}")),
+            ("secrets.json", format!("secret {of_cluster}")),
+            (
+                "map-keys",
+                format!("configmap {trust} -o jsonpath={{.data.map-keys}}"),
+            ),
+        ] {
+            std::fs::write(
+                folder.join(file),
+                self.kubectl(&format!("get {get}")).await?,
+            )?;
+        }
+        Ok(())
+    }
+
+    /// Leaves the test cluster as scenarios expect it.
+    pub async fn remove(self) -> Result<()> {
+        // The garbage collector takes up to 30 s to learn of definitions that were made anew.
+        self.kubectl("delete gossip,daemonsets --all").await?;
+        self.nodes.remove().await;
+        clean::clean(self.test_cluster).await?;
+        self.test_cluster.release(&["upgrade"], CHART).await
+    }
+}
