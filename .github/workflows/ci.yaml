@@ -25,8 +25,6 @@ jobs:
     steps:
       - uses: actions/checkout@v5
         with:
-          # Scenarios build released clients from the history.
-          fetch-depth: 0
           persist-credentials: false
       - uses: actions/setup-go@v6
         with:

@@ -243,10 +243,6 @@ fn run_workers(arguments: &Arguments) -> Result<bool> {
     {
         println!("no packages from npm: {error:#}");
     }
-    if scenarios.iter().any(|it| it.0 == "across_cells") {
-        // Their lock file may name crates that this machine has not downloaded.
-        runtime.block_on(released_clients::Programs::build())?;
-    }
     let result = runtime.block_on(runner::run(&scenarios, count))?;
     Ok(result.unwrap_or(false))
 }

@@ -21,7 +21,10 @@ const MEMBERS: u8 = 4;
 pub async fn run(test_cluster: &mut TestCluster) -> Result<()> {
     stored_objects_are_valid(test_cluster).await?;
     remove_everything(test_cluster).await?;
-    let new = ["install", "--create-namespace"];
+    // Today's programs: `make test-upgrade` runs earlier ones.
+    let tag = env!("CARGO_PKG_VERSION");
+    let images = format!("--set=image.tag={tag},agent.image.tag={tag}");
+    let new = ["install", "--create-namespace", &images];
     test_cluster.release(&new, CHART_BEFORE).await?;
     let chart = installed(test_cluster).await?;
     let fixture = Fixture::create(test_cluster, "older", MEMBERS).await?;

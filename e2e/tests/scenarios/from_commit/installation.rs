@@ -52,6 +52,20 @@ impl<'a> Installation<'a> {
             cluster,
         };
         installation.replace_operators(Direction::Back).await?;
+        // Otherwise all pods of a workload may go to the first node that is ready.
+        let taints = format!(
+            "get nodes {} -o jsonpath={{.items[*].spec.taints}}",
+            installation.nodes.names().join(" ")
+        );
+        wait::until("the nodes to lose their taints", DEADLINE, async || {
+            Ok(installation
+                .kubectl(&taints)
+                .await?
+                .trim()
+                .is_empty()
+                .then_some(()))
+        })
+        .await?;
         Ok(installation)
     }
 
