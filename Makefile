@@ -116,6 +116,22 @@ test-nodes: build ## every scenario on real nodes: kubelet, containerd, kube-pro
 	@$(E2E) assets
 	$(CARGO) test --release --locked -p slotmesh-e2e --test real_nodes -- $(or $(ARGS),--all)
 
+.PHONY: chaos chaos-mutant
+CHAOS = chaos --minutes $(or $(MINUTES),30) $(if $(SEED),--seed $(SEED)) $(ARGS)
+chaos: quick ## random faults on nine real nodes under three workloads (root; MINUTES=30, SEED=1, ARGS=--keep-going)
+	@$(QUICK) $(CHAOS) --output $(TARGET)/chaos
+
+# A copy of the tree with a target folder of its own, so that the broken agent can get into nothing else.
+MUTANT = $(TARGET)/chaos-mutant
+chaos-mutant: quick ## the same with an agent that lacks a safety rule; succeeds if the checker finds two actors
+	rm -rf $(MUTANT)/tree && mkdir -p $(MUTANT)/tree
+	git ls-files -z | xargs -0 cp -a --parents -t $(MUTANT)/tree
+	patch -d $(MUTANT)/tree -p1 < e2e/chaos/early-release.patch
+	$(CARGO) build --locked --manifest-path $(MUTANT)/tree/Cargo.toml --target-dir $(MUTANT)/target -p slotmesh-agent
+	cp $(TARGET)/debug/slotmesh-{e2e,operator,router} $(MUTANT)/target/debug/slotmesh-agent $(MUTANT)
+	$(MUTANT)/slotmesh-e2e $(CHAOS) --output $(MUTANT) | tee $(MUTANT)/log
+	grep -q 'BROKEN: TwoActors' $(MUTANT)/log
+
 bench-main: build ## measure what is promised, about 40 min; with ARGS=--all the demo and CI in clean clones too, about 65 min more (ARGS="--help" lists the parts, ARGS="--only kills" runs one)
 	@$(E2E) bench main $(ARGS)
 

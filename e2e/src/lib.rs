@@ -7,6 +7,7 @@ pub mod assets;
 pub mod bench;
 pub mod browser;
 pub mod certificates;
+pub mod chaos;
 pub mod chart_docs;
 pub mod control_plane;
 #[cfg(test)]

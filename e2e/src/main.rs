@@ -7,6 +7,7 @@ use anyhow::Result;
 use clap::{Parser, Subcommand};
 use slotmesh_e2e::assets::Assets;
 use slotmesh_e2e::bench::{self, Bench};
+use slotmesh_e2e::chaos;
 use slotmesh_e2e::chart_docs;
 use slotmesh_e2e::control_plane::ControlPlane;
 use slotmesh_e2e::demo::{self, Demo};
@@ -58,6 +59,11 @@ enum What {
         #[arg(long, default_value_t = 0)]
         calm_minutes: u32,
     },
+    /// Injects random faults into real nodes under three workloads; exit code 1 when a promise is broken.
+    Chaos(chaos::Options),
+    /// The application that `chaos` runs in pods.
+    #[command(hide = true)]
+    ChaosPod(chaos::pod::Options),
     /// Starts a control plane and keeps it until Ctrl-C.
     Up,
     /// Starts real nodes with SlotMesh of this build on them, and takes orders: off, cut, kill, ...
@@ -132,6 +138,8 @@ async fn run(command: What) -> Result<bool> {
             keep_logs_if(done.is_err(), &run);
             Ok(done?.unwrap_or(false))
         }
+        What::Chaos(options) => Ok(until_signal(chaos::run(&options)).await?.unwrap_or(false)),
+        What::ChaosPod(options) => chaos::pod::run(&options).await.map(|()| true),
         What::Up => {
             let run = RunFolder::create()?;
             let up = async {

@@ -224,6 +224,14 @@ impl RealNodes {
     }
 }
 
+/// Signals the processes of a container by its `containerID`, which needs no API server. Returns whether any ran.
+pub(crate) fn signal_container(container: &str, signal: Signal) -> bool {
+    let id = container.rsplit('/').next().filter(|id| !id.is_empty());
+    let processes = id.into_iter().flat_map(cgroups::processes_of);
+    let processes = processes.filter_map(|it| i32::try_from(it).ok().map(Pid::from_raw));
+    processes.filter(|it| kill(*it, signal).is_ok()).count() > 0
+}
+
 /// Process numbers, on this machine, of a pod's first container.
 async fn processes_of(test_cluster: &TestCluster, namespace: &str, pod: &str) -> Result<Vec<u32>> {
     let pods: Api<Pod> = Api::namespaced(test_cluster.plane.client(), namespace);

@@ -30,7 +30,7 @@ pub struct Fabric {
 #[derive(Debug, Default)]
 struct State {
     links: BTreeMap<String, Link>,
-    /// Rule -> the node that is switched off; None for silences and cuts.
+    /// Rule -> the node that is switched off, or the name of a cut; None for other cuts and silences.
     drops: BTreeMap<u32, Option<String>>,
 }
 
@@ -204,16 +204,32 @@ impl Fabric {
     /// # Errors
     /// When there is no such participant.
     pub fn cut_one_way(&self, from: &str, to: &str) -> Result<()> {
-        let (from, to) = (self.link(from)?, self.link(to)?);
-        let rules: Vec<String> = to
-            .networks
-            .iter()
-            .map(|network| format!("iif {} to {network}", from.interface))
-            .collect();
-        self.drop_what(&rules, None)
+        self.drop_what(&self.between(from, to)?, None)
     }
 
-    /// Ends every silence and every cut.
+    /// Drops the packets that some participants send to others, until [`Fabric::end_cut`] with this name.
+    ///
+    /// # Errors
+    /// When there is no such participant.
+    pub fn cut_as(&self, name: &str, from: &[String], to: &[String]) -> Result<()> {
+        let mut rules = Vec::new();
+        for sender in from {
+            for receiver in to {
+                rules.extend(self.between(sender, receiver)?);
+            }
+        }
+        self.drop_what(&rules, Some(name))
+    }
+
+    /// Ends the cuts of that name.
+    ///
+    /// # Errors
+    /// When `ip` fails.
+    pub fn end_cut(&self, name: &str) -> Result<()> {
+        self.undo(Some(name))
+    }
+
+    /// Ends every silence and every cut without a name.
     ///
     /// # Errors
     /// When `ip` fails.
@@ -227,6 +243,16 @@ impl Fabric {
     /// When `ip` fails.
     pub fn switch_on(&self, node: &str) -> Result<()> {
         self.undo(Some(node))
+    }
+
+    pub(super) fn interface(&self, party: &str) -> Result<String> {
+        Ok(self.link(party)?.interface)
+    }
+
+    fn between(&self, from: &str, to: &str) -> Result<Vec<String>> {
+        let (interface, networks) = (self.interface(from)?, self.link(to)?.networks);
+        let rule = |network| format!("iif {interface} to {network}");
+        Ok(networks.iter().map(rule).collect())
     }
 
     fn all_of(&self, node: &str) -> Result<Vec<String>> {

@@ -65,6 +65,26 @@ impl Fabric {
             .within(|| iptables("--list FORWARD --numeric --verbose --exact"))?;
         Forwarded::read(&list).context("the router loses nothing")
     }
+
+    /// Drops so many percent of the packets from and to one node.
+    ///
+    /// # Errors
+    /// When there is no such node, or `iptables` fails.
+    pub fn lose_at(&self, node: &str, percent: u8) -> Result<()> {
+        let interface = self.interface(node)?;
+        self.router.within(|| {
+            drop_some(&format!("--in-interface {interface}"), percent)?;
+            drop_some(&format!("--out-interface {interface}"), percent)
+        })
+    }
+
+    /// Ends all loss.
+    ///
+    /// # Errors
+    /// When `iptables` fails.
+    pub fn end_loss(&self) -> Result<()> {
+        self.router.within(|| iptables("--flush FORWARD").map(drop))
+    }
 }
 
 /// Checks whether packets can be dropped at random here.
@@ -78,9 +98,13 @@ pub fn can_lose() -> Result<()> {
 /// The first rule counts all packets, and the second one drops some at random.
 fn lose(percent: u8) -> Result<()> {
     iptables("--append FORWARD")?;
+    drop_some("", percent)
+}
+
+fn drop_some(filter: &str, percent: u8) -> Result<()> {
     let chance = f64::from(percent) / 100.0;
     iptables(&format!(
-        "--append FORWARD --match statistic --mode random --probability {chance:.2} --jump DROP"
+        "--append FORWARD {filter} --match statistic --mode random --probability {chance:.2} --jump DROP"
     ))
     .map(drop)
 }

@@ -1,0 +1,127 @@
+//! Random faults on real nodes, under three workloads. `docs/chaos.md` describes a run.
+//!
+//! ```text
+//!   schedule ─▶ faults ─▶ nodes, pods ─▶ pod, observers ─▶ history ─▶ checker, timeline
+//! ```
+
+mod checker;
+mod faults;
+mod history;
+mod logs;
+mod observers;
+pub mod pod;
+mod schedule;
+mod timeline;
+mod workloads;
+
+use std::path::PathBuf;
+use std::time::Duration;
+
+use anyhow::{Context, Result, bail};
+
+use crate::jobs::boot_seconds;
+use crate::real_nodes::{self, Fixture};
+use crate::{measure, valkey};
+use checker::{Recovery, Violation};
+use history::History;
+use observers::Observers;
+use schedule::Schedule;
+use timeline::Timeline;
+
+const CHECK_PERIOD: Duration = Duration::from_secs(2);
+/// One cause usually breaks a promise for many keys.
+const VIOLATIONS_SHOWN: usize = 12;
+
+/// What to run.
+#[derive(Debug, clap::Args)]
+pub struct Options {
+    /// No round begins after so many minutes; the set-up does not count.
+    #[arg(long, default_value_t = 30, value_parser = clap::value_parser!(u16).range(1..=1440))]
+    minutes: u16,
+    /// Decides which faults come when; by default the time of day.
+    #[arg(long)]
+    seed: Option<u64>,
+    /// Go on after a failed round, if the workloads have recovered.
+    #[arg(long)]
+    keep_going: bool,
+    /// Gets a folder for the seed, with the timeline and the logs of failed rounds.
+    #[arg(long, default_value = "target/chaos")]
+    output: PathBuf,
+}
+
+/// Returns whether every promise was kept.
+///
+/// # Errors
+/// When the workloads do not start, or a fault cannot be injected.
+pub async fn run(options: &Options) -> Result<bool> {
+    let seed = options.seed.unwrap_or(measure::unix_seconds() as u64);
+    println!("chaos: seed {seed}, {} minutes", options.minutes);
+    valkey::programs::valkey().await.context("Valkey")?;
+    real_nodes::run(workloads::NODES, async |fixture| {
+        rounds(fixture, options, seed).await
+    })
+    .await
+}
+
+async fn rounds(fixture: &mut Fixture, options: &Options, seed: u64) -> Result<bool> {
+    let output = options.output.join(format!("seed-{seed}"));
+    std::fs::create_dir_all(&output)
+        .with_context(|| format!("cannot make {}", output.display()))?;
+    let store = workloads::install(&fixture.test_cluster).await?;
+    let mut observers = Observers::start(&fixture.test_cluster, &store)?;
+    let mut history = History::default();
+    let (_, start) = recover(&mut observers, &mut history).await?;
+    if let Some(reason) = start.pending() {
+        bail!("the workloads did not start: {reason}");
+    }
+
+    let begun = boot_seconds();
+    let mut timeline = Timeline::new(seed, begun);
+    let mut schedule = Schedule::new(seed);
+    let (mut round, mut failed) = (0, 0);
+    while boot_seconds() < begun + f64::from(options.minutes) * 60.0 {
+        round += 1;
+        println!("round {round}");
+        history.forget_before(boot_seconds() - checker::QUIET_SECONDS);
+        history.faults = faults::inject(fixture, &observers, schedule.round()).await?;
+        let (mut violations, recovery) = recover(&mut observers, &mut history).await?;
+        violations.extend(checker::safety(&history));
+        timeline.add(&history, &violations, boot_seconds());
+        std::fs::write(output.join("timeline.svg"), timeline.to_string())?;
+        println!("  {recovery}; {history}");
+        if violations.is_empty() {
+            continue;
+        }
+        failed += 1;
+        for violation in violations.iter().take(VIOLATIONS_SHOWN) {
+            println!("  BROKEN: {violation}");
+        }
+        let folder = output.join(format!("round-{round}"));
+        logs::keep(&fixture.test_cluster, &history, &violations, &folder).await?;
+        println!("  {} in all; see {}", violations.len(), folder.display());
+        if !options.keep_going || recovery.pending().is_some() {
+            break;
+        }
+    }
+    println!(
+        "chaos: seed {seed}, {:.1} minutes, {failed} of {round} rounds failed; {}",
+        (boot_seconds() - begun) / 60.0,
+        output.join("timeline.svg").display()
+    );
+    Ok(failed == 0)
+}
+
+/// Waits until the workloads have recovered from the faults that have just ended, or their time for that is over.
+async fn recover(
+    observers: &mut Observers,
+    history: &mut History,
+) -> Result<(Vec<Violation>, Recovery)> {
+    let mut recovery = Recovery::since(boot_seconds());
+    loop {
+        tokio::time::sleep(CHECK_PERIOD).await;
+        observers.collect(history)?;
+        if let Some(violations) = recovery.check(history, boot_seconds()) {
+            return Ok((violations, recovery));
+        }
+    }
+}

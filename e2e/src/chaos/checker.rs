@@ -1,0 +1,237 @@
+//! Judges a history by the promises. It knows nothing of maps, records or metrics, and does no I/O.
+
+use std::collections::BTreeMap;
+use std::fmt;
+
+use slotmesh_mesh::slot::SLOT_COUNT;
+
+use super::history::{History, Operation, Served, Source};
+use super::workloads::{KEYS, Workload};
+
+/// Recovery needs so long a time without an error.
+pub const QUIET_SECONDS: f64 = 8.0;
+/// From the end of the faults until every key is served. Nodes boot and kubelets back off within it, on a busy machine.
+const SERVED_SECONDS: f64 = 120.0;
+/// From the end of the faults until the status is at rest. A kubelet's back-off and that of a flapping owner reach 300 s.
+const SETTLED_SECONDS: f64 = 420.0;
+/// How long a cluster may be Ready without any fault while nobody serves a key.
+const READY_LAG_SECONDS: f64 = 60.0;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Kind {
+    TwoActors,
+    TokenFell,
+    NotServed,
+    FalseStatus,
+}
+
+/// A broken promise.
+#[derive(Clone, Debug)]
+pub struct Violation {
+    pub kind: Kind,
+    pub at: f64,
+    pub evidence: String,
+}
+
+impl fmt::Display for Violation {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{:?} at {:.3}: {}", self.kind, self.at, self.evidence)
+    }
+}
+
+type Success<'a> = (&'a Operation, &'a Served);
+
+fn successes(history: &History) -> impl Iterator<Item = Success<'_>> {
+    let operations = history.operations.iter();
+    operations.filter_map(|it| Some((it, it.outcome.as_ref().ok()?)))
+}
+
+fn conflict(kind: Kind, first: Success<'_>, second: Success<'_>) -> Violation {
+    let [earlier, later] = [first, second].map(|(it, Served { pod, token })| {
+        format!(
+            "{pod} with token {token} ({:.3} to {:.3})",
+            it.began, it.ended
+        )
+    });
+    let Operation { source, key, .. } = second.0;
+    Violation {
+        kind,
+        at: second.0.began,
+        evidence: format!("{source:?}, key {key}: {earlier}, then {later}"),
+    }
+}
+
+/// What must hold at every moment, whatever fails.
+pub fn safety(history: &History) -> Vec<Violation> {
+    // Leases order the work of all pods. Without them each client learns of a move in its own time.
+    let mut sequences: BTreeMap<_, Vec<Success<'_>>> = BTreeMap::new();
+    for (it, served) in successes(history) {
+        let client = (it.source != Source::Exclusive).then_some(&it.client);
+        let sequence = sequences.entry((it.source, it.key, client));
+        sequence.or_default().push((it, served));
+    }
+    let mut violations = Vec::new();
+    for ((source, ..), mut sequence) in sequences {
+        sequence.sort_by(|a, b| a.0.began.total_cmp(&b.0.began));
+        for (&first, &second) in sequence.iter().zip(sequence.iter().skip(1)) {
+            let overlap = first.0.client != second.0.client && second.0.began < first.0.ended;
+            let same_token = first.1.pod != second.1.pod && first.1.token == second.1.token;
+            if source == Source::Exclusive && (overlap || same_token) {
+                violations.push(conflict(Kind::TwoActors, first, second));
+            }
+            if second.1.token < first.1.token {
+                violations.push(conflict(Kind::TokenFell, first, second));
+            }
+        }
+    }
+    violations.sort_by(|a, b| a.at.total_cmp(&b.at));
+    violations
+}
+
+/// Whether, lately, nothing failed and each key had one pod, with a token that a fencing store still takes.
+fn all_served(history: &History, now: f64) -> Result<(), String> {
+    let mut highest = BTreeMap::new();
+    for (it, served) in successes(history).filter(|(it, _)| it.ended < now - QUIET_SECONDS) {
+        let token = highest.entry((it.source.workload(), it.key)).or_insert(0);
+        *token = served.token.max(*token);
+    }
+    let mut pods = BTreeMap::new();
+    let operations = history.operations.iter();
+    for it in operations.filter(|it| it.ended >= now - QUIET_SECONDS) {
+        let about = |what: &str| format!("{:?}, key {}: {what}", it.source, it.key);
+        let Served { pod, token } = it.outcome.as_ref().map_err(|error| about(error))?;
+        let key = (it.source.workload(), it.key);
+        if let Some(highest) = highest.get(&key).filter(|highest| *highest > token) {
+            return Err(about(&format!("{pod} has token {token}, below {highest}")));
+        }
+        // A planned move is no outage, so only two pods with one token count. Two Valkey servers lose writes.
+        let other = pods.insert((key, token), pod).filter(|other| *other != pod);
+        if let Some(other) = other.filter(|_| it.source != Source::Valkey) {
+            return Err(about(&format!("both {other} and {pod} serve it")));
+        }
+    }
+    let mut silent = Source::ALL.into_iter();
+    silent
+        .find_map(|source| silent_key(history, source, now - QUIET_SECONDS))
+        .map_or(Ok(()), Err)
+}
+
+/// Names a key that was not served since then.
+fn silent_key(history: &History, source: Source, since: f64) -> Option<String> {
+    let served = successes(history).filter(|(it, _)| it.source == source && it.ended >= since);
+    let served: Vec<usize> = served.map(|(it, _)| it.key).collect();
+    let key = (0..KEYS).find(|key| !served.contains(key))?;
+    Some(format!("{source:?}, key {key}: nobody serves it"))
+}
+
+/// Whether the status is at rest, and agrees with what the pods say of themselves.
+fn status_true(history: &History, workload: Workload, now: f64) -> Result<(), String> {
+    let is_recent = |of: Workload, at: f64| of == workload && at >= now - QUIET_SECONDS;
+    let status = (history.statuses.iter())
+        .rfind(|it| is_recent(it.workload, it.at))
+        .ok_or_else(|| format!("{workload:?} has no status"))?;
+    let shares: BTreeMap<&str, usize> = (history.shares.iter())
+        .filter(|it| is_recent(it.workload, it.at))
+        .map(|it| (it.pod.as_str(), it.slots))
+        .collect();
+    let is_true = status.ready
+        && status.complaints.is_empty()
+        && status.members == workload.nodes().count()
+        && status.cells == workload.cells()
+        && status.owners == shares.len()
+        && status.served_slots == usize::from(SLOT_COUNT)
+        && shares.values().sum::<usize>() == usize::from(SLOT_COUNT)
+        && shares.values().all(|slots| *slots > 0);
+    match is_true {
+        true => Ok(()),
+        false => Err(format!("{status:?}, and the pods have {shares:?}")),
+    }
+}
+
+/// Names a key that nobody served since then, although its cluster was Ready all the time.
+fn falsely_ready(history: &History, since: f64) -> Option<String> {
+    // Ready speaks of owners, not of routers.
+    let sources = [Source::Affinity, Source::Exclusive, Source::Valkey];
+    sources.into_iter().find_map(|source| {
+        let ready = (history.statuses.iter())
+            .filter(|it| it.workload == source.workload() && it.at >= since)
+            .map(|it| it.ready)
+            .min()?;
+        let silent = silent_key(history, source, since).filter(|_| ready)?;
+        Some(format!("{silent}, and the cluster is Ready"))
+    })
+}
+
+/// What must hold soon after the faults have ended.
+#[derive(Debug, Default)]
+pub struct Recovery {
+    healed: f64,
+    elapsed: f64,
+    served_after: Option<f64>,
+    pending: Option<String>,
+    violations: Vec<Violation>,
+}
+
+impl Recovery {
+    pub fn since(healed: f64) -> Self {
+        Self {
+            healed,
+            ..Self::default()
+        }
+    }
+
+    /// What had not recovered at the last check.
+    pub fn pending(&self) -> Option<&str> {
+        self.pending.as_deref()
+    }
+
+    /// Returns the verdict once everything has recovered, or the time is over.
+    pub fn check(&mut self, history: &History, now: f64) -> Option<Vec<Violation>> {
+        self.elapsed = now - self.healed;
+        if self.elapsed < QUIET_SECONDS {
+            return None;
+        }
+        let is_over = self.elapsed > SETTLED_SECONDS;
+        let unserved = all_served(history, now).err();
+        let is_late = self.served_after.is_none() && self.elapsed > SERVED_SECONDS + QUIET_SECONDS;
+        if is_late || is_over {
+            self.note(Kind::NotServed, now, unserved.clone());
+        }
+        if unserved.is_none() {
+            self.served_after
+                .get_or_insert(self.elapsed - QUIET_SECONDS);
+        } else if self.elapsed > READY_LAG_SECONDS {
+            let evidence = falsely_ready(history, now - READY_LAG_SECONDS);
+            self.note(Kind::FalseStatus, now, evidence);
+        }
+        let mut workloads = Workload::ALL.into_iter();
+        let untrue = workloads.find_map(|it| status_true(history, it, now).err());
+        if is_over {
+            self.note(Kind::FalseStatus, now, untrue.clone());
+        }
+        self.pending = unserved.or(untrue);
+        (is_over || self.pending.is_none()).then(|| self.violations.clone())
+    }
+
+    fn note(&mut self, kind: Kind, at: f64, evidence: Option<String>) {
+        if self.violations.iter().all(|it| it.kind != kind) {
+            let violation = evidence.map(|evidence| Violation { kind, at, evidence });
+            self.violations.extend(violation);
+        }
+    }
+}
+
+impl fmt::Display for Recovery {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        if let Some(seconds) = self.served_after {
+            write!(f, "every key served after {seconds:.0} s, ")?;
+        }
+        match &self.pending {
+            None => write!(f, "at rest after {:.0} s", self.elapsed),
+            Some(reason) => write!(f, "not at rest after {:.0} s: {reason}", self.elapsed),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests;

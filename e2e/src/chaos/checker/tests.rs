@@ -1,0 +1,147 @@
+use super::Kind::{FalseStatus, NotServed, TokenFell, TwoActors};
+use super::*;
+use crate::chaos::history::{Share, Status};
+
+/// A client `pod/number` is a process of that pod.
+fn operation(source: Source, client: &str, token: u64, began: f64) -> Operation {
+    let pod = client.split('/').next().unwrap_or_default().to_owned();
+    Operation {
+        source,
+        key: 0,
+        client: client.to_owned(),
+        began,
+        ended: began + 1.0,
+        outcome: Ok(Served { pod, token }),
+    }
+}
+
+fn judged(source: Source, work: &[(&str, u64, f64)]) -> Vec<Kind> {
+    let operations = work.iter().map(|it| operation(source, it.0, it.1, it.2));
+    let history = History {
+        operations: operations.collect(),
+        ..History::default()
+    };
+    safety(&history).iter().map(|it| it.kind).collect()
+}
+
+#[test]
+fn exclusive_work_follows_in_turn_with_rising_tokens() {
+    let judged = |work: &[_]| judged(Source::Exclusive, work);
+    assert_eq!(judged(&[("a", 1, 0.0), ("b", 2, 1.0)]), []);
+    // A frozen pod writes late what it did in time.
+    assert_eq!(judged(&[("b", 2, 1.0), ("a", 1, 0.0)]), []);
+    assert_eq!(judged(&[("a/1", 1, 0.0), ("a/2", 1, 1.0)]), []);
+    assert_eq!(judged(&[("a", 1, 0.0), ("b", 2, 0.999)]), [TwoActors]);
+    assert_eq!(judged(&[("a/1", 1, 0.0), ("a/2", 1, 0.5)]), [TwoActors]);
+    assert_eq!(judged(&[("a", 1, 0.0), ("b", 1, 5.0)]), [TwoActors]);
+    assert_eq!(judged(&[("a", 2, 0.0), ("b", 1, 5.0)]), [TokenFell]);
+}
+
+#[test]
+fn without_leases_a_client_may_lag_but_not_go_back() {
+    for source in [Source::Router, Source::Affinity] {
+        assert_eq!(judged(source, &[("a", 2, 0.0), ("b", 1, 0.5)]), []);
+        assert_eq!(judged(source, &[("a", 2, 0.0), ("a", 1, 2.0)]), [TokenFell]);
+    }
+}
+
+/// One moment of three healthy workloads.
+fn healthy(at: f64) -> History {
+    let slots = usize::from(SLOT_COUNT);
+    let operations = Source::ALL.into_iter().flat_map(|source| {
+        (0..KEYS).map(move |key| Operation {
+            key,
+            ..operation(source, "a", 5, at - 1.0)
+        })
+    });
+    let share = |workload| Share {
+        workload,
+        at,
+        pod: "a".into(),
+        slots,
+    };
+    let status = |workload: Workload| Status {
+        workload,
+        at,
+        ready: true,
+        members: workload.nodes().count(),
+        owners: 1,
+        served_slots: slots,
+        cells: workload.cells(),
+        complaints: Vec::new(),
+    };
+    History {
+        faults: Vec::new(),
+        operations: operations.collect(),
+        shares: Workload::ALL.map(share).into(),
+        statuses: Workload::ALL.map(status).into(),
+    }
+}
+
+/// The verdict if something is wrong for so many seconds after the faults.
+fn verdict(seconds: f64, spoil: impl Fn(&mut History, f64)) -> Vec<Kind> {
+    let (mut history, mut recovery, mut now) = (healthy(0.0), Recovery::since(0.0), 0.0);
+    loop {
+        now += 20.0;
+        let mut moment = healthy(now);
+        if now < seconds {
+            spoil(&mut moment, now);
+        }
+        history.operations.extend(moment.operations);
+        history.shares.extend(moment.shares);
+        history.statuses.extend(moment.statuses);
+        if let Some(violations) = recovery.check(&history, now) {
+            return violations.iter().map(|it| it.kind).collect();
+        }
+    }
+}
+
+#[test]
+fn errors_and_former_owners_must_end_in_time() {
+    let served = |token| {
+        let pod = "b".into();
+        Ok(Served { pod, token })
+    };
+    for outcome in [Err("503".to_owned()), served(4), served(5)] {
+        let spoil = |history: &mut History, now| {
+            history.operations.push(Operation {
+                outcome: outcome.clone(),
+                ..operation(Source::Router, "b", 0, now - 1.0)
+            });
+        };
+        assert_eq!(verdict(100.0, spoil), []);
+        assert_eq!(verdict(200.0, spoil), [NotServed]);
+    }
+}
+
+#[test]
+fn silence_is_no_success_and_ready_must_admit_it() {
+    let silent = |history: &mut History, _| history.operations.retain(|it| it.key != 7);
+    assert_eq!(verdict(100.0, silent), [FalseStatus]);
+    let admitted = |history: &mut History, now| {
+        silent(history, now);
+        history.statuses.iter_mut().for_each(|it| it.ready = false);
+    };
+    assert_eq!(verdict(100.0, admitted), []);
+    assert_eq!(verdict(200.0, admitted), [NotServed]);
+}
+
+#[test]
+fn the_status_must_come_to_agree_with_the_pods() {
+    let lies: [fn(&mut Status); 7] = [
+        |it| it.ready = false,
+        |it| it.members -= 1,
+        |it| it.owners += 1,
+        |it| it.cells += 1,
+        |it| it.served_slots -= 1,
+        |it| it.at = 0.0,
+        |it| it.complaints.push("Frozen/MassFailure".into()),
+    ];
+    for lie in lies {
+        let spoil = |history: &mut History, _| history.statuses.iter_mut().for_each(lie);
+        assert_eq!(verdict(300.0, spoil), []);
+        assert_eq!(verdict(f64::MAX, spoil), [FalseStatus]);
+    }
+    let lost = |history: &mut History, _| history.shares.iter_mut().for_each(|it| it.slots -= 1);
+    assert_eq!(verdict(f64::MAX, lost), [FalseStatus]);
+}

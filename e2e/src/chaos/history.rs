@@ -1,0 +1,116 @@
+//! What clients and stores saw in one round. Times are seconds of `CLOCK_BOOTTIME`, which all nodes share.
+
+use std::fmt;
+
+use serde::{Deserialize, Serialize};
+
+use super::schedule::Timed;
+use super::workloads::Workload;
+
+/// Who saw something.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub enum Source {
+    /// A client of a router.
+    Router,
+    /// The store, written by the pods behind the routers.
+    Affinity,
+    /// The store, written by pods under a lease.
+    Exclusive,
+    /// A client of Valkey.
+    Valkey,
+}
+
+impl Source {
+    pub const ALL: [Self; 4] = [Self::Router, Self::Affinity, Self::Exclusive, Self::Valkey];
+
+    pub fn workload(self) -> Workload {
+        match self {
+            Self::Router | Self::Affinity => Workload::Routed,
+            Self::Exclusive => Workload::Exclusive,
+            Self::Valkey => Workload::Valkey,
+        }
+    }
+}
+
+/// A request, or a piece of work that a pod wrote to the store.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct Operation {
+    pub source: Source,
+    pub key: usize,
+    /// The process or connection; its operations on a key come one after another.
+    pub client: String,
+    pub began: f64,
+    pub ended: f64,
+    pub outcome: Result<Served, String>,
+}
+
+/// Who served a key.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct Served {
+    pub pod: String,
+    /// Valkey has none, and gets 0.
+    pub token: u64,
+}
+
+/// How many slots a pod believes to own.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct Share {
+    pub workload: Workload,
+    pub at: f64,
+    pub pod: String,
+    pub slots: usize,
+}
+
+/// The status of a GossipCluster, as kubectl shows it.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct Status {
+    pub workload: Workload,
+    pub at: f64,
+    pub ready: bool,
+    pub members: usize,
+    pub owners: usize,
+    pub served_slots: usize,
+    pub cells: usize,
+    /// The conditions that are not as they are at rest.
+    pub complaints: Vec<String>,
+}
+
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub enum Event {
+    Operation(Operation),
+    Share(Share),
+    Status(Status),
+}
+
+#[derive(Debug, Default, Serialize)]
+pub struct History {
+    pub faults: Vec<Timed>,
+    pub operations: Vec<Operation>,
+    pub shares: Vec<Share>,
+    pub statuses: Vec<Status>,
+}
+
+impl History {
+    pub fn add(&mut self, event: Event) {
+        match event {
+            Event::Operation(it) => self.operations.push(it),
+            Event::Share(it) => self.shares.push(it),
+            Event::Status(it) => self.statuses.push(it),
+        }
+    }
+
+    /// A round ends with each key at its highest token, so its last seconds are all that the next one needs.
+    pub fn forget_before(&mut self, time: f64) {
+        self.operations.retain(|it| it.ended >= time);
+        self.shares.retain(|it| it.at >= time);
+        self.statuses.retain(|it| it.at >= time);
+    }
+}
+
+impl fmt::Display for History {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let failed = self.operations.iter().filter(|it| it.outcome.is_err());
+        let (failed, all) = (failed.count(), self.operations.len());
+        write!(f, "{failed} of {all} operations failed")
+    }
+}

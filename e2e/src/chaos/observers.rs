@@ -1,0 +1,183 @@
+//! Gathers the history: runs the clients, reads the store, and follows pods and statuses.
+
+mod clients;
+
+use std::fs::File;
+use std::io::{BufRead, BufReader};
+use std::net::IpAddr;
+use std::path::Path;
+use std::time::Duration;
+
+use anyhow::Result;
+use futures::StreamExt;
+use k8s_openapi::api::core::v1::Pod as ApiPod;
+use kube::runtime::{reflector, watcher};
+use kube::{Api, ResourceExt};
+use slotmesh_api::{GossipCluster, names};
+use tokio::sync::mpsc;
+use tokio::task::JoinSet;
+use tokio::time::{sleep, timeout};
+
+use super::history::{Event, History, Status};
+use super::logs;
+use super::schedule::Target;
+use super::workloads::{ROUTERS, Workload, keys};
+use crate::jobs::boot_seconds;
+use crate::test_cluster::{NAMESPACE, TestCluster};
+
+const PERIOD: Duration = Duration::from_secs(2);
+/// Far more than the faults of a round take, in which nobody collects.
+const QUEUED_EVENTS: usize = 100_000;
+
+/// A pod whose container runs, as far as the API server knows.
+#[derive(Clone, Debug)]
+pub struct Pod {
+    pub name: String,
+    pub container: String,
+    address: IpAddr,
+    /// A Service would lead to it.
+    ready: bool,
+}
+
+impl Pod {
+    fn of(pod: &ApiPod) -> Option<Self> {
+        let status = pod.status.as_ref()?;
+        let container = status.container_statuses.as_ref()?.first()?;
+        container.state.as_ref()?.running.as_ref()?;
+        let mut conditions = status.conditions.iter().flatten();
+        let ready = conditions.any(|it| it.type_ == "Ready" && it.status == "True");
+        Some(Self {
+            name: pod.name_any(),
+            container: container.container_id.clone()?,
+            address: status.pod_ip.as_ref()?.parse().ok()?,
+            ready: ready && pod.metadata.deletion_timestamp.is_none(),
+        })
+    }
+}
+
+/// What all observers share.
+#[derive(Clone)]
+struct Shared {
+    pods: reflector::Store<ApiPod>,
+    events: mpsc::Sender<Event>,
+}
+
+impl Shared {
+    fn pods(&self, target: Target) -> Vec<Pod> {
+        let is_wanted = |pod: &ApiPod| {
+            let has = |label, value| pod.labels().get(label).is_some_and(|it| it == value);
+            let runs = |program| has("app.kubernetes.io/name", program);
+            match target {
+                Target::Owners(it) => has("app", it.name()),
+                Target::Agents(it) => runs(names::APP_NAME) && has(names::LABEL_CLUSTER, it.name()),
+                Target::Routers => runs(names::ROUTER_NAME),
+                Target::Operators => pod.name_any().starts_with(names::OPERATOR_NAME),
+            }
+        };
+        let mut pods = self.pods.state();
+        pods.retain(|pod| is_wanted(pod));
+        pods.sort_by_key(|pod| {
+            (
+                pod.spec.as_ref().map(|it| it.node_name.clone()),
+                pod.name_any(),
+            )
+        });
+        pods.iter().filter_map(|pod| Pod::of(pod)).collect()
+    }
+
+    async fn report(&self, event: Event) {
+        // The receiver ends together with all observers.
+        let _ = self.events.send(event).await;
+    }
+}
+
+/// Dropping it ends them.
+pub struct Observers {
+    shared: Shared,
+    events: mpsc::Receiver<Event>,
+    store: BufReader<File>,
+    line: String,
+    _tasks: JoinSet<()>,
+}
+
+impl Observers {
+    pub fn start(test_cluster: &TestCluster, store: &Path) -> Result<Self> {
+        let client = test_cluster.plane.client();
+        let (pods, writer) = reflector::store();
+        let (events, receiver) = mpsc::channel(QUEUED_EVENTS);
+        let shared = Shared { pods, events };
+        let mut tasks = JoinSet::new();
+        let watch = watcher(Api::all(client.clone()), watcher::Config::default());
+        tasks.spawn(reflector(writer, watch).for_each(|event| async move {
+            if event.is_err() {
+                sleep(PERIOD).await;
+            }
+        }));
+        tasks.spawn(statuses(shared.clone(), Api::namespaced(client, NAMESPACE)));
+        tasks.spawn(logs::preserve(test_cluster.run().path().join("logs")));
+        tasks.spawn(clients::valkey_shares(shared.clone()));
+        for (key, name) in keys().into_iter().enumerate() {
+            for router in 0..ROUTERS {
+                tasks.spawn(clients::routed(shared.clone(), router, key, name.clone()));
+            }
+            tasks.spawn(clients::valkey(shared.clone(), key, name));
+        }
+        Ok(Self {
+            shared,
+            events: receiver,
+            store: BufReader::new(File::open(store)?),
+            line: String::new(),
+            _tasks: tasks,
+        })
+    }
+
+    /// In the order of their nodes. While the API server is away, the last known ones.
+    pub fn pods(&self, target: Target) -> Vec<Pod> {
+        self.shared.pods(target)
+    }
+
+    /// Adds what was seen since the last call.
+    pub fn collect(&mut self, history: &mut History) -> Result<()> {
+        while let Ok(event) = self.events.try_recv() {
+            history.add(event);
+        }
+        while self.store.read_line(&mut self.line)? > 0 && self.line.ends_with('\n') {
+            match serde_json::from_str::<Vec<Event>>(self.line.trim_end()) {
+                Err(error) if error.is_eof() => {}
+                events => events?.into_iter().for_each(|event| history.add(event)),
+            }
+            self.line.clear();
+        }
+        Ok(())
+    }
+}
+
+async fn statuses(shared: Shared, clusters: Api<GossipCluster>) {
+    loop {
+        sleep(PERIOD).await;
+        for workload in Workload::ALL {
+            let Ok(Ok(cluster)) = timeout(PERIOD, clusters.get(workload.name())).await else {
+                continue;
+            };
+            let status = cluster.status.unwrap_or_default();
+            let count = |it: Option<i32>| usize::try_from(it.unwrap_or(0)).unwrap_or(0);
+            let conditions = || status.conditions.iter();
+            let outdated = status.observed_generation != cluster.metadata.generation;
+            let complaints = conditions()
+                .filter(|it| (it.type_ == "Ready") != (it.status == "True"))
+                .map(|it| format!("{}/{}: {}", it.type_, it.reason, it.message))
+                .chain(outdated.then(|| "observedGeneration is behind".to_owned()));
+            let status = Status {
+                workload,
+                at: boot_seconds(),
+                ready: conditions().any(|it| it.type_ == "Ready" && it.status == "True"),
+                members: count(status.members),
+                owners: count(status.owners),
+                served_slots: count(status.served_slots),
+                cells: count(status.cell_count),
+                complaints: complaints.collect(),
+            };
+            shared.report(Event::Status(status)).await;
+        }
+    }
+}

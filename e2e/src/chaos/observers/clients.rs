@@ -1,0 +1,185 @@
+//! The clients of the routers and of Valkey. They are outside the nodes, and choose among the Ready pods as a load
+//! balancer does.
+
+use std::collections::BTreeMap;
+use std::net::{IpAddr, SocketAddr};
+use std::time::Duration;
+
+use anyhow::{Context, Result, bail, ensure};
+use http_body_util::BodyExt;
+use hyper::client::conn::http1::{self, SendRequest};
+use hyper_util::rt::TokioIo;
+use redis::aio::MultiplexedConnection;
+use slotmesh_api::names::PORT_ROUTER;
+use tokio::net::TcpStream;
+use tokio::time::{sleep, timeout};
+
+use super::{PERIOD, Shared};
+use crate::chaos::history::{Event, Operation, Served, Share, Source};
+use crate::chaos::schedule::Target;
+use crate::chaos::workloads::{KEYS, ROUTERS, Workload};
+use crate::jobs::boot_seconds;
+use crate::{rooms, valkey};
+
+const VALKEY_PORT: u16 = 6379;
+/// Longer than a router waits for an owner.
+const ROUTER_TIMEOUT: Duration = Duration::from_secs(12);
+const VALKEY_TIMEOUT: Duration = Duration::from_secs(2);
+const REDIRECTS: usize = 4;
+const SERVERS: Target = Target::Owners(Workload::Valkey);
+
+fn endpoint(shared: &Shared, target: Target, number: usize) -> Result<IpAddr> {
+    let mut pods = shared.pods(target);
+    pods.retain(|pod| pod.ready);
+    let pod = pods.get(number % pods.len().max(1));
+    Ok(pod.context("no pod is Ready")?.address)
+}
+
+async fn within(
+    limit: Duration,
+    request: impl Future<Output = Result<Served>>,
+) -> Result<Served, String> {
+    let answer = timeout(limit, request).await.context("no answer");
+    answer.flatten().map_err(|error| format!("{error:#}"))
+}
+
+/// Asks one router for one key. A connection ends at one process, so its tokens must not fall.
+pub async fn routed(shared: Shared, router: usize, key: usize, name: String) {
+    sleep(PERIOD.mul_f64((router * KEYS + key) as f64 / (ROUTERS * KEYS) as f64)).await;
+    let mut connection: Option<(IpAddr, SendRequest<String>)> = None;
+    let mut client = String::new();
+    loop {
+        let began = boot_seconds();
+        let request = async {
+            let address = endpoint(&shared, Target::Routers, router)?;
+            let mut sender = match connection.take() {
+                Some((to, sender)) if to == address && !sender.is_closed() => sender,
+                _ => {
+                    client = format!("{address}/{began:.6}");
+                    let stream = TcpStream::connect((address, PORT_ROUTER)).await?;
+                    let (sender, driver) = http1::handshake(TokioIo::new(stream)).await?;
+                    tokio::spawn(driver);
+                    sender
+                }
+            };
+            let request = hyper::Request::get(format!("/{name}")).header("host", "routed");
+            let response = sender.send_request(request.body(String::new())?).await?;
+            let status = response.status();
+            let body = String::from_utf8(response.collect().await?.to_bytes().into())?;
+            connection = Some((address, sender));
+            ensure!(status.is_success(), "{status}: {}", body.trim());
+            let (pod, token) = body.split_once(' ').context("not a pod's answer")?;
+            Ok(Served {
+                pod: pod.to_owned(),
+                token: token.parse().context("no token")?,
+            })
+        };
+        let outcome = within(ROUTER_TIMEOUT, request).await;
+        let operation = Operation {
+            source: Source::Router,
+            key,
+            client: client.clone(),
+            began,
+            ended: boot_seconds(),
+            outcome,
+        };
+        shared.report(Event::Operation(operation)).await;
+        sleep(PERIOD).await;
+    }
+}
+
+/// Counts in one key, and begins at another server each time. If two servers have the key, the count goes wrong.
+pub async fn valkey(shared: Shared, key: usize, name: String) {
+    sleep(PERIOD.mul_f64(key as f64 / KEYS as f64)).await;
+    let mut connections = BTreeMap::new();
+    let mut last = None;
+    for turn in key.. {
+        let began = boot_seconds();
+        let request = async {
+            let before: Option<u64> = last.take();
+            let first = (endpoint(&shared, SERVERS, turn)?, VALKEY_PORT).into();
+            let (server, count) = increment(&mut connections, first, &name).await?;
+            last = Some(count);
+            if let Some(before) = before {
+                ensure!(
+                    count == before + 1,
+                    "{server} counts {count} after {before}"
+                );
+            }
+            Ok(Served {
+                pod: server.to_string(),
+                token: 0,
+            })
+        };
+        let outcome = within(VALKEY_TIMEOUT, request).await;
+        if outcome.is_err() {
+            connections.clear();
+        }
+        let operation = Operation {
+            source: Source::Valkey,
+            key,
+            client: name.clone(),
+            began,
+            ended: boot_seconds(),
+            outcome,
+        };
+        shared.report(Event::Operation(operation)).await;
+        sleep(PERIOD / 2).await;
+    }
+}
+
+/// Follows redirects, as `valkey-cli -c` does.
+async fn increment(
+    connections: &mut BTreeMap<SocketAddr, MultiplexedConnection>,
+    mut server: SocketAddr,
+    key: &str,
+) -> Result<(SocketAddr, u64)> {
+    for _ in 0..REDIRECTS {
+        let mut connection = match connections.remove(&server) {
+            Some(connection) => connection,
+            None => {
+                let client = redis::Client::open(format!("redis://{server}"))?;
+                client.get_multiplexed_async_connection().await?
+            }
+        };
+        connection.set_response_timeout(VALKEY_TIMEOUT);
+        let answer = redis::cmd("INCR")
+            .arg(key)
+            .query_async(&mut connection)
+            .await;
+        connections.insert(server, connection);
+        match answer {
+            Ok(count) => return Ok((server, count)),
+            Err(error) => match error.redirect_node() {
+                Some((next, _)) => server = next.parse()?,
+                None => bail!("{server}: {error}"),
+            },
+        }
+    }
+    bail!("redirected {REDIRECTS} times, last to {server}")
+}
+
+/// Asks each server how many slots it has.
+pub async fn valkey_shares(shared: Shared) {
+    loop {
+        sleep(PERIOD).await;
+        for pod in shared.pods(SERVERS) {
+            let server = rooms::Pod {
+                name: pod.name,
+                uid: String::new(),
+                node: String::new(),
+                address: (pod.address, VALKEY_PORT).into(),
+                ready: pod.ready,
+            };
+            if let Ok(slots) = valkey::slots(&server).await {
+                let share = Share {
+                    workload: Workload::Valkey,
+                    at: boot_seconds(),
+                    pod: server.name,
+                    slots,
+                };
+                shared.report(Event::Share(share)).await;
+            }
+        }
+    }
+}

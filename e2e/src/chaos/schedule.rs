@@ -1,0 +1,230 @@
+//! Which faults come when. It follows from the seed alone.
+
+use rand::seq::SliceRandom;
+use rand::{RngExt, SeedableRng};
+use rand_pcg::Pcg64Mcg;
+use serde::Serialize;
+
+use super::workloads::{NODES, Workload};
+
+const FAULTS_A_ROUND: usize = 7;
+/// All faults of a round begin within so many seconds.
+const WINDOW_SECONDS: f64 = 35.0;
+/// Long enough for Kubernetes to find a node NotReady.
+const LONG_SECONDS: f64 = 70.0;
+/// In cuts, the number of the control plane and the clients; nodes count from 1.
+pub const OUTSIDE: u8 = 0;
+
+/// Pods of one kind.
+#[derive(Clone, Copy, Debug, PartialEq, Serialize)]
+pub enum Target {
+    Owners(Workload),
+    Agents(Workload),
+    Routers,
+    Operators,
+}
+
+#[derive(Clone, Debug, PartialEq, Serialize)]
+pub enum Fault {
+    PowerCut(Vec<u8>),
+    /// These nodes reach only each other.
+    Partition(Vec<u8>),
+    OneWayCut {
+        from: Vec<u8>,
+        to: Vec<u8>,
+    },
+    Loss {
+        node: u8,
+        percent: u8,
+    },
+    /// The number chooses among the pods that run then.
+    Freeze(Target, u8),
+    Kill(Target, u8),
+    Drain(u8),
+    RollOut(Target),
+    Scale(Workload, u8),
+    OperatorsAway,
+    ApiServerAway {
+        hangs: bool,
+    },
+}
+
+impl Fault {
+    pub fn name(&self) -> &'static str {
+        match self {
+            Self::PowerCut(_) => "power cut",
+            Self::Partition(_) => "network cut",
+            Self::OneWayCut { .. } => "network cut, one way",
+            Self::Loss { .. } => "packet loss",
+            Self::Freeze(..) => "process frozen",
+            Self::Kill(..) => "process killed",
+            Self::Drain(_) => "drain",
+            Self::RollOut(_) => "roll-out",
+            Self::Scale(..) => "scaling",
+            Self::OperatorsAway => "operators away",
+            Self::ApiServerAway { .. } => "API server away",
+        }
+    }
+
+    fn needs_api(&self) -> bool {
+        matches!(
+            self,
+            Self::Drain(_) | Self::RollOut(_) | Self::Scale(..) | Self::OperatorsAway
+        )
+    }
+}
+
+/// A fault and its times: planned, in seconds of the round; or as it happened, on the clock of the history.
+#[derive(Clone, Debug, PartialEq, Serialize)]
+pub struct Timed {
+    pub fault: Fault,
+    pub began: f64,
+    pub ended: f64,
+}
+
+/// Deals faults from a shuffled deck of two rounds, so that a short run has every kind too.
+#[derive(Debug)]
+pub struct Schedule {
+    random: Pcg64Mcg,
+    deck: Vec<Fault>,
+}
+
+impl Schedule {
+    pub fn new(seed: u64) -> Self {
+        Self {
+            random: Pcg64Mcg::seed_from_u64(seed),
+            deck: Vec::new(),
+        }
+    }
+
+    pub fn round(&mut self) -> Vec<Timed> {
+        if self.deck.is_empty() {
+            self.deck = self.new_deck().into();
+            self.deck.shuffle(&mut self.random);
+        }
+        let faults = self.deck.split_off(self.deck.len() - FAULTS_A_ROUND);
+        let mut round: Vec<Timed> = faults.into_iter().map(|it| self.timed(it)).collect();
+        // kubectl has to wait for the API server.
+        if let Some(outage) = api_outage(&round) {
+            for it in round.iter_mut().filter(|it| it.fault.needs_api()) {
+                if outage.contains(&it.began) {
+                    it.ended = outage.end + 1.0 + (it.ended - it.began);
+                    it.began = outage.end + 1.0;
+                } else if outage.contains(&it.ended) {
+                    it.ended = outage.end + 1.0;
+                }
+            }
+        }
+        round
+    }
+
+    fn new_deck(&mut self) -> [Fault; 2 * FAULTS_A_ROUND] {
+        let (mut off, _) = self.sides(2..=4);
+        let (mut from, mut to) = self.sides(1..=2);
+        to.push(OUTSIDE);
+        to.truncate(self.random.random_range(2..=2 * to.len()));
+        if self.random.random() {
+            std::mem::swap(&mut from, &mut to);
+        }
+        [
+            Fault::PowerCut(off.split_off(1)),
+            Fault::PowerCut(off),
+            Fault::Partition(self.sides(1..=4).0),
+            Fault::OneWayCut { from, to },
+            Fault::Loss {
+                node: self.random.random_range(1..=NODES),
+                percent: self.random.random_range(5..=60),
+            },
+            Fault::Freeze(self.target(), self.random.random()),
+            Fault::Freeze(self.target(), self.random.random()),
+            Fault::Kill(self.target(), self.random.random()),
+            Fault::Kill(self.target(), self.random.random()),
+            Fault::Drain(self.random.random_range(1..=NODES)),
+            Fault::RollOut(self.target()),
+            Fault::Scale(self.workload(), self.random.random_range(3..=8)),
+            Fault::OperatorsAway,
+            Fault::ApiServerAway {
+                hangs: self.random.random(),
+            },
+        ]
+    }
+
+    fn timed(&mut self, fault: Fault) -> Timed {
+        let began = self.random.random_range(0.0..WINDOW_SECONDS);
+        let seconds = match fault {
+            Fault::Kill(..) | Fault::RollOut(_) | Fault::Scale(..) => 0.0,
+            Fault::PowerCut(_) | Fault::Partition(_) if self.random.random_ratio(1, 5) => {
+                LONG_SECONDS
+            }
+            _ => self.random.random_range(2.0..30.0),
+        };
+        Timed {
+            fault,
+            began,
+            ended: began + seconds,
+        }
+    }
+
+    /// So many nodes, and the others.
+    fn sides(&mut self, count: std::ops::RangeInclusive<usize>) -> (Vec<u8>, Vec<u8>) {
+        let mut nodes: Vec<u8> = (1..=NODES).collect();
+        nodes.shuffle(&mut self.random);
+        let others = nodes.split_off(self.random.random_range(count));
+        (nodes, others)
+    }
+
+    fn workload(&mut self) -> Workload {
+        match self.random.random_range(0..3) {
+            0 => Workload::Routed,
+            1 => Workload::Exclusive,
+            _ => Workload::Valkey,
+        }
+    }
+
+    fn target(&mut self) -> Target {
+        match self.random.random_range(0..8) {
+            0 => Target::Routers,
+            1 => Target::Operators,
+            2..5 => Target::Agents(self.workload()),
+            _ => Target::Owners(self.workload()),
+        }
+    }
+}
+
+fn api_outage(round: &[Timed]) -> Option<std::ops::Range<f64>> {
+    let mut faults = round.iter();
+    let outage = faults.find(|it| matches!(it.fault, Fault::ApiServerAway { .. }))?;
+    Some(outage.began..outage.ended)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeSet;
+
+    use super::*;
+
+    #[test]
+    fn a_seed_repeats_and_has_every_kind_in_two_rounds() {
+        let rounds = |seed| {
+            let mut schedule = Schedule::new(seed);
+            [schedule.round(), schedule.round()].concat()
+        };
+        assert_eq!(rounds(1), rounds(1));
+        assert_ne!(rounds(1), rounds(2));
+        let kinds: BTreeSet<_> = rounds(1).iter().map(|it| it.fault.name()).collect();
+        assert_eq!(kinds.len(), 11);
+    }
+
+    #[test]
+    fn nothing_needs_the_api_server_while_it_is_away() {
+        let mut schedule = Schedule::new(1);
+        for _ in 0..200 {
+            let round = schedule.round();
+            let outage = api_outage(&round).unwrap_or_default();
+            for it in round.iter().filter(|it| it.fault.needs_api()) {
+                assert!(it.began <= it.ended, "{it:?}");
+                assert!(!outage.contains(&it.began) && !outage.contains(&it.ended));
+            }
+        }
+    }
+}

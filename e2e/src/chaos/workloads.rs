@@ -1,0 +1,207 @@
+//! The three workloads, and how they are installed.
+
+use std::ops::RangeInclusive;
+use std::os::unix::fs::PermissionsExt;
+use std::path::{Path, PathBuf};
+
+use anyhow::Result;
+use serde::{Deserialize, Serialize};
+use serde_json::{Value, json};
+use slotmesh_api::names;
+use slotmesh_mesh::slot::SLOT_COUNT;
+
+use super::pod;
+use crate::control_plane::ControlPlane;
+use crate::test_cluster::{CHART, OPERATOR_NAMESPACE, RELEASE, TestCluster};
+use crate::{valkey, wide};
+
+pub const NODES: u8 = wide::NODES;
+/// Keys that each workload is asked for.
+pub const KEYS: usize = 24;
+pub const ROUTERS: usize = 2;
+/// Slower than the default, because all agents share one machine.
+const HEARTBEAT_MILLISECONDS: u32 = 500;
+
+#[derive(
+    Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, clap::ValueEnum,
+)]
+pub enum Workload {
+    Routed,
+    Exclusive,
+    Valkey,
+}
+
+impl Workload {
+    pub const ALL: [Self; 3] = [Self::Routed, Self::Exclusive, Self::Valkey];
+
+    /// Of its GossipCluster, and the label `app` of its pods.
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::Routed => "routed",
+            Self::Exclusive => "exclusive",
+            Self::Valkey => valkey::NAME,
+        }
+    }
+
+    pub fn controller(self) -> String {
+        match self {
+            Self::Valkey => format!("statefulset/{}", self.name()),
+            _ => format!("deployment/{}", self.name()),
+        }
+    }
+
+    /// Only two cells need all nodes.
+    pub fn nodes(self) -> RangeInclusive<u8> {
+        match self {
+            Self::Routed => 1..=NODES,
+            Self::Exclusive => 1..=5,
+            Self::Valkey => 6..=NODES,
+        }
+    }
+
+    pub fn cells(self) -> usize {
+        if self == Self::Routed { 2 } else { 1 }
+    }
+
+    fn node_selector(self) -> Value {
+        json!({self.name(): "true"})
+    }
+
+    fn cluster(self) -> Value {
+        let owners = json!({"selector": {"matchLabels": {"app": self.name()}}, "port": pod::PORT});
+        let mut spec = match self {
+            Self::Routed => json!({
+                "owners": owners,
+                "cells": {"maxMembers": NODES - 1},
+                "router": {"key": {"pathSegment": 1}, "replicas": ROUTERS},
+            }),
+            Self::Exclusive => json!({"owners": owners, "ownership": {"mode": "Exclusive"}}),
+            Self::Valkey => json!({}),
+        };
+        if let Some(spec) = spec.as_object_mut() {
+            let health = json!({"heartbeatIntervalMilliseconds": HEARTBEAT_MILLISECONDS});
+            let agent =
+                json!({"nodeSelector": self.node_selector(), "update": {"maxSurge": "30%"}});
+            spec.extend([("health".into(), health), ("agent".into(), agent)]);
+        }
+        spec
+    }
+
+    /// Its pods run this very program, with this machine's libraries.
+    fn deployment(self, replicas: u8, store: &Path) -> Result<Value> {
+        let name = self.name();
+        let selector = json!({"matchLabels": {"app": name}});
+        let field =
+            |name, path| json!({"name": name, "valueFrom": {"fieldRef": {"fieldPath": path}}});
+        let url = format!("http://{}:{}", names::service(name), names::PORT_HTTP);
+        let container = json!({
+            "name": name,
+            "image": crate::real_nodes::PAUSE,
+            "command": ["/program", "chaos-pod", name],
+            "env": [
+                {"name": "SLOTMESH_URL", "value": url},
+                field("POD_UID", "metadata.uid"),
+                field("POD_NAME", "metadata.name"),
+            ],
+            "readinessProbe": {"tcpSocket": {"port": pod::PORT}, "periodSeconds": 2},
+            "volumeMounts": [
+                {"name": "program", "mountPath": "/program", "readOnly": true},
+                {"name": "libraries", "mountPath": "/lib", "readOnly": true},
+                {"name": "store", "mountPath": pod::STORE},
+            ],
+        });
+        Ok(json!({
+            "apiVersion": "apps/v1", "kind": "Deployment", "metadata": {"name": name},
+            "spec": {"replicas": replicas, "selector": selector, "template": {
+                "metadata": {"labels": {"app": name}},
+                "spec": {
+                    "automountServiceAccountToken": false,
+                    "nodeSelector": self.node_selector(),
+                    "containers": [container],
+                    "volumes": [
+                        {"name": "program", "hostPath": {"path": std::env::current_exe()?}},
+                        {"name": "libraries", "hostPath": {"path": "/lib"}},
+                        {"name": "store", "hostPath": {"path": store}},
+                    ],
+                },
+            }},
+        }))
+    }
+}
+
+pub fn node_name(number: u8) -> String {
+    format!("worker-{number}")
+}
+
+/// Names of keys that are spread evenly over the slots.
+pub fn keys() -> Vec<String> {
+    let part =
+        |key: &String| usize::from(slotmesh_client::slot(key)) * KEYS / usize::from(SLOT_COUNT);
+    let names = || (0..u16::MAX).map(|number| format!("key-{number}"));
+    (0..KEYS)
+        .filter_map(|wanted| names().find(|key| part(key) == wanted))
+        .collect()
+}
+
+/// Runs a command whose arguments have no spaces.
+pub async fn kubectl(plane: &ControlPlane, command: &str) -> Result<()> {
+    let arguments: Vec<&str> = command.split(' ').collect();
+    plane.kubectl(&arguments).await.map(drop)
+}
+
+/// Installs SlotMesh and the workloads; returns the file that is their store.
+pub async fn install(test_cluster: &TestCluster) -> Result<PathBuf> {
+    let plane = &test_cluster.plane;
+    let store = test_cluster.folder("chaos")?.join("store");
+    std::fs::File::create(&store)?.set_permissions(PermissionsExt::from_mode(0o666))?;
+    let mut install = vec!["install", RELEASE, CHART, "-n", OPERATOR_NAMESPACE];
+    install.extend(["--create-namespace", "--wait", "--timeout", "280s"]);
+    plane.helm(&install).await?;
+    for workload in Workload::ALL {
+        let nodes = Vec::from_iter(workload.nodes().map(node_name)).join(" ");
+        kubectl(
+            plane,
+            &format!("label node {nodes} {}=true", workload.name()),
+        )
+        .await?;
+    }
+    let apply = async |object: Value| {
+        let input = object.to_string();
+        plane
+            .kubectl_with_input(&["apply", "-f", "-"], &input)
+            .await
+    };
+    for object in valkey_sample()? {
+        apply(object).await?;
+    }
+    for (workload, replicas) in [(Workload::Routed, 6), (Workload::Exclusive, 4)] {
+        let name = workload.name();
+        test_cluster
+            .apply_cluster(name, &workload.cluster())
+            .await?;
+        apply(workload.deployment(replicas, &store)?).await?;
+    }
+    Ok(store)
+}
+
+/// The objects of the sample, on fewer nodes.
+fn valkey_sample() -> Result<Vec<Value>> {
+    let mut objects = Vec::new();
+    for text in std::fs::read_to_string(valkey::MANIFEST)?.split("\n---\n") {
+        let mut object: Value = serde_saphyr::from_str(text)?;
+        let (path, fields) = match object.get("kind").and_then(Value::as_str) {
+            Some("GossipCluster") => ("/spec", Workload::Valkey.cluster()),
+            _ => (
+                "/spec/template/spec",
+                json!({"nodeSelector": Workload::Valkey.node_selector()}),
+            ),
+        };
+        if let (Some(Value::Object(spec)), Value::Object(fields)) =
+            (object.pointer_mut(path), fields)
+        {
+            spec.extend(fields);
+        }
+        objects.push(object);
+    }
+    Ok(objects)
+}
