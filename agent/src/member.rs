@@ -157,7 +157,10 @@ impl Member {
         let mut member = Self {
             mesh_port: mesh_port.clone(),
             prober: Prober::start(driver.handle(), mesh_port.snapshots.leases().clone()),
-            stand_ins: StandIns::default(),
+            stand_ins: StandIns::after(mesh_port.snapshots.load_full().map(|last| Seen {
+                map: last.map.clone(),
+                revision: last.revision,
+            })),
             _renewal: AbortOnDrop(tokio::spawn(renewal.keep())),
             driver,
             events,

@@ -26,6 +26,7 @@ use tokio::time::Instant;
 
 use crate::leases::Leases;
 use crate::snapshot::Snapshot;
+use crate::stand_ins::outdated_tokens;
 use records::Records;
 use targets::{Target, targets};
 
@@ -98,7 +99,10 @@ async fn run(
         } else {
             next_round
         };
-        let findings = records.findings(&all);
+        let mut findings = records.findings(&all);
+        if snapshot.is_provisional() {
+            findings.extend(outdated_tokens(snapshot.signed.map(), &snapshot.map));
+        }
         if findings != told {
             told.clone_from(&findings);
             if mesh.input(Input::Owners(findings)).await.is_err() {

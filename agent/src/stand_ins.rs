@@ -3,6 +3,9 @@
 //! ```text
 //!   owner found dead ── 1 s without a newer map ──▶ a living owner stands in ── newer map, or not dead after all ──▶ over
 //! ```
+//!
+//! The operator may never have heard of the death. Then its maps still have the owner's old token, which stores refuse by
+//! now. So the agent goes on showing its own tokens, and asks the operator for higher ones.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -11,8 +14,9 @@ use std::time::Duration;
 use slotmesh_mesh::identity::{Epoch, MemberId, Uid};
 use slotmesh_mesh::map::{Map, Move, MoveReason, Tokens};
 use slotmesh_mesh::owners::{
-    OwnerHealth, OwnerState, PodState, STAND_IN_TOKENS, stand_in_after, stand_ins,
+    Finding, OwnerHealth, OwnerState, PodState, STAND_IN_TOKENS, stand_in_after, stand_ins,
 };
+use slotmesh_mesh::slot::SlotSet;
 use tokio::time::Instant;
 
 /// The map as readers see it.
@@ -21,6 +25,20 @@ pub(crate) struct Seen {
     pub(crate) map: Arc<Map>,
     /// Grows when another owner stands in, and is 0 in the map as the operator made it.
     pub(crate) revision: u32,
+}
+
+impl Seen {
+    /// Whether it has given out tokens that this recorded map neither confirms nor outranks.
+    fn outlasts(&self, recorded: &Map) -> bool {
+        self.revision > 0
+            && recorded.era == self.map.era
+            && recorded.epoch >= self.map.epoch
+            && !higher(
+                &tokens_after(&self.map, recorded, recorded, 1),
+                &tokens(recorded),
+            )
+            .is_empty()
+    }
 }
 
 /// Who is dead, and who stands in.
@@ -35,6 +53,14 @@ pub(crate) struct StandIns {
 }
 
 impl StandIns {
+    /// For an agent that joins again, and has shown this to readers.
+    pub(crate) fn after(seen: Option<Seen>) -> Self {
+        Self {
+            seen,
+            ..Self::default()
+        }
+    }
+
     /// Takes the newest state of the mesh; returns the map with those who stand in.
     pub(crate) fn seat(
         &mut self,
@@ -43,11 +69,11 @@ impl StandIns {
         failed: &BTreeSet<MemberId>,
         states: &BTreeMap<Uid, OwnerState>,
     ) -> Seen {
-        if self.version != map.version() || self.seen.is_none() {
+        let is_new = self.version != map.version();
+        if is_new {
             self.version = map.version();
             self.after = stand_in_after(map);
-            self.replaced.clear();
-            self.seen = None;
+            self.seen.take_if(|it| !it.outlasts(map));
         }
         let dead = dead_owners(map, failed, states);
         self.dead_since.retain(|uid, _| dead.contains(uid));
@@ -58,16 +84,20 @@ impl StandIns {
         let late = late.filter(|(_, since)| now >= **since + self.after);
         let late: BTreeSet<Uid> = late.map(|(uid, _)| *uid).collect();
         let seen = match self.seen.take() {
-            Some(before) if late == self.replaced => before,
+            Some(before) if !is_new && late == self.replaced => before,
             None if late.is_empty() => Seen {
                 map: map.clone(),
                 revision: 0,
             },
             before => {
-                let revision = before.as_ref().map_or(0, |before| before.revision) + 1;
+                let same = before
+                    .as_ref()
+                    .filter(|it| it.map.version() == map.version());
+                let revision = same.map_or(0, |before| before.revision) + 1;
+                let moved_from = same.map_or(map, |before| &before.map).clone();
                 let before = before.map_or_else(|| map.clone(), |before| before.map);
                 let mut next = with_stand_ins(map, &before, &late, revision);
-                next.moves = moves(&before, &next, &late, failed);
+                next.moves = moves(&moved_from, &next, &late, failed);
                 Seen {
                     map: Arc::new(next),
                     revision,
@@ -85,6 +115,71 @@ impl StandIns {
         let waiting = waiting.filter(|(uid, _)| !self.replaced.contains(uid));
         waiting.map(|(_, since)| *since + self.after).min()
     }
+}
+
+/// Asks for a new token for each recorded owner that readers see with a higher one than the record has.
+pub(crate) fn outdated_tokens(recorded: &Map, seen: &Map) -> Vec<Finding> {
+    let known = tokens(recorded);
+    let outdated = higher(&tokens(seen), &known).difference(&recorded.outgoing());
+    let outdated = known.within(&outdated);
+    let mut findings = Vec::new();
+    for ((_, owner), (_, seen)) in recorded.owners().zip(seen.owners()) {
+        let held = outdated.within(&owner.slots.intersection(&seen.slots));
+        findings.extend(
+            held.iter()
+                .map(|(token, _)| Finding::OutdatedToken(owner.uid, token)),
+        );
+    }
+    findings
+}
+
+fn tokens(map: &Map) -> Tokens {
+    let ownership = map.ownership.as_ref();
+    ownership.map(|it| it.tokens.clone()).unwrap_or_default()
+}
+
+/// The slots that have a token in both, and the higher one in the first.
+fn higher(first: &Tokens, second: &Tokens) -> SlotSet {
+    let (mut higher, mut lower) = (SlotSet::empty(), SlotSet::empty());
+    let mut second = second.iter().peekable();
+    for (token, slots) in first.iter() {
+        while let Some((_, slots)) = second.next_if(|(other, _)| *other < token) {
+            lower = lower.union(slots);
+        }
+        higher = higher.union(&slots.intersection(&lower));
+    }
+    higher
+}
+
+/// The tokens for the owners of `next`. Each slot goes on from what readers saw before or from the recorded map, whichever
+/// has the higher token.
+fn tokens_after(before: &Map, recorded: &Map, next: &Map, revision: u32) -> Tokens {
+    let shown = tokens(before);
+    let unused = shown.iter().map(|(token, _)| token + 1).max().unwrap_or(0);
+    let following = |base: &Map, epoch: Epoch, slots: SlotSet| {
+        let epoch = epoch.min(recorded.epoch + STAND_IN_TOKENS);
+        Tokens::following(
+            base,
+            &Map {
+                epoch,
+                ..next.clone()
+            },
+        )
+        .within(&slots)
+    };
+    let new = unused.max(recorded.epoch + u64::from(revision));
+    let carried = before
+        .owned()
+        .difference(&higher(&tokens(recorded), &shown));
+    let outgoing = recorded.outgoing();
+    let parts = [
+        following(recorded, new, recorded.slots.difference(&carried)),
+        following(before, new, carried.difference(&outgoing)),
+        // The giver's epoch may have passed the token that the taker has given these.
+        following(before, unused, carried.intersection(&outgoing)),
+    ];
+    let parts = parts.iter().flat_map(Tokens::iter);
+    parts.map(|(token, slots)| (token, slots.clone())).collect()
 }
 
 /// Owners that are dead although the map says otherwise. A pod can be well while the agent on its node is dead.
@@ -126,9 +221,7 @@ fn with_stand_ins(map: &Map, before: &Map, dead: &BTreeSet<Uid>, revision: u32) 
             owner.slots = owner.slots.union(slots);
         }
     }
-    next.epoch = map.epoch + u64::from(revision).min(STAND_IN_TOKENS);
-    let tokens = Tokens::following(before, &next);
-    next.epoch = map.epoch;
+    let tokens = tokens_after(before, map, &next, revision);
     if let Some(ownership) = &mut next.ownership {
         ownership.tokens = tokens;
     }

@@ -30,8 +30,9 @@ use crate::machine::{
     CloseReason, ConnectionId, Disconnect, Event, Input, Machine, Output, PeerIdentity,
 };
 use crate::map::{Map, Member};
-use crate::owners::{OwnerState, owner_states};
+use crate::owners::{OwnerState, outdated_tokens, owner_states};
 use crate::signed::SignedMap;
+use crate::slot::SlotSet;
 use crate::time::Instant;
 use crate::verdict::{Announced, Caution, Judged};
 use crate::wire::Frame;
@@ -253,6 +254,12 @@ impl OperatorMachine {
     #[must_use]
     pub fn owner_states(&self) -> BTreeMap<Uid, OwnerState> {
         owner_states(self.map(), &self.evidence, self.found_failed())
+    }
+
+    /// The slots for which members ask for a new token.
+    #[must_use]
+    pub fn outdated_tokens(&self) -> SlotSet {
+        outdated_tokens(self.map(), &self.evidence)
     }
 
     /// The members that lend slots under the newest published map.

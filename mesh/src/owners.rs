@@ -18,7 +18,7 @@ use std::time::Duration;
 use siphasher::sip::SipHasher13;
 
 use crate::evidence::{EvidenceStore, Tag};
-use crate::identity::{MemberId, Uid};
+use crate::identity::{Epoch, MemberId, Uid};
 use crate::limits;
 use crate::map::{Map, Member};
 use crate::slot::SlotSet;
@@ -63,6 +63,9 @@ pub enum Finding {
     Owner(OwnerState, Uid),
     /// Every owner on another member answers.
     AllAnswer(Uid),
+    /// Of the slots that an owner holds with this token, some had a provisional owner, so this agent has given out a
+    /// higher one.
+    OutdatedToken(Uid, Epoch),
 }
 
 impl Finding {
@@ -74,6 +77,7 @@ impl Finding {
             Self::Owner(OwnerState::Answers, uid) => (uid, 2),
             Self::AllAnswer(uid) => (uid, 3),
             Self::Owner(OwnerState::Unheard, uid) => (uid, 4),
+            Self::OutdatedToken(uid, token) => (uid, 256 + token % (1 << 32)),
         };
         MemberId {
             uid,
@@ -107,11 +111,7 @@ pub fn owner_states(
     evidence: &EvidenceStore,
     gone: &BTreeSet<MemberId>,
 ) -> BTreeMap<Uid, OwnerState> {
-    let speakers: Vec<(Uid, &[Tag])> = evidence
-        .iter()
-        .filter(|held| held.reported.len() > evidence.reported_by(held.signer).len())
-        .map(|held| (held.signer.uid, held.reported.as_slice()))
-        .collect();
+    let speakers = speakers(evidence);
     let mut states = BTreeMap::new();
     if speakers.is_empty() {
         return states;
@@ -126,6 +126,42 @@ pub fn owner_states(
         }
     }
     states
+}
+
+/// The slots that need a new token: a store that has seen a provisional one refuses the recorded one.
+#[must_use]
+pub fn outdated_tokens(map: &Map, evidence: &EvidenceStore) -> SlotSet {
+    let said: BTreeSet<&Tag> = speakers(evidence).into_iter().flat_map(|it| it.1).collect();
+    let mut outdated = SlotSet::empty();
+    let Some(ownership) = map.ownership.as_ref().filter(|_| !said.is_empty()) else {
+        return outdated;
+    };
+    let tokens = ownership.tokens.iter();
+    let runs = tokens.flat_map(|(token, slots)| slots.ranges().map(move |run| (run, token)));
+    let mut runs: Vec<_> = runs.collect();
+    runs.sort_unstable();
+    for (_, owner) in map.owners() {
+        for (first, last) in owner.slots.ranges() {
+            let later = runs
+                .iter()
+                .skip(runs.partition_point(|((_, to), _)| *to < first));
+            for ((from, to), token) in later.take_while(|((from, _), _)| *from <= last) {
+                if said.contains(&Tag::of(Finding::OutdatedToken(owner.uid, *token).id())) {
+                    outdated.insert_range(first.max(*from), last.min(*to));
+                }
+            }
+        }
+    }
+    outdated
+}
+
+/// The members that say something about owners, with their statements.
+fn speakers(evidence: &EvidenceStore) -> Vec<(Uid, &[Tag])> {
+    evidence
+        .iter()
+        .filter(|held| held.reported.len() > evidence.reported_by(held.signer).len())
+        .map(|held| (held.signer.uid, held.reported.as_slice()))
+        .collect()
 }
 
 /// Adds what one statement says about the owners on a member. Of several deputies the one that reaches an owner is right.

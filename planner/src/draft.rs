@@ -23,6 +23,8 @@ pub(crate) struct Draft {
     pub(crate) inherited: SlotSet,
     /// Slots that placement gave to another owner.
     pub(crate) moved: SlotSet,
+    /// Slots that get a new token even if they keep their owner.
+    pub(crate) renewed: SlotSet,
 }
 
 impl Draft {
@@ -35,11 +37,12 @@ impl Draft {
             merged: Vec::new(),
             inherited: SlotSet::empty(),
             moved: SlotSet::empty(),
+            renewed: SlotSet::empty(),
         }
     }
 
     pub(crate) fn is_changed(&self) -> bool {
-        self.map != *self.before || !self.merged.is_empty()
+        self.map != *self.before || !self.merged.is_empty() || !self.renewed.is_empty()
     }
 
     /// Makes the tokens of this map higher than any that came from a map of that epoch, provisional ones too.
@@ -96,13 +99,13 @@ impl Draft {
             for (token, slots) in Tokens::following(before, &self.map).iter() {
                 if token < self.epoch {
                     let all = tokens.entry(token).or_default();
-                    *all = all.union(slots);
+                    *all = all.union(&slots.difference(&self.renewed));
                 }
             }
         }
         let new = self.map.owned().difference(&tokens.values().collect());
         tokens.extend((!new.is_empty()).then_some((self.epoch, new)));
-        Tokens::new(tokens.into_iter().collect())
+        tokens.into_iter().collect()
     }
 
     fn changed_node(&self) -> u16 {

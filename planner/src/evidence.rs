@@ -8,6 +8,7 @@ use slotmesh_mesh::load::LoadReport;
 use slotmesh_mesh::map::Map;
 use slotmesh_mesh::operator::{LendersWord, OperatorMachine};
 use slotmesh_mesh::owners::OwnerState;
+use slotmesh_mesh::slot::SlotSet;
 use slotmesh_mesh::time::Instant;
 
 /// A member, or a whole cell, counts as silent when it has not answered the operator for this time.
@@ -22,6 +23,8 @@ pub struct Evidence {
     pub failed: BTreeSet<MemberId>,
     /// How owners answer probes.
     pub owners: BTreeMap<Uid, OwnerState>,
+    /// Slots whose token is below a provisional one that agents have given out.
+    pub outdated_tokens: SlotSet,
     /// Members that look dead while too few are left to agree, and for how long each has not answered the operator.
     pub unproven: Vec<(MemberId, Duration)>,
     /// The operator is connected to a member, or the cell has none.
@@ -43,6 +46,7 @@ impl Evidence {
             version: map.version(),
             failed: mesh.found_failed().clone(),
             owners: mesh.owner_states(),
+            outdated_tokens: mesh.outdated_tokens(),
             unproven: mesh.unproven(now),
             reachable: mesh.reach() > 0 || map.members.is_empty(),
             awaited: mesh.awaited_members(),
@@ -59,6 +63,7 @@ pub(crate) struct Found {
     pub(crate) began: Instant,
     pub(crate) failed: BTreeMap<MemberId, Instant>,
     pub(crate) owners: BTreeMap<Uid, (OwnerState, Instant)>,
+    pub(crate) outdated_tokens: SlotSet,
     pub(crate) unproven: BTreeSet<MemberId>,
     /// Those of the unproven that do not answer the operator either.
     pub(crate) silent: BTreeSet<MemberId>,
@@ -94,6 +99,7 @@ impl Found {
             began: self.began,
             failed: failed.collect(),
             owners: owners.collect(),
+            outdated_tokens: evidence.outdated_tokens.clone(),
             unproven: unproven.map(|(id, _)| *id).collect(),
             silent: silent.map(|(id, _)| *id).collect(),
             disconnected_since,
@@ -137,7 +143,8 @@ impl Findings {
                     &found.unproven,
                     &found.silent,
                     found.unreachable,
-                ),
+                )
+                || next.outdated_tokens != found.outdated_tokens,
             arrived: next.arrived && !found.arrived,
         };
         *found = next;
@@ -155,6 +162,8 @@ impl Findings {
         found.failed.retain(|id, _| is_active(id));
         found.unproven.retain(is_active);
         found.silent.retain(is_active);
+        // Members ask again if this map has not helped.
+        found.outdated_tokens = SlotSet::empty();
         if is_new {
             found.began = now;
             found.arrived = false;

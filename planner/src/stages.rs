@@ -62,7 +62,11 @@ impl Stages {
         let mut writes: Vec<Write> = records.restore().collect();
         let mut drafts: Vec<Draft> = records.writable().map(Draft::of).collect();
         for draft in &mut drafts {
-            if !provisional::replaced(facts, &draft.before).is_empty() {
+            if decides {
+                draft.renewed = provisional::outdated(facts, &draft.before);
+            }
+            if !draft.renewed.is_empty() || !provisional::replaced(facts, &draft.before).is_empty()
+            {
                 draft.outrank(draft.before.epoch);
             }
         }

@@ -71,6 +71,47 @@ fn a_verdict_that_is_withdrawn_ends_it() {
 }
 
 #[test]
+fn no_token_falls_with_a_map_whose_operator_knows_of_no_death() {
+    let (map, start) = (map(7), Instant::now());
+    let (dead, owner) = (map.members[1].id(), &map.members[1].owners[0]);
+    let late = start + Duration::from_secs(1);
+    let token = |seen: &Seen| {
+        tokens(&seen.map)
+            .within(&owner.slots)
+            .iter()
+            .next()
+            .unwrap()
+            .0
+    };
+    let unaware = |epoch| {
+        Arc::new(Map {
+            epoch,
+            ..Map::clone(&map)
+        })
+    };
+    for joins_again in [false, true] {
+        let mut stand_ins = StandIns::default();
+        stand_ins.seat(start, &map, &[dead].into(), &nobody());
+        stand_ins.seat(late, &map, &[dead].into(), &nobody());
+        let seen = stand_ins.seat(late, &unaware(8), &[dead].into(), &nobody());
+        assert_eq!(token(&seen), 8, "the provisional owner keeps its token");
+        assert_eq!(outdated_tokens(&unaware(8), &seen.map), []);
+        if joins_again {
+            stand_ins = StandIns::after(Some(seen));
+        }
+        for epoch in [9, 10] {
+            let seen = stand_ins.seat(late, &unaware(epoch), &BTreeSet::new(), &nobody());
+            assert_eq!((token(&seen), &seen.map.members), (10, &map.members));
+            let asked = outdated_tokens(&unaware(epoch), &seen.map);
+            assert_eq!(asked, [Finding::OutdatedToken(owner.uid, 7)]);
+        }
+        let renewed = self::map(26);
+        let seen = stand_ins.seat(late, &renewed, &BTreeSet::new(), &nobody());
+        assert!(Arc::ptr_eq(&seen.map, &renewed));
+    }
+}
+
+#[test]
 fn nobody_stands_in_for_pods_that_answer_or_under_an_earlier_wire_version() {
     let (map, start) = (map(7), Instant::now());
     let dead = map.members[1].id();

@@ -49,6 +49,20 @@ fn store(map: &Map, statements: &[(u16, &[Finding])]) -> EvidenceStore {
 }
 
 #[test]
+fn any_member_can_ask_to_renew_one_token_of_one_owner() {
+    let mut map = with_pods(5);
+    let slots = map.members[2].owners[0].slots.lowest(10);
+    let old = slots.union(&map.members[3].slots());
+    let new = map.owned().difference(&old);
+    map.ownership.as_mut().unwrap().tokens = Tokens::new(vec![(1, old), (2, new)]);
+    let asked = Finding::OutdatedToken(pod_of(2, 0), 1);
+    let answered = Finding::OutdatedToken(pod_of(1, 0), 1);
+    let store = store(&map, &[(1, &[asked, answered])]);
+    assert_eq!(outdated_tokens(&map, &store), slots);
+    assert!(owner_states(&map, &store, &BTreeSet::new()).is_empty());
+}
+
+#[test]
 fn an_agent_speaks_for_the_pods_on_its_node_only() {
     let map = with_pods(5);
     let refuses = |n, pod| Finding::Owner(OwnerState::Refuses, pod_of(n, pod));

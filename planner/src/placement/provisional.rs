@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use slotmesh_mesh::identity::Uid;
 use slotmesh_mesh::map::Map;
 use slotmesh_mesh::owners::{OwnerHealth, PodState, stand_in_after};
+use slotmesh_mesh::slot::SlotSet;
 
 use crate::facts::Facts;
 
@@ -26,4 +27,14 @@ pub(crate) fn replaced(facts: &Facts<'_>, map: &Map) -> BTreeSet<Uid> {
             && verdict.or(probed).is_some_and(is_long_ago)
     });
     dead.map(|(_, owner)| owner.uid).collect()
+}
+
+/// The slots of owners that agents had replaced without the operator's knowledge. Those in transfer get a higher token
+/// from the cell that takes them.
+pub(crate) fn outdated(facts: &Facts<'_>, map: &Map) -> SlotSet {
+    let named = &facts.findings.of(&map.cell).outdated_tokens;
+    if named.is_empty() || map.leases.is_some() {
+        return SlotSet::empty();
+    }
+    named.difference(&map.outgoing())
 }

@@ -107,6 +107,25 @@ fn named(counts: &[(&str, u16)]) -> Vec<(String, u16)> {
 }
 
 #[test]
+fn an_owner_that_agents_had_replaced_gets_a_token_above_all_provisional_ones() {
+    let mut cell = Cell::new(4);
+    let before = cell.run().pop().unwrap().map;
+    let slots = cell.slots();
+    cell.planner.show(at(cell.now), |it| {
+        it.outdated_tokens = slots["rooms-101"].clone()
+    });
+    let next = step(&mut cell.planner, cell.now + 1000).map;
+    assert_eq!(cell.slots(), slots);
+    assert!(next.epoch > before.epoch + slotmesh_mesh::owners::STAND_IN_TOKENS);
+    let tokens = next.ownership.as_ref().unwrap().tokens.iter();
+    let new: Vec<_> = tokens.filter(|(token, _)| *token > before.epoch).collect();
+    assert_eq!(new, [(next.epoch, &slots["rooms-101"])]);
+    cell.planner
+        .set_inventory(at(cell.now + 2000), &cell.inventory);
+    assert_eq!(cell.planner.propose(at(cell.now + 5000)), Ok(None));
+}
+
+#[test]
 fn pods_own_slots_once_they_answer_their_agents() {
     let mut cell = Cell::new(4);
     let maps = cell.run();

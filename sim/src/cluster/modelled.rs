@@ -413,6 +413,8 @@ impl Gossip for Modelled {
             reachable: watch.reachable || watch.map.members.is_empty(),
             awaited: watch.awaited,
             voters: watch.voters.clone(),
+            // These agents name no provisional owners.
+            outdated_tokens: Default::default(),
             loads,
         })
     }
