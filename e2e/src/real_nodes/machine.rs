@@ -32,8 +32,11 @@ enum State {
     /// All of its processes have ended.
     Off,
     On(Process, Namespace),
-    /// Some of its processes may still be ending.
-    Dying(Process),
+    /// Some of its processes may still be ending. Without its namespace the kernel would remove its link at any time.
+    Dying {
+        power: Process,
+        _network: Namespace,
+    },
 }
 
 /// What all nodes of a run have in common.
@@ -117,13 +120,13 @@ impl Machine {
         // Done first, so that the node's kernel cannot report the end of the processes to their peers.
         self.fabric.switch_off(&self.name)?;
         match std::mem::replace(&mut self.state, State::Off) {
-            State::On(power, _) => {
+            State::On(power, _network) => {
                 match self.run.running_child(&self.name) {
                     // The kernel kills all other processes of the node before this one is gone.
                     Some(first) => kill(Pid::from_raw(i32::try_from(first)?), Signal::SIGKILL)?,
                     None => power.signal(Signal::SIGKILL),
                 }
-                self.state = State::Dying(power);
+                self.state = State::Dying { power, _network };
             }
             other => self.state = other,
         }
@@ -132,7 +135,7 @@ impl Machine {
 
     /// Waits until only the disk of a node without power is left.
     pub async fn ended(&mut self) -> Result<()> {
-        if let State::Dying(power) = &mut self.state {
+        if let State::Dying { power, .. } = &mut self.state {
             power.wait().await?;
             // Removes what its kernel keeps in memory: the bridge, rules, connections.
             self.fabric.leave(&self.name)?;
