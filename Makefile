@@ -138,7 +138,7 @@ bench-main: build ## measure what is promised, about 40 min; with ARGS=--all the
 bench-apps: build ## measure what an application notices whose pods own the slots, about 20 min (ARGS as above)
 	@$(E2E) bench apps $(ARGS)
 
-bench-router: build ## measure the router beside nginx and HAProxy, about 7 min (ARGS as above)
+bench-router: build ## measure the router beside nginx and HAProxy, about 5 min (ARGS as above)
 	@$(E2E) bench router $(ARGS)
 
 bench-balance: build ## measure how slots are divided, by number, by load and under an autoscaler, about 10 min (ARGS as above)
