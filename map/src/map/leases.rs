@@ -39,7 +39,7 @@ pub(super) fn validate(map: &Map) -> Result<(), MapError> {
         return wrong("the time of leases is out of range");
     }
     if leases.voters.is_empty() || leases.since > map.epoch {
-        return wrong("nobody lends slots, or only in a later map");
+        return wrong("there are no voters, or only in a later map");
     }
     for list in [&leases.voters, &leases.ended] {
         if let Some(pair) = list
@@ -56,7 +56,7 @@ pub(super) fn validate(map: &Map) -> Result<(), MapError> {
         .iter()
         .all(|ended| leases.voters.contains(ended))
     {
-        return wrong("somebody ended who lends nothing");
+        return wrong("an ended voter is not among the voters");
     }
     Ok(())
 }
@@ -100,7 +100,7 @@ mod tests {
         second.epoch = 110;
         let leases = second.leases.as_mut().unwrap();
         leases.ended = vec![leases.voters.pop().unwrap()];
-        assert!(second.validate().is_err(), "it lends nothing");
+        assert!(second.validate().is_err(), "it is no voter");
         let leases = second.leases.as_mut().unwrap();
         leases.ended.clear();
         let [first, second] = [first, second].map(|map| SignedMap::sign(map, &key).unwrap());
