@@ -10,7 +10,7 @@ use slotmesh_api::names;
 use slotmesh_e2e::lookups::LookUps;
 use slotmesh_e2e::node::Nodes;
 use slotmesh_e2e::record::{History, Record};
-use slotmesh_e2e::test_cluster::{Agent, CHART, NAMESPACE, TestCluster};
+use slotmesh_e2e::test_cluster::{Agent, CHART, NAMESPACE, OPERATOR_NAMESPACE, TestCluster};
 use slotmesh_e2e::{released, wait};
 use slotmesh_mesh::map::WIRE_VERSION;
 
@@ -157,6 +157,7 @@ impl<'a> Installation<'a> {
 
         if direction == Direction::Back {
             self.pause(true).await?;
+            self.stop_operators_if_tokens_are_pruned().await?;
         }
         self.replace_operators(direction).await?;
         // Not earlier: the API server forgets the history of a kind when its definition changes.
@@ -210,6 +211,18 @@ impl<'a> Installation<'a> {
         ensure!(now == failures, "agents were found failed: {now:?}");
         expect::ensure_never_frozen(test_cluster, cluster).await?;
         Ok(agents)
+    }
+
+    /// Definitions without tokens make the API server prune them. An operator of this tree that begins to lead then reads
+    /// another map than the agents have, and freezes.
+    async fn stop_operators_if_tokens_are_pruned(&self) -> Result<()> {
+        let definition = self.folder.join("crds/slotmesh.dev_gossipcells.yaml");
+        if std::fs::read_to_string(definition)?.contains("tokens") {
+            return Ok(());
+        }
+        let delete = "delete deployment slotmesh-operator --cascade=foreground --timeout=120s -n";
+        let delete = Vec::from_iter(delete.split(' ').chain([OPERATOR_NAMESPACE]));
+        self.test_cluster.plane.kubectl(&delete).await.map(drop)
     }
 
     async fn pause(&self, paused: bool) -> Result<()> {
