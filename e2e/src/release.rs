@@ -128,12 +128,12 @@ fn compile(platform: &Platform) -> Result<PathBuf> {
     cargo.args(["build", "--release", "--locked", "--target-dir"]);
     cargo.arg(&folder).current_dir(env!("CARGO_MANIFEST_DIR"));
     let programs = IMAGES.into_iter().flat_map(|(_, programs)| programs);
-    for package in programs.copied().chain([PLUGIN.1]) {
-        cargo.args(["-p", package]);
+    for (program, package) in programs.map(|&name| (name, name)).chain([PLUGIN]) {
+        cargo.args(["-p", package, "--bin", program]);
     }
     let mut place = folder;
     if platform.is_here() {
-        // The same packages as in `make build`: with other features Cargo would compile half of it once more.
+        // Only for its features: with others than those of `make build`, Cargo would compile half of it once more.
         cargo.args(["-p", "slotmesh-e2e"]);
     } else {
         let target = platform.target;
