@@ -65,9 +65,10 @@ pub struct Config {
     )]
     pub token_file: PathBuf,
 
-    /// Folder that outlives a restart of the container (an emptyDir), for the last signed map: look-ups
-    /// are then answered, marked as stale, before this agent has joined again. And for a secret by which
-    /// a process that restarts tells its peers that the one before it is gone. Unset: nothing is kept.
+    /// Folder that outlives a restart of the container (an emptyDir), for the last signed map:
+    /// look-ups are then answered, marked as stale, before this agent has joined again. And for a
+    /// secret by which a process that restarts tells its peers that the one before it is gone.
+    /// Unset: nothing is kept.
     #[arg(long, env = "SLOTMESH_STATE_DIR")]
     pub state_dir: Option<PathBuf>,
 
@@ -83,15 +84,18 @@ pub struct Config {
     #[arg(long, env = "SLOTMESH_METRICS_PORT", default_value_t = 7403, value_parser = port)]
     pub metrics_port: u16,
 
-    /// Grant leases to, and take load from, only requests that come from the address of a pod that owns slots.
+    /// Grant leases to, and take load from, only requests that come from the address of a pod that
+    /// owns slots.
     #[arg(long, env = "SLOTMESH_VERIFY_SOURCE_ADDRESS")]
     pub verify_source_address: bool,
 
-    /// With --verify-source-address, also take load from requests with this bearer token. Routers send it.
+    /// With --verify-source-address, also take load from requests with this bearer token. Routers
+    /// send it.
     #[arg(long, env = "SLOTMESH_LOAD_TOKEN", hide_env_values = true)]
     pub load_token: Option<String>,
 
-    /// The pods that own slots are Valkey or Redis servers in cluster mode: make those on this node follow the map.
+    /// The pods that own slots are Valkey or Redis servers in cluster mode: make those on this node
+    /// follow the map.
     #[arg(long, env = "SLOTMESH_VALKEY")]
     pub valkey: bool,
 
@@ -103,7 +107,8 @@ pub struct Config {
     #[arg(long, env = "SLOTMESH_VALKEY_PASSWORD")]
     pub valkey_password: bool,
 
-    /// The servers speak TLS, with certificates signed by the authority in the file `ca.crt` of the folder of secrets.
+    /// The servers speak TLS, with certificates signed by the authority in the file `ca.crt` of the
+    /// folder of secrets.
     #[arg(long, env = "SLOTMESH_VALKEY_TLS")]
     pub valkey_tls: bool,
 
@@ -181,7 +186,8 @@ impl Config {
     fn check(&self) -> Result<(), String> {
         if self.http_port == self.metrics_port {
             return Err(format!(
-                "--http-port (or SLOTMESH_HTTP_PORT) and --metrics-port (or SLOTMESH_METRICS_PORT) are both {}; give each its own",
+                "--http-port (or SLOTMESH_HTTP_PORT) and --metrics-port (or SLOTMESH_METRICS_PORT) \
+                 are both {}; give each its own",
                 self.http_port
             ));
         }
@@ -247,7 +253,8 @@ fn line(problem: &str) -> String {
     format!("slotmesh-agent: {problem}; see slotmesh-agent --help")
 }
 
-/// Repeats the user's input unchanged, except for characters that would end the line or move the cursor.
+/// Repeats the user's input unchanged, except for characters that would end the line or move the
+/// cursor.
 fn on_one_line(text: &str) -> String {
     let mut line = String::with_capacity(text.len());
     for character in text.chars() {

@@ -55,8 +55,9 @@ impl AgentError {
         }
     }
 
-    /// The exit code. An address or a port that this machine can never listen on is a wrong value, which only shows
-    /// when the agent binds it; one that is in use may be free at the next attempt.
+    /// The exit code. An address or a port that this machine can never listen on is a wrong value,
+    /// which only shows when the agent binds it; one that is in use may be free at the next
+    /// attempt.
     #[must_use]
     pub fn exit_code(&self) -> u8 {
         match self {
@@ -88,8 +89,9 @@ fn next_step(source: &io::Error, port: &str) -> String {
             "another process has it: does a second agent run in this pod's network? Else set {port}"
         ),
         io::ErrorKind::AddrNotAvailable => {
-            "this machine has no such address: set --pod-ip (or SLOTMESH_POD_IP) to that of this pod"
-                .into()
+            "this machine has no such address: set --pod-ip (or SLOTMESH_POD_IP) to that of this \
+             pod"
+            .into()
         }
         io::ErrorKind::PermissionDenied => {
             format!("ports below 1024 are for root: set {port} to a higher one")

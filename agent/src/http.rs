@@ -1,5 +1,6 @@
-//! The local API and `/metrics`. Handlers answer from the published snapshot and never ask the mesh, so no client can
-//! delay a heartbeat. `docs/agent-api.md` describes the API, and a test compares the two.
+//! The local API and `/metrics`. Handlers answer from the published snapshot and never ask the
+//! mesh, so no client can delay a heartbeat. `docs/agent-api.md` describes the API, and a test
+//! compares the two.
 
 mod answers;
 mod clients;
@@ -110,7 +111,8 @@ pub(crate) fn api(snapshots: Shared, metrics: Metrics, limits: Limits, port: u16
         .with_state(api)
 }
 
-/// An agent that leaves closes each connection after its next answer: a new connection leads to another agent.
+/// An agent that leaves closes each connection after its next answer: a new connection leads to
+/// another agent.
 async fn reader(State(api): State<Api>, request: Request, next: Next) -> Response {
     api.snapshots.note_reader();
     let mut response = next.run(request).await;
@@ -185,10 +187,11 @@ fn no_store() -> (HeaderName, HeaderValue) {
     (header::CACHE_CONTROL, HeaderValue::from_static("no-store"))
 }
 
-/// An agent is ready once it is admitted and has a map in force. An agent that hears no other member stays ready,
-/// because an answer that may be outdated helps an application more than none, and the agent follows the maps again by
-/// itself. An agent that saw two maps of one epoch is not ready: it applies no newer map until the agent is restarted,
-/// so its answers get older without end, and it cannot tell which of the two maps is the cluster's.
+/// An agent is ready once it is admitted and has a map in force. An agent that hears no other
+/// member stays ready, because an answer that may be outdated helps an application more than none,
+/// and the agent follows the maps again by itself. An agent that saw two maps of one epoch is not
+/// ready: it applies no newer map until the agent is restarted, so its answers get older without
+/// end, and it cannot tell which of the two maps is the cluster's.
 async fn readyz(State(api): State<Api>) -> Result<&'static str, Refusal> {
     if api.snapshots.is_leaving() {
         return Err(problem::shutting_down());
@@ -197,7 +200,8 @@ async fn readyz(State(api): State<Api>) -> Result<&'static str, Refusal> {
         MapFreshness::Member | MapFreshness::Alone => return Ok("ok\n"),
         MapFreshness::Conflict => (
             Problem::MapConflict,
-            "this agent saw two different maps of one epoch and applies no newer one; look at the operator's condition MapConflict, then delete this agent's pod",
+            "this agent saw two different maps of one epoch and applies no newer one; look at the \
+             operator's condition MapConflict, then delete this agent's pod",
         ),
         MapFreshness::Former => (
             Problem::NotAMember,

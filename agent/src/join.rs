@@ -1,5 +1,5 @@
-//! Joining: the agent sends its token and a signing request, and gets a certificate and the first map that lists its
-//! key.
+//! Joining: the agent sends its token and a signing request, and gets a certificate and the first
+//! map that lists its key.
 
 mod route;
 
@@ -42,7 +42,8 @@ const CAUSES_MAX: usize = 32;
 #[derive(Debug)]
 pub(crate) struct Joined {
     pub(crate) keypair: Keypair,
-    /// The endpoint already accepts connections with the new certificate; the driver dials with this configuration.
+    /// The endpoint already accepts connections with the new certificate; the driver dials with
+    /// this configuration.
     pub(crate) client: ClientConfig,
     pub(crate) anchors: Anchors,
     pub(crate) validity: Validity,
@@ -67,7 +68,8 @@ pub(crate) enum Failure {
     #[error("the operator refuses this agent ({category}): {message}")]
     Refused { category: String, message: String },
     #[error(
-        "the operator sent a map that cannot be used: {0}; is the trust ConfigMap that of this cluster?"
+        "the operator sent a map that cannot be used: {0}; is the trust ConfigMap that of this \
+         cluster?"
     )]
     Map(#[from] MapError),
     #[error(transparent)]
@@ -100,7 +102,8 @@ impl Failure {
         }
     }
 
-    /// Whether to ask another operator at once, because this one does not lead and named the leader.
+    /// Whether to ask another operator at once, because this one does not lead and named the
+    /// leader.
     pub(crate) fn is_to_be_followed(&self, route: &mut Route) -> bool {
         match self {
             Self::Join(JoinError::NotLeader { leader, .. }) => route.follow(Some(*leader)),
@@ -131,14 +134,16 @@ impl Failure {
             }
             Self::TrustReplaced => "this agent joins again by itself",
             Self::Join(JoinError::NotTrusted { .. }) => {
-                "is another operator at that address, or was the cluster's CA replaced? The trust ConfigMap is read again at each attempt"
+                "is another operator at that address, or was the cluster's CA replaced? The trust \
+                 ConfigMap is read again at each attempt"
             }
             Self::Join(_) => {
                 "does the operator run, and do network policies let this pod reach its 7401/udp?"
             }
             Self::Retry { .. } => "this agent tries again by itself",
             Self::Refused { .. } => {
-                "kubectl describe the GossipCluster shows the event JoinRefused; this agent tries again by itself"
+                "kubectl describe the GossipCluster shows the event JoinRefused; this agent tries \
+                 again by itself"
             }
             Self::Map(_) => "the operator's log tells whether its signing key was replaced",
             Self::NotListed
@@ -152,8 +157,9 @@ impl Failure {
     }
 }
 
-/// Tries until the agent has joined. It logs each different cause of delay once. A caller may drop the future at any
-/// time: then the operator forgets the request, and the port shows its earlier certificate again.
+/// Tries until the agent has joined. It logs each different cause of delay once. A caller may drop
+/// the future at any time: then the operator forgets the request, and the port shows its earlier
+/// certificate again.
 pub(crate) async fn join(config: &Config, mesh_port: &MeshPort, metrics: &Metrics) -> Joined {
     let (mut pause, mut route, mut logged) = (PAUSE_MIN, Route::default(), BTreeSet::new());
     loop {
@@ -191,7 +197,8 @@ pub(crate) struct Certified {
     pub(crate) anchors: Anchors,
 }
 
-/// Asks one operator to certify a key. It reads the trusted keys and the operators' addresses anew each time.
+/// Asks one operator to certify a key. It reads the trusted keys and the operators' addresses anew
+/// each time.
 pub(crate) async fn certify(
     config: &Config,
     mesh_port: &MeshPort,
@@ -230,8 +237,9 @@ async fn attempt(
     await_admission(config, mesh_port, keypair, certified).await
 }
 
-/// Asks with the key of the present membership, until an operator answers. One that lists the key sends only a
-/// certificate, as for a renewal. Otherwise it admits the agent anew, and this returns the new membership.
+/// Asks with the key of the present membership, until an operator answers. One that lists the key
+/// sends only a certificate, as for a renewal. Otherwise it admits the agent anew, and this returns
+/// the new membership.
 pub(crate) async fn check_in(
     config: &Config,
     mesh_port: &MeshPort,
@@ -273,7 +281,8 @@ async fn await_admission(
         anchors,
     } = certified;
     let validity = Validity::of(&chain, SystemTime::now())?;
-    // Peers dial this agent as soon as they have the new map, perhaps before the agent has received it.
+    // Peers dial this agent as soon as they have the new map, perhaps before the agent has received
+    // it.
     let credentials = Credentials {
         chain,
         keypair: keypair.clone(),
@@ -290,7 +299,8 @@ async fn await_admission(
         return Err(Failure::NotListed);
     }
     opened.keep();
-    // Runs in the background, so that closing the connection to the operator does not delay the first beats.
+    // Runs in the background, so that closing the connection to the operator does not delay the
+    // first beats.
     tokio::spawn(joining.finish());
     Ok(Joined {
         keypair,
@@ -313,7 +323,8 @@ fn not_admitted(response: JoinResponse) -> Failure {
     }
 }
 
-/// Makes a new key for each join, because a new key means a new member. The key is kept in memory only.
+/// Makes a new key for each join, because a new key means a new member. The key is kept in memory
+/// only.
 fn new_key() -> Result<Keypair, Failure> {
     let mut seed = [0; 32];
     getrandom::fill(&mut seed).map_err(|error| Failure::Randomness(error.to_string()))?;

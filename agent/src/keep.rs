@@ -1,9 +1,10 @@
-//! Keeps the last signed map on disk. After a restart of the container the agent answers from this map, and marks the
-//! answers as stale, until it has joined again.
+//! Keeps the last signed map on disk. After a restart of the container the agent answers from this
+//! map, and marks the answers as stale, until it has joined again.
 //!
-//! The file holds a header, the UID of the pod, and the map in the format of the mesh. The agent uses it only when it
-//! belongs to this pod and one of the cluster's keys signed the map; otherwise the agent logs one line and starts
-//! without it. A separate thread writes the file, so no heartbeat waits for a disk.
+//! The file holds a header, the UID of the pod, and the map in the format of the mesh. The agent
+//! uses it only when it belongs to this pod and one of the cluster's keys signed the map; otherwise
+//! the agent logs one line and starts without it. A separate thread writes the file, so no
+//! heartbeat waits for a disk.
 
 use std::fs::OpenOptions;
 use std::io;
@@ -193,7 +194,8 @@ impl Keeper {
         }
     }
 
-    /// Accesses the disk outside the agent's own thread. It logs only the first of several failures in a row.
+    /// Accesses the disk outside the agent's own thread. It logs only the first of several failures
+    /// in a row.
     async fn attempt(
         &mut self,
         what: impl FnOnce(&Path) -> Result<(), KeepError> + Send + 'static,
@@ -207,7 +209,8 @@ impl Keeper {
         self.metrics.keeping_failed.inc();
         if !self.failing {
             tracing::warn!(
-                next_step = "is the folder of --state-dir (or SLOTMESH_STATE_DIR) there, writable and not full?",
+                next_step = "is the folder of --state-dir (or SLOTMESH_STATE_DIR) there, writable \
+                             and not full?",
                 "the map is not kept for a restart of the container: {error}"
             );
         }

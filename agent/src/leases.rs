@@ -1,10 +1,12 @@
 //! Which processes on this node may act for slots, where at most one may act for each.
 //!
-//! The mesh lends slots to this agent for a time. The agent grants them on to the process that acts for their owner, its
-//! *holder*, and until the same time at most. It grants a slot to another process, or gives it back to the mesh, only when
-//! the holder has said that it stopped, or its time is over.
+//! The mesh lends slots to this agent for a time. The agent grants them on to the process that acts
+//! for their owner, its *holder*, and until the same time at most. It grants a slot to another
+//! process, or gives it back to the mesh, only when the holder has said that it stopped, or its
+//! time is over.
 //!
-//! The name of a holder is its secret: whoever knows it can end its leases. So it is in no answer and no log.
+//! The name of a holder is its secret: whoever knows it can end its leases. So it is in no answer
+//! and no log.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -34,7 +36,8 @@ pub(crate) struct Leases {
 #[derive(Debug, Default)]
 struct Table {
     permits: Vec<Permit>,
-    /// By their number. One of an owner is present; others were displaced, and stay until their grants are over.
+    /// By their number. One of an owner is present; others were displaced, and stay until their
+    /// grants are over.
     holders: BTreeMap<u64, Holder>,
     last_number: u64,
 }
@@ -101,7 +104,8 @@ impl Table {
         grants.fold(SlotSet::empty(), |all, grant| all.union(&grant.slots))
     }
 
-    /// The number of the holder that the caller is from now on, or the address of another one that stays.
+    /// The number of the holder that the caller is from now on, or the address of another one that
+    /// stays.
     fn admit(
         &mut self,
         now: Instant,
@@ -145,7 +149,8 @@ impl Table {
     }
 }
 
-/// A process that watches what it may act for. Dropping it ends the watch, and not yet what was granted.
+/// A process that watches what it may act for. Dropping it ends the watch, and not yet what was
+/// granted.
 #[derive(Debug)]
 pub(crate) struct Acting {
     leases: Arc<Leases>,
@@ -159,8 +164,8 @@ impl Leases {
         self.table.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Takes what the mesh has lent, and what of it a newer map gives to others. Returns what can be given back, because
-    /// nobody here acts for it any more.
+    /// Takes what the mesh has lent, and what of it a newer map gives to others. Returns what can
+    /// be given back, because nobody here acts for it any more.
     pub(crate) fn take(
         &self,
         now: Instant,
@@ -189,8 +194,8 @@ impl Leases {
         free
     }
 
-    /// Makes a process the one that acts for an owner. It displaces a stranger if it has the owner's address, and its like
-    /// if that is silent. What those were granted stands.
+    /// Makes a process the one that acts for an owner. It displaces a stranger if it has the
+    /// owner's address, and its like if that is silent. What those were granted stands.
     ///
     /// # Errors
     /// Returns the address of the present one.
@@ -263,8 +268,8 @@ impl Leases {
 }
 
 impl Acting {
-    /// Grants the holder what it may act for now; `slots` are those that the map gives to its owner. `None` if it was
-    /// displaced, or has said that it ended.
+    /// Grants the holder what it may act for now; `slots` are those that the map gives to its
+    /// owner. `None` if it was displaced, or has said that it ended.
     pub(crate) fn grant(&self, now: Instant, slots: &SlotSet) -> Option<Vec<Permit>> {
         let mut table = self.leases.table();
         table.forget(now);
@@ -294,7 +299,8 @@ impl Acting {
             });
             return Some(kept.filter(|it| !it.slots.is_empty()).collect());
         }
-        // What is not renewed was promised all the same, until its time is over or the holder says that it stopped.
+        // What is not renewed was promised all the same, until its time is over or the holder says
+        // that it stopped.
         for old in &mut holder.granted {
             old.slots = taken_away(old);
         }
@@ -319,7 +325,8 @@ impl Acting {
         }
     }
 
-    /// Whether the holder owes an acknowledgement. Then its watch has to stay open, or a frozen pod would seem healthy.
+    /// Whether the holder owes an acknowledgement. Then its watch has to stay open, or a frozen pod
+    /// would seem healthy.
     pub(crate) fn is_awaited(&self) -> bool {
         let table = self.leases.table();
         table

@@ -1,5 +1,5 @@
-//! The agent, which runs on each node. It joins a cluster, runs a member of the mesh, and answers who owns a key. Of
-//! Kubernetes it knows only the name and the token of its own pod.
+//! The agent, which runs on each node. It joins a cluster, runs a member of the mesh, and answers
+//! who owns a key. Of Kubernetes it knows only the name and the token of its own pod.
 //!
 //! ```text
 //!   trust ConfigMap, token ─▶ join ─▶ certificate, first map ─▶ member ─▶ snapshot ─▶ HTTP, metrics
@@ -20,11 +20,11 @@ mod member;
 mod mesh_port;
 mod metrics;
 mod probe;
+mod provisional_owners;
 mod renewal;
 mod rerouting;
 mod run;
 mod snapshot;
-mod stand_ins;
 mod state_folder;
 mod succession;
 mod table;

@@ -1,10 +1,10 @@
 //! What slots cost, as applications tell it: a rate for each slot. Whatever counts load calls
 //! [`LoadMeter::add`]; the mesh gets a report of fixed size.
 //!
-//! Costs come in batches: from clients every 4 to 6 s, from Valkey every 10 s. A rate that gave the newest batch the
-//! most weight would jump with each. So the weight of a cost rises for 10 s and falls for 10 s: while one batch gains,
-//! another loses as much. The rate is linear in the costs, so the sum over all agents is right whichever of them a
-//! client tells, also while a slot moves.
+//! Costs come in batches: from clients every 4 to 6 s, from Valkey every 10 s. A rate that gave the
+//! newest batch the most weight would jump with each. So the weight of a cost rises for 10 s and
+//! falls for 10 s: while one batch gains, another loses as much. The rate is linear in the costs,
+//! so the sum over all agents is right whichever of them a client tells, also while a slot moves.
 
 use std::collections::BTreeMap;
 use std::sync::{Mutex, PoisonError};
@@ -16,10 +16,11 @@ use slotmesh_mesh::load::LoadReport;
 use slotmesh_mesh::map::Map;
 use slotmesh_mesh::slot::{Slot, SlotSet};
 
-/// Age at which a cost weighs the most. The operator asks at the same interval, so each cost counts fully in the sum of
-/// its rounds.
+/// Age at which a cost weighs the most. The operator asks at the same interval, so each cost counts
+/// fully in the sum of its rounds.
 const PEAK_SECONDS: usize = 10;
-/// Full seconds of which costs are kept: those that have a weight, and the two that still get costs.
+/// Full seconds of which costs are kept: those that have a weight, and the two that still get
+/// costs.
 const SECONDS: usize = 2 * PEAK_SECONDS + 2;
 /// Most that one slot can cost: more than anybody measures, and no sum overflows.
 pub(crate) const COST_MAX: f64 = 1e12;
@@ -70,7 +71,8 @@ impl LoadMeter {
         }
     }
 
-    /// The present rates: the slots that cost the most, and the others as one sum for each owner in the map.
+    /// The present rates: the slots that cost the most, and the others as one sum for each owner in
+    /// the map.
     pub(crate) fn report(&self, now: Instant, map: &Map) -> LoadReport {
         let mut slots = self.rates(now);
         if slots.is_empty() {
@@ -99,7 +101,7 @@ impl LoadMeter {
                 .map(|(slot, load)| (slot.number(), *load))
                 .collect(),
             owners,
-            troubles: Vec::new(),
+            problems: Vec::new(),
         }
     }
 
@@ -131,8 +133,6 @@ mod balance_tests;
 
 #[cfg(test)]
 mod tests {
-    #![allow(clippy::unwrap_used)]
-
     use super::*;
     use crate::tests::fixture;
 

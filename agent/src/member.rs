@@ -27,9 +27,9 @@ use crate::join::Joined;
 use crate::mesh_port::MeshPort;
 use crate::metrics::Metrics;
 use crate::probe::Prober;
+use crate::provisional_owners::{Seen, StandIns};
 use crate::renewal::Renewal;
 use crate::snapshot::{Degraded, Departures, MapFreshness, Shared, Snapshot};
-use crate::stand_ins::{Seen, StandIns};
 
 /// Interval at which the metrics take over the machine's counters.
 const TICK: Duration = Duration::from_secs(1);
@@ -40,9 +40,9 @@ const LOAD_TICKS: u32 = 5;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Change {
     /// A map no longer lists this agent.
-    Deposed { epoch: Epoch },
-    /// The member hears no other member. Perhaps all of them closed their connections while this process slept, or
-    /// perhaps the network is cut; only the operator can tell.
+    Evicted { epoch: Epoch },
+    /// The member hears no other member. Perhaps all of them closed their connections while this
+    /// process slept, or perhaps the network is cut; only the operator can tell.
     Alone,
     /// The member hears others again: the cause was the network.
     Heard,
@@ -72,7 +72,7 @@ pub(crate) struct Member {
     checks_in: bool,
     mesh_port: Arc<MeshPort>,
     prober: Prober,
-    stand_ins: StandIns,
+    provisional_owners: StandIns,
     /// Renews the certificate; ends with the membership.
     _renewal: AbortOnDrop,
 }
@@ -157,7 +157,7 @@ impl Member {
         let mut member = Self {
             mesh_port: mesh_port.clone(),
             prober: Prober::start(driver.handle(), mesh_port.snapshots.leases().clone()),
-            stand_ins: StandIns::after(mesh_port.snapshots.load_full().map(|last| Seen {
+            provisional_owners: StandIns::after(mesh_port.snapshots.load_full().map(|last| Seen {
                 map: last.map.clone(),
                 revision: last.revision,
             })),
@@ -183,8 +183,8 @@ impl Member {
         Ok(member)
     }
 
-    /// Publishes the machine's state until something changes how this agent lives. A caller may drop the future and
-    /// call this again.
+    /// Publishes the machine's state until something changes how this agent lives. A caller may
+    /// drop the future and call this again.
     pub(crate) async fn change(&mut self) -> Change {
         loop {
             tokio::select! {
@@ -194,7 +194,7 @@ impl Member {
                         return change;
                     }
                 }
-                () = sleep_until(self.stand_ins.due()) => {
+                () = sleep_until(self.provisional_owners.due()) => {
                     self.publish().await;
                 }
                 () = self.snapshots.leases().is_stopped() => {
@@ -203,8 +203,9 @@ impl Member {
                 _ = self.tick.tick() => {
                     let Some(view) = self.publish().await else { return Change::Stopped };
                     if view.deposed {
-                        // While very many events arrive, the queue may have been full when this one came.
-                        return Change::Deposed { epoch: view.signed.map().epoch };
+                        // While very many events arrive, the queue may have been full when this one
+                        // came.
+                        return Change::Evicted { epoch: view.signed.map().epoch };
                     }
                     self.tell_load(view.signed.map()).await;
                     let others = view.signed.map().active().count() > 1;
@@ -223,16 +224,16 @@ impl Member {
         }
     }
 
-    /// Takes in all events so far, then publishes one snapshot. The machine is ahead of its events, so the snapshot's
-    /// reader must know all of them first.
+    /// Takes in all events so far, then publishes one snapshot. The machine is ahead of its events,
+    /// so the snapshot's reader must know all of them first.
     async fn take_in(&mut self, event: Event) -> Option<Change> {
         let (mut next, mut news, mut deposed) = (Some(event), false, None);
         while let Some(event) = next {
             self.log(&event);
             self.departures.note(&event);
             news |= !matches!(event, Event::Refused { .. });
-            if let Event::Deposed { epoch } = event {
-                deposed = Some(Change::Deposed { epoch });
+            if let Event::Evicted { epoch } = event {
+                deposed = Some(Change::Evicted { epoch });
             }
             next = self.events.try_recv().ok();
         }
@@ -248,7 +249,7 @@ impl Member {
         if self.load_ticks >= LOAD_TICKS {
             self.load_ticks = 0;
             let mut report = self.snapshots.loads().report(Instant::now(), map);
-            report.troubles = self.snapshots.servers().troubles(map.protocol.wire_version);
+            report.problems = self.snapshots.servers().problems(map.protocol.wire_version);
             // If the driver has ended, the next look at it shows that.
             let _ = self.driver.handle().input(Input::Load(report)).await;
         }
@@ -282,7 +283,8 @@ impl Member {
         let _ = self.driver.handle().with(note).await;
     }
 
-    /// Announces to the others that this member leaves, and waits for a map that no longer lists it.
+    /// Announces to the others that this member leaves, and waits for a map that no longer lists
+    /// it.
     pub(crate) async fn leave(mut self) {
         tracing::info!("leaving the mesh");
         if self.driver.handle().input(Input::Leave).await.is_ok() {
@@ -304,7 +306,8 @@ impl Member {
         tracing::info!("left");
     }
 
-    /// How long it waits for that map. Who lends slots has to be replaced first, unless everybody leaves.
+    /// How long it waits for that map. Who lends slots has to be replaced first, unless everybody
+    /// leaves.
     fn patience(&self) -> Duration {
         let lends = |snapshot: &Snapshot| {
             let leases = snapshot.map.leases.as_ref()?;
@@ -317,8 +320,8 @@ impl Member {
         limits::LEAVE_TIMEOUT + lease.map_or(Duration::ZERO, Terms::time_to_replace_all)
     }
 
-    /// Returns when this member has left the map. Until then it keeps publishing newer states, because the agent
-    /// answers look-ups until the end.
+    /// Returns when this member has left the map. Until then it keeps publishing newer states,
+    /// because the agent answers look-ups until the end.
     async fn lost_its_place(&mut self) {
         while let Change::Alone | Change::Heard | Change::CheckIn { .. } = self.change().await {}
     }
@@ -344,7 +347,7 @@ impl Member {
         let view = handle.with(|mesh: &mut MemberMachine| View {
             signed: mesh.signed_map().clone(),
             me: mesh.id(),
-            deposed: mesh.is_deposed(),
+            deposed: mesh.is_evicted(),
             health: mesh.members(),
             failed: mesh.failed().clone(),
             owners: mesh.owner_states(),
@@ -359,7 +362,9 @@ impl Member {
         });
         let view = view.await.ok()?;
         let (now, map) = (tokio::time::Instant::now(), view.signed.map());
-        let seen = self.stand_ins.seat(now, map, &view.failed, &view.owners);
+        let seen = self
+            .provisional_owners
+            .seat(now, map, &view.failed, &view.owners);
         let snapshot = Arc::new(self.snapshot(&view, seen));
         self.prober.look_at(&snapshot);
         self.snapshots.store(snapshot);
@@ -508,16 +513,18 @@ impl Member {
             }
             Event::Suspected { .. } | Event::Cleared { .. } => tracing::debug!(?event, "mesh"),
             Event::Leaving { member } => tracing::info!(%member, "leaving"),
-            Event::Deposed { .. } => {}
-            Event::SelfDoubt { on: true } => {
+            Event::Evicted { .. } => {}
+            Event::LocallyUnhealthy { on: true } => {
                 tracing::warn!(
-                    "late, dropping messages, or hearing nobody: the fault may be here, so nobody is accused"
+                    "late, dropping messages, or hearing nobody: the fault may be here, so nobody \
+                     is accused"
                 );
             }
-            Event::SelfDoubt { on: false } => tracing::info!("no longer in doubt of itself"),
+            Event::LocallyUnhealthy { on: false } => tracing::info!("no longer in doubt of itself"),
             Event::MapConflict { epoch } => tracing::error!(
                 epoch,
-                "two different maps of one epoch: no further map is applied; restart the agent once the operator's record is sound"
+                "two different maps of one epoch: no further map is applied; restart the agent \
+                 once the operator's record is sound"
             ),
             Event::Separated { from, to } => {
                 tracing::info!(

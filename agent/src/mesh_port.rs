@@ -22,7 +22,8 @@ pub(crate) struct MeshPort {
 
 #[derive(Debug, Default)]
 struct State {
-    /// The certificate of the current membership. The port shows it except while an attempt to join shows another one.
+    /// The certificate of the current membership. The port shows it except while an attempt to join
+    /// shows another one.
     shown: Option<ShownCertificate>,
     /// Whether an attempt to join currently shows its own certificate.
     trying: bool,
@@ -79,8 +80,9 @@ impl MeshPort {
         ))
     }
 
-    /// Replaces the certificate of the current membership by a newer one for the same key. Existing connections stay.
-    /// New ones show the newer certificate as soon as no attempt to join shows another one.
+    /// Replaces the certificate of the current membership by a newer one for the same key. Existing
+    /// connections stay. New ones show the newer certificate as soon as no attempt to join shows
+    /// another one.
     pub(crate) fn renew(
         &self,
         credentials: Credentials,

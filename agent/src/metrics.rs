@@ -76,12 +76,12 @@ const TOTALS: [Total; 14] = [
     (
         "slotmesh_agent_evidence_signed_total",
         "Statements about subjects signed.",
-        |c| c.evidence_signed,
+        |c| c.statements_signed,
     ),
     (
         "slotmesh_agent_evidence_received_total",
         "Statements of others taken in.",
-        |c| c.evidence_received,
+        |c| c.statements_received,
     ),
     (
         "slotmesh_agent_maps_applied_total",
@@ -90,7 +90,8 @@ const TOTALS: [Total; 14] = [
     ),
     (
         "slotmesh_agent_hints_total",
-        "Hints that a subject's process is gone (refused port, clean close), as far as they counted.",
+        "Hints that a subject's process is gone (refused port, clean close), as far as they \
+         counted.",
         |c| c.hints,
     ),
     (
@@ -122,7 +123,8 @@ const TOTALS: [Total; 14] = [
         |c| c.send_drops,
     ),
 ];
-/// Outcomes of an attempt to join. Each series exists from the start, so that the first attempt shows as growth.
+/// Outcomes of an attempt to join. Each series exists from the start, so that the first attempt
+/// shows as growth.
 const OUTCOMES: [&str; 9] = [
     "admitted",
     "retry",
@@ -221,7 +223,8 @@ impl Metrics {
         let silence_to_verdict = Histogram::with_opts(
             HistogramOpts::new(
                 "slotmesh_agent_silence_to_verdict_seconds",
-                "Time from the last sign of life of a member that this agent watches to the verdict that it failed.",
+                "Time from the last sign of life of a member that this agent watches to the \
+                 verdict that it failed.",
             )
             .buckets(SILENCES.into()),
         )?;
@@ -262,7 +265,8 @@ impl Metrics {
             server_commands,
             missing_slots: gauge(
                 "slotmesh_agent_valkey_missing_slots",
-                "Slots that the map gives to Valkey servers of this node and that they do not have yet.",
+                "Slots that the map gives to Valkey servers of this node and that they do not have \
+                 yet.",
             )?,
             troubled_servers: gauge(
                 "slotmesh_agent_valkey_troubled_servers",
@@ -312,7 +316,8 @@ impl Metrics {
             failed_members: gauge("slotmesh_agent_failed_members", "Members found failed.")?,
             opening_edges: gauge(
                 "slotmesh_agent_opening_edges",
-                "Members that this agent watches and has not heard yet; should one die now, that takes 2 s longer to notice.",
+                "Members that this agent watches and has not heard yet; should one die now, that \
+                 takes 2 s longer to notice.",
             )?,
             connections: gauge(
                 "slotmesh_agent_connections",

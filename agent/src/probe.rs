@@ -1,5 +1,5 @@
-//! Probes the pods that own slots on this agent's node, and those on nodes whose agent may be dead. What it finds out
-//! goes to the mesh, which carries it to the operator and to all members.
+//! Probes the pods that own slots on this agent's node, and those on nodes whose agent may be dead.
+//! What it finds out goes to the mesh, which carries it to the operator and to all members.
 //!
 //! ```text
 //!   state of the mesh ──▶ targets ──▶ connections, requests ──▶ record of each owner ──▶ findings ──▶ mesh
@@ -18,21 +18,23 @@ use slotmesh_mesh::identity::Uid;
 use slotmesh_mesh::machine::Input;
 use slotmesh_mesh::map::OwnerProbe;
 use slotmesh_mesh::member::MemberMachine;
-use slotmesh_mesh::owners::Finding;
+use slotmesh_mesh::owners::ProbeResult;
 use slotmesh_transport::clock;
 use slotmesh_transport::driver::Handle;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
 use crate::leases::Leases;
+use crate::provisional_owners::outdated_tokens;
 use crate::snapshot::Snapshot;
-use crate::stand_ins::outdated_tokens;
 use records::Records;
 use targets::{Target, targets};
 
-/// Time between two probes of a pod that could own slots and has not answered yet. Others wait for it.
+/// Time between two probes of a pod that could own slots and has not answered yet. Others wait for
+/// it.
 const PERIOD_OF_NEWCOMERS: Duration = Duration::from_millis(100);
-/// Time in which a pod on another node must answer. Its slots move if it does not, so nobody can wait longer.
+/// Time in which a pod on another node must answer. Its slots move if it does not, so nobody can
+/// wait longer.
 const PATIENCE_ELSEWHERE: Duration = Duration::from_millis(250);
 
 /// Probes until it is dropped.
@@ -60,7 +62,7 @@ async fn run(
     mut news: watch::Receiver<Option<Arc<Snapshot>>>,
 ) {
     let mut records = Records::default();
-    let mut told: Vec<Finding> = Vec::new();
+    let mut told: Vec<ProbeResult> = Vec::new();
     let mut next_round = Instant::now();
     let mut next_look = next_round;
     let mut known: BTreeSet<Uid> = BTreeSet::new();

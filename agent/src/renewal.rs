@@ -1,6 +1,6 @@
-//! Renews a member's certificate, with the same key, in the middle of its life. Nothing else changes: no epoch, no
-//! connection. If no operator renews the certificate, members that the map lists still accept it after it has expired:
-//! only the map revokes a member, expiry does not.
+//! Renews a member's certificate, with the same key, in the middle of its life. Nothing else
+//! changes: no epoch, no connection. If no operator renews the certificate, members that the map
+//! lists still accept it after it has expired: only the map revokes a member, expiry does not.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -64,14 +64,16 @@ impl Renewal {
                 continue;
             }
             let cause = failure.to_string();
-            // An early failure needs no warning: a change of leaders takes a while, and half of the life is left.
+            // An early failure needs no warning: a change of leaders takes a while, and half of the
+            // life is left.
             let late = self.validity.is_late(SystemTime::now());
             if late && logged.len() < CAUSES_MAX && logged.insert(cause.clone()) {
                 tracing::warn!(
                     cluster = self.config.cluster_name,
                     outcome = failure.outcome(),
                     next_step = failure.next_step(),
-                    "the certificate is not renewed; members that the map lists accept it even when it has expired: {cause}"
+                    "the certificate is not renewed; members that the map lists accept it even \
+                     when it has expired: {cause}"
                 );
             } else {
                 tracing::debug!(cause, "the certificate is not renewed yet");

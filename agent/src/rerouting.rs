@@ -1,5 +1,6 @@
-//! The last seconds of an agent that was told to end. It leaves the mesh at once, but the kube-proxy of each node
-//! learns this a moment later and sends look-ups to this agent until then. The agent answers them.
+//! The last seconds of an agent that was told to end. It leaves the mesh at once, but the
+//! kube-proxy of each node learns this a moment later and sends look-ups to this agent until then.
+//! The agent answers them.
 
 use std::net::IpAddr;
 use std::time::Duration;
@@ -15,7 +16,8 @@ pub(crate) struct Rerouting {
     pub(crate) watches: Duration,
     /// When no request has come for this time, Services no longer lead to this agent.
     pub(crate) quiet: Duration,
-    /// Time for all of this. It ends even if clients still ask, because some clients know the pod's address.
+    /// Time for all of this. It ends even if clients still ask, because some clients know the pod's
+    /// address.
     pub(crate) whole: Duration,
 }
 
@@ -26,8 +28,8 @@ impl Rerouting {
         whole: Duration::ZERO,
     };
 
-    /// The times for a pod. Kubernetes does not accept a loopback address as an endpoint, so no Service leads to one,
-    /// and the agent waits for nothing.
+    /// The times for a pod. Kubernetes does not accept a loopback address as an endpoint, so no
+    /// Service leads to one, and the agent waits for nothing.
     pub(crate) fn of(pod_ip: IpAddr) -> Self {
         if pod_ip.is_loopback() {
             return Self::NONE;
@@ -56,8 +58,6 @@ impl Rerouting {
 
 #[cfg(test)]
 mod tests {
-    #![allow(clippy::unwrap_used, clippy::panic)]
-
     use super::*;
 
     const LONG: Duration = Duration::from_secs(3600);

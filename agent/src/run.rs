@@ -17,7 +17,8 @@ use crate::snapshot::Shared;
 use crate::succession::bind_mesh_port;
 use crate::valkey;
 
-/// Runs until `shutdown` completes, then leaves the mesh, and answers until no Service leads clients here any more.
+/// Runs until `shutdown` completes, then leaves the mesh, and answers until no Service leads
+/// clients here any more.
 ///
 /// # Errors
 /// When a port is in use, or when an error occurs that no retry can fix.
@@ -111,11 +112,12 @@ async fn serve(config: &Config, snapshots: &Shared, metrics: &Metrics) -> Result
 
 /// Runs a member until the agent has a new membership. Returns none when the agent is to end.
 ///
-/// A member that hears no other member asks the operator, but stays a member meanwhile: if the network was the cause,
-/// or if the operator is away too, it continues as before. When the cluster's keys were replaced, it also stays a
-/// member until it has joined again, because only a new membership uses the new keys. A member that the map no longer
-/// lists goes on answering from its last map until it has joined again. A check-in ends the membership only if the
-/// operator answers it with a new one.
+/// A member that hears no other member asks the operator, but stays a member meanwhile: if the
+/// network was the cause, or if the operator is away too, it continues as before. When the
+/// cluster's keys were replaced, it also stays a member until it has joined again, because only a
+/// new membership uses the new keys. A member that the map no longer lists goes on answering from
+/// its last map until it has joined again. A check-in ends the membership only if the operator
+/// answers it with a new one.
 async fn next_membership<J: Future<Output = Joined>, C: Future<Output = Option<Joined>>>(
     mut member: Member,
     join: impl Fn() -> J,
@@ -135,7 +137,8 @@ async fn next_membership<J: Future<Output = Joined>, C: Future<Output = Option<J
         tokio::select! {
             change = member.change() => match change {
                 Change::Alone => {
-                    tracing::warn!("nobody is heard any more: asking the operator whether this agent is still a member");
+                    tracing::warn!("nobody is heard any more: asking the operator whether this \
+                        agent is still a member");
                     joining.get_or_insert_with(|| Box::pin(join()));
                 }
                 Change::CheckIn { needed } => checking_in = needed.then(|| Box::pin(check_in())),
@@ -144,17 +147,20 @@ async fn next_membership<J: Future<Output = Joined>, C: Future<Output = Option<J
                     tracing::info!("others are heard again: this agent stays the member that it was");
                     joining = None;
                 }
-                Change::Deposed { epoch } => {
-                    tracing::warn!(epoch, "the map no longer lists this agent: joining again with a new key");
+                Change::Evicted { epoch } => {
+                    tracing::warn!(epoch, "the map no longer lists this agent: joining again with \
+                        a new key");
                     break None;
                 }
                 Change::Stopped => {
-                    tracing::error!("the mesh driver ended by itself: joining again; please report this");
+                    tracing::error!("the mesh driver ended by itself: joining again; please report \
+                        this");
                     break None;
                 }
             },
             () = &mut keys_replaced, if !outdated => {
-                tracing::warn!("the trust ConfigMap names another CA or map key: joining again, as a member of the new keys");
+                tracing::warn!("the trust ConfigMap names another CA or map key: joining again, as \
+                    a member of the new keys");
                 outdated = true;
                 joining.get_or_insert_with(|| Box::pin(join()));
             }
@@ -162,7 +168,8 @@ async fn next_membership<J: Future<Output = Joined>, C: Future<Output = Option<J
             answer = underway(&mut checking_in) => {
                 checking_in = None;
                 if answer.is_some() {
-                    tracing::warn!("the operator no longer listed this agent, and has admitted it as a new member");
+                    tracing::warn!("the operator no longer listed this agent, and has admitted it \
+                        as a new member");
                     break answer;
                 }
                 tracing::info!("checked in: the operator still lists this agent");
@@ -181,7 +188,8 @@ async fn next_membership<J: Future<Output = Joined>, C: Future<Output = Option<J
         member.stop().await;
         return Some(joined);
     }
-    // A request that is already under way serves this purpose as well. The map may even be the one that answers it.
+    // A request that is already under way serves this purpose as well. The map may even be the one
+    // that answers it.
     let joining = async {
         if let Some(checking_in) = checking_in
             && let Some(joined) = checking_in.await

@@ -7,12 +7,12 @@ use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
-use slotmesh_mesh::evidence::Edge;
 use slotmesh_mesh::identity::{Epoch, MemberId, Uid};
 use slotmesh_mesh::limits;
 use slotmesh_mesh::map::{Map, OwnerProbe};
 use slotmesh_mesh::member::{Health, MemberHealth};
 use slotmesh_mesh::signed::SignedMap;
+use slotmesh_mesh::statement::Edge;
 
 pub(crate) use departures::Departures;
 pub(crate) use published::{News, Shared};
@@ -66,12 +66,13 @@ pub(crate) enum MapFreshness {
     Member,
     /// The agent is a member that hears no other member: its map may be outdated.
     Alone,
-    /// The agent is a member that saw two different maps of one epoch. It applies no newer map, so its map falls behind
-    /// until the agent is restarted.
+    /// The agent is a member that saw two different maps of one epoch. It applies no newer map, so
+    /// its map falls behind until the agent is restarted.
     Conflict,
     /// The agent is no longer a member: the map is the last one that it had.
     Former,
-    /// The agent is not a member yet: the map is the last one of the previous process, which kept it on disk.
+    /// The agent is not a member yet: the map is the last one of the previous process, which kept
+    /// it on disk.
     Kept,
 }
 
@@ -149,8 +150,8 @@ impl Snapshot {
     /// Remembers the members that the previous map listed and this one does not.
     pub(crate) fn remember(&mut self, previous: &Self, departures: &Departures) {
         self.departed.clone_from(&previous.departed);
-        // The agent does not know how the members of a kept map ended. After a split, the missing members live on in
-        // another cell.
+        // The agent does not know how the members of a kept map ended. After a split, the missing
+        // members live on in another cell.
         let same_cell = previous.map.cell == self.map.cell;
         if previous.freshness != MapFreshness::Kept && same_cell {
             for gone in previous.map.members.iter() {

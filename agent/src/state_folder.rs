@@ -1,5 +1,5 @@
-//! Files in the folder that outlives a restart of the container. Reads have a size limit; a write replaces the whole
-//! file or nothing.
+//! Files in the folder that outlives a restart of the container. Reads have a size limit; a write
+//! replaces the whole file or nothing.
 
 use std::fs::{File, OpenOptions};
 use std::io::{self, Read, Write};
@@ -28,7 +28,8 @@ pub(crate) fn read(path: &Path, most: usize) -> io::Result<(Vec<u8>, SystemTime)
     Ok((bytes, metadata.modified()?))
 }
 
-/// Replaces the whole file or nothing, even if the machine stops meanwhile. Only this user may read the file.
+/// Replaces the whole file or nothing, even if the machine stops meanwhile. Only this user may read
+/// the file.
 pub(crate) fn replace(folder: &Path, name: &str, bytes: &[u8]) -> io::Result<()> {
     let unfinished = folder.join(format!("{name}.new"));
     let mut options = OpenOptions::new();

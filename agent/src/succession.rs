@@ -1,6 +1,7 @@
-//! The secret of a pod, in the folder that outlives its containers. When a process replaces an earlier one in the pod,
-//! it uses this secret to prove to that process's peers that the earlier process is gone
-//! ([`slotmesh_transport::reset`]). So the peers neither probe the dead connection nor wait until it times out.
+//! The secret of a pod, in the folder that outlives its containers. When a process replaces an
+//! earlier one in the pod, it uses this secret to prove to that process's peers that the earlier
+//! process is gone ([`slotmesh_transport::reset`]). So the peers neither probe the dead connection
+//! nor wait until it times out.
 //!
 //! Without a usable folder, peers notice the earlier process's death by its silence.
 
@@ -20,7 +21,8 @@ const FILE: &str = "reset-secret";
 /// Bytes of the secret, and of the file.
 const SECRET_BYTES: usize = 32;
 
-/// Binds the mesh port. Where possible, the agent does this as the successor of earlier processes in its pod.
+/// Binds the mesh port. Where possible, the agent does this as the successor of earlier processes
+/// in its pod.
 pub(crate) fn bind_mesh_port(config: &Config) -> Result<Endpoint, EndpointError> {
     let address: SocketAddr = config.mesh_address();
     let Some(folder) = &config.state_dir else {
@@ -31,7 +33,8 @@ pub(crate) fn bind_mesh_port(config: &Config) -> Result<Endpoint, EndpointError>
         Err(error) => {
             tracing::warn!(
                 folder = %folder.display(),
-                next_step = "is the folder of --state-dir (or SLOTMESH_STATE_DIR) there, writable and not full?",
+                next_step = "is the folder of --state-dir (or SLOTMESH_STATE_DIR) there, writable \
+                             and not full?",
                 "when the container restarts, peers find that by its silence: {error}"
             );
             bind(address)

@@ -6,8 +6,8 @@
 //!   other cells, while needed (follow) ─┘                      └─▶ Valkey servers
 //! ```
 //!
-//! Where two maps name a slot, the higher token wins ([`Claim`]). Where none does, because the giver's map came before
-//! the taker's, the slot keeps its last known owner.
+//! Where two maps name a slot, the higher token wins ([`Claim`]). Where none does, because the
+//! giver's map came before the taker's, the slot keeps its last known owner.
 
 pub(crate) mod cell_map;
 mod claim;
@@ -28,7 +28,8 @@ use slotmesh_mesh::slot::{SLOT_COUNT, Slot, SlotSet};
 use cell_map::{CellMap, OtherCell, union};
 pub(crate) use claim::Claim;
 
-/// Cells that are kept or followed: those of the largest cluster, and as many that have just been replaced.
+/// Cells that are kept or followed: those of the largest cluster, and as many that have just been
+/// replaced.
 const CELLS_MAX: usize = 2 * (OTHER_CELLS_MAX + 1);
 /// Former cells that are remembered, for clients that were not connected when they ended.
 const FORMER_MAX: usize = 16;
@@ -106,7 +107,8 @@ impl Table {
     /// Whether, beyond that, no slot is between two cells.
     pub(crate) fn is_settled(&self) -> bool {
         let mut claims = self.cells().flat_map(|cell| &cell.claims);
-        // With a map of each cell in force, a slot that none of them names has left one and not reached the other.
+        // With a map of each cell in force, a slot that none of them names has left one and not
+        // reached the other.
         let may_lack = self.missing().any(|it| !it.slots.is_empty())
             || self.cells().any(|cell| cell.map.stale);
         self.has_heard_all()
@@ -119,8 +121,8 @@ impl Table {
         claims.map(|claim| claim.slots.len()).sum::<u16>() == SLOT_COUNT
     }
 
-    /// The entries of all directories that count, this cell's first. It hears of another cell's split some seconds
-    /// after the parts, which name each other.
+    /// The entries of all directories that count, this cell's first. It hears of another cell's
+    /// split some seconds after the parts, which name each other.
     fn directories(&self) -> impl Iterator<Item = &OtherCell> {
         let maps = self.cells().map(|cell| &cell.map);
         let in_force = maps.filter(|map| !map.stale && !self.is_former(&map.cell));
@@ -213,7 +215,8 @@ impl Table {
         true
     }
 
-    /// Without anybody who follows the other cells, what is known of them would only grow older, so it is forgotten.
+    /// Without anybody who follows the other cells, what is known of them would only grow older, so
+    /// it is forgotten.
     pub(crate) fn follow_others(&mut self, follows: bool) {
         self.follows_others = follows;
         self.unreachable.clear();
@@ -294,7 +297,8 @@ impl Table {
             if !exists && claims.is_empty() {
                 continue;
             }
-            // A cell that did not change stays the same object, by which watches know that they have sent it.
+            // A cell that did not change stays the same object, by which watches know that they
+            // have sent it.
             if claims != cell.claims {
                 cell = Arc::new(Cell {
                     map: cell.map.clone(),

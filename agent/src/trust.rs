@@ -1,5 +1,5 @@
-//! The keys to trust, the operators' addresses and the token. The agent reads the trust ConfigMap and the token anew at
-//! each attempt to join, because both change while it runs.
+//! The keys to trust, the operators' addresses and the token. The agent reads the trust ConfigMap
+//! and the token anew at each attempt to join, because both change while it runs.
 
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
@@ -15,9 +15,9 @@ use thiserror::Error;
 
 /// Maximum bytes of one file; a ConfigMap holds at most 1 MiB.
 const FILE_BYTES_MAX: u64 = 1 << 20;
-/// Interval at which the agent checks whether the cluster's keys were replaced. It is shorter than the grace time of a
-/// new member's edges. So an agent that read its folder just before the change joins before the agents that read it
-/// just after find it failed.
+/// Interval at which the agent checks whether the cluster's keys were replaced. It is shorter than
+/// the grace time of a new member's edges. So an agent that read its folder just before the change
+/// joins before the agents that read it just after find it failed.
 const LOOK_INTERVAL: Duration = Duration::from_secs(1);
 const _: () = assert!(LOOK_INTERVAL.as_millis() < limits::EDGE_GRACE.as_millis());
 
@@ -54,7 +54,8 @@ pub(crate) enum TrustError {
     #[error("{path} is larger than {FILE_BYTES_MAX} bytes; does {flag} name the right place?")]
     TooLarge { path: PathBuf, flag: &'static str },
     #[error(
-        "{path} holds no {what}; is it edited, from another version, or does {flag} name the wrong place?"
+        "{path} holds no {what}; is it edited, from another version, or does {flag} name the wrong \
+         place?"
     )]
     Content {
         path: PathBuf,

@@ -35,8 +35,8 @@ impl Validity {
         self.until.duration_since(self.since).unwrap_or_default()
     }
 
-    /// When to renew: after half of the life and a short random time, so that agents that joined together do not renew
-    /// together.
+    /// When to renew: after half of the life and a short random time, so that agents that joined
+    /// together do not renew together.
     pub(crate) fn renewal(&self) -> SystemTime {
         self.since + self.life() / 2 + jittered(self.life() / 5) - self.life() / 5
     }
@@ -53,8 +53,6 @@ impl Validity {
 
 #[cfg(test)]
 mod tests {
-    #![allow(clippy::unwrap_used)]
-
     use super::*;
 
     #[test]

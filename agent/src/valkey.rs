@@ -1,4 +1,5 @@
-//! Makes the Valkey or Redis servers on this node follow the map, where `spec.owners.valkey` says that the owners are such.
+//! Makes the Valkey or Redis servers on this node follow the map, where `spec.owners.valkey` says
+//! that the owners are such.
 //!
 //! ```text
 //!   map in force ──▶ a task for each server of this node: look at its topology ──▶ steps ──▶ commands
@@ -6,7 +7,8 @@
 //!                                    └──▶ what keeps it from following ──▶ mesh ──▶ operator ──▶ condition
 //! ```
 //!
-//! Clients talk to the servers themselves. Should an agent end, its servers go on with the slots that they have.
+//! Clients talk to the servers themselves. Should an agent end, its servers go on with the slots
+//! that they have.
 
 mod commands;
 mod connection;
@@ -43,7 +45,8 @@ pub(crate) fn start(config: &Config, snapshots: &Shared, metrics: &Metrics) {
     }
 }
 
-/// A thread for the servers. An answer about thousands of slots takes so long to read that it would delay heartbeats.
+/// A thread for the servers. An answer about thousands of slots takes so long to read that it would
+/// delay heartbeats.
 async fn own_thread() -> std::io::Result<Handle> {
     let (tell, told) = tokio::sync::oneshot::channel();
     let run = move || match Builder::new_current_thread().enable_all().build() {
@@ -63,7 +66,8 @@ async fn own_thread() -> std::io::Result<Handle> {
 /// Runs a task for each server that the map lists on this node.
 async fn lead(access: Arc<Access>, snapshots: Shared, metrics: Metrics) {
     let runtime = own_thread().await.unwrap_or_else(|error| {
-        tracing::warn!(%error, "no thread for the Valkey servers: they share that of the mesh; raise the pod's limit of processes");
+        tracing::warn!(%error, "no thread for the Valkey servers: they share that of the mesh; \
+            raise the pod's limit of processes");
         Handle::current()
     });
     let mut news = snapshots.subscribe();

@@ -37,7 +37,8 @@ fn bare() -> Command {
     agent
 }
 
-/// Runs the agent until it ends by itself. Its output must be short, because nothing reads it meanwhile.
+/// Runs the agent until it ends by itself. Its output must be short, because nothing reads it
+/// meanwhile.
 fn ended(agent: &mut Command) -> Output {
     let agent = agent.stdout(Stdio::piped()).stderr(Stdio::piped());
     let mut child = agent.spawn().unwrap();

@@ -22,8 +22,8 @@ pub const OWNERS_PER_MEMBER_MAX: usize = 64;
 
 /// The record of one cell: who its members are and which slots each owner holds, at one epoch.
 ///
-/// Written by the operator alone, always guarded by `resourceVersion`. Editing it by hand breaks its
-/// seal, and the operator then refuses to go on from it (Frozen/RecordTampered).
+/// Written by the operator alone, always guarded by `resourceVersion`. Editing it by hand breaks
+/// its seal, and the operator then refuses to go on from it (Frozen/RecordTampered).
 #[derive(CustomResource, KubeSchema, Serialize, Deserialize, Clone, Debug, PartialEq)]
 #[kube(
     group = "slotmesh.dev",
@@ -34,7 +34,9 @@ pub const OWNERS_PER_MEMBER_MAX: usize = 64;
     category = "slotmesh",
     namespaced,
     derive = "PartialEq",
-    doc = "The record of one gossip group: members and slot owners at one epoch, written by the operator alone. While `protocol.mode` is Affinity, ownership is best effort: the map that an agent has applied alone decides.",
+    doc = "The record of one gossip group: members and slot owners at one epoch, written by the \
+           operator alone. While `protocol.mode` is Affinity, ownership is best effort: the map \
+           that an agent has applied alone decides.",
     printcolumn(
         name = "Cluster",
         type_ = "string",
@@ -51,7 +53,8 @@ pub const OWNERS_PER_MEMBER_MAX: usize = 64;
 )]
 #[x_kube(
     validation = Rule::new("self.clusterRef == oldSelf.clusterRef").message("clusterRef is immutable"),
-    validation = Rule::new("self.era > oldSelf.era || (self.era == oldSelf.era && (self.epoch > oldSelf.epoch || self == oldSelf))")
+    validation = Rule::new("self.era > oldSelf.era || (self.era == oldSelf.era && (self.epoch > \
+        oldSelf.epoch || self == oldSelf))")
         .message("a record only moves to a higher (era, epoch)")
 )]
 #[serde(rename_all = "camelCase")]
@@ -81,8 +84,8 @@ pub struct GossipCellSpec {
     #[x_kube(merge_strategy = ListMerge::Atomic)]
     pub members: Vec<CellMember>,
 
-    /// Where members and slots went: to two new cells in a split, or to one existing cell in a merge. Once
-    /// every member has applied a map of its new cell, this object is deleted.
+    /// Where members and slots went: to two new cells in a split, or to one existing cell in a
+    /// merge. Once every member has applied a map of its new cell, this object is deleted.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[schemars(length(max = 2))]
     #[x_kube(merge_strategy = ListMerge::Atomic)]
@@ -94,8 +97,8 @@ pub struct GossipCellSpec {
     #[x_kube(merge_strategy = ListMerge::Atomic)]
     pub directory: Vec<CellDirectoryEntry>,
 
-    /// What agents need to know about owners beyond their slots; unset while a member speaks only wire
-    /// version 1.
+    /// What agents need to know about owners beyond their slots; unset while a member speaks only
+    /// wire version 1.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub ownership: Option<CellOwnership>,
 
@@ -107,8 +110,8 @@ pub struct GossipCellSpec {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub moves: Option<CellMoves>,
 
-    /// HMAC-SHA256 over the canonical map without `ownership`, `transfers` and `moves`, base64; its key lies in
-    /// the operator's namespace only.
+    /// HMAC-SHA256 over the canonical map without `ownership`, `transfers` and `moves`, base64; its
+    /// key lies in the operator's namespace only.
     #[schemars(length(min = 44, max = 44))]
     pub seal: String,
 }
@@ -132,8 +135,8 @@ pub struct CellProtocol {
     /// Version of the wire format that all members speak.
     #[schemars(range(min = 1, max = 65535))]
     pub wire_version: i32,
-    /// Affinity: the applied map alone decides who owns a slot (best effort). Exclusive: at most one owner acts for a slot,
-    /// by leases.
+    /// Affinity: the applied map alone decides who owns a slot (best effort). Exclusive: at most
+    /// one owner acts for a slot, by leases.
     pub mode: CellMode,
     /// Time between two heartbeats, in milliseconds.
     #[schemars(range(min = 100, max = 5000))]
@@ -181,7 +184,8 @@ pub struct CellMember {
     /// Address of the mesh port, `ip:port`.
     #[schemars(length(min = 3, max = 64))]
     pub address: String,
-    /// Found failed while the operator refuses to plan (Frozen): listed, with its slots, and takes no part.
+    /// Found failed while the operator refuses to plan (Frozen): listed, with its slots, and takes
+    /// no part.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub failed: bool,
     /// Owners of slots that live on this member.

@@ -38,14 +38,14 @@ pub const MAX_UNHEALTHY_PERCENT_DEFAULT: i32 = 40;
 /// Members of a cell above which it is split.
 pub const CELL_MEMBERS_MAX_DEFAULT: i32 = 250;
 
-/// What a user asks for: a mesh of agents, one per node, and 16384 hash slots that are divided among
-/// the pods that `owners` selects.
+/// What a user asks for: a mesh of agents, one per node, and 16384 hash slots that are divided
+/// among the pods that `owners` selects.
 ///
 /// An empty spec is a complete cluster, in which the agents themselves own the slots.
 ///
-/// Unless `ownership.mode` is Exclusive, ownership is best effort: the map that an agent has applied
-/// alone decides who owns a slot. While a new map spreads, or while an agent is cut off from its peers,
-/// two agents can name two owners of one slot. Do not build mutual exclusion on it.
+/// Unless `ownership.mode` is Exclusive, ownership is best effort: the map that an agent has
+/// applied alone decides who owns a slot. While a new map spreads, or while an agent is cut off
+/// from its peers, two agents can name two owners of one slot. Do not build mutual exclusion on it.
 #[derive(CustomResource, KubeSchema, Serialize, Deserialize, Clone, Debug, Default, PartialEq)]
 #[kube(
     group = "slotmesh.dev",
@@ -57,11 +57,17 @@ pub const CELL_MEMBERS_MAX_DEFAULT: i32 = 250;
     namespaced,
     status = "GossipClusterStatus",
     derive = "PartialEq",
-    doc = "A mesh of agents, one per node, that detects failures among peers in about a second and divides 16384 hash slots among the pods that `spec.owners` selects, or among the agents. `spec: {}` is a complete object. Unless `spec.ownership.mode` is Exclusive, ownership is best effort: the applied map alone decides who owns a slot, so two agents can disagree for as long as a new map takes to reach both.",
+    doc = "A mesh of agents, one per node, that detects failures among peers in about a second and \
+           divides 16384 hash slots among the pods that `spec.owners` selects, or among the \
+           agents. `spec: {}` is a complete object. Unless `spec.ownership.mode` is Exclusive, \
+           ownership is best effort: the applied map alone decides who owns a slot, so two agents \
+           can disagree for as long as a new map takes to reach both.",
     validation = Rule::new("self.metadata.name.size() <= 40")
-        .message("metadata.name must be at most 40 characters: the names of children are derived from it"),
+        .message("metadata.name must be at most 40 characters: the names of children are derived \
+                  from it"),
     validation = Rule::new("self.metadata.name.matches('^[a-z]([-a-z0-9]*[a-z0-9])?$')")
-        .message("metadata.name must begin with a letter and hold only a-z, 0-9 and - (no dot, no - at the end): the cluster's Service takes it"),
+        .message("metadata.name must begin with a letter and hold only a-z, 0-9 and - (no dot, no \
+                  - at the end): the cluster's Service takes it"),
     printcolumn(name = "Ready", type_ = "string", json_path = ".status.conditions[?(@.type==\"Ready\")].status", description = "True when every slot has a live owner, and a router is available if the spec asks for routers"),
     printcolumn(name = "Members", type_ = "integer", json_path = ".status.members", description = "Agents admitted to the mesh"),
     printcolumn(name = "Owners", type_ = "integer", json_path = ".status.owners", description = "Owners of slots"),
@@ -76,14 +82,21 @@ pub const CELL_MEMBERS_MAX_DEFAULT: i32 = 250;
     printcolumn(name = "Message", type_ = "string", json_path = ".status.conditions[?(@.type==\"Ready\")].message", priority = 1)
 )]
 #[x_kube(
-    validation = Rule::new("(has(self.ownership) && has(self.ownership.mode) ? self.ownership.mode : 'Affinity') == (has(oldSelf.ownership) && has(oldSelf.ownership.mode) ? oldSelf.ownership.mode : 'Affinity')")
-        .message("ownership.mode cannot be changed: pods that act by the old mode would not know; make another cluster"),
-    validation = Rule::new("(has(self.ownership) && has(self.ownership.leaseSeconds) ? self.ownership.leaseSeconds : 3) == (has(oldSelf.ownership) && has(oldSelf.ownership.leaseSeconds) ? oldSelf.ownership.leaseSeconds : 3)")
-        .message("ownership.leaseSeconds cannot be changed: leases of the old length would be in force; make another cluster"),
+    validation = Rule::new("(has(self.ownership) && has(self.ownership.mode) ? self.ownership.mode \
+        : 'Affinity') == (has(oldSelf.ownership) && has(oldSelf.ownership.mode) ? \
+        oldSelf.ownership.mode : 'Affinity')")
+        .message("ownership.mode cannot be changed: pods that act by the old mode would not know; \
+                  make another cluster"),
+    validation = Rule::new("(has(self.ownership) && has(self.ownership.leaseSeconds) ? \
+        self.ownership.leaseSeconds : 3) == (has(oldSelf.ownership) && \
+        has(oldSelf.ownership.leaseSeconds) ? oldSelf.ownership.leaseSeconds : 3)")
+        .message("ownership.leaseSeconds cannot be changed: leases of the old length would be in \
+                  force; make another cluster"),
     validation = Rule::new("!has(self.router) || has(self.owners)")
         .message("router needs spec.owners: select the pods that requests go to"),
     validation = Rule::new("!has(self.router) || !has(self.owners) || !has(self.owners.valkey)")
-        .message("router cannot be used with owners.valkey: it speaks HTTP, and Valkey clients find the owners themselves")
+        .message("router cannot be used with owners.valkey: it speaks HTTP, and Valkey clients \
+                  find the owners themselves")
 )]
 #[serde(rename_all = "camelCase")]
 pub struct GossipClusterSpec {
@@ -100,8 +113,9 @@ pub struct GossipClusterSpec {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub owners: Option<OwnersSpec>,
 
-    /// Proxies that send each HTTP request to the pod that owns its key, so that the application needs no change. Point
-    /// an Ingress or Gateway at the Service `<name>-router`, port 80. They use the agents' image and pull secrets.
+    /// Proxies that send each HTTP request to the pod that owns its key, so that the application
+    /// needs no change. Point an Ingress or Gateway at the Service `<name>-router`, port 80. They
+    /// use the agents' image and pull secrets.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub router: Option<RouterSpec>,
 
@@ -121,13 +135,14 @@ pub struct GossipClusterSpec {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub cells: Option<CellsSpec>,
 
-    /// Pods that leave their Services as soon as their node is dead. Needs the chart's value `rbac.serviceFailover`.
+    /// Pods that leave their Services as soon as their node is dead. Needs the chart's value
+    /// `rbac.serviceFailover`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub service_failover: Option<ServiceFailoverSpec>,
 }
 
-/// Pods whose condition Ready the operator sets to False as soon as their node is dead, so that Services send them no new
-/// connections. Open connections are not closed.
+/// Pods whose condition Ready the operator sets to False as soon as their node is dead, so that
+/// Services send them no new connections. Open connections are not closed.
 #[derive(KubeSchema, Serialize, Deserialize, Clone, Debug, PartialEq)]
 #[serde(rename_all = "camelCase")]
 pub struct ServiceFailoverSpec {
@@ -170,24 +185,25 @@ pub enum Automation {
 #[derive(KubeSchema, Serialize, Deserialize, Clone, Debug, PartialEq)]
 #[serde(rename_all = "camelCase")]
 pub struct BalancingSpec {
-    /// Automatic evens out slots whenever members come, go or change their capacity. Preview shows in
-    /// `status.plan` what would move, and moves nothing. Disabled moves nothing. In each mode slots
-    /// whose owner failed or left get another one.
+    /// Automatic evens out slots whenever members come, go or change their capacity. Preview shows
+    /// in `status.plan` what would move, and moves nothing. Disabled moves nothing. In each mode
+    /// slots whose owner failed or left get another one.
     #[serde(default)]
     pub mode: Automation,
 
     /// Share of members in percent (1 to 100). When more of them than this, and more than one, are
-    /// failed at once, the operator records who failed, moves no slot and says Frozen/MassFailure: so
-    /// many failures at once are more likely an outage around the mesh. It goes on by itself when the
-    /// share has been below the bound for 30 s. Members whose nodes Kubernetes has lost too do not count,
-    /// and their slots move.
+    /// failed at once, the operator records who failed, moves no slot and says Frozen/MassFailure:
+    /// so many failures at once are more likely an outage around the mesh. It goes on by itself
+    /// when the share has been below the bound for 30 s. Members whose nodes Kubernetes has lost
+    /// too do not count, and their slots move.
     #[serde(default = "max_unhealthy_percent_default")]
     #[schemars(range(min = 1, max = 100))]
     pub max_unhealthy_percent: i32,
 
-    /// Count gives each owner as many slots as its capacity asks for. Load evens out what the slots cost, as
-    /// applications tell it (`POST /v1/load` on an agent): when an owner has had too much to do for a while, a few of
-    /// its slots move. An owner that is new gets slots by their number first.
+    /// Count gives each owner as many slots as its capacity asks for. Load evens out what the slots
+    /// cost, as applications tell it (`POST /v1/load` on an agent): when an owner has had too much
+    /// to do for a while, a few of its slots move. An owner that is new gets slots by their number
+    /// first.
     #[serde(default)]
     pub objective: BalancingObjective,
 
@@ -201,7 +217,8 @@ pub struct BalancingSpec {
     #[schemars(range(min = 1, max = 16384))]
     pub max_moves_per_minute: i32,
 
-    /// Time for which a slot that moved because of its load stays where it is, in seconds (10 to 86400).
+    /// Time for which a slot that moved because of its load stays where it is, in seconds (10 to
+    /// 86400).
     #[serde(default = "cooldown_seconds_default")]
     #[schemars(range(min = 10, max = 86400))]
     pub cooldown_seconds: i32,
@@ -234,14 +251,14 @@ impl Default for BalancingSpec {
 #[derive(KubeSchema, Serialize, Deserialize, Clone, Debug, PartialEq)]
 #[serde(rename_all = "camelCase")]
 pub struct CellsSpec {
-    /// Automatic splits a cell that has grown too large, and merges cells that have shrunk. Preview only
-    /// shows in `status.plan` that it would. Disabled leaves the cells as they are.
+    /// Automatic splits a cell that has grown too large, and merges cells that have shrunk. Preview
+    /// only shows in `status.plan` that it would. Disabled leaves the cells as they are.
     #[serde(default)]
     pub mode: Automation,
 
-    /// Members above which a cell is split in two (8 to 1000), never leaving a half under 4. No slot
-    /// changes its owner: a split decides who gossips with whom. Two cells that together have at most half
-    /// as many members are merged.
+    /// Members above which a cell is split in two (8 to 1000), never leaving a half under 4. No
+    /// slot changes its owner: a split decides who gossips with whom. Two cells that together have
+    /// at most half as many members are merged.
     #[serde(default = "cell_members_max_default")]
     #[schemars(range(min = 8, max = 1000))]
     pub max_members: i32,

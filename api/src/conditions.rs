@@ -1,4 +1,5 @@
-//! Types and reasons of conditions and events. In a cluster at rest, every condition except `Ready` is False.
+//! Types and reasons of conditions and events. In a cluster at rest, every condition except `Ready`
+//! is False.
 
 /// Types of conditions on a `GossipCluster`.
 pub mod types {

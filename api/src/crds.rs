@@ -1,5 +1,5 @@
-//! The CustomResourceDefinitions, generated from the types. `crds/` in the repository contains them as YAML, and a test
-//! checks that these files are up to date.
+//! The CustomResourceDefinitions, generated from the types. `crds/` in the repository contains them
+//! as YAML, and a test checks that these files are up to date.
 
 use k8s_openapi::apiextensions_apiserver::pkg::apis::apiextensions::v1::{
     CustomResourceDefinition, JSONSchemaProps, JSONSchemaPropsOrArray, JSONSchemaPropsOrBool,
@@ -23,8 +23,8 @@ pub fn all() -> Vec<(&'static str, CustomResourceDefinition)> {
     ]
 }
 
-/// Removes the fields that the API server drops when it stores a definition: a GitOps tool would report them as a
-/// difference for ever.
+/// Removes the fields that the API server drops when it stores a definition: a GitOps tool would
+/// report them as a difference for ever.
 fn as_stored(mut definition: CustomResourceDefinition) -> CustomResourceDefinition {
     let versions = definition.spec.versions.iter_mut();
     let schemas = versions.filter_map(|version| version.schema.as_mut());

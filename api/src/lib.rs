@@ -1,8 +1,9 @@
-//! The Kubernetes API of SlotMesh: `GossipCluster` (what a user asks for), `GossipCell` (the record of the operator's
-//! decisions), their validation rules, the names of child objects, and the types and reasons of conditions and events.
+//! The Kubernetes API of SlotMesh: `GossipCluster` (what a user asks for), `GossipCell` (the record
+//! of the operator's decisions), their validation rules, the names of child objects, and the types
+//! and reasons of conditions and events.
 //!
-//! The schema contains only fields that work today; a new capability adds its fields. This crate deals with Kubernetes
-//! only, and not with the mesh protocol.
+//! The schema contains only fields that work today; a new capability adds its fields. This crate
+//! deals with Kubernetes only, and not with the mesh protocol.
 
 mod cell;
 mod cluster;

@@ -8,15 +8,16 @@ pub const LABEL_PREFIX: &str = "slotmesh.dev/";
 pub const LABEL_CLUSTER: &str = "slotmesh.dev/cluster";
 /// Label: UID of the cluster that an object belongs to.
 pub const LABEL_CLUSTER_UID: &str = "slotmesh.dev/cluster-uid";
-/// Label of a router's pod: name of its cluster. These pods have neither label above, because tools and people find
-/// agents by those.
+/// Label of a router's pod: name of its cluster. These pods have neither label above, because tools
+/// and people find agents by those.
 pub const LABEL_ROUTER: &str = "slotmesh.dev/router";
-/// Annotation of a `GossipCluster` whose keys are lost: with the cluster's UID as value, a user accepts the loss, and
-/// the operator makes new keys.
+/// Annotation of a `GossipCluster` whose keys are lost: with the cluster's UID as value, a user
+/// accepts the loss, and the operator makes new keys.
 pub const ANNOTATION_ACCEPT_KEY_LOSS: &str = "slotmesh.dev/accept-key-loss";
 /// Annotation of the Lease: the address at which the leading operator answers joins, `ip:port`.
 pub const ANNOTATION_JOIN_ADDRESS: &str = "slotmesh.dev/join-address";
-/// Annotation of the Lease: SHA-256 of the certificate that the leader shows to operators that watch it.
+/// Annotation of the Lease: SHA-256 of the certificate that the leader shows to operators that
+/// watch it.
 pub const ANNOTATION_LEADER_CERTIFICATE: &str = "slotmesh.dev/leader-certificate";
 /// `app.kubernetes.io/name` of agents.
 pub const APP_NAME: &str = "slotmesh-agent";
@@ -90,8 +91,8 @@ pub fn trust(cluster: &str) -> String {
     format!("{cluster}-trust")
 }
 
-/// Name of a cell; `ordinal` distinguishes the cells of a cluster. The five characters are computed from cluster UID
-/// and ordinal, so a restarted operator gets the same name again.
+/// Name of a cell; `ordinal` distinguishes the cells of a cluster. The five characters are computed
+/// from cluster UID and ordinal, so a restarted operator gets the same name again.
 #[must_use]
 pub fn cell(cluster: &str, cluster_uid: &str, ordinal: u32) -> String {
     format!("{cluster}-{}", suffix(cluster_uid, ordinal))

@@ -1,6 +1,6 @@
-//! Completions of `kubectl slotmesh`. kubectl asks a program `kubectl_complete-slotmesh` for them: this one, by a link
-//! of that name. It gets the words after `kubectl slotmesh`, the last of them unfinished, and prints one completion a
-//! line.
+//! Completions of `kubectl slotmesh`. kubectl asks a program `kubectl_complete-slotmesh` for them:
+//! this one, by a link of that name. It gets the words after `kubectl slotmesh`, the last of them
+//! unfinished, and prints one completion a line.
 
 use std::time::Duration;
 

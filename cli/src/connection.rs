@@ -95,7 +95,8 @@ impl Connection {
         }
     }
 
-    /// Waits for an answer of the API server, but not for ever. `what` and `can_i` are those of [`Failure::of_call`].
+    /// Waits for an answer of the API server, but not for ever. `what` and `can_i` are those of
+    /// [`Failure::of_call`].
     ///
     /// # Errors
     /// If the call fails or takes too long.

@@ -1,6 +1,7 @@
-//! `doctor`: examines an installation and its clusters in the order in which they fail, and says what to do. The
-//! operator knows most about its clusters, so this shows what it says, and finds out by itself only what the operator
-//! cannot say: that it is not there, does not run, or lacks rights.
+//! `doctor`: examines an installation and its clusters in the order in which they fail, and says
+//! what to do. The operator knows most about its clusters, so this shows what it says, and finds
+//! out by itself only what the operator cannot say: that it is not there, does not run, or lacks
+//! rights.
 
 mod checks;
 mod facts;

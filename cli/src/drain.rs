@@ -1,5 +1,5 @@
-//! `drain` and `undrain`: set the capacity of a node or pod to 0 and back, and tell first which slots will move. Pods
-//! go on running, unlike with `kubectl drain`.
+//! `drain` and `undrain`: set the capacity of a node or pod to 0 and back, and tell first which
+//! slots will move. Pods go on running, unlike with `kubectl drain`.
 
 mod moves;
 mod target;
@@ -56,7 +56,8 @@ impl Change {
     }
 }
 
-/// Drains a node or pod, or ends that. The outcome is [`Outcome::Unwell`] if slots stay where they were.
+/// Drains a node or pod, or ends that. The outcome is [`Outcome::Unwell`] if slots stay where they
+/// were.
 ///
 /// # Errors
 /// If the node or pod cannot be read or changed.
@@ -153,8 +154,8 @@ async fn wait(
 
 type ClustersWithRecords = Vec<(GossipCluster, Vec<Cell>)>;
 
-/// A node is shared by the clusters of all namespaces. Whoever may not read them all learns what happens in his own,
-/// and that there may be more.
+/// A node is shared by the clusters of all namespaces. Whoever may not read them all learns what
+/// happens in his own, and that there may be more.
 async fn clusters_with_records(
     connection: &Connection,
 ) -> Result<(ClustersWithRecords, Option<String>), Failure> {
@@ -164,7 +165,8 @@ async fn clusters_with_records(
             let own = clusters::list(connection, false).await?;
             let namespace = &connection.namespace;
             let text = format!(
-                "you may read only the namespace {namespace}: slots of clusters in other namespaces can move too"
+                "you may read only the namespace {namespace}: slots of clusters in other \
+                 namespaces can move too"
             );
             (own, Some(text))
         }

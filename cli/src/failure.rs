@@ -31,8 +31,8 @@ impl Failure {
         self
     }
 
-    /// A call of the API that failed. `what` says what for, as in "read GossipClusters in default"; `can_i` are the
-    /// words after `kubectl auth can-i` that ask for the right.
+    /// A call of the API that failed. `what` says what for, as in "read GossipClusters in default";
+    /// `can_i` are the words after `kubectl auth can-i` that ask for the right.
     #[must_use]
     pub fn of_call(error: &Error, what: &str, can_i: &str) -> Self {
         let status = match error {
@@ -57,7 +57,10 @@ impl Failure {
             404 if status.details.as_ref().is_none_or(|it| it.name.is_empty()) => Self::new(
                 format!("cannot {what}: this Kubernetes cluster does not know the kind"),
             )
-            .next("install SlotMesh: helm install slotmesh charts/slotmesh -n slotmesh-system --create-namespace"),
+            .next(
+                "install SlotMesh: helm install slotmesh charts/slotmesh -n slotmesh-system \
+                 --create-namespace",
+            ),
             _ => Self::new(format!("cannot {what}: {}", status.message)),
         }
     }

@@ -1,7 +1,5 @@
 //! A cluster as the API server stores it, for tests.
 
-#![allow(clippy::unwrap_used)]
-
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{Event, Pod};
 use serde::Deserialize;

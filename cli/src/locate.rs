@@ -126,8 +126,8 @@ pub fn locate(cells: &[Cell], key: &[u8]) -> Located {
     }
 }
 
-/// Writes rows whose columns are known to fit before the first key is read, so that millions of keys need no memory.
-/// The key comes last, because it may contain spaces.
+/// Writes rows whose columns are known to fit before the first key is read, so that millions of
+/// keys need no memory. The key comes last, because it may contain spaces.
 struct Table<'a> {
     cells: &'a [Cell],
     json: bool,

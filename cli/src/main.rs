@@ -1,5 +1,5 @@
-//! `kubectl slotmesh`: shows who owns what and who is missing, and drains nodes. It reads what its user may read
-//! anyway, and needs neither an agent nor a port-forward.
+//! `kubectl slotmesh`: shows who owns what and who is missing, and drains nodes. It reads what its
+//! user may read anyway, and needs neither an agent nor a port-forward.
 
 mod clusters;
 mod completion;
@@ -80,7 +80,8 @@ enum Command {
     /// Shows whether clusters are healthy, who is missing, and what to do.
     #[command(after_help = STATUS_EXAMPLES)]
     Status(status::Arguments),
-    /// Examines an installation and its clusters (with -n, those of one namespace), and says what to do.
+    /// Examines an installation and its clusters (with -n, those of one namespace), and says what
+    /// to do.
     Doctor(doctor::Arguments),
     /// Says which pods own keys.
     #[command(after_help = LOCATE_EXAMPLES)]

@@ -77,12 +77,14 @@ pub async fn run(
 fn told(paused: bool, namespace: &str, name: &str) -> Vec<Line> {
     if !paused {
         let text = format!(
-            "{name}: resumed; the operator gives the slots of the dead to others, and evens them out"
+            "{name}: resumed; the operator gives the slots of the dead to others, and evens them \
+             out"
         );
         return vec![Line::new().add(Style::Good, text).wrapped(2)];
     }
     let text = format!(
-        "{name}: paused; no slot moves and no agent joins. Agents still find the dead, and name provisional owners (except in mode Exclusive)"
+        "{name}: paused; no slot moves and no agent joins. Agents still find the dead, and name \
+         provisional owners (except in mode Exclusive)"
     );
     vec![
         Line::new().add(Style::Wait, text).wrapped(2),

@@ -1,5 +1,6 @@
-//! Lines of text in colours, made for a terminal or a pipe. Names and messages come from the cluster: whatever would
-//! steer the terminal is taken out of every text here, so no caller can forget it.
+//! Lines of text in colours, made for a terminal or a pipe. Names and messages come from the
+//! cluster: whatever would steer the terminal is taken out of every text here, so no caller can
+//! forget it.
 
 use std::io::{IsTerminal, Write};
 
@@ -54,8 +55,8 @@ impl Line {
         self
     }
 
-    /// Words that do not fit go to a further line, which begins with so many spaces. Commands must not be wrapped: what
-    /// is copied then would not work.
+    /// Words that do not fit go to a further line, which begins with so many spaces. Commands must
+    /// not be wrapped: what is copied then would not work.
     #[must_use]
     pub fn wrapped(mut self, indent: usize) -> Self {
         self.indent = Some(indent);
@@ -154,7 +155,8 @@ impl Screen {
         stdout.write_all(text.as_bytes()).is_ok() && stdout.flush().is_ok()
     }
 
-    /// Replaces what the terminal shows. It writes over the old lines in one go, so nothing flickers.
+    /// Replaces what the terminal shows. It writes over the old lines in one go, so nothing
+    /// flickers.
     pub fn redraw(&self, lines: &[Line]) -> bool {
         let text = self.render(lines);
         let room = self.height.unwrap_or(usize::MAX).saturating_sub(2).max(1);
@@ -179,7 +181,8 @@ impl Screen {
     }
 }
 
-/// The text in one line, without characters that steer a terminal or change the direction of writing.
+/// The text in one line, without characters that steer a terminal or change the direction of
+/// writing.
 #[must_use]
 pub fn clean(text: &str) -> String {
     let steers = |letter: &char| {

@@ -30,7 +30,8 @@ const SECOND_LOOK: Duration = Duration::from_secs(3);
 /// Arguments of `status`.
 #[derive(clap::Args, Debug)]
 pub struct Arguments {
-    /// The GossipCluster. Without a name, all of the namespace: one in full, several with a line for each.
+    /// The GossipCluster. Without a name, all of the namespace: one in full, several with a line
+    /// for each.
     cluster: Option<String>,
     /// Shows the clusters of all namespaces.
     #[arg(short = 'A', long, conflicts_with = "cluster")]

@@ -28,7 +28,8 @@ fn duration(text: &str) -> Result<Duration, String> {
         .ok_or_else(|| "write it as 90s or 5m".to_owned())
 }
 
-/// Looks again and again until `done` says yes. Returns how long that took, or `None` if the time was over before.
+/// Looks again and again until `done` says yes. Returns how long that took, or `None` if the time
+/// was over before.
 ///
 /// # Errors
 /// Those of `done`.

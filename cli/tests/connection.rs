@@ -1,4 +1,5 @@
-//! The program connects where kubectl does. One server on loopback plays the proxies and the API server behind them.
+//! The program connects where kubectl does. One server on loopback plays the proxies and the API
+//! server behind them.
 
 #![allow(clippy::unwrap_used, clippy::indexing_slicing)]
 
@@ -10,7 +11,8 @@ use std::thread;
 
 const LIST: &str = "GET /apis/slotmesh.dev/v1alpha1/namespaces/team/gossipclusters";
 
-/// Answers one request with an empty list, also inside a tunnel, and reports each line that it gets.
+/// Answers one request with an empty list, also inside a tunnel, and reports each line that it
+/// gets.
 fn serve(mut stream: &TcpStream, seen: &Sender<String>) -> io::Result<()> {
     let mut reader = BufReader::new(stream);
     if reader.fill_buf()?.first() == Some(&5) {

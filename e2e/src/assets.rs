@@ -1,9 +1,10 @@
 //! Finds the binaries of Kubernetes, or builds them once from pinned Go modules.
 //!
-//! The folder `KUBEBUILDER_ASSETS` comes first, then binaries that were built before, then `PATH`; those in the first
-//! and the last must report a fitting version. Missing ones are built from `e2e/kubernetes/` into the user's cache,
-//! under a key of everything that influences a build. All of them are one binary, because they share most of their
-//! code. `SLOTMESH_KUBERNETES` chooses another version for the three servers, which are then a binary of their own.
+//! The folder `KUBEBUILDER_ASSETS` comes first, then binaries that were built before, then `PATH`;
+//! those in the first and the last must report a fitting version. Missing ones are built from
+//! `e2e/kubernetes/` into the user's cache, under a key of everything that influences a build. All
+//! of them are one binary, because they share most of their code. `SLOTMESH_KUBERNETES` chooses
+//! another version for the three servers, which are then a binary of their own.
 
 mod build;
 #[cfg(test)]
@@ -31,7 +32,8 @@ const CHOSEN: &str = "KUBEBUILDER_ASSETS";
 struct Asset {
     name: &'static str,
     version_arguments: &'static [&'static str],
-    // Minor versions must be equal: `v1.35` does not fit `v1.3`. MINOR stands for that of Kubernetes.
+    // Minor versions must be equal: `v1.35` does not fit `v1.3`. MINOR stands for that of
+    // Kubernetes.
     fits: &'static str,
 }
 
@@ -119,8 +121,8 @@ impl Assets {
     }
 }
 
-/// Builds more programs of `e2e/kubernetes/`, once: those that only some callers need, such as `kubelet`. Returns the
-/// folder that they are in.
+/// Builds more programs of `e2e/kubernetes/`, once: those that only some callers need, such as
+/// `kubelet`. Returns the folder that they are in.
 ///
 /// # Errors
 /// When they cannot be built.
@@ -165,8 +167,8 @@ impl Sources {
         })
     }
 
-    /// If the user chose a folder and a program in it is not used, `say` gets the reason. The folder need not be
-    /// complete: that of envtest has no controllers.
+    /// If the user chose a folder and a program in it is not used, `say` gets the reason. The
+    /// folder need not be complete: that of envtest has no controllers.
     async fn find(&self, asset: &Asset, say: &mut impl FnMut(&str)) -> Option<PathBuf> {
         let chosen = self.chosen.as_ref().map(|folder| folder.join(asset.name));
         if let Some(chosen) = chosen.filter(|chosen| chosen.exists()) {
@@ -175,8 +177,8 @@ impl Sources {
                 Err(why) => say(&format!("{CHOSEN}/{} {why}: not used", asset.name)),
             }
         }
-        // A built program was renamed to its place as a whole, under a key of its sources: its version need not be
-        // checked.
+        // A built program was renamed to its place as a whole, under a key of its sources: its
+        // version need not be checked.
         let built = self.cache.join(asset.name);
         if built.is_file() {
             return Some(built);
@@ -217,7 +219,8 @@ async fn fits(asset: &Asset, minor: &str, path: &Path) -> Result<(), String> {
     Err(format!("says {told}, {version} is needed"))
 }
 
-/// Whether the output names that version: at the start of a line, and not as the start of a longer number.
+/// Whether the output names that version: at the start of a line, and not as the start of a longer
+/// number.
 fn tells(said: &str, version: &str) -> bool {
     said.lines()
         .filter_map(|line| line.strip_prefix(version))

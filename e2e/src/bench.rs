@@ -1,7 +1,7 @@
 //! `slotmesh-e2e bench` measures on this machine, part by part, what SlotMesh promises.
 //!
-//! Each part has a test cluster of its own, so no part depends on what another one left behind. Its rows are written to
-//! `target/report/<table>.json` as soon as it is done.
+//! Each part has a test cluster of its own, so no part depends on what another one left behind. Its
+//! rows are written to `target/report/<table>.json` as soon as it is done.
 
 mod apps;
 mod balance;

@@ -1,5 +1,5 @@
-//! A real browser: the installed Chromium, without a window, led through its debugging pipe. Each message is JSON and
-//! ends with a zero byte.
+//! A real browser: the installed Chromium, without a window, led through its debugging pipe. Each
+//! message is JSON and ends with a zero byte.
 
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
@@ -21,7 +21,8 @@ const NAMES: [&str; 4] = [
     "google-chrome-stable",
     "google-chrome",
 ];
-/// The browser reads from descriptor 3 and writes to 4. It ends by itself when nobody holds the other ends.
+/// The browser reads from descriptor 3 and writes to 4. It ends by itself when nobody holds the
+/// other ends.
 const START: &str = r#"exec "$0" "$@" 3<&0 4>&1 </dev/null >&2"#;
 /// It asks nobody but the addresses of test clusters.
 const FLAGS: [&str; 8] = [

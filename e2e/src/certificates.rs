@@ -1,5 +1,5 @@
-//! Certificates of the control plane: one CA, a server certificate, and a client certificate for each component and
-//! node.
+//! Certificates of the control plane: one CA, a server certificate, and a client certificate for
+//! each component and node.
 
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};

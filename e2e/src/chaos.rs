@@ -111,7 +111,8 @@ async fn rounds(fixture: &mut Fixture, options: &Options, seed: u64) -> Result<b
     Ok(failed == 0)
 }
 
-/// Waits until the workloads have recovered from the faults that have just ended, or their time for that is over.
+/// Waits until the workloads have recovered from the faults that have just ended, or their time for
+/// that is over.
 async fn recover(
     observers: &mut Observers,
     history: &mut History,

@@ -1,7 +1,8 @@
-//! The table of all values in the chart's README, made from the comments in `values.yaml` (`make chart-docs`).
+//! The table of all values in the chart's README, made from the comments in `values.yaml` (`make
+//! chart-docs`).
 //!
-//! A comment belongs to the key below it, and each key with a comment becomes a row. Keys inside of such a key need no
-//! comment; all others do.
+//! A comment belongs to the key below it, and each key with a comment becomes a row. Keys inside of
+//! such a key need no comment; all others do.
 
 use std::path::Path;
 

@@ -89,8 +89,8 @@ impl Component {
 /// Where a control plane listens.
 #[derive(Clone, Copy, Debug)]
 pub struct Options {
-    /// Address of the API server. Loopback is enough for nodes on loopback; nodes in network namespaces
-    /// need the address of the bridge that they share, which must exist by now.
+    /// Address of the API server. Loopback is enough for nodes on loopback; nodes in network
+    /// namespaces need the address of the bridge that they share, which must exist by now.
     pub address: IpAddr,
     /// Whether the API server logs every write, for [`ControlPlane::writes`].
     pub audit: bool,
@@ -134,7 +134,8 @@ impl ControlPlane {
             let mut plane = Self::prepare(assets.clone(), &folder, options).await?;
             match plane.start_components(run, &folder, options).await {
                 Ok(()) => return Ok(plane),
-                // Only a component that ended by itself is worth another attempt: its port was taken.
+                // Only a component that ended by itself is worth another attempt: its port was
+                // taken.
                 Err(error) if attempt < ATTEMPTS && plane.ended().is_some() => {
                     tracing::warn!("{error:#}; starting anew with other ports");
                     plane.stop().await;
@@ -238,7 +239,8 @@ impl ControlPlane {
     /// When a component ended by itself, or after a long time, with the end of the log.
     pub async fn wait_ready(&mut self) -> Result<()> {
         let client = self.client();
-        // Only the status 200 counts: before that the roles that the controllers need do not exist yet.
+        // Only the status 200 counts: before that the roles that the controllers need do not exist
+        // yet.
         self.wait_for(Component::ApiServer, async || {
             let request = hyper::Request::get("/readyz").body(Vec::new())?;
             Ok(client.request_text(request).await? == "ok")
@@ -355,7 +357,8 @@ impl ControlPlane {
         Ok(path)
     }
 
-    /// Freezes a component: an outage in which requests hang. When this returns, all its threads have stopped.
+    /// Freezes a component: an outage in which requests hang. When this returns, all its threads
+    /// have stopped.
     ///
     /// # Errors
     /// When it does not run.
@@ -378,9 +381,10 @@ impl ControlPlane {
         Ok(())
     }
 
-    /// Kills a component and waits until it is gone: an outage in which connections are refused. For an outage of more
-    /// than half a minute kill [`Component::ApiServer`], [`Component::ControllerManager`] and [`Component::Scheduler`]
-    /// together: the informers of a controller-manager that runs alone back off, and it then considers every node lost.
+    /// Kills a component and waits until it is gone: an outage in which connections are refused.
+    /// For an outage of more than half a minute kill [`Component::ApiServer`],
+    /// [`Component::ControllerManager`] and [`Component::Scheduler`] together: the informers of a
+    /// controller-manager that runs alone back off, and it then considers every node lost.
     ///
     /// # Errors
     /// When there is no such component.
@@ -399,8 +403,8 @@ impl ControlPlane {
         self.restart_all(&[component]).await
     }
 
-    /// Starts several components again, in the given order (each needs those before it), and waits until the API server
-    /// is ready.
+    /// Starts several components again, in the given order (each needs those before it), and waits
+    /// until the API server is ready.
     ///
     /// # Errors
     /// When one does not start.
@@ -409,7 +413,8 @@ impl ControlPlane {
             let running = self.running_mut(*component)?;
             running.process.restart().await?;
             running.killed = false;
-            // A controller-manager that starts earlier finds no roles yet, and exits because of that.
+            // A controller-manager that starts earlier finds no roles yet, and exits because of
+            // that.
             if *component == Component::ApiServer {
                 self.wait_ready().await?;
             }
@@ -437,7 +442,8 @@ impl ControlPlane {
         found.with_context(|| not_started(component))
     }
 
-    /// Ends everything. The API server is killed, because it would wait a minute for open watches; etcd ends last.
+    /// Ends everything. The API server is killed, because it would wait a minute for open watches;
+    /// etcd ends last.
     pub async fn stop(mut self) {
         while let Some(mut running) = self.running.pop() {
             running.process.kill().await;

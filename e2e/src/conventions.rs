@@ -1,12 +1,11 @@
 //! Conventions that every file of the repository must follow.
 
-#![allow(clippy::unwrap_used)]
-
 mod links;
 
 use std::path::{Path, PathBuf};
 
-/// Folders that exist on one machine only. Each name is written in two parts, because the test reads this file too.
+/// Folders that exist on one machine only. Each name is written in two parts, because the test
+/// reads this file too.
 const OF_A_MACHINE: [&str; 3] = [
     concat!("/ro", "ot/"),
     concat!("/wo", "rk/"),

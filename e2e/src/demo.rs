@@ -1,4 +1,5 @@
-//! The demo: one screen of text with a measured time in each line, and at the end each promise beside its measurement.
+//! The demo: one screen of text with a measured time in each line, and at the end each promise
+//! beside its measurement.
 
 use std::sync::Arc;
 use std::time::Instant;
@@ -41,7 +42,9 @@ impl Demo {
         let tools = self.test_cluster.plane.tools_folder();
         let tools = tools.map_or_else(|_| String::new(), |path| path.display().to_string());
         format!(
-            "Still running. In another terminal:\n  export KUBECONFIG={} PATH=\"{}:$PATH\"\n  kubectl get gossip,gcell,pods\n  curl -d hello http://{}/rooms/{KEY}\nCtrl-C here (or `kill {}`) stops and removes everything.",
+            "Still running. In another terminal:\n  export KUBECONFIG={} PATH=\"{}:$PATH\"\n  \
+             kubectl get gossip,gcell,pods\n  curl -d hello http://{}/rooms/{KEY}\nCtrl-C here (or \
+             `kill {}`) stops and removes everything.",
             self.test_cluster.plane.kubeconfig().display(),
             tools,
             self.router.address,
@@ -64,8 +67,8 @@ pub async fn run(run: Arc<RunFolder>) -> Result<Demo> {
     let origin = Origin::here();
     let mut report = Report::default();
     let result = run_steps(run, &mut report).await;
-    // Finished measurements are written even if the demo stopped early: otherwise the table of an earlier demo would
-    // remain there as if it were this one's.
+    // Finished measurements are written even if the demo stopped early: otherwise the table of an
+    // earlier demo would remain there as if it were this one's.
     let whole = f64::from(u8::from(result.is_ok()));
     report.exactly("the demo was run to its end", whole, "", 1.0);
     report.stamp(&origin, "make demo");
@@ -80,7 +83,8 @@ pub async fn run(run: Arc<RunFolder>) -> Result<Demo> {
         .partition(|row| row.unit == "s");
     if !slower.is_empty() {
         println!(
-            "{} times are longer than promised: is this machine busy, or slow? All else counts for the exit code.",
+            "{} times are longer than promised: is this machine busy, or slow? All else counts for \
+             the exit code.",
             slower.len()
         );
     }
@@ -122,7 +126,8 @@ async fn run_steps(
     Ok((test_cluster, nodes, router))
 }
 
-/// Starts a control plane, SlotMesh, nodes, and the workload, and waits until its pods own every slot.
+/// Starts a control plane, SlotMesh, nodes, and the workload, and waits until its pods own every
+/// slot.
 async fn set(run: Arc<RunFolder>, report: &mut Report) -> Result<(TestCluster, Nodes)> {
     let assets = Assets::ensure(|line| println!("{line}")).await?;
     let mut test_cluster = step(
@@ -342,8 +347,8 @@ async fn split_and_merge(test_cluster: &TestCluster, report: &mut Report) -> Res
     Ok(())
 }
 
-/// A node loses its power. What people do today is measured on the same death: keys divided among the ready endpoints of
-/// a Service, so that they wait until Kubernetes notices.
+/// A node loses its power. What people do today is measured on the same death: keys divided among
+/// the ready endpoints of a Service, so that they wait until Kubernetes notices.
 async fn node(
     test_cluster: &TestCluster,
     nodes: &Nodes,
@@ -396,7 +401,8 @@ async fn node(
     let client = test_cluster.plane.client();
     let theirs = rooms::by_ready_endpoints(client, &outage, died).await?;
     println!(
-        "{:>8.2} s  and it would answer again if keys were divided among the ready endpoints of a Service",
+        "{:>8.2} s  and it would answer again if keys were divided among the ready endpoints of a \
+         Service",
         theirs.as_secs_f64()
     );
     let case = "power cut of a node: its keys are answered again, ready endpoints";

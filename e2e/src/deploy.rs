@@ -1,5 +1,5 @@
-//! Writes what `make manifests` makes from the chart: `deploy/install.yaml`, the manifests that it renders by default, for
-//! users without Helm; and `deploy/monitoring/`.
+//! Writes what `make manifests` makes from the chart: `deploy/install.yaml`, the manifests that it
+//! renders by default, for users without Helm; and `deploy/monitoring/`.
 
 pub mod monitoring;
 
@@ -13,7 +13,8 @@ use crate::test_cluster::{CHART, OPERATOR_NAMESPACE, RELEASE};
 
 /// The folder.
 pub const DEPLOY: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../deploy");
-/// Arguments for Helm. The annotation that keeps the CRDs is for Helm only; with kubectl the user decides.
+/// Arguments for Helm. The annotation that keeps the CRDs is for Helm only; with kubectl the user
+/// decides.
 pub const HELM_ARGUMENTS: [&str; 8] = [
     "template",
     RELEASE,
@@ -60,7 +61,8 @@ pub fn install_yaml(rendered: &str) -> Result<String> {
     Ok(file)
 }
 
-/// Chart.yaml with the version of the application from Cargo.toml, the only place where a person sets it.
+/// Chart.yaml with the version of the application from Cargo.toml, the only place where a person
+/// sets it.
 fn versioned(chart: &str) -> String {
     let lines = chart.lines().map(|line| match line.split_once(' ') {
         Some(("appVersion:", _)) => {

@@ -1,4 +1,5 @@
-//! OCI images without a builder, a daemon or a registry: a program, and the files of the C library that it needs.
+//! OCI images without a builder, a daemon or a registry: a program, and the files of the C library
+//! that it needs.
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};
@@ -34,7 +35,8 @@ pub struct Image {
 }
 
 impl Image {
-    /// One of our images with the name that the chart uses: its programs, by name, and the libraries that they need.
+    /// One of our images with the name that the chart uses: its programs, by name, and the
+    /// libraries that they need.
     ///
     /// # Errors
     /// When a library is not found.
@@ -52,8 +54,8 @@ impl Image {
         })
     }
 
-    /// Writes it as an archive that `ctr images import`, `docker load`, `podman load` and skopeo accept; returns its
-    /// digest. The same files give the same bytes.
+    /// Writes it as an archive that `ctr images import`, `docker load`, `podman load` and skopeo
+    /// accept; returns its digest. The same files give the same bytes.
     ///
     /// # Errors
     /// When a file cannot be read, or the archive cannot be written.
@@ -78,8 +80,8 @@ impl Image {
         let mut described = descriptor("manifest.v1+json", &manifest);
         if let Some(described) = described.as_object_mut() {
             let names = json!({
-                // containerd and Docker read the whole name here; others read what the specification demands, which is
-                // the tag.
+                // containerd and Docker read the whole name here; others read what the
+                // specification demands, which is the tag.
                 "io.containerd.image.name": format!("docker.io/{}", self.reference),
                 "org.opencontainers.image.ref.name": self.tag(),
             });

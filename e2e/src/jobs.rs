@@ -1,4 +1,5 @@
-//! The example `examples/jobs` on process nodes: jobs that only one pod at a time may run, and their store.
+//! The example `examples/jobs` on process nodes: jobs that only one pod at a time may run, and
+//! their store.
 
 use std::fmt;
 use std::net::SocketAddr;
@@ -70,7 +71,8 @@ pub struct Jobs {
 }
 
 impl Jobs {
-    /// Applies the example with so many jobs, each of which is due so often a second, and waits until all of them run.
+    /// Applies the example with so many jobs, each of which is due so often a second, and waits
+    /// until all of them run.
     ///
     /// # Errors
     /// When the deadline passes.
@@ -95,7 +97,8 @@ impl Jobs {
             "the store is started in another way"
         );
         let more = format!(
-            "{store}            - {{name: JOBS, value: \"{jobs}\"}}\n            - {{name: RUNS_A_SECOND, value: \"{runs_a_second}\"}}\n"
+            "{store}            - {{name: JOBS, value: \"{jobs}\"}}\n            - {{name: \
+             RUNS_A_SECOND, value: \"{runs_a_second}\"}}\n"
         );
         let file = test_cluster.folder(NAME)?.join("jobs.yaml");
         std::fs::write(&file, manifest.replace(store, &more))?;
@@ -210,8 +213,8 @@ impl Jobs {
         .await
     }
 
-    /// Waits until another pod than that one runs a job; returns the seconds since `since`, a time since the machine's
-    /// start.
+    /// Waits until another pod than that one runs a job; returns the seconds since `since`, a time
+    /// since the machine's start.
     ///
     /// # Errors
     /// When the deadline passes.

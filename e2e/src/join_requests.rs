@@ -1,4 +1,5 @@
-//! Join requests made by hand: what an intruder may send to a cluster, and everything needed to build such a request.
+//! Join requests made by hand: what an intruder may send to a cluster, and everything needed to
+//! build such a request.
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
@@ -146,8 +147,8 @@ pub fn new_key() -> Result<Keypair> {
     Ok(Keypair::from_seed(seed))
 }
 
-/// A token that the API server issues to any client with the right to ask for one, bound to a pod (name, UID) or to
-/// nothing.
+/// A token that the API server issues to any client with the right to ask for one, bound to a pod
+/// (name, UID) or to nothing.
 ///
 /// # Errors
 /// When it is refused.

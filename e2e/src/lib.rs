@@ -1,7 +1,7 @@
-//! A real Kubernetes on one machine, without Docker and without a container runtime: etcd, kube-apiserver, controllers
-//! and scheduler as child processes ([`control_plane`]), and *process nodes* ([`node`]) that run the real binaries of
-//! pods as child processes. Where the machine allows it there are *real nodes* too ([`real_nodes`]), with kubelet,
-//! containerd and kube-proxy.
+//! A real Kubernetes on one machine, without Docker and without a container runtime: etcd,
+//! kube-apiserver, controllers and scheduler as child processes ([`control_plane`]), and *process
+//! nodes* ([`node`]) that run the real binaries of pods as child processes. Where the machine
+//! allows it there are *real nodes* too ([`real_nodes`]), with kubelet, containerd and kube-proxy.
 
 pub mod assets;
 pub mod bench;

@@ -1,5 +1,5 @@
-//! Look-ups that go on while a scenario runs: an application asks every agent many times a second for the owner of a
-//! key, and each answer is counted.
+//! Look-ups that go on while a scenario runs: an application asks every agent many times a second
+//! for the owner of a key, and each answer is counted.
 
 mod nodes;
 
@@ -84,8 +84,8 @@ impl LookUps {
         Self::begin(per_second, asked)
     }
 
-    /// Starts so many look-ups per second on each of these nodes. Each asks the agent that serves the node at that
-    /// moment, as the node-local Service would.
+    /// Starts so many look-ups per second on each of these nodes. Each asks the agent that serves
+    /// the node at that moment, as the node-local Service would.
     #[must_use]
     pub fn start_on(
         per_second: u32,
@@ -99,7 +99,8 @@ impl LookUps {
         Self::begin(per_second, asked)
     }
 
-    /// Starts so many look-ups per second from a pod on each node, through the address of the agents' Service.
+    /// Starts so many look-ups per second from a pod on each node, through the address of the
+    /// agents' Service.
     #[must_use]
     pub fn start_through(per_second: u32, service: SocketAddr, clients: &Clients) -> Self {
         let asked = clients.0.iter();
@@ -196,7 +197,8 @@ impl std::fmt::Display for Tally {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         write!(
             f,
-            "{} look-ups answered, {} not; the longest gap between two answers of one agent {:.2} s",
+            "{} look-ups answered, {} not; the longest gap between two answers of one agent {:.2} \
+             s",
             self.answers,
             self.errors,
             self.longest_gap.as_secs_f64()
@@ -266,8 +268,6 @@ async fn ask(mut asked: Asked, pause: Duration, mut orders: watch::Receiver<Orde
 
 #[cfg(test)]
 mod tests {
-    #![allow(clippy::unwrap_used)]
-
     use super::*;
     use crate::test_cluster::OwnerName;
 

@@ -31,7 +31,8 @@ Ctrl-C; what a crash leaves behind is cleaned at the next start, or by `slotmesh
   slotmesh-e2e up                 only the control plane: point kubectl at the KUBECONFIG it prints
   RUST_LOG=debug slotmesh-e2e up  the same, and say more";
 
-/// A real Kubernetes on this machine, without Docker: for the demo of SlotMesh, its tests, and to run.
+/// A real Kubernetes on this machine, without Docker: for the demo of SlotMesh, its tests, and to
+/// run.
 #[derive(Debug, Parser)]
 #[command(name = "slotmesh-e2e", version, after_help = HELP)]
 struct Arguments {
@@ -41,7 +42,8 @@ struct Arguments {
 
 #[derive(Debug, Subcommand)]
 enum What {
-    /// Runs the demo: pods own the slots, then a process, an agent and a node die; exit code 1 when a promise is broken.
+    /// Runs the demo: pods own the slots, then a process, an agent and a node die; exit code 1 when
+    /// a promise is broken.
     Demo {
         /// Leave everything running at the end, and print how to point kubectl at it.
         #[arg(long)]
@@ -52,14 +54,15 @@ enum What {
         #[command(subcommand)]
         what: Bench,
     },
-    /// Runs the example workload under Prometheus, calm and then with deaths, and draws the dashboards into docs/plots;
-    /// exit code 1 when an alert fires while all is calm.
+    /// Runs the example workload under Prometheus, calm and then with deaths, and draws the
+    /// dashboards into docs/plots; exit code 1 when an alert fires while all is calm.
     Dashboards {
         /// How long nothing happens at first.
         #[arg(long, default_value_t = 0)]
         calm_minutes: u32,
     },
-    /// Injects random faults into real nodes under three workloads; exit code 1 when a promise is broken.
+    /// Injects random faults into real nodes under three workloads; exit code 1 when a promise is
+    /// broken.
     Chaos(chaos::Options),
     /// The application that `chaos` runs in pods.
     #[command(hide = true)]

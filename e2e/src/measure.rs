@@ -1,9 +1,10 @@
 //! Makes agents fail, and measures when each survivor knew of it.
 //!
-//! A survivor knows of a death from the earlier of two moments: when it reaches its own verdict, or when it applies a
-//! map that no longer lists the dead member. Some survivors usually know from the map only. The operator needs no more
-//! evidence than a member does, so its map can arrive before a survivor's own evidence is complete. The map then makes
-//! the remaining evidence void, so such a survivor never reaches a verdict.
+//! A survivor knows of a death from the earlier of two moments: when it reaches its own verdict, or
+//! when it applies a map that no longer lists the dead member. Some survivors usually know from the
+//! map only. The operator needs no more evidence than a member does, so its map can arrive before a
+//! survivor's own evidence is complete. The map then makes the remaining evidence void, so such a
+//! survivor never reaches a verdict.
 
 use std::fmt;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
@@ -61,7 +62,8 @@ impl fmt::Display for Measured {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(
             f,
-            "verdict on the last survivor after {:.2} s{}, new map {:.2} s later, {} slots moved, {} is the minimum",
+            "verdict on the last survivor after {:.2} s{}, new map {:.2} s later, {} slots moved, \
+             {} is the minimum",
             self.spread.verdict,
             self.spread.told(),
             self.spread.epoch_after,
@@ -160,8 +162,8 @@ impl fmt::Display for Knew {
     }
 }
 
-/// Makes several agents fail at once, and measures how the news spreads among the survivors, until each has the map
-/// without the dead.
+/// Makes several agents fail at once, and measures how the news spreads among the survivors, until
+/// each has the map without the dead.
 ///
 /// # Errors
 /// When a survivor never gets a map without the dead.
@@ -284,7 +286,8 @@ async fn learned(survivor: &Agent, victims: &[Agent], since: f64) -> Result<Lear
     });
     waited.await.with_context(|| {
         format!(
-            "the death was never known everywhere; next: the logs of {} and of the operators, lines with `verdict` and `map applied`",
+            "the death was never known everywhere; next: the logs of {} and of the operators, \
+             lines with `verdict` and `map applied`",
             survivor.name
         )
     })
@@ -319,8 +322,8 @@ async fn bring_back(nodes: &Nodes, agent: &Agent) -> Result<()> {
     Ok(())
 }
 
-/// When the last of these agents reached a verdict after `since`, in Unix seconds. Only for failures that no operator
-/// notices: see the head of this file.
+/// When the last of these agents reached a verdict after `since`, in Unix seconds. Only for
+/// failures that no operator notices: see the head of this file.
 ///
 /// # Errors
 /// When one does not reach a verdict.
@@ -379,9 +382,11 @@ fn slowest(moments: &[f64]) -> f64 {
     moments.iter().copied().fold(0.0, f64::max)
 }
 
-/// The moves and their minimum according to the operator: the sum of all events of a cluster about later epochs.
+/// The moves and their minimum according to the operator: the sum of all events of a cluster about
+/// later epochs.
 async fn told_since(test_cluster: &TestCluster, cluster: &str, epoch: i64) -> Result<(u64, u64)> {
-    let path = "jsonpath={range .items[?(@.reason==\"SlotsFailedOver\")]}{.involvedObject.name}{\" \"}{.message}{\"\\n\"}{end}";
+    let path = "jsonpath={range .items[?(@.reason==\"SlotsFailedOver\")]}{.involvedObject.name}{\" \
+                \"}{.message}{\"\\n\"}{end}";
     wait::until("an event that tells the moves", DEADLINE, async || {
         let text = test_cluster
             .plane
@@ -412,9 +417,9 @@ fn parse_moves(line: &str) -> Option<(i64, u64, u64)> {
     Some((epoch, numbers.next()?, numbers.next()?))
 }
 
-/// Brings an agent back. Returns when every agent has a newer map, the agent is a member in it, and every agent hears
-/// the peers that it observes: a failure before that would take longer to find, which is expected and not worth
-/// measuring.
+/// Brings an agent back. Returns when every agent has a newer map, the agent is a member in it, and
+/// every agent hears the peers that it observes: a failure before that would take longer to find,
+/// which is expected and not worth measuring.
 ///
 /// # Errors
 /// When it does not come back.

@@ -1,5 +1,6 @@
-//! A real Prometheus beside a test cluster. It finds and scrapes the pods as `deploy/monitoring/scrape.yaml` says,
-//! evaluates the alerts of `deploy/monitoring/rules.yaml`, and answers the queries of the dashboards.
+//! A real Prometheus beside a test cluster. It finds and scrapes the pods as
+//! `deploy/monitoring/scrape.yaml` says, evaluates the alerts of `deploy/monitoring/rules.yaml`,
+//! and answers the queries of the dashboards.
 
 pub mod dashboards;
 mod discovery;

@@ -1,10 +1,11 @@
 //! Networks that nodes live in, in two forms.
 //!
-//! * *Loopback*: nodes and pods have addresses of 127.0.0.0/8. Needs nothing, but a dead port answers at
-//!   once, and nothing can be cut.
-//! * *Namespaces*: the harness moves into a network namespace of its own before it starts anything, and
-//!   each node gets another. A namespace without a name ends with the last process in it: nothing on
-//!   the machine is touched, two runs cannot meet, and even a harness that is killed leaves nothing.
+//! * *Loopback*: nodes and pods have addresses of 127.0.0.0/8. Needs nothing, but a dead port
+//!   answers at once, and nothing can be cut.
+//! * *Namespaces*: the harness moves into a network namespace of its own before it starts anything,
+//!   and each node gets another. A namespace without a name ends with the last process in it:
+//!   nothing on the machine is touched, two runs cannot meet, and even a harness that is killed
+//!   leaves nothing.
 //!
 //! ```text
 //!   the harness: 127.0.0.1 API server         the router              a node: its pods 10.G.N.2 ...
@@ -12,9 +13,9 @@
 //!                                             forwards, or drops
 //! ```
 //!
-//! The router drops with rules of routing (`ip rule ... blackhole`), which every kernel has that can
-//! route by policy: no packet filter is needed, nobody gets an error, and directions are apart. Only loss
-//! by chance needs `iptables`.
+//! The router drops with rules of routing (`ip rule ... blackhole`), which every kernel has that
+//! can route by policy: no packet filter is needed, nobody gets an error, and directions are apart.
+//! Only loss by chance needs `iptables`.
 
 mod fabric;
 mod loss;
@@ -32,7 +33,8 @@ pub use fabric::{Fabric, OPERATORS, ROUTING_NODE, UPLINK_HARNESS};
 pub use loss::{Forwarded, can_lose};
 pub use namespace::Namespace;
 
-/// With this argument a program that calls [`crate::process::launch_if_asked`] tries one way into a namespace.
+/// With this argument a program that calls [`crate::process::launch_if_asked`] tries one way into a
+/// namespace.
 pub(crate) const TRIAL: &str = "network-trial";
 /// What a user can do when no way works.
 const ADVICE: &str = "run as root, or allow user namespaces (Ubuntu: sysctl \
@@ -95,8 +97,8 @@ impl Way {
     }
 }
 
-/// Moves this process into a network namespace of its own, if the machine allows that. Call it while the process has
-/// one thread, and after everything that needs the machine's own network.
+/// Moves this process into a network namespace of its own, if the machine allows that. Call it
+/// while the process has one thread, and after everything that needs the machine's own network.
 #[must_use]
 pub fn enter() -> Form {
     let mut complaints = Vec::new();

@@ -5,8 +5,9 @@
 //!                                        verbs (kill, hold, freeze) ──┘
 //! ```
 //!
-//! A node acts with its own certificate (Node authorizer, NodeRestriction). Process nodes have no isolation,
-//! images or CNI. If a pod needs a feature that they do not have, they refuse it, and its status says why.
+//! A node acts with its own certificate (Node authorizer, NodeRestriction). Process nodes have no
+//! isolation, images or CNI. If a pod needs a feature that they do not have, they refuse it, and
+//! its status says why.
 
 mod gate;
 mod logs;
@@ -290,8 +291,8 @@ impl Host {
         self.namespace.as_ref().map(Namespace::path)
     }
 
-    /// A free address for a pod. The node tests it first, because a process that a crashed run left behind may still
-    /// use it.
+    /// A free address for a pod. The node tests it first, because a process that a crashed run left
+    /// behind may still use it.
     pub(crate) fn address_of(&self, uid: &str) -> Result<IpAddr> {
         let mut addresses = lock(&self.addresses);
         if let Some(address) = addresses.get(uid) {
@@ -362,8 +363,8 @@ async fn follow(
     let Some(uid) = pod.uid() else { return };
     let key = (pod.namespace().unwrap_or_default(), pod.name_any());
     if gone {
-        // The UID is forgotten only now, because a late event must not start the pod again. Its address is free when its
-        // process has ended.
+        // The UID is forgotten only now, because a late event must not start the pod again. Its
+        // address is free when its process has ended.
         if running.remove(&uid).is_none() {
             host.forget(&uid);
         }

@@ -78,7 +78,8 @@ impl Platform {
         run(strip.arg("-o").arg(to).arg(program)).map(drop)
     }
 
-    /// The loader and the shared libraries that a program needs, each by the place where the loader looks.
+    /// The loader and the shared libraries that a program needs, each by the place where the loader
+    /// looks.
     pub(crate) fn libraries(&self, program: &Path) -> Result<BTreeMap<String, PathBuf>> {
         let mut found = BTreeMap::new();
         let mut left = vec![program.to_owned()];

@@ -1,8 +1,8 @@
 //! Child processes that cannot outlive this one.
 //!
-//! Children start through a launcher (`slotmesh-e2e child`). It asks the kernel for a SIGKILL when its parent dies,
-//! enters a network namespace if it has to, and then becomes the real program. The kernel watches the *thread* that
-//! started the child, so the harness runs on one thread.
+//! Children start through a launcher (`slotmesh-e2e child`). It asks the kernel for a SIGKILL when
+//! its parent dies, enters a network namespace if it has to, and then becomes the real program. The
+//! kernel watches the *thread* that started the child, so the harness runs on one thread.
 
 use std::ffi::{OsStr, OsString};
 use std::fs::File;
@@ -55,7 +55,8 @@ pub struct Process {
 impl Drop for Process {
     fn drop(&mut self) {
         if self.is_container {
-            // The number of a group stays taken while it has a process, even after its leader has ended.
+            // The number of a group stays taken while it has a process, even after its leader has
+            // ended.
             let _ = killpg(self.pid, Signal::SIGKILL);
         }
     }
@@ -70,7 +71,8 @@ impl Process {
         Self::start_as(program, run, false)
     }
 
-    /// Starts the first process of a container. What it forks is frozen and killed with it, and ends when this is dropped.
+    /// Starts the first process of a container. What it forks is frozen and killed with it, and
+    /// ends when this is dropped.
     ///
     /// # Errors
     /// When it cannot be started.
@@ -123,7 +125,8 @@ impl Process {
 
     /// Sends a signal, unless the process has ended.
     pub fn signal(&self, signal: Signal) {
-        // The id is None once we have waited for the process: another process may have its number by now.
+        // The id is None once we have waited for the process: another process may have its number
+        // by now.
         if self.child.id().is_some() {
             // A runtime asks only the first process to terminate.
             let _ = match self.is_container && signal != Signal::SIGTERM {
@@ -141,7 +144,8 @@ impl Process {
         let tasks = format!("/proc/{}/task", self.pid);
         for task in std::fs::read_dir(&tasks).with_context(|| format!("cannot read {tasks}"))? {
             let stat = std::fs::read_to_string(task?.path().join("stat")).unwrap_or_default();
-            // `number (name) state ...`; the name may contain anything. A thread that has ended does not count.
+            // `number (name) state ...`; the name may contain anything. A thread that has ended
+            // does not count.
             let state = stat
                 .rsplit(')')
                 .next()
@@ -212,8 +216,8 @@ pub fn exit_code(status: ExitStatus) -> i32 {
         .unwrap_or_else(|| 128 + status.signal().unwrap_or(0))
 }
 
-/// Returns None when Ctrl-C or SIGTERM comes before the work is done: the work is then dropped, and everything that it
-/// has started ends with it.
+/// Returns None when Ctrl-C or SIGTERM comes before the work is done: the work is then dropped, and
+/// everything that it has started ends with it.
 ///
 /// # Errors
 /// Those of the work, and when signals cannot be waited for.
@@ -227,9 +231,9 @@ pub async fn until_signal<T>(work: impl Future<Output = Result<T>>) -> Result<Op
     }
 }
 
-/// Call this first in every `main` that starts children. Depending on the arguments, the process becomes the launcher
-/// (`child PARENT NAMESPACE BINARY ARGUMENT...`) or a process of a real node, or it tries which networks the machine
-/// allows.
+/// Call this first in every `main` that starts children. Depending on the arguments, the process
+/// becomes the launcher (`child PARENT NAMESPACE BINARY ARGUMENT...`) or a process of a real node,
+/// or it tries which networks the machine allows.
 ///
 /// # Errors
 /// When the program cannot be started.

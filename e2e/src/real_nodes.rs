@@ -1,5 +1,6 @@
-//! Real nodes, several on one machine: each with a kubelet, containerd, CNI and kube-proxy of its own. They
-//! show what process nodes cannot: images, Services, restarts by a kubelet, and power cuts.
+//! Real nodes, several on one machine: each with a kubelet, containerd, CNI and kube-proxy of its
+//! own. They show what process nodes cannot: images, Services, restarts by a kubelet, and power
+//! cuts.
 //!
 //! ```text
 //!   harness, API server ── router, drops ──┬── worker-1: network, PID and mount namespace, cgroup
@@ -7,9 +8,10 @@
 //!                                          └── worker-2: the same with 10.G.2
 //! ```
 //!
-//! Everything runs in network namespaces of the harness, and ends with it, however it ends. Each node has its own
-//! `/var` (its disk) and `/run` (its memory). When a node changes kernel settings, it writes to files of its own.
-//! Nodes share one kernel and one clock, and nothing enforces NetworkPolicies.
+//! Everything runs in network namespaces of the harness, and ends with it, however it ends. Each
+//! node has its own `/var` (its disk) and `/run` (its memory). When a node changes kernel settings,
+//! it writes to files of its own. Nodes share one kernel and one clock, and nothing enforces
+//! NetworkPolicies.
 
 pub(crate) mod boot;
 pub(crate) mod cgroups;
@@ -128,7 +130,8 @@ impl RealNodes {
                 let mut conditions = conditions.into_iter().flatten();
                 let ready = conditions.find(|it| it.type_ == "Ready").context("new")?;
                 ensure!(ready.status == "True", ready.message.unwrap_or_default());
-                // This taint disappears once the node controller hears from the kubelet of a node that was off.
+                // This taint disappears once the node controller hears from the kubelet of a node
+                // that was off.
                 let taints = node.spec.and_then(|spec| spec.taints).unwrap_or_default();
                 Ok(taints.is_empty().then_some(()))
             })
@@ -138,7 +141,8 @@ impl RealNodes {
         Ok(())
     }
 
-    /// Cuts the power of a node: its processes end without a message to anybody, and its disk stays.
+    /// Cuts the power of a node: its processes end without a message to anybody, and its disk
+    /// stays.
     ///
     /// # Errors
     /// When there is no such node.
@@ -224,7 +228,8 @@ impl RealNodes {
     }
 }
 
-/// Signals the processes of a container by its `containerID`, which needs no API server. Returns whether any ran.
+/// Signals the processes of a container by its `containerID`, which needs no API server. Returns
+/// whether any ran.
 pub(crate) fn signal_container(container: &str, signal: Signal) -> bool {
     let id = container.rsplit('/').next().filter(|id| !id.is_empty());
     let processes = id.into_iter().flat_map(cgroups::processes_of);

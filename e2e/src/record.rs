@@ -1,5 +1,6 @@
-//! The owners of slots according to the recorded maps, and the smallest number of slots that had to move between two of
-//! them. The tests compute this from the `GossipCell`s alone, and do not use the operator's own plan and events.
+//! The owners of slots according to the recorded maps, and the smallest number of slots that had to
+//! move between two of them. The tests compute this from the `GossipCell`s alone, and do not use
+//! the operator's own plan and events.
 
 mod history;
 
@@ -10,7 +11,7 @@ use anyhow::{Context, Result, ensure};
 use kube::Api;
 use kube::api::ListParams;
 use slotmesh_api::{GossipCell, names};
-use slotmesh_mesh::owners::STAND_IN_TOKENS;
+use slotmesh_mesh::owners::PROVISIONAL_TOKENS;
 use slotmesh_mesh::slot::Slot;
 use slotmesh_planner::in_force::in_force;
 
@@ -99,7 +100,8 @@ impl Record {
         Ok(record)
     }
 
-    /// Waits until each of these agents is a member and has its cell's recorded map in force; returns the record.
+    /// Waits until each of these agents is a member and has its cell's recorded map in force;
+    /// returns the record.
     ///
     /// # Errors
     /// When the deadline passes, with what is missing.
@@ -200,8 +202,8 @@ impl Record {
         self.members.contains_key(uid)
     }
 
-    /// UIDs of members in an older record that were removed since. This includes members that have come back, because
-    /// they have a new incarnation.
+    /// UIDs of members in an older record that were removed since. This includes members that have
+    /// come back, because they have a new incarnation.
     #[must_use]
     pub fn removed_since<'a>(&self, before: &'a Self) -> Vec<&'a str> {
         let listed = before.members.iter();
@@ -247,11 +249,11 @@ impl Record {
         *self.tokens.get(usize::from(slot.number()))?
     }
 
-    /// Number of changes since an older record, if these are few. After a death that waited for the operator, the next epoch
-    /// leaves room for the tokens of stand-ins.
+    /// Number of changes since an older record, if these are few. After a death that waited for the
+    /// operator, the next epoch leaves room for the tokens of stand-ins.
     #[must_use]
     pub fn changes_since(&self, before: i64) -> i64 {
-        (self.epoch - before) % i64::try_from(STAND_IN_TOKENS).unwrap_or(i64::MAX)
+        (self.epoch - before) % i64::try_from(PROVISIONAL_TOKENS).unwrap_or(i64::MAX)
     }
 
     /// The new places of slots that changed their owner since an older record.
@@ -270,8 +272,8 @@ impl Record {
         rehomed
     }
 
-    /// The fewest moves from an older record: slots whose old owner is gone (or that had none) must move, and so must
-    /// all slots that a remaining owner had above its quota.
+    /// The fewest moves from an older record: slots whose old owner is gone (or that had none) must
+    /// move, and so must all slots that a remaining owner had above its quota.
     fn fewest_moves_from(&self, before: &Self) -> u64 {
         let mut held: BTreeMap<&str, u64> = BTreeMap::new();
         let mut ownerless = 0;
@@ -291,8 +293,8 @@ impl Record {
         ownerless + quotas.iter().map(surplus).sum::<u64>()
     }
 
-    /// Each owner's quota by capacity, rounded by largest remainder. Among equal remainders the extra slot goes to the
-    /// owner where it saves a move: no other choice needs fewer moves.
+    /// Each owner's quota by capacity, rounded by largest remainder. Among equal remainders the
+    /// extra slot goes to the owner where it saves a move: no other choice needs fewer moves.
     fn quotas(&self, held: &BTreeMap<&str, u64>) -> BTreeMap<&str, u64> {
         let total: u64 = self.capacities.values().sum();
         let mut quotas = BTreeMap::new();
@@ -337,8 +339,6 @@ fn slots(text: &str) -> Result<Vec<usize>> {
 
 #[cfg(test)]
 mod tests {
-    #![allow(clippy::unwrap_used)]
-
     use super::*;
 
     fn record(owners: &[(&str, u64, &str)]) -> Record {
@@ -369,8 +369,8 @@ mod tests {
     #[test]
     fn a_third_owner_takes_its_share_and_no_more() {
         let before = record(&[("a", 1, "0-8191"), ("b", 1, "8192-16383")]);
-        // Each of the three gets 5461 and a third: one of them gets one slot more, and it saves a move if that is the
-        // owner that had one more before.
+        // Each of the three gets 5461 and a third: one of them gets one slot more, and it saves a
+        // move if that is the owner that had one more before.
         let well = record(&[
             ("a", 1, "0-5461"),
             ("b", 1, "8192-13652"),

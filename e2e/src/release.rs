@@ -1,4 +1,5 @@
-//! Everything that belongs to a release, in one folder: the programs, their images, the chart, and checksums.
+//! Everything that belongs to a release, in one folder: the programs, their images, the chart, and
+//! checksums.
 
 use std::fs;
 use std::path::PathBuf;
@@ -25,7 +26,8 @@ pub fn images() -> Result<()> {
     folder.add_platform(Platform::here()?)
 }
 
-/// Builds everything for each platform that this machine has the tools for, and names the other platforms.
+/// Builds everything for each platform that this machine has the tools for, and names the other
+/// platforms.
 ///
 /// # Errors
 /// When something cannot be built for this machine itself.
@@ -133,7 +135,8 @@ fn compile(platform: &Platform) -> Result<PathBuf> {
     }
     let mut place = folder;
     if platform.is_here() {
-        // Only for its features: with others than those of `make build`, Cargo would compile half of it once more.
+        // Only for its features: with others than those of `make build`, Cargo would compile half
+        // of it once more.
         cargo.args(["-p", "slotmesh-e2e"]);
     } else {
         let target = platform.target;

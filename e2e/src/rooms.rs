@@ -1,4 +1,5 @@
-//! The example workload `examples/rooms` on process nodes: applied as its README says, and asked as its clients do.
+//! The example workload `examples/rooms` on process nodes: applied as its README says, and asked as
+//! its clients do.
 
 mod load;
 mod outage;
@@ -82,7 +83,8 @@ pub async fn apply(test_cluster: &TestCluster, members: i32) -> Result<()> {
     serving(test_cluster, members).await
 }
 
-/// Waits until the cluster is Ready with that many members, and each pod of the Deployment holds its share.
+/// Waits until the cluster is Ready with that many members, and each pod of the Deployment holds
+/// its share.
 ///
 /// # Errors
 /// When the deadline passes.
@@ -165,8 +167,8 @@ pub async fn owner_of(test_cluster: &TestCluster, agent: &Agent, key: &str) -> R
     Ok(pod)
 }
 
-/// Waits until each agent names another owner of a key than the one that died; returns what they say, and the seconds
-/// since `died`.
+/// Waits until each agent names another owner of a key than the one that died; returns what they
+/// say, and the seconds since `died`.
 ///
 /// # Errors
 /// When the deadline passes.

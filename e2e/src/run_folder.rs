@@ -1,5 +1,5 @@
-//! The folder of one run: logs, keys, data, and a list of what the run started. It is removed at the
-//! end; what a crashed run left behind is found by the next one, named, and cleaned.
+//! The folder of one run: logs, keys, data, and a list of what the run started. It is removed at
+//! the end; what a crashed run left behind is found by the next one, named, and cleaned.
 //!
 //! ```text
 //!   <cache>/slotmesh/runs/<pid>-<start time>/  machine    boot, PID namespace and machine of the owner
@@ -8,8 +8,9 @@
 //!                                              logs/ ...
 //! ```
 //!
-//! A process is known by its number *and* its start time, within one boot: numbers are used again. And
-//! a home may be shared by machines: what another one runs looks here like a process that is gone.
+//! A process is known by its number *and* its start time, within one boot: numbers are used again.
+//! And a home may be shared by machines: what another one runs looks here like a process that is
+//! gone.
 
 mod leftovers;
 mod networks;
@@ -28,8 +29,8 @@ pub use resource::Resource;
 /// Number of folders with logs of failed runs that are kept; older ones are removed.
 const LOGS_KEPT: usize = 5;
 
-/// The folder of a run. Dropping it ends what the run started and removes the folder; if the program panics, the logs
-/// are kept.
+/// The folder of a run. Dropping it ends what the run started and removes the folder; if the
+/// program panics, the logs are kept.
 #[derive(Debug)]
 pub struct RunFolder {
     path: PathBuf,
@@ -81,15 +82,15 @@ impl RunFolder {
         self.path.join("logs").join(format!("{name}.log"))
     }
 
-    /// Start of the names of this run's resources; two runs never have the same one. It has at most 9 characters, so
-    /// that names of network interfaces have room for more.
+    /// Start of the names of this run's resources; two runs never have the same one. It has at most
+    /// 9 characters, so that names of network interfaces have room for more.
     #[must_use]
     pub fn tag(&self) -> String {
         resource::tag_of(&self.path)
     }
 
-    /// Lists something that outlives processes. Call this *before* making it, so that it is removed at the end or after
-    /// a crash.
+    /// Lists something that outlives processes. Call this *before* making it, so that it is removed
+    /// at the end or after a crash.
     ///
     /// # Errors
     /// When its name does not begin with [`RunFolder::tag`], or the list cannot be written.
@@ -121,8 +122,8 @@ impl RunFolder {
         self.path.join("children")
     }
 
-    /// Keeps the logs of a failed run and prints where. If that fails too, it only prints the error, because the
-    /// failure of the run itself matters more.
+    /// Keeps the logs of a failed run and prints where. If that fails too, it only prints the
+    /// error, because the failure of the run itself matters more.
     pub fn keep_and_name_logs(&self) {
         match self.keep_logs() {
             Ok(kept) => eprintln!("logs: {}", kept.display()),
@@ -156,7 +157,8 @@ impl RunFolder {
             .map(|name| folder.join(name))
             .filter(|path| !path.exists());
         let kept = free.next().context("no name is left")?;
-        // The folder is beside the runs and not in a temporary folder, because a rename cannot cross file systems.
+        // The folder is beside the runs and not in a temporary folder, because a rename cannot
+        // cross file systems.
         fs::rename(self.path.join("logs"), &kept)
             .with_context(|| format!("cannot move the logs to {}", kept.display()))?;
         Ok(kept)
@@ -165,8 +167,8 @@ impl RunFolder {
 
 impl Drop for RunFolder {
     fn drop(&mut self) {
-        // The owners of all children have killed them by now, but may not have waited for their end: a child must not
-        // create a file while the folder is removed.
+        // The owners of all children have killed them by now, but may not have waited for their
+        // end: a child must not create a file while the folder is removed.
         leftovers::end_children(&self.path);
         resource::remove_all(&self.path);
         // After a panic nobody has kept the logs yet, and the panic message may refer to them.

@@ -19,7 +19,8 @@ pub fn skip(what: &str, why: &str) -> Result<()> {
     Ok(())
 }
 
-/// Whether a program could not be started because it is not installed. One that ran and failed is never a reason to skip.
+/// Whether a program could not be started because it is not installed. One that ran and failed is
+/// never a reason to skip.
 #[must_use]
 pub fn is_not_installed(error: &anyhow::Error) -> bool {
     let error = error.downcast_ref::<std::io::Error>();

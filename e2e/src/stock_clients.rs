@@ -1,7 +1,8 @@
-//! Cluster clients as their users have them (`e2e/clients/`). Each writes one key again and again, so that a scenario can
-//! say for how long users cannot write when a server is lost.
+//! Cluster clients as their users have them (`e2e/clients/`). Each writes one key again and again,
+//! so that a scenario can say for how long users cannot write when a server is lost.
 //!
-//! Preparing one downloads its packages. So do that before the harness enters a network of its own; starting needs none.
+//! Preparing one downloads its packages. So do that before the harness enters a network of its own;
+//! starting needs none.
 
 mod together;
 
@@ -91,7 +92,8 @@ pub const ALL: [StockClient; 6] = [
         build: "command -v redis-cli || command -v valkey-cli || { \
             apt-get -q download redis-tools libjemalloc2 liblzf1 \
             && for package in *.deb; do dpkg-deb -x $package . || exit; done; }",
-        start: "env PATH=\"$PATH:$PWD/usr/bin\" LD_LIBRARY_PATH=\"$(echo \"$PWD\"/usr/lib/*)\" sh client.sh",
+        start: "env PATH=\"$PATH:$PWD/usr/bin\" LD_LIBRARY_PATH=\"$(echo \"$PWD\"/usr/lib/*)\" sh \
+                client.sh",
     },
 ];
 
@@ -131,7 +133,8 @@ impl StockClient {
             .with_context(|| format!("cannot move {} into its place", part.display()))
     }
 
-    /// Starts it with seeds (`IP:PORT,IP:PORT`) and the key that it writes; in that network namespace, if there is one.
+    /// Starts it with seeds (`IP:PORT,IP:PORT`) and the key that it writes; in that network
+    /// namespace, if there is one.
     ///
     /// # Errors
     /// When it is not prepared, or cannot be started.
@@ -271,9 +274,10 @@ impl Writer {
 
     /// For how long it could not write after a server was lost; None as long as it cannot.
     ///
-    /// What counts is the first success of a try that *began* after `since`: the try before that may have been answered
-    /// just before the loss. So take the time when the server is surely gone, and not before you end it: otherwise it may
-    /// answer another try itself. The figure contains the client's own pause, 10 ms.
+    /// What counts is the first success of a try that *began* after `since`: the try before that
+    /// may have been answered just before the loss. So take the time when the server is surely
+    /// gone, and not before you end it: otherwise it may answer another try itself. The figure
+    /// contains the client's own pause, 10 ms.
     #[must_use]
     pub fn until_written_again(&self, since: Instant) -> Option<Outage> {
         outage(&self.tries(), since)
@@ -335,8 +339,6 @@ fn read(line: &str, at: Instant) -> Option<Tried> {
 
 #[cfg(test)]
 mod tests {
-    #![allow(clippy::unwrap_used)]
-
     use super::*;
 
     /// Tries that ended so many milliseconds after the loss; "" is a success.

@@ -1,5 +1,5 @@
-//! The test cluster of every scenario: a control plane, nodes for operators, SlotMesh installed by helm, and the
-//! agents' nodes.
+//! The test cluster of every scenario: a control plane, nodes for operators, SlotMesh installed by
+//! helm, and the agents' nodes.
 
 mod cells;
 mod endpoints;
@@ -77,8 +77,8 @@ impl TestCluster {
         Self::create(assets, run, options, &form, OPERATOR_NODES).await
     }
 
-    /// Starts the control plane and the operators' nodes. In a network of our own, nodes can be added on
-    /// loopback and [apart](TestCluster::add_isolated_nodes): the operators reach both.
+    /// Starts the control plane and the operators' nodes. In a network of our own, nodes can be
+    /// added on loopback and [apart](TestCluster::add_isolated_nodes): the operators reach both.
     ///
     /// # Errors
     /// When something does not start.
@@ -86,8 +86,8 @@ impl TestCluster {
         Self::create(assets, run, Options::default(), form, OPERATOR_NODES).await
     }
 
-    /// Starts a control plane in a network of our own, without any node, for [`crate::real_nodes`], whose kubelets
-    /// connect to it there.
+    /// Starts a control plane in a network of our own, without any node, for [`crate::real_nodes`],
+    /// whose kubelets connect to it there.
     ///
     /// # Errors
     /// When something does not start.
@@ -143,8 +143,8 @@ impl TestCluster {
         self.release(&new, CHART).await
     }
 
-    /// Runs `helm install` or `upgrade` with flags for a chart, with operators on their own nodes, and waits until helm
-    /// reports success.
+    /// Runs `helm install` or `upgrade` with flags for a chart, with operators on their own nodes,
+    /// and waits until helm reports success.
     ///
     /// # Errors
     /// With helm's message.
@@ -163,7 +163,8 @@ impl TestCluster {
         self.plane.helm(&arguments).await.map(drop)
     }
 
-    /// Adds the toleration that operators need for their nodes when they were installed without helm, as a user would.
+    /// Adds the toleration that operators need for their nodes when they were installed without
+    /// helm, as a user would.
     ///
     /// # Errors
     /// With kubectl's message.
@@ -229,7 +230,8 @@ impl TestCluster {
         self.add_nodes_at(prefix, count, Place::Loopback).await
     }
 
-    /// Adds a group of nodes, each in a network namespace of its own: they can be silenced and cut off.
+    /// Adds a group of nodes, each in a network namespace of its own: they can be silenced and cut
+    /// off.
     ///
     /// # Errors
     /// When this machine does not allow that, or a node is refused.
@@ -351,7 +353,8 @@ impl TestCluster {
             .collect())
     }
 
-    /// Starts an agent outside of any pod, with this environment; [`TestCluster::log`] returns its output.
+    /// Starts an agent outside of any pod, with this environment; [`TestCluster::log`] returns its
+    /// output.
     ///
     /// # Errors
     /// When it cannot be started.

@@ -34,7 +34,8 @@ const DEADLINE: Duration = Duration::from_secs(120);
 const LOOK: Duration = Duration::from_millis(500);
 const PAUSE: Duration = Duration::from_millis(10);
 
-/// Gets the servers as images for process nodes, if they are not there yet. This needs the machine's network.
+/// Gets the servers as images for process nodes, if they are not there yet. This needs the
+/// machine's network.
 ///
 /// # Errors
 /// When one cannot be had.
@@ -66,13 +67,14 @@ pub async fn prepare() -> Result<()> {
     )
 }
 
-/// Writes the programs of an image. All pods of a process node share its addresses and files, so the scripts name those of
-/// the pod.
+/// Writes the programs of an image. All pods of a process node share its addresses and files, so
+/// the scripts name those of the pod.
 fn image(name: &str, server: &str, cli: &str) -> Result<()> {
     let folder = images_folder()?.join(name.replace(['/', ':'], "-"));
     std::fs::create_dir_all(&folder)?;
     let server = format!(
-        "#!/bin/sh\nexec {server} \"$@\" --bind \"$PROCESS_NODE_IP\" --bind-source-addr \"$PROCESS_NODE_IP\" --dir \"$PROCESS_NODE_FOLDER\"\n"
+        "#!/bin/sh\nexec {server} \"$@\" --bind \"$PROCESS_NODE_IP\" --bind-source-addr \
+         \"$PROCESS_NODE_IP\" --dir \"$PROCESS_NODE_FOLDER\"\n"
     );
     programs::write_script(&folder.join("valkey-server"), &server)?;
     let cli = format!("#!/bin/sh\nexec {cli} -h \"$PROCESS_NODE_IP\" \"$@\"\n");

@@ -6,7 +6,8 @@ use anyhow::{Result, bail};
 
 /// Pause between two checks.
 const PAUSE: Duration = Duration::from_millis(50);
-/// After this time a waiting program prints what it waits for, and repeats that each time the same time has passed.
+/// After this time a waiting program prints what it waits for, and repeats that each time the same
+/// time has passed.
 const TELL: Duration = Duration::from_secs(15);
 
 /// Calls `look` until it returns something; the error names `what`.

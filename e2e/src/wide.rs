@@ -1,4 +1,5 @@
-//! A workload on enough nodes for two cells, for process nodes and real ones. Its pods only own slots.
+//! A workload on enough nodes for two cells, for process nodes and real ones. Its pods only own
+//! slots.
 
 use std::time::Duration;
 
@@ -21,7 +22,8 @@ const LABEL: &str = "app=wide";
 const PORT: u16 = 8080;
 const DEADLINE: Duration = Duration::from_secs(180);
 
-/// The workload on a test cluster. Each method fails when kubectl does, or when its wait passes the deadline.
+/// The workload on a test cluster. Each method fails when kubectl does, or when its wait passes the
+/// deadline.
 #[derive(Clone, Copy, Debug)]
 pub struct Wide<'a>(&'a TestCluster);
 
@@ -29,7 +31,8 @@ impl<'a> Wide<'a> {
     /// Starts pods that accept connections, with heartbeats slow enough for a busy machine.
     pub async fn on_process_nodes(test_cluster: &'a TestCluster) -> Result<Self> {
         let listen = format!(
-            "import os, socket\ns = socket.create_server((os.environ['POD_IP'], {PORT}))\nwhile True: s.accept()[0].close()"
+            "import os, socket\ns = socket.create_server((os.environ['POD_IP'], {PORT}))\nwhile \
+             True: s.accept()[0].close()"
         );
         let container = json!({
             "name": NAME, "image": "python:3-alpine", "command": ["python3", "-c", listen],
@@ -135,7 +138,8 @@ impl<'a> Wide<'a> {
             .count())
     }
 
-    /// Waits until so many pods, none of them on these nodes, own all slots, in shares that differ by one at most.
+    /// Waits until so many pods, none of them on these nodes, own all slots, in shares that differ
+    /// by one at most.
     pub async fn even(self, count: usize, not_on: &[String]) -> Result<Record> {
         wait::until(&format!("{count} even shares"), DEADLINE, async || {
             let record = Record::read(self.0, NAME).await?;
@@ -159,7 +163,8 @@ impl<'a> Wide<'a> {
         .await
     }
 
-    /// Waits until all agents are members and have the recorded map, in which the pods of the start have even shares.
+    /// Waits until all agents are members and have the recorded map, in which the pods of the start
+    /// have even shares.
     pub async fn whole(self) -> Result<Record> {
         self.0.wait_ready_for(NAME, NODES.into(), DEADLINE).await?;
         self.even(PODS, &[]).await?;

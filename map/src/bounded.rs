@@ -1,5 +1,5 @@
-//! Lists that are decoded only up to a limit. Their elements take many times as much memory as on the wire, and the
-//! memory is allocated before any signature is checked.
+//! Lists that are decoded only up to a limit. Their elements take many times as much memory as on
+//! the wire, and the memory is allocated before any signature is checked.
 
 use std::fmt;
 use std::marker::PhantomData;

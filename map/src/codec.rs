@@ -8,8 +8,9 @@
 //!   sections:    0x00 │ count │ (tag, length, body) ...      tags ascend, and no body is empty
 //! ```
 //!
-//! Versions 1 and 2 are positional and closed: a new field of the map is a new line in the table of [`Section`]. An
-//! empty field has no section, so a map that uses none has the bytes and seals that an operator of version 2 computes.
+//! Versions 1 and 2 are positional and closed: a new field of the map is a new line in the table of
+//! [`Section`]. An empty field has no section, so a map that uses none has the bytes and seals that
+//! an operator of version 2 computes.
 
 use std::collections::BTreeMap;
 
@@ -50,8 +51,8 @@ macro_rules! sections {
     };
 }
 
-// Signed and sealed bytes contain the tags, so a tag never gets another meaning. The module of the field's name
-// writes and reads the body.
+// Signed and sealed bytes contain the tags, so a tag never gets another meaning. The module of the
+// field's name writes and reads the body.
 sections! {
     1: Transfers = transfers;
     2: Moves = moves;
@@ -80,7 +81,8 @@ impl Sections {
     }
 }
 
-/// What follows the bytes of version 1. A map and a difference differ only in how they state the ownership.
+/// What follows the bytes of version 1. A map and a difference differ only in how they state the
+/// ownership.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Trailer<O> {
     ownership: Option<O>,
@@ -107,7 +109,8 @@ impl<O> Trailer<O> {
         }
     }
 
-    /// Sets the map's fields, and returns what is left to the caller: the ownership, and unknown sections.
+    /// Sets the map's fields, and returns what is left to the caller: the ownership, and unknown
+    /// sections.
     pub(crate) fn read_into(self, map: &mut Map) -> Result<(Option<O>, Sections), MapError> {
         map.leases = self.leases;
         Ok((self.ownership, self.sections.read_into(map)?))

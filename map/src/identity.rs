@@ -107,7 +107,8 @@ impl fmt::Display for MemberId {
 pub struct PublicKey([u8; 32]);
 
 impl PublicKey {
-    /// From its 32 bytes. Whether they are a point on the curve is only checked when it verifies a signature.
+    /// From its 32 bytes. Whether they are a point on the curve is only checked when it verifies a
+    /// signature.
     #[must_use]
     pub const fn from_bytes(bytes: [u8; 32]) -> Self {
         Self(bytes)
@@ -216,8 +217,8 @@ impl Keypair {
         PublicKey(self.key.verifying_key().to_bytes())
     }
 
-    /// Signs `parts` in `domain`. Each part is preceded by its length, so that two different lists of parts never give
-    /// the same bytes. Signing is deterministic.
+    /// Signs `parts` in `domain`. Each part is preceded by its length, so that two different lists
+    /// of parts never give the same bytes. Signing is deterministic.
     #[must_use]
     pub fn sign(&self, domain: &str, parts: &[&[u8]]) -> Signature {
         Signature(self.key.sign(&message(domain, parts)).to_bytes())

@@ -1,8 +1,9 @@
-//! The messages between an agent and the operator when the agent joins: on one stream the agent sends one request, and
-//! the operator answers with responses until the first map that lists the agent.
+//! The messages between an agent and the operator when the agent joins: on one stream the agent
+//! sends one request, and the operator answers with responses until the first map that lists the
+//! agent.
 //!
-//! A member renews its certificate in the same way: it sends a request with the key that the map lists for it, and gets
-//! a new certificate and nothing else, because nothing else changes.
+//! A member renews its certificate in the same way: it sends a request with the key that the map
+//! lists for it, and gets a new certificate and nothing else, because nothing else changes.
 
 use std::net::SocketAddr;
 
@@ -37,7 +38,8 @@ impl std::fmt::Debug for JoinRequest {
 /// The operator's answer.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum JoinResponse {
-    /// The agent has proved its identity; this is its certificate, leaf first (DER). The map follows.
+    /// The agent has proved its identity; this is its certificate, leaf first (DER). The map
+    /// follows.
     Certificate {
         /// The chain.
         chain_der: Vec<Vec<u8>>,
@@ -105,8 +107,8 @@ impl JoinResponse {
     /// # Errors
     /// When the bytes are no response, or exceed a limit.
     pub fn decode(bytes: &[u8]) -> Result<Self, JoinDecodeError> {
-        // Only a map may be long. All other responses have a lower limit: otherwise a long list of empty certificates
-        // would take 48 times its length in memory (measured: 50 MB).
+        // Only a map may be long. All other responses have a lower limit: otherwise a long list of
+        // empty certificates would take 48 times its length in memory (measured: 50 MB).
         let limit = match bytes.first() {
             Some(&KIND_MAP) => limits::FRAME_BYTES_MAX,
             _ => limits::JOIN_RESPONSE_BYTES_MAX,

@@ -1,8 +1,9 @@
-//! The address at which the operator answers joins, as it sends it to the mesh. It is signed with the key that signs
-//! maps, so that members can pass it on, and numbered, so that the newest one wins.
+//! The address at which the operator answers joins, as it sends it to the mesh. It is signed with
+//! the key that signs maps, so that members can pass it on, and numbered, so that the newest one
+//! wins.
 //!
-//! A member that has to ask the operator can so find a new one, even if the member's trust ConfigMap is out of date.
-//! The operator at that address still has to prove its identity as usual.
+//! A member that has to ask the operator can so find a new one, even if the member's trust
+//! ConfigMap is out of date. The operator at that address still has to prove its identity as usual.
 
 use std::net::SocketAddr;
 
@@ -15,7 +16,8 @@ const DOMAIN: &str = "slotmesh join address v1";
 /// An address with the operator's signature.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct JoinAddress {
-    /// Higher than the number of every earlier operator (Unix microseconds are, if the clocks agree).
+    /// Higher than the number of every earlier operator (Unix microseconds are, if the clocks
+    /// agree).
     number: u64,
     address: SocketAddr,
     signature: Signature,

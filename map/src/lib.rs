@@ -1,6 +1,6 @@
-//! The shared data of SlotMesh: identities and keys, slots, maps and their signatures, and the messages of a join. This
-//! crate does not deal with time, peers or I/O; the protocol that spreads maps and detects failures is in the crate
-//! `mesh`.
+//! The shared data of SlotMesh: identities and keys, slots, maps and their signatures, and the
+//! messages of a join. This crate does not deal with time, peers or I/O; the protocol that spreads
+//! maps and detects failures is in the crate `mesh`.
 
 mod bounded;
 mod codec;

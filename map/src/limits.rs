@@ -1,7 +1,7 @@
 //! Every limit of the shared data: maps, names, join messages. Data beyond a limit is refused.
 
-/// A compiler flag and not a feature, so that no build for a cluster, and no test of it, can get other limits by
-/// accident.
+/// A compiler flag and not a feature, so that no build for a cluster, and no test of it, can get
+/// other limits by accident.
 const BEYOND_RECORD: bool = cfg!(beyond_record);
 
 /// Members that one map can list. (Benchmarks simulate larger cells than the record can hold.)
@@ -16,7 +16,8 @@ pub const CELL_ENTRIES_MAX: usize = 3;
 pub const DELEGATION_PARTS: usize = 2;
 /// Transfers in one map: one for each slot.
 pub const TRANSFERS_MAX: usize = crate::slot::SLOT_COUNT as usize;
-/// Moves in one map, each of one reason and previous owner. So many take about 200 KiB of the record.
+/// Moves in one map, each of one reason and previous owner. So many take about 200 KiB of the
+/// record.
 pub const MOVES_MAX: usize = 1024;
 /// Characters in a name, node or zone (a Kubernetes name has at most 253).
 pub const NAME_BYTES_MAX: usize = 253;

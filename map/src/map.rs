@@ -51,7 +51,8 @@ pub struct Protocol {
     pub heartbeat_interval_ms: u32,
     /// Observers of each member (all others in a smaller cell).
     pub observers: u8,
-    /// Percentage of a member's observers that must report it for a verdict; reported observers do not count.
+    /// Percentage of a member's observers that must report it for a verdict; reported observers do
+    /// not count.
     pub verdict_percent: u8,
 }
 
@@ -99,7 +100,8 @@ pub struct Member {
     pub zone: String,
     /// Where its mesh port was last known to be: a hint, not an identity.
     pub address: SocketAddr,
-    /// The member has failed but stays listed: it counts neither for rings and voters, nor for any majority.
+    /// The member has failed but stays listed: it counts neither for rings and voters, nor for any
+    /// majority.
     pub failed: bool,
     /// The owners on this member.
     #[serde(deserialize_with = "bounded::list::<_, _, { limits::OWNERS_PER_MEMBER_MAX }>")]
@@ -140,7 +142,8 @@ pub struct Map {
     pub protocol: Protocol,
     /// Members, sorted by name.
     pub members: Vec<Member>,
-    /// The cells that get the slots when this cell has been split or merged; such a map is its last one.
+    /// The cells that get the slots when this cell has been split or merged; such a map is its last
+    /// one.
     #[serde(skip)]
     pub delegation: Vec<Delegation>,
     /// The other cells of the cluster, sorted by name.
@@ -217,8 +220,9 @@ impl Map {
     /// Reads the canonical form and checks it.
     ///
     /// # Errors
-    /// When the bytes are no map, when [`Map::validate`] refuses it, or when they are another encoding of the map than
-    /// that of [`Map::canonical`] (there are several for numbers of variable length).
+    /// When the bytes are no map, when [`Map::validate`] refuses it, or when they are another
+    /// encoding of the map than that of [`Map::canonical`] (there are several for numbers of
+    /// variable length).
     pub fn from_canonical(bytes: &[u8]) -> Result<Self, MapError> {
         limit("a map", bytes.len(), limits::MAP_BYTES_MAX)?;
         let (map, _) = codec::decode_map(bytes)?;

@@ -1,6 +1,7 @@
-//! The seals of a record: HMAC-SHA256 with a key that only the operator has. So the operator notices an edited record
-//! before it uses it. Each [`Part`] has a seal of its own, so the rest stays valid under the operator or the CRD of an
-//! earlier release, which drop the parts that they do not know.
+//! The seals of a record: HMAC-SHA256 with a key that only the operator has. So the operator
+//! notices an edited record before it uses it. Each [`Part`] has a seal of its own, so the rest
+//! stays valid under the operator or the CRD of an earlier release, which drop the parts that they
+//! do not know.
 
 use std::fmt;
 
@@ -61,8 +62,8 @@ fn mac(map: &Map, part: Part, key: &SealKey) -> Hmac<Sha256> {
 }
 
 fn hmac(domain: &[u8], key: &SealKey) -> Hmac<Sha256> {
-    // A key that is not longer than a block is used unchanged, padded with zeros (RFC 2104); therefore it is built from
-    // a block.
+    // A key that is not longer than a block is used unchanged, padded with zeros (RFC 2104);
+    // therefore it is built from a block.
     let mut block = hmac::digest::Key::<Hmac<Sha256>>::default();
     for (target, byte) in block.iter_mut().zip(key.0) {
         *target = byte;

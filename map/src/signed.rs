@@ -1,7 +1,8 @@
 //! A map with the operator's signature, which is sent whole or as the difference to an older one.
 //!
-//! The signature covers the canonical form of the whole map, so a difference need not be signed itself: the receiver
-//! applies it, and accepts the result only if the map's signature is valid for it.
+//! The signature covers the canonical form of the whole map, so a difference need not be signed
+//! itself: the receiver applies it, and accepts the result only if the map's signature is valid for
+//! it.
 
 mod difference;
 
@@ -21,7 +22,8 @@ const DOMAIN: &str = "slotmesh map v1";
 /// zstd's fastest usual level: a map of 1000 members compresses in a few milliseconds.
 const COMPRESSION_LEVEL: i32 = 3;
 
-/// A map that the operator signed. A value of this type can only be made by signing or by verifying a map.
+/// A map that the operator signed. A value of this type can only be made by signing or by verifying
+/// a map.
 #[derive(Clone, Debug)]
 pub struct SignedMap {
     map: Arc<Map>,
@@ -122,8 +124,9 @@ impl SignedMap {
     /// Applies a difference to `base` and checks the result.
     ///
     /// # Errors
-    /// [`MapError::WrongBase`] when the difference starts at another map (then the caller has to ask for the whole
-    /// map), [`MapError::NotNewer`] when `base` is as new (a second copy), others as in [`SignedMap::decode`].
+    /// [`MapError::WrongBase`] when the difference starts at another map (then the caller has to
+    /// ask for the whole map), [`MapError::NotNewer`] when `base` is as new (a second copy), others
+    /// as in [`SignedMap::decode`].
     pub fn apply(base: &SignedMap, bytes: &[u8], keys: &[PublicKey]) -> Result<Self, MapError> {
         let difference = Difference::decode(&decompress(bytes)?)?;
         if (difference.era, difference.epoch) <= base.map.version() {
@@ -138,8 +141,8 @@ impl SignedMap {
     }
 }
 
-/// Checks the signature before anything that costs more than reading the map once: every peer that can connect can send
-/// a map, and only the operator's maps are worth more work.
+/// Checks the signature before anything that costs more than reading the map once: every peer that
+/// can connect can send a map, and only the operator's maps are worth more work.
 fn verify(
     (map, unknown): (Map, Sections),
     signature: Signature,

@@ -33,8 +33,9 @@ impl Slot {
     }
 }
 
-/// Slot of a key: CRC16/XMODEM modulo 16384. If the key contains a `{`, a later `}` and at least one byte between the
-/// first `{` and the next `}`, only those bytes count, so that a user can keep keys together.
+/// Slot of a key: CRC16/XMODEM modulo 16384. If the key contains a `{`, a later `}` and at least
+/// one byte between the first `{` and the next `}`, only those bytes count, so that a user can keep
+/// keys together.
 #[must_use]
 pub fn slot_of_key(key: &[u8]) -> Slot {
     Slot(crc16(tag(key)) % SLOT_COUNT)
@@ -67,7 +68,8 @@ fn crc16(bytes: &[u8]) -> u16 {
     })
 }
 
-/// A set of slots, stored as runs. Displayed in Redis notation: `0-5460,7000`; the empty set is the empty text.
+/// A set of slots, stored as runs. Displayed in Redis notation: `0-5460,7000`; the empty set is the
+/// empty text.
 #[derive(Clone, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct SlotSet {
     /// First and last slot of each run, ascending. Runs neither touch nor overlap.
@@ -103,7 +105,8 @@ impl SlotSet {
         }
     }
 
-    /// Adds the slots from `first` to `last`, both included; numbers outside of 0..=16383 are ignored.
+    /// Adds the slots from `first` to `last`, both included; numbers outside of 0..=16383 are
+    /// ignored.
     pub fn insert_range(&mut self, first: u16, last: u16) {
         let (mut first, mut last) = (first, last.min(SLOT_COUNT - 1));
         if first > last {
@@ -254,8 +257,8 @@ impl SlotSet {
     }
 }
 
-/// The runs that end at `slot` or later. The search gallops, so a merge of two sets takes linear time at most, and a
-/// small set does not walk through a large one.
+/// The runs that end at `slot` or later. The search gallops, so a merge of two sets takes linear
+/// time at most, and a small set does not walk through a large one.
 fn skip_below(runs: &[(u16, u16)], slot: u16) -> &[(u16, u16)] {
     let is_below = |(_, last): &(u16, u16)| *last < slot;
     let mut bound = 0;

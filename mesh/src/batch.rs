@@ -1,5 +1,5 @@
-//! Decides when changes become a map: all changes within a window become one epoch. The real operator and the
-//! simulator's operator both use this rule.
+//! Decides when changes become a map: all changes within a window become one epoch. The real
+//! operator and the simulator's operator both use this rule.
 //!
 //! ```text
 //!   change ──▶ open ──── BATCH after the first change ────────────▶ due
@@ -9,8 +9,9 @@
 //!                │  more deaths are awaited: when they are found, CROWD at most
 //! ```
 //!
-//! All users of a dead member's slots wait for the next map, so a death must not wait long. Agents that start together
-//! are better listed in one map than one by one, because every map costs every member.
+//! All users of a dead member's slots wait for the next map, so a death must not wait long. Agents
+//! that start together are better listed in one map than one by one, because every map costs every
+//! member.
 
 use std::time::Duration;
 
@@ -20,12 +21,12 @@ use crate::time::Instant;
 /// Joins and deaths within this time become one epoch.
 pub const BATCH: Duration = Duration::from_millis(300);
 /// Pods that a controller ends together are told so within this time.
-pub const MOMENT: Duration = Duration::from_millis(20);
+pub const TERMINATION_WINDOW: Duration = Duration::from_millis(20);
 /// A window stays open for further joins for this time at most.
-pub const CROWD: Duration = Duration::from_millis(1500);
+pub const WINDOW_MAX: Duration = Duration::from_millis(1500);
 
-/// Stretches a waiting time that fits the usual heartbeat interval to the interval of this cell. The reports of one cut
-/// arrive over the same number of heartbeats, however slow these are.
+/// Stretches a waiting time that fits the usual heartbeat interval to the interval of this cell.
+/// The reports of one cut arrive over the same number of heartbeats, however slow these are.
 #[must_use]
 pub fn at_pace(wait: Duration, interval: Duration) -> Duration {
     let milliseconds = |time: Duration| u32::try_from(time.as_millis()).unwrap_or(u32::MAX);
@@ -66,35 +67,37 @@ impl Batch {
         });
     }
 
-    /// One more member joined, and no other change waits for the map: the window stays open for further joins.
+    /// One more member joined, and no other change waits for the map: the window stays open for
+    /// further joins.
     pub fn hold_for_joins(&mut self, now: Instant) {
         self.begin(now);
         if let Some(open) = &mut self.0 {
-            open.ends = (now + BATCH).min(open.began + CROWD).max(open.ends);
+            open.ends = (now + BATCH).min(open.began + WINDOW_MAX).max(open.ends);
         }
     }
 
     /// A member is gone: its removal does not wait for further joins.
-    pub fn hasten(&mut self, now: Instant) {
+    pub fn on_member_gone(&mut self, now: Instant) {
         self.begin(now);
         if let Some(open) = &mut self.0 {
             open.ends = open.ends.min(now + BATCH);
         }
     }
 
-    /// An owner was told to end. It works meanwhile, so nothing has to be found out, and its users wait only for the map.
-    pub fn rush(&mut self, now: Instant) {
+    /// An owner was told to end. It works meanwhile, so nothing has to be found out, and its users
+    /// wait only for the map.
+    pub fn on_pod_terminating(&mut self, now: Instant) {
         self.begin(now);
         if let Some(open) = &mut self.0 {
-            open.ends = open.ends.min(now + MOMENT);
+            open.ends = open.ends.min(now + TERMINATION_WINDOW);
         }
     }
 
-    /// The mesh finds a member failed. When a cell is cut in two, the first reports can make a verdict that the next
-    /// ones revoke, and slow heartbeats bring these late. So the window stays open for them, and the departure of
-    /// another member does not shorten this.
-    pub fn ripen(&mut self, now: Instant, interval: Duration) {
-        self.hasten(now);
+    /// The mesh finds a member failed. When a cell is cut in two, the first reports can make a
+    /// verdict that the next ones revoke, and slow heartbeats bring these late. So the window stays
+    /// open for them, and the departure of another member does not shorten this.
+    pub fn on_verdict(&mut self, now: Instant, interval: Duration) {
+        self.on_member_gone(now);
         if let Some(open) = &mut self.0
             && interval > limits::USUAL_INTERVAL
         {
@@ -102,10 +105,11 @@ impl Batch {
         }
     }
 
-    /// Reports of more deaths are coming: the known deaths wait for them, so that all are in one map.
+    /// Reports of more deaths are coming: the known deaths wait for them, so that all are in one
+    /// map.
     pub fn hold_for_deaths(&mut self, now: Instant, interval: Duration) {
         if let Some(open) = &mut self.0 {
-            let longest = open.began + at_pace(CROWD, interval);
+            let longest = open.began + at_pace(WINDOW_MAX, interval);
             let patience = at_pace(limits::REPORTS_PATIENCE, interval);
             open.held = Some((now + patience).min(longest));
         }

@@ -1,5 +1,5 @@
-//! Measures how fast a map reaches all members. Each member reports to the peer that sent it the map, peers add up
-//! these counts, and the sums travel back to the operator.
+//! Measures how fast a map reaches all members. Each member reports to the peer that sent it the
+//! map, peers add up these counts, and the sums travel back to the operator.
 //!
 //! ```text
 //!   operator ──map, age 0──▶ contact ──map, age──▶ member ──map, age──▶ member
@@ -7,13 +7,14 @@
 //!      └────── counts of all ───┘  └─ its and theirs ─┘  └──── its own ────┘
 //! ```
 //!
-//! The clocks of two nodes are never compared. A map travels with its age: each member adds the time for which it held
-//! the map, and half of the time between its request and the answer. So a member knows how old the map is when it
-//! applies it. It counts itself in a bucket of time, and buckets can simply be added. If a packet takes longer than
-//! half of that exchange, the difference is not measured; in a data centre's network it is under a millisecond.
+//! The clocks of two nodes are never compared. A map travels with its age: each member adds the
+//! time for which it held the map, and half of the time between its request and the answer. So a
+//! member knows how old the map is when it applies it. It counts itself in a bucket of time, and
+//! buckets can simply be added. If a packet takes longer than half of that exchange, the difference
+//! is not measured; in a data centre's network it is under a millisecond.
 //!
-//! A member that lies makes this measurement wrong, and nothing else, because nothing is decided by it. Each hop
-//! refuses counts of more members than the cell has.
+//! A member that lies makes this measurement wrong, and nothing else, because nothing is decided by
+//! it. Each hop refuses counts of more members than the cell has.
 
 use std::time::Duration;
 
@@ -64,8 +65,8 @@ impl Counts {
         self.total() == 0
     }
 
-    /// Upper end of the bucket in which the `wanted`-th member was counted; None when fewer were counted, or when it
-    /// took longer than the last bucket's end.
+    /// Upper end of the bucket in which the `wanted`-th member was counted; None when fewer were
+    /// counted, or when it took longer than the last bucket's end.
     #[must_use]
     pub fn reached(&self, wanted: usize) -> Option<Duration> {
         let mut counted = 0;
@@ -84,8 +85,8 @@ impl Counts {
 pub struct Convergence {
     /// Epoch of the map.
     pub epoch: Epoch,
-    /// Members that have to apply it: those in both this map and the one before, and those that a merge brings. A member
-    /// that joined with this map has it already.
+    /// Members that have to apply it: those in both this map and the one before, and those that a
+    /// merge brings. A member that joined with this map has it already.
     pub members: usize,
     /// When it was published.
     pub published: Instant,

@@ -70,11 +70,11 @@ pub struct Counters {
     /// Hints that the process of a subject is gone, as far as the edge took them into account.
     pub hints: u64,
     /// Statements signed.
-    pub evidence_signed: u64,
+    pub statements_signed: u64,
     /// Statements of others that were accepted.
-    pub evidence_received: u64,
+    pub statements_received: u64,
     /// Statements that arrived, including known ones.
-    pub evidence_copies: u64,
+    pub statement_copies: u64,
     /// Maps that came into force.
     pub maps_applied: u64,
     /// Maps that arrived, whole or as a difference, including known ones.
@@ -87,7 +87,8 @@ pub struct Counters {
     pub map_bytes_sent: u64,
     /// Summaries of evidence that were sent.
     pub summaries_sent: u64,
-    /// Those among them that were sent because the digest in a heartbeat differed; fresh members ask for the others.
+    /// Those among them that were sent because the digest in a heartbeat differed; fresh members
+    /// ask for the others.
     pub repairs: u64,
     /// How often this process found itself deaf.
     pub deafnesses: u64,

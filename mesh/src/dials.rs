@@ -1,5 +1,5 @@
-//! The peers that a member is dialing, and the pause before it dials a peer again after a failed dial or the end of a
-//! connection.
+//! The peers that a member is dialing, and the pause before it dials a peer again after a failed
+//! dial or the end of a connection.
 //!
 //! ```text
 //!              begin                  failed, or the connection ended

@@ -13,8 +13,8 @@
 //!                                      └────────┘   observer is well   └────────┘
 //! ```
 //!
-//! "Ask": before an edge fails, the observer checks whether it is well itself ([`Edge::conclude`]). An
-//! observer that hears no subject at all reports none.
+//! "Ask": before an edge fails, the observer checks whether it is well itself ([`Edge::conclude`]).
+//! An observer that hears no subject at all reports none.
 //!
 //! Four things fail an edge:
 //! - *silence*: the deadline passes, and then probes stay unanswered;
@@ -22,15 +22,16 @@
 //! - a *deaf* subject: it reports this itself, in three beats in a row;
 //! - a *hint* that the subject's process is gone ([`Edge::on_gone`]).
 //!
-//! The deadline follows Chen, Toueg and Aguilera, "On the Quality of Service of Failure Detectors" (2002): the expected
-//! arrival of the next beat, plus a margin from measured arrivals. The next beat is expected one measured interval
-//! after the last arrival, and not at a point of a fixed schedule as in their paper, because senders add jitter to each
-//! beat. The deadline is at least 3 and at most 5 beats: so it is never too short, and it cannot adapt to a sick edge
-//! until that seems normal.
+//! The deadline follows Chen, Toueg and Aguilera, "On the Quality of Service of Failure Detectors"
+//! (2002): the expected arrival of the next beat, plus a margin from measured arrivals. The next
+//! beat is expected one measured interval after the last arrival, and not at a point of a fixed
+//! schedule as in their paper, because senders add jitter to each beat. The deadline is at least 3
+//! and at most 5 beats: so it is never too short, and it cannot adapt to a sick edge until that
+//! seems normal.
 //!
-//! The aim for mistakes: at 1 % loss each way no more than two needless trains of probes a day and no wrong report in
-//! years; at 10 % each way a wrong report about once an hour for each edge, while a verdict needs 7 of 10 at once
-//! (`edge/tests/mistakes.rs` counts them).
+//! The aim for mistakes: at 1 % loss each way no more than two needless trains of probes a day and
+//! no wrong report in years; at 10 % each way a wrong report about once an hour for each edge,
+//! while a verdict needs 7 of 10 at once (`edge/tests/mistakes.rs` counts them).
 
 mod loss;
 
@@ -73,7 +74,8 @@ pub enum State {
 /// A hint that a subject's process is gone.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Gone {
-    /// Its port refuses packets. This counts while the observer has sent a port probe and heard no sign of life since.
+    /// Its port refuses packets. This counts while the observer has sent a port probe and heard no
+    /// sign of life since.
     Refused,
     /// It closed the connection and said that it is going away.
     Closed,
@@ -169,7 +171,8 @@ impl Edge {
         now.saturating_since(self.last_arrival) <= self.interval * limits::UNHEARD_BEATS
     }
 
-    /// The same, but true for a new edge, about which nothing is known yet; one that failed has to clear first.
+    /// The same, but true for a new edge, about which nothing is known yet; one that failed has to
+    /// clear first.
     #[must_use]
     pub fn seems_alive(&self, now: Instant) -> bool {
         match self.state {
@@ -179,8 +182,8 @@ impl Edge {
         }
     }
 
-    /// Whether the observer's next statement must report the subject. `said` is what its last statement reported; that
-    /// stands until the edge knows better.
+    /// Whether the observer's next statement must report the subject. `said` is what its last
+    /// statement reported; that stands until the edge knows better.
     pub(crate) fn is_to_report(&self, said: bool) -> bool {
         match self.state {
             State::Failed => true,
@@ -195,7 +198,8 @@ impl Edge {
         self.last_arrival
     }
 
-    /// Whether enough of the subject's beats arrive; None for a new edge, about which nothing is known yet.
+    /// Whether enough of the subject's beats arrive; None for a new edge, about which nothing is
+    /// known yet.
     #[must_use]
     pub fn delivers(&self, now: Instant) -> Option<bool> {
         if let State::Opening { .. } = self.state {
@@ -205,8 +209,8 @@ impl Edge {
         self.window.delivers(overdue(silence, self.interval))
     }
 
-    /// A beat arrived. `sequence` counts the sender's beats on this edge; a gap means loss. `deaf`: the sender says
-    /// that it is deaf.
+    /// A beat arrived. `sequence` counts the sender's beats on this edge; a gap means loss. `deaf`:
+    /// the sender says that it is deaf.
     pub fn on_beat(&mut self, now: Instant, sequence: u32, deaf: bool) -> Option<Action> {
         let missed = match self.last_sequence {
             Some(last) if sequence <= last => {
@@ -276,15 +280,16 @@ impl Edge {
         }
     }
 
-    /// The probes have ended without an answer: the observer reports the subject if it is well itself, and otherwise
-    /// starts again. Returns whether it is to report the subject.
+    /// The probes have ended without an answer: the observer reports the subject if it is well
+    /// itself, and otherwise starts again. Returns whether it is to report the subject.
     pub fn conclude(&mut self, now: Instant, observer_is_well: bool) -> bool {
         if observer_is_well {
             self.state = State::Failed;
             self.heard = 0;
             self.lost = 0;
         } else {
-            // The record of lost beats stays, because a deaf observer has to notice that it hears nothing.
+            // The record of lost beats stays, because a deaf observer has to notice that it hears
+            // nothing.
             self.rest(now);
             self.deaf_beats = 0;
             self.loss_rests_until = now + self.silence();
@@ -292,8 +297,8 @@ impl Edge {
         observer_is_well
     }
 
-    /// The observer itself was away (a pause, or a late timer): silence and loss in that time prove nothing about the
-    /// subject.
+    /// The observer itself was away (a pause, or a late timer): silence and loss in that time prove
+    /// nothing about the subject.
     pub fn forget_silence(&mut self, now: Instant) {
         self.rest(now);
         self.last_beat = now;
@@ -353,8 +358,8 @@ impl Edge {
         self.last_arrival + self.interval + self.interval / limits::PORT_PROBE_PART
     }
 
-    /// Both averages take in an eighth of the new measurement. Times above two intervals are left out, because one of
-    /// the two processes must have paused.
+    /// Both averages take in an eighth of the new measurement. Times above two intervals are left
+    /// out, because one of the two processes must have paused.
     fn measure(&mut self, between: Duration) {
         let between = between.min(self.interval * 2);
         let deviation = between.abs_diff(self.between);
@@ -394,7 +399,8 @@ impl Edge {
             self.heard = 0;
             return None;
         }
-        // Beats that were lost before the first one heard belong to the time in which the edge was failed.
+        // Beats that were lost before the first one heard belong to the time in which the edge was
+        // failed.
         self.lost = if self.heard == 0 {
             0
         } else {

@@ -1,7 +1,8 @@
-//! The edges of one observer, in the order of their subjects, each with the time at which it is due.
+//! The edges of one observer, in the order of their subjects, each with the time at which it is
+//! due.
 //!
-//! Every beat moves such a time, and every timer needs the nearest one. So the time is computed when its edge changes,
-//! and all times are stored side by side.
+//! Every beat moves such a time, and every timer needs the nearest one. So the time is computed
+//! when its edge changes, and all times are stored side by side.
 
 use std::time::Duration;
 
@@ -82,8 +83,8 @@ impl Edges {
         self.change_all(|edge| edge.postpone(by));
     }
 
-    /// Sets the subjects. Edges to old subjects that stay go on. At another heartbeat interval all edges start again,
-    /// because earlier measurements and missing beats mean nothing for it.
+    /// Sets the subjects. Edges to old subjects that stay go on. At another heartbeat interval all
+    /// edges start again, because earlier measurements and missing beats mean nothing for it.
     pub(crate) fn lead_to(
         &mut self,
         now: Instant,
@@ -140,7 +141,8 @@ impl Edges {
         due.map(|(uid, _)| *uid).collect()
     }
 
-    /// The subjects that the observer has to report, in their order; `said` are those in its last statement.
+    /// The subjects that the observer has to report, in their order; `said` are those in its last
+    /// statement.
     pub(crate) fn to_report(&self, said: &[MemberId]) -> impl Iterator<Item = Uid> {
         let was_said = |uid: Uid| said.iter().any(|id| id.uid == uid);
         let named = self

@@ -1,20 +1,21 @@
-//! The monitoring graph: which member observes which. It is a pure function of the map, so all members at one epoch
-//! have the same graph.
+//! The monitoring graph: which member observes which. It is a pure function of the map, so all
+//! members at one epoch have the same graph.
 //!
-//! The members are sorted by hash on K rings. On each ring a member is observed by its predecessor, or by the next one
-//! before it if that one observes it already. In a cell of at most K + 1 members every member observes all others. The
-//! graph also finds members of its map by their UID: a map lists them by name, and must not be searched for each
-//! statement of each member. Source: Suresh et al., "Stable and Consistent Membership at Scale with Rapid", USENIX ATC
-//! 2018, section 4.1 (a K-regular expander).
+//! The members are sorted by hash on K rings. On each ring a member is observed by its predecessor,
+//! or by the next one before it if that one observes it already. In a cell of at most K + 1 members
+//! every member observes all others. The graph also finds members of its map by their UID: a map
+//! lists them by name, and must not be searched for each statement of each member. Source: Suresh
+//! et al., "Stable and Consistent Membership at Scale with Rapid", USENIX ATC 2018, section 4.1 (a
+//! K-regular expander).
 
 use std::hash::Hasher;
 
 use siphasher::sip::SipHasher13;
 
-use crate::evidence::Tag;
 use crate::identity::{MemberId, Uid};
 use crate::limits;
 use crate::map::{Map, Member};
+use crate::statement::Tag;
 
 /// Which member observes which in one epoch.
 #[derive(Clone, Debug, Default)]
@@ -43,7 +44,8 @@ struct Node {
     observers_at: Vec<usize>,
     /// Sorted.
     subjects: Vec<Uid>,
-    /// Places of its subjects, each with the number that this member has among the subject's observers.
+    /// Places of its subjects, each with the number that this member has among the subject's
+    /// observers.
     links: Vec<(usize, usize)>,
 }
 
@@ -87,7 +89,8 @@ impl Graph {
         graph
     }
 
-    /// Each member gets one more observer: its nearest predecessor on the ring that does not observe it yet.
+    /// Each member gets one more observer: its nearest predecessor on the ring that does not
+    /// observe it yet.
     fn add_predecessors(&mut self, ring: usize) {
         let places = |uid: &Uid| self.place(*uid).map(|place| (*uid, place));
         let ring: Vec<(Uid, usize)> = self.ring(ring).iter().filter_map(places).collect();
@@ -201,8 +204,8 @@ impl Graph {
         self.nodes.get(place).map_or(&[], |node| &node.observers_at)
     }
 
-    /// Places of the subjects of the member at that place, each with the number that this member has among the
-    /// subject's observers.
+    /// Places of the subjects of the member at that place, each with the number that this member
+    /// has among the subject's observers.
     #[must_use]
     pub fn links_at(&self, place: usize) -> &[(usize, usize)] {
         self.nodes.get(place).map_or(&[], |node| &node.links)
@@ -257,7 +260,7 @@ impl Graph {
             0..=2 => 1,
             3..=4 => 3,
             5..=6 => 5,
-            _ => limits::VOTERS_MAX,
+            _ => limits::TIE_BREAKERS_MAX,
         };
         let ring = self.ring(0);
         ring.get(..count.min(ring.len())).unwrap_or(&[])

@@ -1,9 +1,11 @@
-//! Maps and graphs that the machines of one process share, with results that one of them has computed for all.
+//! Maps and graphs that the machines of one process share, with results that one of them has
+//! computed for all.
 //!
-//! A graph follows from its map alone, so all machines with the same map can share one copy in memory. A signature that
-//! one machine has verified is valid for all, and between two maps there is only one difference. An agent has one
-//! machine and needs none of this. A simulator of a thousand members would otherwise store each map and each graph,
-//! verify each statement and apply each difference a thousand times.
+//! A graph follows from its map alone, so all machines with the same map can share one copy in
+//! memory. A signature that one machine has verified is valid for all, and between two maps there
+//! is only one difference. An agent has one machine and needs none of this. A simulator of a
+//! thousand members would otherwise store each map and each graph, verify each statement and apply
+//! each difference a thousand times.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -13,16 +15,16 @@ use crate::identity::{PublicKey, Signature};
 use crate::map::MapError;
 use crate::signed::SignedMap;
 
-/// Number of maps that are kept: as many as members may have in force at one time while they change from one to the
-/// next.
+/// Number of maps that are kept: as many as members may have in force at one time while they change
+/// from one to the next.
 const KEPT_MAX: usize = 8;
 /// Number of differences between maps that are kept, for making and for applying them.
 const DIFFERENCES_MAX: usize = 8;
 /// Number of signatures that are remembered; when there are more, all are forgotten.
 const VERIFIED_MAX: usize = 1 << 17;
 
-/// The newest maps with their graphs and differences, and valid signatures. All machines that share it must trust the
-/// same keys.
+/// The newest maps with their graphs and differences, and valid signatures. All machines that share
+/// it must trust the same keys.
 #[derive(Clone, Debug, Default)]
 pub struct Interner(Arc<Mutex<Kept>>);
 
@@ -56,7 +58,8 @@ impl Interner {
         (map, graph)
     }
 
-    /// Applies a difference to a map with `apply`, unless a machine has done so successfully before.
+    /// Applies a difference to a map with `apply`, unless a machine has done so successfully
+    /// before.
     ///
     /// # Errors
     /// Those of `apply`.

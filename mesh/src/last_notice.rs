@@ -1,4 +1,5 @@
-//! The map version that a peer was last sent (or told of), and when. The same version is sent again only after
+//! The map version that a peer was last sent (or told of), and when. The same version is sent again
+//! only after
 //! [`limits::REPAIR_INTERVAL`]: this makes up for a lost frame, and still no peer can demand a map as often as it
 //! likes.
 

@@ -1,9 +1,10 @@
 //! The SlotMesh protocol without I/O.
 //!
-//! Everything here is a function of its input: time is a parameter ([`time::Instant`]), randomness comes from a seed,
-//! and decisions are returned as data ([`machine::Output`]), which a shell carries out. An agent runs a
-//! [`member::MemberMachine`], the operator runs an [`operator::OperatorMachine`] for each cell; the crate `sim` runs
-//! many of them under virtual time.
+//! Everything here is a function of its input: time is a parameter ([`time::Instant`]), randomness
+//! comes from a seed, and decisions are returned as data ([`machine::Output`]), which a shell
+//! carries out. An agent runs a [`member::MemberMachine`], the operator runs an
+//! [`operator::OperatorMachine`] for each cell; the crate `sim` runs many of them under virtual
+//! time.
 
 // The data types are in a crate of their own; users of the protocol find them here too.
 pub use slotmesh_map::{identity, join, join_address, map, seal, signed, slot};
@@ -14,7 +15,6 @@ pub mod counters;
 mod dials;
 pub mod edge;
 mod edges;
-pub mod evidence;
 pub mod graph;
 pub mod intern;
 mod last_notice;
@@ -25,6 +25,7 @@ pub mod machine;
 pub mod member;
 pub mod operator;
 pub mod owners;
+pub mod statement;
 pub mod time;
 mod token_bucket;
 pub mod verdict;

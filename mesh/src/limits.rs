@@ -1,5 +1,5 @@
-//! Every limit of the protocol, in one place; those of maps and join messages come from the crate `map`. A peer that
-//! exceeds a limit is refused, so nothing grows beyond it.
+//! Every limit of the protocol, in one place; those of maps and join messages come from the crate
+//! `map`. A peer that exceeds a limit is refused, so nothing grows beyond it.
 
 use std::time::Duration;
 
@@ -13,7 +13,7 @@ pub const BEAT_BYTES_MAX: usize = 28;
 /// Rings on which members are sorted; a member has that many observers at most.
 pub const RINGS: usize = 10;
 /// Voters of a cell.
-pub const VOTERS_MAX: usize = 7;
+pub const TIE_BREAKERS_MAX: usize = 7;
 /// Warm connections of a member to others.
 pub const CONNECTIONS_MAX: usize = 32;
 /// Connections of operators at once: the leader, and an earlier one.
@@ -28,9 +28,10 @@ pub const UNPROVEN_MAX: usize = 64;
 pub const CONTACTS: usize = 3;
 /// ... and at most: one in each zone, or more while none answers.
 pub const CONTACTS_MAX: usize = 8;
-/// After this time without an answer to a dial, the operator no longer counts on this contact, and dials another one as
-/// well. A handshake takes some milliseconds, and a third of a second when its first packet is lost twice. Dials end by
-/// themselves after [`HANDSHAKE_TIMEOUT`], so at most [`CONTACTS_MAX`] are under way for each such time within that.
+/// After this time without an answer to a dial, the operator no longer counts on this contact, and
+/// dials another one as well. A handshake takes some milliseconds, and a third of a second when its
+/// first packet is lost twice. Dials end by themselves after [`HANDSHAKE_TIMEOUT`], so at most
+/// [`CONTACTS_MAX`] are under way for each such time within that.
 pub const DIAL_PATIENCE: Duration = Duration::from_millis(400);
 /// Members of a new cell that the operator dials at once, to learn whether they have its map.
 pub const CENSUS_DIALS: usize = 16;
@@ -41,8 +42,8 @@ pub const LOAD_OWNERS_MAX: usize = 64;
 /// After this time without an answer, a member is left out until the operator asks all again.
 pub const LOAD_PATIENCE: Duration = Duration::from_secs(2);
 
-/// A member asks for its leases again after this time at the latest. It asks each voter at least every other time, which keeps
-/// the connection open ([`IDLE_TIMEOUT`]).
+/// A member asks for its leases again after this time at the latest. It asks each voter at least
+/// every other time, which keeps the connection open ([`IDLE_TIMEOUT`]).
 pub const LEASE_RENEWAL_MAX: Duration = Duration::from_secs(4);
 /// Shortest pause before it asks again for slots that others have.
 pub const LEASE_PAUSE: Duration = Duration::from_millis(1);
@@ -53,80 +54,84 @@ pub const LEASE_PAUSE_FOR_MAP: Duration = Duration::from_millis(20);
 pub const DEPUTIES: usize = 3;
 
 /// Statements kept for each cell: one of each member, and the operator's.
-pub const EVIDENCE_MAX: usize = MEMBERS_MAX + 1;
-/// Subjects that one statement names, more than a member ever has. What it says about owners takes the rest.
+pub const STATEMENTS_MAX: usize = MEMBERS_MAX + 1;
+/// Subjects that one statement names, more than a member ever has. What it says about owners takes
+/// the rest.
 pub const TAGS_MAX: usize = 2 * OBSERVERS_MAX as usize;
 /// Statements in one frame.
-pub const EVIDENCE_PER_FRAME_MAX: usize = 128;
-/// Lines in one summary of evidence: as many as a store can have, because the receiver of a summary treats every
-/// statement that is not in it as missing.
-pub const SUMMARY_ENTRIES_MAX: usize = EVIDENCE_MAX;
+pub const STATEMENTS_PER_FRAME_MAX: usize = 128;
+/// Lines in one summary of evidence: as many as a store can have, because the receiver of a summary
+/// treats every statement that is not in it as missing.
+pub const SUMMARY_ENTRIES_MAX: usize = STATEMENTS_MAX;
 /// Bytes of one line: a tag of six, and a sequence of 64 bits as a varint.
 pub const SUMMARY_ENTRY_BYTES_MAX: usize = 6 + 10;
 /// Statements that a member sends to one process at once on request: each existing one, twice.
-pub const SERVED_BURST: u32 = 2 * EVIDENCE_MAX as u32;
+pub const SERVED_BURST: u32 = 2 * STATEMENTS_MAX as u32;
 /// Time after which the process may ask for that many again.
 pub const SERVED_REFILL: Duration = Duration::from_secs(4);
-/// Whole maps that a member sends to one process at once, on any number of connections; after that one more in each
-/// [`REPAIR_INTERVAL`]. A split takes two maps, and a map that is lost with its connection is sent again on the next
-/// one.
+/// Whole maps that a member sends to one process at once, on any number of connections; after that
+/// one more in each [`REPAIR_INTERVAL`]. A split takes two maps, and a map that is lost with its
+/// connection is sent again on the next one.
 pub const MAPS_AT_ONCE: u32 = 4;
-/// This many differences count as one whole map. So one more difference is allowed in each eighth of a second, and the
-/// operator makes a map every 300 ms at most.
+/// This many differences count as one whole map. So one more difference is allowed in each eighth
+/// of a second, and the operator makes a map every 300 ms at most.
 pub const DIFFERENCES_FOR_A_MAP: u32 = 4;
-/// Maps of one process that a member reads at once, whole or as a difference, whether they turn out to be valid or not
-/// ...
+/// Maps of one process that a member reads at once, whole or as a difference, whether they turn out
+/// to be valid or not ...
 pub const MAPS_READ_MAX: u32 = 32;
 /// ... and then one more in each such time: it takes some ten milliseconds to read a map of 1 MiB.
 pub const MAPS_READ_PAUSE: Duration = Duration::from_millis(200);
-/// Number of disconnected processes whose used-up allowances a member remembers. It remembers each until the allowance
-/// has recovered, for 20 s at most.
+/// Number of disconnected processes whose used-up allowances a member remembers. It remembers each
+/// until the allowance has recovered, for 20 s at most.
 pub const DEPARTED_PEERS_MAX: usize = 64;
-/// A member hangs up on a process after this many statements with an invalid signature. Honest members only pass on
-/// what they have verified, and an invalid signature costs as much work as a valid one. (Around a split, peers sign for
-/// two cells for a moment; a peer that was hung up on then is dialed again at once.) An invalid address of the operator
-/// counts as well.
+/// A member hangs up on a process after this many statements with an invalid signature. Honest
+/// members only pass on what they have verified, and an invalid signature costs as much work as a
+/// valid one. (Around a split, peers sign for two cells for a moment; a peer that was hung up on
+/// then is dialed again at once.) An invalid address of the operator counts as well.
 pub const FORGED_MAX: u32 = 16;
-/// An invalid map counts as this many invalid statements. (A difference that cannot be read counts as one: its format
-/// may be one that only newer versions know.)
+/// An invalid map counts as this many invalid statements. (A difference that cannot be read counts
+/// as one: its format may be one that only newer versions know.)
 pub const FORGED_MAP_WEIGHT: u32 = 4;
-/// In each such time one of them is forgotten. Until there are fewer than [`FORGED_MAX`], nothing from that process is
-/// verified.
+/// In each such time one of them is forgotten. Until there are fewer than [`FORGED_MAX`], nothing
+/// from that process is verified.
 pub const FORGED_PAUSE: Duration = Duration::from_secs(1);
-/// Outputs for one input: an event for each subject that a frame of evidence reports or clears, a probe if it is the
-/// member's own subject, and the frames that are passed on to each connection.
-pub const OUTPUTS_MAX: usize = 2 * EVIDENCE_PER_FRAME_MAX * TAGS_MAX + 8 * CONNECTIONS_MAX;
+/// Outputs for one input: an event for each subject that a frame of evidence reports or clears, a
+/// probe if it is the member's own subject, and the frames that are passed on to each connection.
+pub const OUTPUTS_MAX: usize = 2 * STATEMENTS_PER_FRAME_MAX * TAGS_MAX + 8 * CONNECTIONS_MAX;
 /// Streams of one connection that carry a frame at the same time, in one direction.
 pub const STREAMS: u32 = 4;
-/// Bytes of one frame that may be on their way before the receiver has read some; QUIC's flow control enforces this.
+/// Bytes of one frame that may be on their way before the receiver has read some; QUIC's flow
+/// control enforces this.
 pub const STREAM_WINDOW_BYTES: u32 = 64 << 10;
 /// The same for all frames of one connection together.
 pub const CONNECTION_WINDOW_BYTES: u32 = 128 << 10;
 /// Frames that may wait for one peer.
 pub const FRAMES_QUEUED_MAX: usize = 64;
-/// After each verdict the next one is delayed by this time for each report that the verdict was based on. Judging takes
-/// a fraction of a microsecond for each report, so it uses a few percent of a core in the worst storm; after ten
-/// reports of one death the delay is 0.1 ms.
+/// After each verdict the next one is delayed by this time for each report that the verdict was
+/// based on. Judging takes a fraction of a microsecond for each report, so it uses a few percent of
+/// a core in the worst storm; after ten reports of one death the delay is 0.1 ms.
 pub const REST_FOR_EACH_REPORT: Duration = Duration::from_micros(10);
 /// Observers that must report a member, where it has more than two, because one may be wrong.
 pub const WITNESSES: usize = 2;
-/// The operator delays a verdict while more members than this, and more than a third of those found failed, are
-/// reported but not found failed.
+/// The operator delays a verdict while more members than this, and more than a third of those found
+/// failed, are reported but not found failed.
 pub const UNFOUND_FEW: usize = 2;
 /// The delay ends when no report has come for this time ...
 pub const REPORTS_QUIET: Duration = Duration::from_millis(250);
 /// ... or after this time in any case.
 pub const REPORTS_PATIENCE: Duration = Duration::from_secs(1);
-/// These two times, and the operator's window for deaths, are meant for this heartbeat interval. With slower beats,
-/// reports arrive slower by the same factor, so the operator waits longer by that factor.
+/// These two times, and the operator's window for deaths, are meant for this heartbeat interval.
+/// With slower beats, reports arrive slower by the same factor, so the operator waits longer by
+/// that factor.
 pub const USUAL_INTERVAL: Duration = Duration::from_millis(200);
 /// Members whose end is remembered for display.
 pub const DEPARTED_MAX: usize = 64;
 
 /// Probe datagrams before a silent subject counts as failed.
 pub const PROBES: u8 = 3;
-/// The time between two probe datagrams, and after the last one, is the beat interval divided by this: 40 ms of 200. So
-/// where the machines, and therefore the beats, are slow, members also get more time to answer.
+/// The time between two probe datagrams, and after the last one, is the beat interval divided by
+/// this: 40 ms of 200. So where the machines, and therefore the beats, are slow, members also get
+/// more time to answer.
 pub const PROBES_PER_BEAT: u32 = 5;
 /// The number of beats that must have been missed before a subject is probed is at least this ...
 pub const SILENCE_BEATS_MIN: u32 = 3;
@@ -136,38 +141,43 @@ pub const SILENCE_BEATS_MAX: u32 = 5;
 pub const LOSS_WINDOW_BEATS: u32 = 10;
 /// ... this many are missing, the edge fails.
 pub const LOSS_BEATS: u32 = 6;
-/// Of [`LOSS_WINDOW_BEATS`] beats of a subject this many must arrive, or the observer does not count the subject as
-/// heard. If a member receives only one beat in five, then by chance one of its ten subjects seems to be heard in one
-/// window of a hundred; with 6 instead of 7 that would be six windows.
+/// Of [`LOSS_WINDOW_BEATS`] beats of a subject this many must arrive, or the observer does not
+/// count the subject as heard. If a member receives only one beat in five, then by chance one of
+/// its ten subjects seems to be heard in one window of a hundred; with 6 instead of 7 that would be
+/// six windows.
 pub const HEARING_BEATS: u32 = 7;
-/// A member that hears no subject believes that it is well itself if an observer answers this many of
-/// [`LOSS_WINDOW_BEATS`] datagrams. If only one in five arrives, that happens by chance with one of ten observers in
-/// one trial of twenty thousand; at 10 % loss each way it happens with an observer in 4 trials of ten.
+/// A member that hears no subject believes that it is well itself if an observer answers this many
+/// of [`LOSS_WINDOW_BEATS`] datagrams. If only one in five arrives, that happens by chance with one
+/// of ten observers in one trial of twenty thousand; at 10 % loss each way it happens with an
+/// observer in 4 trials of ten.
 pub const HEARING_ANSWERS: u32 = 9;
-/// When a beat is late by the interval divided by this (a quarter), the observer probes the subject's port.
+/// When a beat is late by the interval divided by this (a quarter), the observer probes the
+/// subject's port.
 pub const PORT_PROBE_PART: u32 = 4;
-/// A sender must say in this many beats in a row that it is deaf. After as many beats at which it hears again it no
-/// longer says so, and after as many beats in time a member that was late trusts itself again.
+/// A sender must say in this many beats in a row that it is deaf. After as many beats at which it
+/// hears again it no longer says so, and after as many beats in time a member that was late trusts
+/// itself again.
 pub const STEADY_BEATS: u32 = 3;
-/// Statements that are accepted from one signer at once: it may report all its subjects, clear them, and report them
-/// once more.
+/// Statements that are accepted from one signer at once: it may report all its subjects, clear
+/// them, and report them once more.
 pub const STATEMENTS_BURST: u32 = 4 * OBSERVERS_MAX as u32;
-/// After this many beats a signer may once more report and clear as many subjects as it can have: an honest edge takes
-/// longer than that.
+/// After this many beats a signer may once more report and clear as many subjects as it can have:
+/// an honest edge takes longer than that.
 pub const STATEMENTS_REFILL_BEATS: u32 = CLEAR_BEATS;
 /// After this many beats of silence a subject no longer counts as alive where a majority is needed.
 pub const UNHEARD_BEATS: u32 = 2;
-/// After an edge failed, this many beats must arrive, with at most one lost among them, before it is clear again.
+/// After an edge failed, this many beats must arrive, with at most one lost among them, before it
+/// is clear again.
 pub const CLEAR_BEATS: u32 = 10;
-/// After a time without a majority, members wait for this many beats before they find anybody failed: all edges get
-/// time to clear, including those whose connection has to come up first.
+/// After a time without a majority, members wait for this many beats before they find anybody
+/// failed: all edges get time to clear, including those whose connection has to come up first.
 pub const CAUTION_BEATS: u32 = 25;
 /// Time for which a member goes on sending beats to its observers of the previous epoch.
 pub const OLD_EDGE_LINGER: Duration = Duration::from_secs(2);
 /// Minimum grace time of a new edge, in which its connection can come up.
 pub const EDGE_GRACE: Duration = Duration::from_secs(2);
-/// The same for an edge of the operator. It is shorter: the members have long known each other, and the cell waits for
-/// an operator that has just taken over.
+/// The same for an edge of the operator. It is shorter: the members have long known each other, and
+/// the cell waits for an operator that has just taken over.
 pub const OPERATOR_EDGE_GRACE: Duration = Duration::from_secs(1);
 /// Time between two pushes of one map, or two summaries, to one peer.
 pub const REPAIR_INTERVAL: Duration = Duration::from_millis(500);
@@ -181,28 +191,30 @@ pub const LONG_SILENCE: Duration = Duration::from_secs(5);
 pub const RUMOUR_TIME: Duration = Duration::from_millis(8);
 /// Number of rings on which a member passes news to its successor.
 pub const FANOUT: usize = 2;
-/// Neighbours to which a member announces a newer map, apart from those that get the announcement because they have few
-/// neighbours.
+/// Neighbours to which a member announces a newer map, apart from those that get the announcement
+/// because they have few neighbours.
 pub const ANNOUNCED_MAX: usize = 8;
 /// A member with fewer neighbours in its own zone gets announcements from other zones too.
 pub const LONELY_BELOW: usize = 3;
-/// How long a member waits for a requested map before it asks another one; the time doubles up to [`PULL_PAUSE_MAX`]. A
-/// lost packet costs about 30 ms, an exchange on a good network 1 ms.
+/// How long a member waits for a requested map before it asks another one; the time doubles up to
+/// [`PULL_PAUSE_MAX`]. A lost packet costs about 30 ms, an exchange on a good network 1 ms.
 pub const PULL_PAUSE_MIN: Duration = Duration::from_millis(10);
 /// See [`PULL_PAUSE_MIN`].
 pub const PULL_PAUSE_MAX: Duration = Duration::from_millis(160);
-/// A member asks another zone for a map only after this time, in which the map spreads within its own zone ...
+/// A member asks another zone for a map only after this time, in which the map spreads within its
+/// own zone ...
 pub const FAR_PATIENCE: Duration = Duration::from_millis(30);
 /// ... plus a random time up to this.
 pub const FAR_PATIENCE_SPREAD: Duration = Duration::from_millis(100);
 /// Time for which counts of members that applied a map are collected before they are sent.
 pub const CONVERGENCE_PAUSE: Duration = Duration::from_millis(100);
-/// After this time the operator reports how far a map has spread, even if not all members have reported that they
-/// applied it.
+/// After this time the operator reports how far a map has spread, even if not all members have
+/// reported that they applied it.
 pub const CONVERGENCE_WAIT: Duration = Duration::from_secs(15);
 /// Number of older maps that are kept, so that differences to them can be made.
 pub const OLDER_MAPS_MAX: usize = 4;
-/// If a timer of a member is later than this, it no longer counts the silence of others against them.
+/// If a timer of a member is later than this, it no longer counts the silence of others against
+/// them.
 pub const TIMER_LAG_MAX: Duration = Duration::from_millis(20);
 /// After a probe of the operator, a member counts as hearing the operator for this many beats ...
 pub const OPERATOR_HEARD_BEATS: u32 = 5;
@@ -214,30 +226,33 @@ pub const IDLE_TIMEOUT: Duration = Duration::from_secs(10);
 pub const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(2);
 /// A member that hears no other member for this time asks the operator.
 pub const ALONE_AFTER: Duration = Duration::from_secs(5);
-/// The same for the only member of a cell, which can hear nobody but the operator; longer than a change of leaders
-/// takes.
+/// The same for the only member of a cell, which can hear nobody but the operator; longer than a
+/// change of leaders takes.
 pub const ALONE_AFTER_AS_THE_ONLY: Duration = Duration::from_secs(30);
-/// It must be so at this many checks in a row, one each second. So after a process was frozen its peers have a moment
-/// to be heard again, and when a whole machine paused, not all of its members join again.
+/// It must be so at this many checks in a row, one each second. So after a process was frozen its
+/// peers have a moment to be heard again, and when a whole machine paused, not all of its members
+/// join again.
 pub const ALONE_TICKS: u32 = 2;
-/// A member that has had a reason for this time asks the operator whether it is still listed. It is longer than a change
-/// of leaders takes.
+/// A member that has had a reason for this time asks the operator whether it is still listed. It is
+/// longer than a change of leaders takes.
 pub const CHECK_IN_AFTER: Duration = Duration::from_secs(10);
-/// The time doubles with each answer, up to this: an answer costs the operator two calls to the API server.
+/// The time doubles with each answer, up to this: an answer costs the operator two calls to the API
+/// server.
 pub const CHECK_IN_PAUSE_MAX: Duration = Duration::from_secs(160);
-/// When a member leaves, the others have this much time to remove it from the map; after that it ends all the same.
+/// When a member leaves, the others have this much time to remove it from the map; after that it
+/// ends all the same.
 pub const LEAVE_TIMEOUT: Duration = Duration::from_secs(5);
 /// Time for which an unlisted peer may stay connected.
 pub const UNLISTED_LINGER: Duration = Duration::from_secs(5);
 
 const _: () = assert!(RINGS <= OBSERVERS_MAX as usize);
-const _: () = assert!(2 * RINGS + VOTERS_MAX <= CONNECTIONS_MAX);
+const _: () = assert!(2 * RINGS + TIE_BREAKERS_MAX <= CONNECTIONS_MAX);
 const _: () = assert!(BEAT_BYTES_MAX <= DATAGRAM_BYTES_MAX);
 const _: () = assert!(SUMMARY_ENTRIES_MAX * SUMMARY_ENTRY_BYTES_MAX + 16 <= FRAME_BYTES_MAX);
 const _: () = assert!(CAUTION_BEATS > 2 * CLEAR_BEATS);
 const _: () = assert!(UNHEARD_BEATS < SILENCE_BEATS_MIN);
 const _: () = assert!(SILENCE_BEATS_MIN <= SILENCE_BEATS_MAX);
-const _: () = assert!(VOTERS_MAX % 2 == 1);
+const _: () = assert!(TIE_BREAKERS_MAX % 2 == 1);
 const _: () = assert!(LOSS_BEATS <= LOSS_WINDOW_BEATS && LOSS_WINDOW_BEATS < 16);
 const _: () = assert!(HEARING_BEATS <= LOSS_WINDOW_BEATS);
 const _: () = assert!(HEARING_ANSWERS <= LOSS_WINDOW_BEATS);

@@ -1,5 +1,5 @@
-//! What members tell the operator when it asks them, now and then: the load of slots, and the servers that do not follow the
-//! map. They do not pass it on to each other.
+//! What members tell the operator when it asks them, now and then: the load of slots, and the
+//! servers that do not follow the map. They do not pass it on to each other.
 
 use serde::{Deserialize, Serialize};
 
@@ -7,7 +7,8 @@ use crate::identity::Uid;
 use crate::limits;
 use crate::map::WIRE_VERSION_WITH_TRANSFERS;
 
-/// What an agent was told about the cost of slots, a second, in thousandths of the application's unit.
+/// What an agent was told about the cost of slots, a second, in thousandths of the application's
+/// unit.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct LoadReport {
     /// The slots that cost the most, each by its number.
@@ -15,12 +16,12 @@ pub struct LoadReport {
     /// The other slots, as one sum for each owner.
     pub owners: Vec<(Uid, u64)>,
     /// Valkey servers on the member's node that something keeps from following the map.
-    pub troubles: Vec<(Uid, ServerTrouble)>,
+    pub problems: Vec<(Uid, ServerProblem)>,
 }
 
 /// What keeps a Valkey server from having the slots that the map gives it.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
-pub enum ServerTrouble {
+pub enum ServerProblem {
     /// The agent has no password, because the Secret or its key is missing.
     PasswordMissing,
     /// The agent has no certificate of the authority, for the same reason.
@@ -47,8 +48,9 @@ pub enum ServerTrouble {
     MoveFailed(Cause),
 }
 
-impl ServerTrouble {
-    /// The closest trouble that an operator of that wire version can read. It would refuse a report with another one.
+impl ServerProblem {
+    /// The closest trouble that an operator of that wire version can read. It would refuse a report
+    /// with another one.
     #[must_use]
     pub fn at_wire_version(self, version: u16) -> Self {
         match self {
@@ -60,7 +62,8 @@ impl ServerTrouble {
     }
 }
 
-/// Words for a condition: one line of at most [`limits::REASON_BYTES_MAX`] bytes, whatever a server or a member sent.
+/// Words for a condition: one line of at most [`limits::REASON_BYTES_MAX`] bytes, whatever a server
+/// or a member sent.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(from = "String")]
 pub struct Cause(Box<str>);
@@ -88,23 +91,21 @@ impl LoadReport {
     pub(crate) fn is_within_limits(&self) -> bool {
         self.slots.len() <= limits::LOAD_SLOTS_MAX
             && self.owners.len() <= limits::LOAD_OWNERS_MAX
-            && self.troubles.len() <= limits::LOAD_OWNERS_MAX
+            && self.problems.len() <= limits::LOAD_OWNERS_MAX
     }
 }
 
 #[cfg(test)]
 mod tests {
-    #![allow(clippy::unwrap_used)]
-
     use super::*;
 
     #[test]
     fn troubles_keep_the_bytes_of_wire_version_2_until_all_speak_3() {
         for (trouble, released) in [
-            (ServerTrouble::Differs, 8),
-            (ServerTrouble::TlsRefused("expired".into()), 4),
-            (ServerTrouble::OfAnotherCluster, 8),
-            (ServerTrouble::MoveFailed("OOM".into()), 8),
+            (ServerProblem::Differs, 8),
+            (ServerProblem::TlsRefused("expired".into()), 4),
+            (ServerProblem::OfAnotherCluster, 8),
+            (ServerProblem::MoveFailed("OOM".into()), 8),
         ] {
             let bytes =
                 |version| postcard::to_stdvec(&trouble.clone().at_wire_version(version)).unwrap();

@@ -6,8 +6,8 @@
 //!     └───────────── next_deadline() ◀──────────────┘
 //! ```
 //!
-//! The agent's `member::MemberMachine` and the operator's `operator::OperatorMachine` are machines; one
-//! driver carries both out.
+//! The agent's `member::MemberMachine` and the operator's `operator::OperatorMachine` are machines;
+//! one driver carries both out.
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -15,7 +15,7 @@ use std::time::Duration;
 use crate::convergence::Convergence;
 use crate::identity::{Epoch, MemberId, PublicKey, Uid};
 use crate::load::LoadReport;
-use crate::owners::Finding;
+use crate::owners::ProbeResult;
 use crate::slot::SlotSet;
 use crate::time::Instant;
 
@@ -72,8 +72,8 @@ pub enum CloseReason {
 }
 
 impl CloseReason {
-    /// QUIC application error code. No reason has the code 0: quinn sends that by itself when a connection is dropped,
-    /// and it must not look like a reason that the peer gave.
+    /// QUIC application error code. No reason has the code 0: quinn sends that by itself when a
+    /// connection is dropped, and it must not look like a reason that the peer gave.
     #[must_use]
     pub const fn code(self) -> u32 {
         match self {
@@ -166,7 +166,7 @@ pub enum Input {
         connection: ConnectionId,
     },
     /// What this agent knows about owners, complete, the most important first.
-    Owners(Vec<Finding>),
+    Owners(Vec<ProbeResult>),
     /// What this agent knows about the load of slots.
     Load(LoadReport),
     /// The owners on this agent's node act no longer for slots that a newer map gives to others.
@@ -208,8 +208,8 @@ pub enum Output {
         /// Its bytes.
         bytes: Vec<u8>,
     },
-    /// Send one byte from a separate socket, and report when the port refuses it ([`Input::PortRefused`]). That is only
-    /// a hint: it can be forged, or filtered.
+    /// Send one byte from a separate socket, and report when the port refuses it
+    /// ([`Input::PortRefused`]). That is only a hint: it can be forged, or filtered.
     ProbePort {
         /// UID of the pod.
         uid: Uid,
@@ -241,7 +241,8 @@ pub enum Event {
         epoch: Epoch,
         /// All members that the evidence finds failed, sorted.
         failed: Vec<MemberId>,
-        /// How long this machine had not heard the one of them that it heard last, if it watches any.
+        /// How long this machine had not heard the one of them that it heard last, if it watches
+        /// any.
         silent_for: Option<Duration>,
     },
     /// The evidence no longer finds any member failed.
@@ -249,8 +250,8 @@ pub enum Event {
         /// Epoch of the map in force.
         epoch: Epoch,
     },
-    /// More deaths are being reported than the verdict names: it will probably grow, so it is better to wait before
-    /// acting on it.
+    /// More deaths are being reported than the verdict names: it will probably grow, so it is
+    /// better to wait before acting on it.
     VerdictAwaited {
         /// Epoch of the map in force.
         epoch: Epoch,
@@ -275,7 +276,7 @@ pub enum Event {
         member: MemberId,
     },
     /// The map in force does not list this process: it must join again, with a new key.
-    Deposed {
+    Evicted {
         /// Epoch of that map.
         epoch: Epoch,
     },
@@ -296,16 +297,17 @@ pub enum Event {
         /// The epoch.
         epoch: Epoch,
     },
-    /// The result for a map that the operator published: all members applied it, or it is the newest one and the
-    /// waiting time is over.
+    /// The result for a map that the operator published: all members applied it, or it is the
+    /// newest one and the waiting time is over.
     Converged(Convergence),
     /// The operator announced the address at which it answers joins.
     JoinAddress {
         /// The address.
         address: SocketAddr,
     },
-    /// This process doubts itself (it hears no other member, or is late), and therefore reports none; or that is over.
-    SelfDoubt {
+    /// This process doubts itself (it hears no other member, or is late), and therefore reports
+    /// none; or that is over.
+    LocallyUnhealthy {
         /// Whether it doubts itself now.
         on: bool,
     },

@@ -1,8 +1,8 @@
 //! The agent's machine: a member of a cell.
 //!
-//! The machine sends beats to its observers and watches its subjects ([`crate::edge`]). It signs and spreads evidence,
-//! reaches the verdict, and passes maps on. It learns what happens through [`Machine::handle`], and asks for actions
-//! through [`Output`].
+//! The machine sends beats to its observers and watches its subjects ([`crate::edge`]). It signs
+//! and spreads evidence, reaches the verdict, and passes maps on. It learns what happens through
+//! [`Machine::handle`], and asks for actions through [`Output`].
 
 mod check_in;
 mod config;
@@ -13,12 +13,12 @@ mod join_address;
 mod leases;
 #[cfg(test)]
 mod network;
+mod own_statement;
 mod peers;
 mod separation;
 #[cfg(test)]
 mod settled;
 mod spread;
-mod statement;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -29,7 +29,6 @@ use rand_pcg::Pcg64Mcg;
 
 use crate::counters::Counters;
 use crate::edges::Edges;
-use crate::evidence::{Budget, Edge as Link, EvidenceStore};
 use crate::graph::Graph;
 use crate::identity::{MemberId, Uid};
 use crate::join_address::JoinAddress;
@@ -38,6 +37,7 @@ use crate::machine::{Event, Input, Machine, Output};
 use crate::map::{Map, Member};
 use crate::owners::{OwnerState, owner_states};
 use crate::signed::SignedMap;
+use crate::statement::{Budget, Edge as Link, StatementStore};
 use crate::time::Instant;
 use crate::verdict::{Announced, Caution, Judged, Verdict};
 
@@ -47,11 +47,11 @@ use deafness::Deafness;
 use doubt::Doubt;
 use health::BEAT_JITTER_PART;
 use leases::Leases;
+use own_statement::OwnStatement;
 use peers::Peers;
 use spread::neighbours::Neighbours;
 use spread::pull::Pull;
 use spread::reports::Reports;
-use statement::Statement;
 
 /// The state of a member, as this member sees it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -88,7 +88,8 @@ pub struct MemberMachine {
     me: MemberId,
     signed: SignedMap,
     older: VecDeque<SignedMap>,
-    /// A map of another cell that lists this process. The map that announces the split has not arrived yet.
+    /// A map of another cell that lists this process. The map that announces the split has not
+    /// arrived yet.
     early: Option<SignedMap>,
     /// The last map of the cell that this member comes from. It is kept for members that missed it.
     delegation: Option<SignedMap>,
@@ -106,9 +107,9 @@ pub struct MemberMachine {
     edges: Edges,
     /// Observers of the last epoch that still get beats, and the end of this time.
     old_observers: (Vec<Uid>, Instant),
-    evidence: EvidenceStore,
+    evidence: StatementStore,
     budget: Budget,
-    statement: Statement,
+    statement: OwnStatement,
     /// What the operator is answered when it asks for the load of slots.
     load: LoadReport,
     leases: Leases,
@@ -116,8 +117,8 @@ pub struct MemberMachine {
     last_news: Instant,
     verdict: Verdict,
     judged: Judged,
-    /// State at the last verdict: whether caution withheld it, and whether this member heard enough others to announce
-    /// it.
+    /// State at the last verdict: whether caution withheld it, and whether this member heard enough
+    /// others to announce it.
     judged_last: Option<(bool, bool)>,
     caution: Caution,
     announced: Announced,
@@ -164,9 +165,9 @@ impl MemberMachine {
             peers: Peers::default(),
             edges: Edges::default(),
             old_observers: (Vec::new(), now),
-            evidence: EvidenceStore::default(),
+            evidence: StatementStore::default(),
             budget: Budget::default(),
-            statement: Statement::default(),
+            statement: OwnStatement::default(),
             load: LoadReport::default(),
             leases: Leases::default(),
             last_news: now,
@@ -201,8 +202,8 @@ impl MemberMachine {
         Ok(mesh)
     }
 
-    /// This process, if the map counts it as a member. A process that is listed as failed is not a member: it joins
-    /// again, and then keeps the slots that it owns.
+    /// This process, if the map counts it as a member. A process that is listed as failed is not a
+    /// member: it joins again, and then keeps the slots that it owns.
     fn find(map: &Map, config: &MemberConfig) -> Option<MemberId> {
         let member = map.member(config.uid).filter(|member| !member.failed)?;
         (member.key == config.keypair.public()).then(|| member.id())
@@ -222,13 +223,13 @@ impl MemberMachine {
 
     /// Whether a map no longer lists this process.
     #[must_use]
-    pub fn is_deposed(&self) -> bool {
+    pub fn is_evicted(&self) -> bool {
         self.deposed
     }
 
     /// Whether this member believes that it is at fault itself. It reports no others then.
     #[must_use]
-    pub fn doubts_itself(&self) -> bool {
+    pub fn is_locally_unhealthy(&self) -> bool {
         self.doubt.said
     }
 
@@ -258,8 +259,8 @@ impl MemberMachine {
 
     /// Sizes of the queues and maps that peers can fill, for code that checks limits.
     #[must_use]
-    pub fn loads(&self) -> Loads {
-        Loads {
+    pub fn loads(&self) -> QueueSizes {
+        QueueSizes {
             connections: self.peers.len(),
             unlisted: self.peers.unlisted(),
             departed: self.peers.departed(),
@@ -272,7 +273,7 @@ impl MemberMachine {
 
     /// Digest of the evidence in force.
     #[must_use]
-    pub fn evidence_digest(&self) -> u64 {
+    pub fn statements_digest(&self) -> u64 {
         self.evidence.digest()
     }
 
@@ -366,7 +367,8 @@ impl MemberMachine {
         self.event(Event::Refused { cause });
     }
 
-    /// Rebuilds the edges to subjects from the map. Edges to processes that are still subjects stay.
+    /// Rebuilds the edges to subjects from the map. Edges to processes that are still subjects
+    /// stay.
     fn rebuild_edges(&mut self, now: Instant) {
         let interval = self.interval();
         let leaving: BTreeSet<Uid> = self.evidence.leaving().map(|id| id.uid).collect();
@@ -382,7 +384,7 @@ impl MemberMachine {
 
 /// Sizes of the queues and maps that peers can fill.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Loads {
+pub struct QueueSizes {
     /// Connections of any kind.
     pub connections: usize,
     /// Connections of peers that the map does not list.

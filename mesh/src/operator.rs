@@ -1,9 +1,10 @@
 //! The operator's machine: one for each cell.
 //!
-//! The operator is no member. It dials a few contacts (all members of a small cell), sends them new maps, receives the
-//! evidence in force, and computes the same verdict with the same function: it does not rely on any single member's
-//! opinion. In cells of up to three members it also observes the members itself, with probes instead of beats, because
-//! two members that report each other prove nothing.
+//! The operator is no member. It dials a few contacts (all members of a small cell), sends them new
+//! maps, receives the evidence in force, and computes the same verdict with the same function: it
+//! does not rely on any single member's opinion. In cells of up to three members it also observes
+//! the members itself, with probes instead of beats, because two members that report each other
+//! prove nothing.
 
 mod awaited;
 mod claims;
@@ -21,7 +22,6 @@ use crate::convergence::Convergence;
 use crate::counters::Counters;
 use crate::dials::Dials;
 use crate::edges::Edges;
-use crate::evidence::{Budget, EvidenceStore};
 use crate::graph::Graph;
 use crate::identity::{Epoch, Keypair, MemberId, PublicKey, Uid};
 use crate::last_notice::LastNotice;
@@ -33,6 +33,7 @@ use crate::map::{Map, Member};
 use crate::owners::{OwnerState, outdated_tokens, owner_states};
 use crate::signed::SignedMap;
 use crate::slot::SlotSet;
+use crate::statement::{Budget, StatementStore};
 use crate::time::Instant;
 use crate::verdict::{Announced, Caution, Judged};
 use crate::wire::Frame;
@@ -49,11 +50,11 @@ use verdict::Patience;
 pub struct OperatorConfig {
     /// Key that signs maps, and the operator's own statements.
     pub keypair: Keypair,
-    /// Number of its first statement: higher than those of earlier operators if the clocks agree (Unix microseconds
-    /// are).
+    /// Number of its first statement: higher than those of earlier operators if the clocks agree
+    /// (Unix microseconds are).
     pub first_sequence: u64,
     /// Whether to learn from every member that it has applied a map of this cell.
-    pub take_census: bool,
+    pub poll_loads: bool,
 }
 
 /// The operator's connections, observations and verdicts in one cell.
@@ -65,7 +66,7 @@ pub struct OperatorMachine {
     signed: SignedMap,
     older: VecDeque<SignedMap>,
     graph: Graph,
-    evidence: EvidenceStore,
+    evidence: StatementStore,
     budget: Budget,
     announced: Announced,
     judged: Judged,
@@ -94,11 +95,11 @@ pub struct OperatorMachine {
 
 /// What the members that lend slots say about themselves ([`crate::lease`]).
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct LendersWord {
+pub struct VoterStatus {
     /// They applied the map that named these voters first, or a newer one.
     pub settled: BTreeSet<MemberId>,
-    /// They applied a map that does not list them, so they lend nothing any more. The word of a later process of the same
-    /// pod counts as well.
+    /// They applied a map that does not list them, so they lend nothing any more. The word of a
+    /// later process of the same pod counts as well.
     pub resigned: BTreeSet<MemberId>,
 }
 
@@ -127,7 +128,7 @@ impl OperatorMachine {
         let mut watch = Self {
             sequence: config.first_sequence,
             joins: Announcement::default(),
-            census: match config.take_census {
+            census: match config.poll_loads {
                 true => Awaited::of(current.map()),
                 false => Awaited::default(),
             },
@@ -137,7 +138,7 @@ impl OperatorMachine {
             graph: Graph::of(current.map()),
             signed: current,
             older: VecDeque::new(),
-            evidence: EvidenceStore::default(),
+            evidence: StatementStore::default(),
             budget: Budget::default(),
             announced: Announced::default(),
             judged: Judged::default(),
@@ -196,7 +197,8 @@ impl OperatorMachine {
             .push_back(Output::Event(Event::MapApplied { epoch }));
         self.rebuild_edges(now);
         self.let_go_of_predecessors();
-        // Every connected member gets the map, even one that it no longer lists: so that member learns of it.
+        // Every connected member gets the map, even one that it no longer lists: so that member
+        // learns of it.
         for uid in self.peers.keys().copied().collect::<Vec<_>>() {
             self.send_map(now, uid);
         }
@@ -219,8 +221,8 @@ impl OperatorMachine {
             .count()
     }
 
-    /// Members that the evidence finds failed while the others are too few to claim it, with the time for which the
-    /// operator's own probes have been unanswered.
+    /// Members that the evidence finds failed while the others are too few to claim it, with the
+    /// time for which the operator's own probes have been unanswered.
     #[must_use]
     pub fn unproven(&self, now: Instant) -> Vec<(MemberId, Duration)> {
         let patience = limits::HANDSHAKE_TIMEOUT.max(self.interval() * limits::SILENCE_BEATS_MAX);
@@ -235,7 +237,8 @@ impl OperatorMachine {
             .collect()
     }
 
-    /// Checks on these members, whatever their peers say. Those that do not answer become [`Self::unproven`].
+    /// Checks on these members, whatever their peers say. Those that do not answer become
+    /// [`Self::unproven`].
     pub fn check_on(&mut self, now: Instant, members: &[MemberId]) {
         let listed = members
             .iter()
@@ -244,7 +247,8 @@ impl OperatorMachine {
         self.second_look.set_unready(now, listed);
     }
 
-    /// The members that it finds failed at the moment, under the newest published map. An event reports each change.
+    /// The members that it finds failed at the moment, under the newest published map. An event
+    /// reports each change.
     #[must_use]
     pub fn found_failed(&self) -> &BTreeSet<MemberId> {
         self.announced.failed()
@@ -270,7 +274,7 @@ impl OperatorMachine {
 
     /// What these say about themselves.
     #[must_use]
-    pub fn lenders_word(&self) -> LendersWord {
+    pub fn voter_status(&self) -> VoterStatus {
         let map = self.signed.map();
         let since = map.leases.as_ref().map(|leases| (map.era, leases.since));
         let applied = |voter: &MemberId| self.peers.get(&voter.uid).and_then(|peer| peer.applied);
@@ -278,13 +282,14 @@ impl OperatorMachine {
         let (listed, others): (Vec<_>, Vec<_>) = self.lenders().partition(is_listed);
         let settled = listed.into_iter().filter(|it| applied(it) >= since);
         let resigned = others.into_iter().filter(|it| self.resigned.contains(it));
-        LendersWord {
+        VoterStatus {
             settled: settled.collect(),
             resigned: resigned.collect(),
         }
     }
 
-    /// A process has applied a map. If that does not list a member of the same pod, this one lends nothing any more.
+    /// A process has applied a map. If that does not list a member of the same pod, this one lends
+    /// nothing any more.
     fn note_resigned(&mut self, uid: Uid, version: (u32, Epoch)) {
         let mut maps = std::iter::once(&self.signed).chain(&self.older);
         let Some(applied) = maps.find(|map| map.map().version() == version) else {
@@ -296,7 +301,8 @@ impl OperatorMachine {
         self.resigned.extend(former);
     }
 
-    /// Members that have not yet reported that they applied a map of this cell, if the operator has to learn that.
+    /// Members that have not yet reported that they applied a map of this cell, if the operator has
+    /// to learn that.
     #[must_use]
     pub fn awaited_members(&self) -> usize {
         self.census.missing()
@@ -307,7 +313,7 @@ impl OperatorMachine {
     pub fn loads(&self) -> [(&'static str, usize, usize); 4] {
         [
             ("connections", self.peers.len(), limits::MEMBERS_MAX),
-            ("evidence", self.evidence.len(), limits::EVIDENCE_MAX),
+            ("evidence", self.evidence.len(), limits::STATEMENTS_MAX),
             (
                 "edges",
                 self.edges.iter().count(),
@@ -389,8 +395,9 @@ impl OperatorMachine {
         }
     }
 
-    /// More contacts than needed are connected, because a dead one came back or because of the census. The extra
-    /// connections are closed once all contacts, the first of those wanted, are connected.
+    /// More contacts than needed are connected, because a dead one came back or because of the
+    /// census. The extra connections are closed once all contacts, the first of those wanted, are
+    /// connected.
     fn let_go_of_others(&mut self, wanted: &[Uid], contacts: usize) {
         let mut first = wanted.iter().take(contacts);
         if !first.all(|uid| self.peers.contains_key(uid)) {
@@ -413,8 +420,8 @@ impl OperatorMachine {
         }
     }
 
-    /// When a new process with another key has replaced a member's old one, the old connection leads to a process that
-    /// is gone.
+    /// When a new process with another key has replaced a member's old one, the old connection
+    /// leads to a process that is gone.
     fn let_go_of_predecessors(&mut self) {
         let (map, graph) = (self.signed.map(), &self.graph);
         let is_gone = |uid: &Uid, peer: &Peer| {
@@ -466,7 +473,7 @@ impl OperatorMachine {
         }
         self.tell_join_address(connection);
         if let Some(own) = self.evidence.get(MemberId::OPERATOR) {
-            let frame = Frame::Evidence(vec![own.clone()]);
+            let frame = Frame::Statements(vec![own.clone()]);
             self.send(connection, &frame);
         }
         self.probe(uid);
@@ -500,7 +507,7 @@ impl OperatorMachine {
                 self.on_hello(now, uid, (era, epoch), sha256)
             }
             Ok(Frame::MapRequest) => self.send_whole_map(now, uid),
-            Ok(Frame::Evidence(evidence)) => {
+            Ok(Frame::Statements(evidence)) => {
                 let forged = self.on_evidence(now, evidence);
                 self.count_forged(now, uid, forged);
             }

@@ -5,9 +5,10 @@
 //!   its deputies ── probe, once it is reported ──▶ its owners ── tell who answers ──────▶
 //! ```
 //!
-//! What an agent finds travels in its statements ([`crate::evidence`]), as tags beside those of the members that it
-//! reports. When an agent dies, its peers cannot tell whether its node died too. So a few members, its deputies, try the
-//! pods on that node, and those that answer keep their slots.
+//! What an agent finds travels in its statements ([`crate::statement`]), as tags beside those of
+//! the members that it reports. When an agent dies, its peers cannot tell whether its node died
+//! too. So a few members, its deputies, try the pods on that node, and those that answer keep their
+//! slots.
 
 mod health;
 
@@ -17,24 +18,26 @@ use std::time::Duration;
 
 use siphasher::sip::SipHasher13;
 
-use crate::evidence::{EvidenceStore, Tag};
 use crate::identity::{Epoch, MemberId, Uid};
 use crate::limits;
 use crate::map::{Map, Member};
 use crate::slot::SlotSet;
+use crate::statement::{StatementStore, Tag};
 
 pub use health::{OwnerHealth, PodState};
 
-/// When a dead owner has not been replaced for this time, and for so many heartbeats, another stands in for it.
+/// When a dead owner has not been replaced for this time, and for so many heartbeats, another
+/// stands in for it.
 const STAND_IN_AFTER: Duration = Duration::from_secs(1);
 const STAND_IN_BEATS: u32 = 5;
-/// Stand-ins get tokens up to this much above the epoch of the map. The operator's next map has a still higher epoch.
-pub const STAND_IN_TOKENS: u64 = 15;
+/// Stand-ins get tokens up to this much above the epoch of the map. The operator's next map has a
+/// still higher epoch.
+pub const PROVISIONAL_TOKENS: u64 = 15;
 
-/// Time after a death in which the operator's next map should have come. With slower heartbeats the operator waits longer for
-/// further deaths.
+/// Time after a death in which the operator's next map should have come. With slower heartbeats the
+/// operator waits longer for further deaths.
 #[must_use]
-pub fn stand_in_after(map: &Map) -> Duration {
+pub fn provisional_after(map: &Map) -> Duration {
     let beat = Duration::from_millis(map.protocol.heartbeat_interval_ms.into());
     STAND_IN_AFTER.max(beat * STAND_IN_BEATS)
 }
@@ -58,17 +61,18 @@ impl OwnerState {
 
 /// Something that an agent found out about owners, in the order of importance.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub enum Finding {
-    /// An owner of this agent's node, or one of another member that is an exception from `AllAnswer`.
+pub enum ProbeResult {
+    /// An owner of this agent's node, or one of another member that is an exception from
+    /// `AllAnswer`.
     Owner(OwnerState, Uid),
     /// Every owner on another member answers.
     AllAnswer(Uid),
-    /// Of the slots that an owner holds with this token, some had a provisional owner, so this agent has given out a
-    /// higher one.
+    /// Of the slots that an owner holds with this token, some had a provisional owner, so this
+    /// agent has given out a higher one.
     OutdatedToken(Uid, Epoch),
 }
 
-impl Finding {
+impl ProbeResult {
     /// The name under which it stands in a statement. No member has such a high incarnation.
     pub(crate) fn id(self) -> MemberId {
         let (uid, kind) = match self {
@@ -90,25 +94,27 @@ impl Finding {
     }
 }
 
-/// The members that try the owners on `member` when it is reported: the same for everybody who knows the same reports.
+/// The members that try the owners on `member` when it is reported: the same for everybody who
+/// knows the same reports.
 #[must_use]
-pub fn deputies(map: &Map, member: Uid, is_reported: impl Fn(Uid) -> bool) -> Vec<Uid> {
+pub fn indirect_probers(map: &Map, member: Uid, is_reported: impl Fn(Uid) -> bool) -> Vec<Uid> {
     let others = map.active().map(|other| other.uid);
     let mut others: Vec<(u64, Uid)> = others
         .filter(|uid| *uid != member && !is_reported(*uid))
         .map(|uid| (rank(member.as_bytes(), uid), uid))
         .collect();
     others.sort_unstable();
-    let deputies = others.into_iter().rev().take(limits::DEPUTIES);
-    deputies.map(|(_, uid)| uid).collect()
+    let indirect_probers = others.into_iter().rev().take(limits::DEPUTIES);
+    indirect_probers.map(|(_, uid)| uid).collect()
 }
 
-/// What is known about the owners of a map. Where a member is gone, only others can speak for its owners. An owner about
-/// whom nobody says anything is missing in the result: on a member that is there, it is well.
+/// What is known about the owners of a map. Where a member is gone, only others can speak for its
+/// owners. An owner about whom nobody says anything is missing in the result: on a member that is
+/// there, it is well.
 #[must_use]
 pub fn owner_states(
     map: &Map,
-    evidence: &EvidenceStore,
+    evidence: &StatementStore,
     gone: &BTreeSet<MemberId>,
 ) -> BTreeMap<Uid, OwnerState> {
     let speakers = speakers(evidence);
@@ -128,9 +134,10 @@ pub fn owner_states(
     states
 }
 
-/// The slots that need a new token: a store that has seen a provisional one refuses the recorded one.
+/// The slots that need a new token: a store that has seen a provisional one refuses the recorded
+/// one.
 #[must_use]
-pub fn outdated_tokens(map: &Map, evidence: &EvidenceStore) -> SlotSet {
+pub fn outdated_tokens(map: &Map, evidence: &StatementStore) -> SlotSet {
     let said: BTreeSet<&Tag> = speakers(evidence).into_iter().flat_map(|it| it.1).collect();
     let mut outdated = SlotSet::empty();
     let Some(ownership) = map.ownership.as_ref().filter(|_| !said.is_empty()) else {
@@ -146,7 +153,7 @@ pub fn outdated_tokens(map: &Map, evidence: &EvidenceStore) -> SlotSet {
                 .iter()
                 .skip(runs.partition_point(|((_, to), _)| *to < first));
             for ((from, to), token) in later.take_while(|((from, _), _)| *from <= last) {
-                if said.contains(&Tag::of(Finding::OutdatedToken(owner.uid, *token).id())) {
+                if said.contains(&Tag::of(ProbeResult::OutdatedToken(owner.uid, *token).id())) {
                     outdated.insert_range(first.max(*from), last.min(*to));
                 }
             }
@@ -156,7 +163,7 @@ pub fn outdated_tokens(map: &Map, evidence: &EvidenceStore) -> SlotSet {
 }
 
 /// The members that say something about owners, with their statements.
-fn speakers(evidence: &EvidenceStore) -> Vec<(Uid, &[Tag])> {
+fn speakers(evidence: &StatementStore) -> Vec<(Uid, &[Tag])> {
     evidence
         .iter()
         .filter(|held| held.reported.len() > evidence.reported_by(held.signer).len())
@@ -164,13 +171,14 @@ fn speakers(evidence: &EvidenceStore) -> Vec<(Uid, &[Tag])> {
         .collect()
 }
 
-/// Adds what one statement says about the owners on a member. Of several deputies the one that reaches an owner is right.
+/// Adds what one statement says about the owners on a member. Of several deputies the one that
+/// reaches an owner is right.
 fn take_in(member: &Member, tags: &[Tag], is_gone: bool, states: &mut BTreeMap<Uid, OwnerState>) {
-    let all_answer = is_gone && Finding::AllAnswer(member.uid).is_in(tags);
+    let all_answer = is_gone && ProbeResult::AllAnswer(member.uid).is_in(tags);
     for owner in &member.owners {
         let said = OwnerState::ALL
             .into_iter()
-            .find(|state| Finding::Owner(*state, owner.uid).is_in(tags));
+            .find(|state| ProbeResult::Owner(*state, owner.uid).is_in(tags));
         if let Some(state) = said.or(all_answer.then_some(OwnerState::Answers)) {
             let known = states.entry(owner.uid).or_insert(state);
             *known = state.max(*known);
@@ -178,11 +186,11 @@ fn take_in(member: &Member, tags: &[Tag], is_gone: bool, states: &mut BTreeMap<U
     }
 }
 
-/// The owners that stand in for dead ones until there is a new map: for each slot the living owner with the highest hash
-/// of slot and owner. Everybody who knows the same dead owners gets the same result. If too many are dead, more likely
-/// the network is at fault, and nobody stands in.
+/// The owners that stand in for dead ones until there is a new map: for each slot the living owner
+/// with the highest hash of slot and owner. Everybody who knows the same dead owners gets the same
+/// result. If too many are dead, more likely the network is at fault, and nobody stands in.
 #[must_use]
-pub fn stand_ins(map: &Map, dead: &BTreeSet<Uid>) -> BTreeMap<Uid, SlotSet> {
+pub fn provisional_owners(map: &Map, dead: &BTreeSet<Uid>) -> BTreeMap<Uid, SlotSet> {
     if map.leases.is_some() {
         // Who stands in has no lease.
         return BTreeMap::new();
@@ -196,7 +204,8 @@ pub fn stand_ins(map: &Map, dead: &BTreeSet<Uid>) -> BTreeMap<Uid, SlotSet> {
     if dead.len() > 1 && dead.len() * 100 > share {
         return BTreeMap::new();
     }
-    // A pod without slots may be starting or long dead, and only a few members know whether one beside a failed agent lives.
+    // A pod without slots may be starting or long dead, and only a few members know whether one
+    // beside a failed agent lives.
     let fit: Vec<Uid> = (map.active().flat_map(|member| &member.owners))
         .filter(|owner| {
             OwnerHealth::of(owner, false, None, PodState::Running) == OwnerHealth::Healthy
@@ -204,17 +213,17 @@ pub fn stand_ins(map: &Map, dead: &BTreeSet<Uid>) -> BTreeMap<Uid, SlotSet> {
         .filter(|owner| owner.capacity > 0 && !dead.contains(&owner.uid))
         .map(|owner| owner.uid)
         .collect();
-    let mut stand_ins: BTreeMap<Uid, SlotSet> = BTreeMap::new();
+    let mut provisional_owners: BTreeMap<Uid, SlotSet> = BTreeMap::new();
     let lost = owners().filter(|owner| dead.contains(&owner.uid));
     let lost: SlotSet = lost.map(|owner| &owner.slots).collect();
     // Another cell may already have given a slot in transfer to its next owner.
     for slot in lost.difference(&map.outgoing()).iter() {
         let number = slot.number().to_be_bytes();
         if let Some(uid) = fit.iter().max_by_key(|uid| (rank(&number, **uid), **uid)) {
-            stand_ins.entry(*uid).or_default().insert(slot);
+            provisional_owners.entry(*uid).or_default().insert(slot);
         }
     }
-    stand_ins
+    provisional_owners
 }
 
 /// A hash that ranks candidates, differently for each thing that they are candidates for.

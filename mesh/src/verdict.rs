@@ -1,7 +1,7 @@
 //! The verdict: which members have failed, according to the reports in force.
 //!
-//! It is a pure function of the graph and these reports: all members with the same evidence at the same epoch reach the
-//! same verdict, and so does the operator.
+//! It is a pure function of the graph and these reports: all members with the same evidence at the
+//! same epoch reach the same verdict, and so does the operator.
 //!
 //! The rule itself is in [`suspects`].
 
@@ -10,12 +10,12 @@ mod suspects;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use crate::evidence::{Edge, EvidenceStore, Tally};
 use crate::graph::Graph;
 use crate::identity::{Epoch, MemberId};
 use crate::limits;
 use crate::machine::Event;
 use crate::map::Map;
+use crate::statement::{Edge, StatementStore, Tally};
 use crate::time::Instant;
 
 use suspects::{Claim, Suspects};
@@ -92,8 +92,8 @@ fn on_tally(map: &Map, graph: &Graph, tally: &Tally, operator: bool) -> Verdict 
     verdict
 }
 
-/// The last verdict. It is computed again only when its basis has changed, and after an expensive one only with a
-/// delay: a storm of inputs must not cost one verdict each.
+/// The last verdict. It is computed again only when its basis has changed, and after an expensive
+/// one only with a delay: a storm of inputs must not cost one verdict each.
 #[derive(Clone, Debug, Default)]
 pub struct Judged {
     grounds: Option<Grounds>,
@@ -109,7 +109,7 @@ type Grounds = (u64, (u32, Epoch), bool);
 impl Judged {
     /// Whether the basis of the next verdict would differ from that of the last.
     #[must_use]
-    pub fn is_outdated(&self, map: &Map, evidence: &EvidenceStore, operator: bool) -> bool {
+    pub fn is_outdated(&self, map: &Map, evidence: &StatementStore, operator: bool) -> bool {
         self.grounds != Some((evidence.revision(), map.version(), operator))
     }
 
@@ -131,7 +131,7 @@ impl Judged {
         now: Instant,
         map: &Map,
         graph: &Graph,
-        evidence: &EvidenceStore,
+        evidence: &StatementStore,
         operator: bool,
     ) -> bool {
         if !self.is_outdated(map, evidence, operator) {
@@ -151,16 +151,18 @@ impl Judged {
     }
 }
 
-/// Prevents wrong verdicts after a time in which too few members were left to claim anything. When a cut heals, reports
-/// are cleared one after the other, and the last ones would lead to a verdict on members that are heard again.
+/// Prevents wrong verdicts after a time in which too few members were left to claim anything. When
+/// a cut heals, reports are cleared one after the other, and the last ones would lead to a verdict
+/// on members that are heard again.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Caution {
     until: Option<Instant>,
 }
 
 impl Caution {
-    /// Whether a verdict must be withheld, because that time is too recent. (In a cell of two no verdict is possible
-    /// before the operator's report arrives: that does not count as such a time.)
+    /// Whether a verdict must be withheld, because that time is too recent. (In a cell of two no
+    /// verdict is possible before the operator's report arrives: that does not count as such a
+    /// time.)
     #[must_use]
     pub fn withholds(&mut self, now: Instant, map: &Map, verdict: &Verdict) -> bool {
         if !verdict.unclaimed.is_empty() && map.active().nth(2).is_some() {

@@ -1,8 +1,9 @@
-//! The messages between members: datagrams for signs of life and renewals of leases, and frames (one message on a
-//! stream) for state. Peers agree on the version of the format by ALPN (`slotmesh/1`).
+//! The messages between members: datagrams for signs of life and renewals of leases, and frames
+//! (one message on a stream) for state. Peers agree on the version of the format by ALPN
+//! (`slotmesh/1`).
 //!
-//! Decoding accepts any bytes: it never panics, and allocates no more than a small multiple of the message's length (a
-//! test measures it).
+//! Decoding accepts any bytes: it never panics, and allocates no more than a small multiple of the
+//! message's length (a test measures it).
 //!
 //! ```text
 //!   beat, 28 bytes:
@@ -18,7 +19,6 @@ use serde::{Deserialize, Serialize};
 use thiserror::Error;
 
 use crate::convergence::Counts;
-use crate::evidence::{Evidence, SignerTag, SummaryEntry};
 use crate::identity::{Epoch, MemberId};
 use crate::join_address::JoinAddress;
 use crate::lease::Request;
@@ -26,6 +26,7 @@ use crate::lease::voter::Answer;
 use crate::limits;
 use crate::load::LoadReport;
 use crate::slot::SlotSet;
+use crate::statement::{SignerTag, Statement, SummaryEntry};
 
 /// Why bytes from a peer are refused.
 #[derive(Clone, Copy, Debug, Error, PartialEq, Eq)]
@@ -76,8 +77,8 @@ pub struct Beat {
     pub flags: u8,
     /// Epoch of the map that the sender has applied (48 bits travel).
     pub epoch: Epoch,
-    /// Incarnation of the sender: at most its epoch, and less than 2^32 epochs older (the difference is sent, in 32
-    /// bits).
+    /// Incarnation of the sender: at most its epoch, and less than 2^32 epochs older (the
+    /// difference is sent, in 32 bits).
     pub incarnation: Epoch,
     /// Grows by one with each beat; every observer gets the same number.
     pub sequence: u32,
@@ -236,9 +237,9 @@ pub enum Frame {
     /// Asks for the whole map.
     MapRequest,
     /// New statements.
-    Evidence(Vec<Evidence>),
-    /// All statements that the sender has: the receiver sends those that are missing there, and answers with
-    /// [`Frame::Wants`].
+    Statements(Vec<Statement>),
+    /// All statements that the sender has: the receiver sends those that are missing there, and
+    /// answers with [`Frame::Wants`].
     Summary(Vec<SummaryEntry>),
     /// The address at which the operator answers joins.
     JoinAddress(JoinAddress),
@@ -308,15 +309,15 @@ impl Frame {
             }
         })?;
         let within_limits = match &frame {
-            Self::Evidence(evidence) => {
-                let names_few = |item: &Evidence| item.reported.len() <= limits::TAGS_MAX;
-                evidence.len() <= limits::EVIDENCE_PER_FRAME_MAX && evidence.iter().all(names_few)
+            Self::Statements(evidence) => {
+                let names_few = |item: &Statement| item.reported.len() <= limits::TAGS_MAX;
+                evidence.len() <= limits::STATEMENTS_PER_FRAME_MAX && evidence.iter().all(names_few)
             }
             Self::Summary(entries) | Self::Offer(entries) => {
                 entries.len() <= limits::SUMMARY_ENTRIES_MAX
             }
             Self::Load(report) => report.is_within_limits(),
-            Self::Wants { signers, .. } => signers.len() <= limits::EVIDENCE_PER_FRAME_MAX,
+            Self::Wants { signers, .. } => signers.len() <= limits::STATEMENTS_PER_FRAME_MAX,
             _ => true,
         };
         if rest.is_empty() && within_limits {

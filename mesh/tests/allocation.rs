@@ -1,5 +1,6 @@
-//! Decoding needs no more memory than a small multiple of the received bytes, whatever these contain. There is only one
-//! test in this file, because it measures the memory of the whole process.
+//! Decoding needs no more memory than a small multiple of the received bytes, whatever these
+//! contain. There is only one test in this file, because it measures the memory of the whole
+//! process.
 
 #![allow(clippy::unwrap_used, clippy::indexing_slicing)]
 
@@ -9,14 +10,14 @@ use std::sync::LazyLock;
 use peak_alloc::PeakAlloc;
 use rand::{RngExt, SeedableRng};
 use rand_pcg::Pcg64Mcg;
-use slotmesh_mesh::evidence::{Evidence, SummaryEntry};
 use slotmesh_mesh::identity::{Keypair, MemberId, PublicKey, Uid};
 use slotmesh_mesh::join::{JoinRequest, JoinResponse};
 use slotmesh_mesh::limits;
-use slotmesh_mesh::load::{LoadReport, ServerTrouble};
+use slotmesh_mesh::load::{LoadReport, ServerProblem};
 use slotmesh_mesh::map::{Map, Member, Owner, Protocol};
 use slotmesh_mesh::signed::SignedMap;
 use slotmesh_mesh::slot::SlotSet;
+use slotmesh_mesh::statement::{Statement, SummaryEntry};
 use slotmesh_mesh::wire::{Datagram, Frame};
 
 #[global_allocator]
@@ -26,8 +27,8 @@ static MEMORY: PeakAlloc = PeakAlloc;
 const MULTIPLE: usize = 12;
 /// Memory that decoding may need even for the shortest message.
 const CONSTANT: usize = 16 * 1024;
-/// Memory that a map may need: however short it is on the wire, it is first decompressed, to at most the size of a
-/// frame.
+/// Memory that a map may need: however short it is on the wire, it is first decompressed, to at
+/// most the size of a frame.
 const MAP_MEMORY_MAX: usize = MULTIPLE * limits::FRAME_BYTES_MAX;
 
 #[derive(Clone, Copy, Debug)]
@@ -105,7 +106,8 @@ fn id(n: usize) -> MemberId {
     }
 }
 
-/// A valid map with that number of members and owners. Each owner gets one slot, as long as there are any.
+/// A valid map with that number of members and owners. Each owner gets one slot, as long as there
+/// are any.
 fn map(members: usize, owners: usize) -> Map {
     let address = SocketAddr::new(Ipv4Addr::LOCALHOST.into(), 1);
     let slots = |n: usize| {
@@ -149,7 +151,7 @@ fn map(members: usize, owners: usize) -> Map {
 /// Valid messages.
 fn samples() -> Vec<(Format, Vec<u8>)> {
     let map = map(5, 2);
-    let evidence = Evidence::sign(&map, id(0), &[id(1)], false, 1, &operator());
+    let evidence = Statement::sign(&map, id(0), &[id(1)], false, 1, &operator());
     let entry = SummaryEntry::of(&evidence);
     let entries = vec![entry; 20];
     let signed = SignedMap::sign(map, &operator()).unwrap().encode();
@@ -170,7 +172,7 @@ fn samples() -> Vec<(Format, Vec<u8>)> {
     let load = Frame::Load(LoadReport {
         slots: vec![(7, 7000); 128],
         owners: vec![(uid(1), 7000); 64],
-        troubles: vec![(uid(1), ServerTrouble::Differs); 64],
+        problems: vec![(uid(1), ServerProblem::Differs); 64],
     });
     vec![
         (Format::Datagram, Datagram::Probe { nonce: 1 }.encode()),
@@ -182,7 +184,10 @@ fn samples() -> Vec<(Format, Vec<u8>)> {
             }
             .encode(),
         ),
-        (Format::Frame, Frame::Evidence(vec![evidence; 20]).encode()),
+        (
+            Format::Frame,
+            Frame::Statements(vec![evidence; 20]).encode(),
+        ),
         (
             Format::Frame,
             Frame::Wants {

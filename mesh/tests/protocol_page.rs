@@ -3,12 +3,12 @@
 
 use std::collections::BTreeMap;
 
-use slotmesh_mesh::evidence::Tag;
 use slotmesh_mesh::identity::{MemberId, Uid};
 use slotmesh_mesh::lease::Request;
 use slotmesh_mesh::lease::voter::Answer;
 use slotmesh_mesh::limits::*;
 use slotmesh_mesh::load::LoadReport;
+use slotmesh_mesh::statement::Tag;
 use slotmesh_mesh::wire::{Beat, Datagram, FLAG_DOUBT, Frame};
 
 const PAGE: &str = include_str!("../../docs/protocol.md");
@@ -28,7 +28,7 @@ fn limits_are_those_of_the_code() {
         FRAME_BYTES_MAX,
         OBSERVERS_MAX,
         RINGS,
-        VOTERS_MAX,
+        TIE_BREAKERS_MAX,
         CONNECTIONS_MAX,
         REDIAL_MIN,
         REDIAL_MAX,
@@ -48,8 +48,8 @@ fn limits_are_those_of_the_code() {
         CONTACTS,
         CONTACTS_MAX,
         DIAL_PATIENCE,
-        EVIDENCE_MAX,
-        EVIDENCE_PER_FRAME_MAX,
+        STATEMENTS_MAX,
+        STATEMENTS_PER_FRAME_MAX,
         SUMMARY_ENTRIES_MAX,
         TAGS_MAX,
         FORGED_MAX,
@@ -199,7 +199,7 @@ fn bytes_are_those_of_the_code() {
         ("Map, age 300 us, one byte", map.encode()),
         ("MapRequest", Frame::MapRequest.encode()),
         ("tag of UID 00…01, incarnation 300", tag.as_bytes().to_vec()),
-        ("Evidence, empty", Frame::Evidence(Vec::new()).encode()),
+        ("Evidence, empty", Frame::Statements(Vec::new()).encode()),
         ("Summary, empty", Frame::Summary(Vec::new()).encode()),
         ("Offer, empty", Frame::Offer(Vec::new()).encode()),
         ("Wants, an answer, empty", wants.encode()),

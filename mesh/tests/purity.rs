@@ -1,6 +1,7 @@
-//! The core must not depend on anything that does I/O, reads a clock or creates its own randomness. All its
-//! dependencies are listed here, so that a developer who adds a crate has to check it first. (The `clippy.toml` of
-//! `map` and of `mesh` excludes such functions of the standard library.)
+//! The core must not depend on anything that does I/O, reads a clock or creates its own randomness.
+//! All its dependencies are listed here, so that a developer who adds a crate has to check it
+//! first. (The `clippy.toml` of `map` and of `mesh` excludes such functions of the standard
+//! library.)
 
 #![allow(clippy::unwrap_used, clippy::expect_used)]
 #![allow(clippy::disallowed_methods, clippy::disallowed_types)] // it asks Cargo, in a process
@@ -8,8 +9,8 @@
 use std::collections::BTreeSet;
 use std::process::Command;
 
-/// The dependencies of `slotmesh-map`: codecs, hashes and signatures. The hashes use `libc` to learn the features of an
-/// aarch64 processor; `zstd` works on buffers, never on a file.
+/// The dependencies of `slotmesh-map`: codecs, hashes and signatures. The hashes use `libc` to
+/// learn the features of an aarch64 processor; `zstd` works on buffers, never on a file.
 const MAP: [&str; 35] = [
     "block-buffer",
     "cfg-if",
@@ -47,8 +48,8 @@ const MAP: [&str; 35] = [
     "zstd-safe",
     "zstd-sys",
 ];
-/// The additional dependencies of `slotmesh-mesh`. `rand` is used without its features, and so without a random
-/// generator of its own.
+/// The additional dependencies of `slotmesh-mesh`. `rand` is used without its features, and so
+/// without a random generator of its own.
 const MESH: [&str; 5] = [
     "rand",
     "rand_core",
@@ -95,7 +96,8 @@ fn the_core_is_made_of_what_is_listed() {
         let new: Vec<&String> = found.difference(&listed).collect();
         assert!(
             new.is_empty(),
-            "{package} got {new:?}: does it no I/O, read no clock and make no randomness? Then list it"
+            "{package} got {new:?}: does it no I/O, read no clock and make no randomness? Then \
+             list it"
         );
         let gone: Vec<&String> = listed.difference(&found).collect();
         assert!(gone.is_empty(), "{package} has lost {gone:?}: take it out");

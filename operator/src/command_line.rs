@@ -17,7 +17,8 @@ pub enum Task {
 }
 
 impl Task {
-    /// Reads the process's arguments. If one is wrong, the process ends with one clear line and exit code 2.
+    /// Reads the process's arguments. If one is wrong, the process ends with one clear line and
+    /// exit code 2.
     #[must_use]
     pub fn parse() -> Self {
         Self::from_matches(&command().get_matches()).unwrap_or_else(|error| error.exit())

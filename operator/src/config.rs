@@ -1,4 +1,5 @@
-//! Flags and environment. A wrong value ends the process with one clear line on stderr and exit code 2 (clap's own).
+//! Flags and environment. A wrong value ends the process with one clear line on stderr and exit
+//! code 2 (clap's own).
 
 use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
@@ -45,11 +46,13 @@ pub struct Config {
     )]
     pub watch_namespaces: Scope,
 
-    /// Whether nodes are read: for zones, for weights, and so that `kubectl drain` moves slots away.
+    /// Whether nodes are read: for zones, for weights, and so that `kubectl drain` moves slots
+    /// away.
     #[arg(long, env = "SLOTMESH_OPERATOR_READ_NODES", default_value_t = true, action = ArgAction::Set)]
     pub read_nodes: bool,
 
-    /// Whether the operator may patch `pods/status`, to take the pods of dead nodes out of their Services.
+    /// Whether the operator may patch `pods/status`, to take the pods of dead nodes out of their
+    /// Services.
     #[arg(long, env = "SLOTMESH_OPERATOR_SERVICE_FAILOVER", default_value_t = false, action = ArgAction::Set)]
     pub service_failover: bool,
 
@@ -57,8 +60,9 @@ pub struct Config {
     #[arg(long, env = "SLOTMESH_OPERATOR_JOIN_PORT", default_value_t = PORT_JOIN, value_parser = clap::value_parser!(u16).range(1..))]
     pub join_port: u16,
 
-    /// Service in front of the operators' join ports (7401/udp), in the operator's namespace. Agents find the
-    /// leader there when all operators have new addresses at once. Empty: there is none.
+    /// Service in front of the operators' join ports (7401/udp), in the operator's namespace.
+    /// Agents find the leader there when all operators have new addresses at once. Empty: there is
+    /// none.
     #[arg(
         long,
         env = "SLOTMESH_OPERATOR_JOIN_SERVICE",
@@ -71,8 +75,8 @@ pub struct Config {
     #[arg(long, env = "SLOTMESH_OPERATOR_METRICS_PORT", default_value_t = 8080, value_parser = clap::value_parser!(u16).range(1..))]
     pub metrics_port: u16,
 
-    /// How long certificates live that are issued to agents and to the operator itself, such as 24h;
-    /// they are renewed after half of it. At least 10 s, at most 30 days.
+    /// How long certificates live that are issued to agents and to the operator itself, such as
+    /// 24h; they are renewed after half of it. At least 10 s, at most 30 days.
     #[arg(long, env = "SLOTMESH_OPERATOR_CERTIFICATE_LIFETIME", default_value = "24h", value_parser = certificate_lifetime)]
     pub certificate_lifetime: Duration,
 

@@ -1,7 +1,7 @@
-//! Reconciles one GossipCluster in five steps, which are modules here: `dereference` finds the cluster's keys,
-//! `validate` reads the spec, `build` makes the child objects, `apply` writes them, and `status` reports the result.
-//! `cell` runs the part that speaks with the agents. After a failure the operator tries again when something changes,
-//! or a little later.
+//! Reconciles one GossipCluster in five steps, which are modules here: `dereference` finds the
+//! cluster's keys, `validate` reads the spec, `build` makes the child objects, `apply` writes them,
+//! and `status` reports the result. `cell` runs the part that speaks with the agents. After a
+//! failure the operator tries again when something changes, or a little later.
 
 pub(crate) mod apply;
 pub(crate) mod build;
@@ -162,7 +162,8 @@ impl Managed {
         Outcome::Alive
     }
 
-    /// Runs all steps except the status. If a child cannot be applied, the cell does its work anyway.
+    /// Runs all steps except the status. If a child cannot be applied, the cell does its work
+    /// anyway.
     async fn run_steps(
         &mut self,
         context: &Context,
@@ -177,7 +178,8 @@ impl Managed {
             return Ok(());
         }
         self.update_policy(cluster);
-        // The cell comes before the children, because a leader that took over may have deaths to record.
+        // The cell comes before the children, because a leader that took over may have deaths to
+        // record.
         self.run_cell(context, cluster, key, keys.clone())?;
         let failover = self.run_failover(context, cluster, key);
         let restored = dereference::restore_secrets(context, cluster, key).await;
@@ -189,7 +191,8 @@ impl Managed {
         self.cell_may_record()
     }
 
-    /// Fails if the cell may not write its record: then it is of no use, however well its children are.
+    /// Fails if the cell may not write its record: then it is of no use, however well its children
+    /// are.
     fn cell_may_record(&self) -> Result<(), Stalled> {
         let status = self.cell.as_ref().map(|cell| cell.status.borrow());
         match status.and_then(|status| status.forbidden.clone()) {
@@ -269,7 +272,8 @@ impl Managed {
         events::publish(&context.recorder, &event, &cluster.object_ref(&())).await;
     }
 
-    /// The cluster is gone: stops the cell, and deletes the keys once a read from the API server confirms it.
+    /// The cluster is gone: stops the cell, and deletes the keys once a read from the API server
+    /// confirms it.
     async fn clean_up(&mut self, context: &Context) {
         let Some(key) = self.key.take() else { return };
         *self = Self::default();

@@ -1,5 +1,5 @@
-//! Takes the pods of a dead node out of their Services: sets their condition Ready to False, as Kubernetes does most of a
-//! minute later. A kubelet that lives, or comes back, undoes that.
+//! Takes the pods of a dead node out of their Services: sets their condition Ready to False, as
+//! Kubernetes does most of a minute later. A kubelet that lives, or comes back, undoes that.
 //!
 //! ```text
 //!   the mesh finds an agent dead ──▶ few others are, no back-off ──▶ its kubelet has fallen silent ──▶ mark its pods
@@ -204,7 +204,8 @@ impl Task {
 
     fn message(&self, pod: &Pod) -> String {
         format!(
-            "node {} is dead: the agents of GossipCluster {} no longer hear it, and its kubelet does not answer; the kubelet makes this pod Ready again when it is back",
+            "node {} is dead: the agents of GossipCluster {} no longer hear it, and its kubelet \
+             does not answer; the kubelet makes this pod Ready again when it is back",
             marks::node_of(pod),
             self.cluster.name
         )

@@ -15,8 +15,8 @@ use tokio::time::Instant;
 
 use crate::metrics::Metrics;
 
-/// A step of the reconcile loop that takes longer than this hangs, because each call to the API server in it gives up
-/// after 10 s.
+/// A step of the reconcile loop that takes longer than this hangs, because each call to the API
+/// server in it gives up after 10 s.
 const STUCK_AFTER: Duration = Duration::from_secs(60);
 
 /// The health of this operator; clones share it.
@@ -64,7 +64,8 @@ impl Health {
     }
 }
 
-/// Serves until the process ends: on the pod's address, and on its loopback, which `kubectl port-forward` uses.
+/// Serves until the process ends: on the pod's address, and on its loopback, which `kubectl
+/// port-forward` uses.
 ///
 /// # Errors
 /// If the address cannot be bound.
@@ -85,8 +86,9 @@ pub async fn serve(address: SocketAddr, metrics: Metrics, health: Health) -> std
     Ok(())
 }
 
-/// The loopback is a convenience for people, so nothing fails without it. Where pods share the network of their node,
-/// another process may have the port, and not every machine has both families of addresses.
+/// The loopback is a convenience for people, so nothing fails without it. Where pods share the
+/// network of their node, another process may have the port, and not every machine has both
+/// families of addresses.
 async fn on_loopback(port: u16) -> Vec<TcpListener> {
     let mut listeners = Vec::new();
     for ip in [IpAddr::V4(Ipv4Addr::LOCALHOST), Ipv6Addr::LOCALHOST.into()] {
@@ -115,7 +117,8 @@ fn router(metrics: Metrics, health: Health) -> Router {
             get(async move || {
                 verdict(
                     health.is_ready(),
-                    "the API server has not answered yet, or the leading operator is not heard; look at the operator's log\n",
+                    "the API server has not answered yet, or the leading operator is not heard; \
+                     look at the operator's log\n",
                 )
             }),
         )
@@ -140,8 +143,6 @@ fn exposition(metrics: &Metrics) -> axum::response::Response {
 
 #[cfg(test)]
 mod tests {
-    #![allow(clippy::unwrap_used)]
-
     use super::*;
 
     #[tokio::test]

@@ -1,5 +1,5 @@
-//! Tries an installation as a user would: creates a GossipCluster, waits until it is Ready, asks an agent for the owner
-//! of a key, and deletes the cluster. `helm test` runs this check in a pod.
+//! Tries an installation as a user would: creates a GossipCluster, waits until it is Ready, asks an
+//! agent for the owner of a key, and deletes the cluster. `helm test` runs this check in a pod.
 
 mod locate;
 
@@ -25,8 +25,8 @@ const KEY: &str = "user:42";
 const PAUSE: Duration = Duration::from_millis(500);
 const CALL_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Tries an installation: creates a GossipCluster, waits until it is Ready, asks an agent who owns a
-/// key, and deletes the cluster again.
+/// Tries an installation: creates a GossipCluster, waits until it is Ready, asks an agent who owns
+/// a key, and deletes the cluster again.
 #[derive(Clone, Debug, Parser)]
 #[command(name = "check-install")]
 pub struct CheckInstall {
@@ -64,7 +64,8 @@ pub enum CheckError {
     },
     /// The cluster never became Ready.
     #[error(
-        "{cluster} was not Ready after {seconds} s: {said}. Look at the operator's log and at the events of namespace {namespace}"
+        "{cluster} was not Ready after {seconds} s: {said}. Look at the operator's log and at the \
+         events of namespace {namespace}"
     )]
     NotReady {
         /// Name of the cluster.
@@ -78,7 +79,8 @@ pub enum CheckError {
     },
     /// The cluster is Ready, but no agent answers.
     #[error(
-        "{cluster} is Ready, and no agent answers on port {port}: {said}. Does a NetworkPolicy keep pods of one namespace apart?",
+        "{cluster} is Ready, and no agent answers on port {port}: {said}. Does a NetworkPolicy \
+         keep pods of one namespace apart?",
         port = names::PORT_HTTP
     )]
     NoAnswer {

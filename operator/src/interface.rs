@@ -1,14 +1,16 @@
 //! The interface between the two halves of the operator.
 //!
-//! One half speaks with Kubernetes: it reconciles, keeps keys and the inventory of pods, and implements [`Kubernetes`].
-//! The other half decides about members and slots: it admits, plans, signs and publishes maps. They share only the
-//! types of this file, so each can be tested with plain structs in place of the other.
+//! One half speaks with Kubernetes: it reconciles, keeps keys and the inventory of pods, and
+//! implements [`Kubernetes`]. The other half decides about members and slots: it admits, plans,
+//! signs and publishes maps. They share only the types of this file, so each can be tested with
+//! plain structs in place of the other.
 //!
-//! The kube half starts a cell (`cells::start`) with [`CellSettings`] and with watch channels of [`Inventory`] and
-//! [`Policy`], and keeps it while this operator leads and the cluster exists. The cell reports through a watch channel
-//! of [`CellStatus`] and a bounded channel of [`CellEvent`]. When [`CellSettings`] change, the kube half ends the cell
-//! and starts another, which goes on from the record. A deposed leader drops its cells at once. They write by
-//! compare-and-swap, so a late write does no harm.
+//! The kube half starts a cell (`cells::start`) with [`CellSettings`] and with watch channels of
+//! [`Inventory`] and [`Policy`], and keeps it while this operator leads and the cluster exists. The
+//! cell reports through a watch channel of [`CellStatus`] and a bounded channel of [`CellEvent`].
+//! When [`CellSettings`] change, the kube half ends the cell and starts another, which goes on from
+//! the record. A deposed leader drops its cells at once. They write by compare-and-swap, so a late
+//! write does no harm.
 
 pub mod ca;
 pub mod cluster_key;
@@ -20,11 +22,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use slotmesh_mesh::identity::{Epoch, Keypair, Uid};
-use slotmesh_mesh::load::ServerTrouble;
+use slotmesh_mesh::load::ServerProblem;
 use slotmesh_mesh::map::Map;
 use slotmesh_mesh::seal::SealKey;
 use slotmesh_planner::{
-    DeadOwners, FrozenCause, Isolation, LeaseTroubles, LoadGain, OwnerTroubles, PlanPreview,
+    DeadOwners, FrozenCause, Isolation, LeaseProblems, LoadGain, OwnerProblems, PlanPreview,
     PodFacts, Restructuring,
 };
 use thiserror::Error;
@@ -36,7 +38,8 @@ pub use crate::interface::cluster_key::ClusterKey;
 
 pub use rollout::SlotTotals;
 
-/// Number of a cell's events that may wait for the kube half. The cell drops (and counts) those that do not fit.
+/// Number of a cell's events that may wait for the kube half. The cell drops (and counts) those
+/// that do not fit.
 pub const CELL_EVENTS_MAX: usize = 64;
 
 /// What a TokenReview proved.
@@ -44,7 +47,8 @@ pub const CELL_EVENTS_MAX: usize = 64;
 pub struct TokenFacts {
     pub pod_name: String,
     pub pod_uid: Uid,
-    /// The node that the token claims. The API server does not check it, so compare it with `spec.nodeName`.
+    /// The node that the token claims. The API server does not check it, so compare it with
+    /// `spec.nodeName`.
     pub node_name: Option<String>,
     pub namespace: String,
     pub service_account: String,
@@ -92,9 +96,11 @@ pub enum RecordFailure {
     /// The record has changed since `parent` was read: read it again.
     #[error("the record was written by somebody else in the meantime: {0}")]
     Conflict(String),
-    /// It was written, but without what the definition of GossipCell does not know: that is of an earlier release.
+    /// It was written, but without what the definition of GossipCell does not know: that is of an
+    /// earlier release.
     #[error(
-        "the CustomResourceDefinition of GossipCell is older than this operator; apply the present one"
+        "the CustomResourceDefinition of GossipCell is older than this operator; apply the present \
+         one"
     )]
     Shortened,
     #[error("the operator may not keep the record: {0}; compare its ClusterRole with the chart's")]
@@ -125,7 +131,8 @@ pub trait Kubernetes: Send + Sync + 'static {
         cluster: &ClusterKey,
     ) -> impl Future<Output = Result<RecordList, RecordFailure>> + Send;
 
-    /// Deletes exactly that version of a cell's record. If the record is gone already, that is no error.
+    /// Deletes exactly that version of a cell's record. If the record is gone already, that is no
+    /// error.
     fn delete_record(
         &self,
         cluster: &ClusterKey,
@@ -133,8 +140,9 @@ pub trait Kubernetes: Send + Sync + 'static {
         version: &RecordVersion,
     ) -> impl Future<Output = Result<(), RecordFailure>> + Send;
 
-    /// Creates the map's record (`parent` is `None`) or replaces exactly the version `parent`. If the answer to a write
-    /// is lost, the call returns Unavailable: read the record before the next write.
+    /// Creates the map's record (`parent` is `None`) or replaces exactly the version `parent`. If
+    /// the answer to a write is lost, the call returns Unavailable: read the record before the next
+    /// write.
     fn write_record(
         &self,
         cluster: &ClusterKey,
@@ -161,7 +169,8 @@ pub struct ClusterKeys {
 pub struct CellSettings {
     pub cluster: ClusterKey,
     pub keys: Arc<ClusterKeys>,
-    /// The interval from the spec. If the record has another one, the cell's next map carries this one.
+    /// The interval from the spec. If the record has another one, the cell's next map carries this
+    /// one.
     pub heartbeat_interval_ms: u32,
     /// Time for which slots are lent; `None` where ownership is best effort. It never changes.
     pub lease_ms: Option<u32>,
@@ -255,7 +264,8 @@ pub struct CellStatus {
     pub wire_version: u16,
     pub desired: usize,
     pub members: Vec<MemberStatus>,
-    /// Number of members listed as failed, and of pods that were members, still exist and are not listed now.
+    /// Number of members listed as failed, and of pods that were members, still exist and are not
+    /// listed now.
     pub failed: usize,
     pub served_slots: u32,
     /// The cells that have a map, sorted by name.
@@ -265,13 +275,13 @@ pub struct CellStatus {
     /// Served slots whose owners are dead.
     pub dead_owners: DeadOwners,
     /// What is wrong with selected pods.
-    pub owner_troubles: OwnerTroubles,
+    pub owner_problems: OwnerProblems,
     /// What is wrong with the members that lend slots.
-    pub lease_troubles: LeaseTroubles,
+    pub lease_problems: LeaseProblems,
     /// A slot whose load cannot be evened out.
     pub hot_slot: Option<HotSlot>,
     /// Valkey servers that do not follow the map, by the names of their pods.
-    pub server_troubles: Vec<(String, ServerTrouble)>,
+    pub server_problems: Vec<(String, ServerProblem)>,
     pub phase: CellPhase,
     pub degraded: Option<Degraded>,
     pub slot_totals: SlotTotals,
@@ -320,8 +330,8 @@ pub enum CellEvent {
         names: Vec<String>,
         epoch: Epoch,
     },
-    /// Members whose death no peers proved: they do not answer the operator's own probes, and their pod or node is not
-    /// ready.
+    /// Members whose death no peers proved: they do not answer the operator's own probes, and their
+    /// pod or node is not ready.
     MembersPresumedDead {
         names: Vec<String>,
         epoch: Epoch,
@@ -361,7 +371,8 @@ pub enum CellEvent {
         names: Vec<String>,
         epoch: Epoch,
     },
-    /// An agent was refused. There is at most one such event for each pod and category until the pod joins.
+    /// An agent was refused. There is at most one such event for each pod and category until the
+    /// pod joins.
     JoinRefused {
         pod: String,
         category: String,

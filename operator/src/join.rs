@@ -1,13 +1,14 @@
-//! The join port: one UDP port for every cluster, open for as long as the process lives. The leader answers requests;
-//! other operators redirect agents to it.
+//! The join port: one UDP port for every cluster, open for as long as the process lives. The leader
+//! answers requests; other operators redirect agents to it.
 //!
 //! ```text
 //!   agent ── token, signing request ──▶ TokenReview ─▶ live pod ─▶ certificate ─▶ cell ─▶ first map
 //! ```
 //!
-//! The token proves which pod asks. The operator then reads the pod as it is *now*, not as a cache remembers it: the
-//! pod must belong to this cluster's DaemonSet, and be on the node and at the address that the agent claims. (The API
-//! server caches the review of a token for 10 s after its pod is gone.)
+//! The token proves which pod asks. The operator then reads the pod as it is *now*, not as a cache
+//! remembers it: the pod must belong to this cluster's DaemonSet, and be on the node and at the
+//! address that the agent claims. (The API server caches the review of a token for 10 s after its
+//! pod is gone.)
 
 mod admission;
 
@@ -31,7 +32,8 @@ use tokio::task::JoinSet;
 use crate::interface::{ClusterKey, Kubernetes};
 use crate::metrics::Metrics;
 
-/// Number of requests of one cluster that are checked at once; each costs two calls to the API server.
+/// Number of requests of one cluster that are checked at once; each costs two calls to the API
+/// server.
 const REVIEWS_MAX: usize = 32;
 /// Number of admissions that may wait for a cell.
 const ADMISSIONS_MAX: usize = 256;
@@ -243,8 +245,9 @@ impl Port {
         self.listener.set_leading(leads);
     }
 
-    /// Answers agents of the registered clusters for as long as this operator leads. When it no longer leads, the
-    /// caller drops this future, and requests under way are redirected to the next leader.
+    /// Answers agents of the registered clusters for as long as this operator leads. When it no
+    /// longer leads, the caller drops this future, and requests under way are redirected to the
+    /// next leader.
     pub async fn lead<K: Kubernetes>(&mut self, kubernetes: &Arc<K>) {
         self.point_to(None);
         loop {
@@ -361,7 +364,8 @@ async fn answer<K: Kubernetes>(
         wire_version,
         mut responder,
     } = request;
-    // While all reviewers are busy, further agents are told to ask again, so that a flood of bad tokens delays nobody.
+    // While all reviewers are busy, further agents are told to ask again, so that a flood of bad
+    // tokens delays nobody.
     let Ok(permit) = registration.reviews.clone().try_acquire_owned() else {
         responder
             .finish(&retry(RETRY_BUSY_MS, "many agents join at once"))

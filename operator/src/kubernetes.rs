@@ -1,5 +1,5 @@
-//! Implements [`Kubernetes`] with the real API server. Each call has a timeout of its own, because kube retries up to
-//! 15 times after some answers.
+//! Implements [`Kubernetes`] with the real API server. Each call has a timeout of its own, because
+//! kube retries up to 15 times after some answers.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, PoisonError, RwLock};
@@ -118,8 +118,9 @@ impl ApiServer {
         Ok(u32::try_from(eras.max().unwrap_or(0)).unwrap_or(0))
     }
 
-    /// Seals every record below that era anew, because the key that sealed it is lost. Each is written by
-    /// compare-and-swap, and records that are done already stay as they are, so an interrupted operator can start over.
+    /// Seals every record below that era anew, because the key that sealed it is lost. Each is
+    /// written by compare-and-swap, and records that are done already stay as they are, so an
+    /// interrupted operator can start over.
     ///
     /// # Errors
     /// If a call to the API server fails, or a record is not sound.
@@ -146,9 +147,9 @@ impl ApiServer {
         Ok(())
     }
 
-    /// Deletes records without an owner that belonged to a deleted cluster of this name: a backup tool restores them
-    /// like that. Nobody else may delete them, and no operator can read them, because the key of their seal was deleted
-    /// with their cluster.
+    /// Deletes records without an owner that belonged to a deleted cluster of this name: a backup
+    /// tool restores them like that. Nobody else may delete them, and no operator can read them,
+    /// because the key of their seal was deleted with their cluster.
     ///
     /// # Errors
     /// If a call to the API server fails.
@@ -173,7 +174,8 @@ impl ApiServer {
             let name = record.name_any();
             let deleted = tokio::time::timeout(CALL_TIMEOUT, cells.delete(&name, &parameters));
             in_time(deleted.await)?;
-            tracing::info!(%cluster, cell = name, "deleted: the record of a deleted cluster of this name");
+            tracing::info!(%cluster, cell = name, "deleted: the record of a deleted cluster of \
+                this name");
         }
         Ok(())
     }

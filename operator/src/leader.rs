@@ -1,6 +1,6 @@
-//! What runs while this operator leads: cells and one reconcile loop. The views exist before that. An operator that
-//! stands by keeps them up to date, so that it need not begin by reading everything. Dropping the [`Leader`] stops
-//! everything at once.
+//! What runs while this operator leads: cells and one reconcile loop. The views exist before that.
+//! An operator that stands by keeps them up to date, so that it need not begin by reading
+//! everything. Dropping the [`Leader`] stops everything at once.
 
 pub mod lease;
 pub mod other_release;
@@ -129,7 +129,8 @@ async fn work(context: Context) {
     }
 }
 
-/// Looks at the cluster again later: something in its namespace is not listed yet, or the operator may not read it.
+/// Looks at the cluster again later: something in its namespace is not listed yet, or the operator
+/// may not read it.
 fn look_later(context: &Context, name: Name) {
     let reference = ObjectRef::<GossipCluster>::new(&name.1).within(&name.0);
     if context.views.clusters.get(&reference).is_none() {

@@ -23,7 +23,8 @@ use tracing_subscriber::EnvFilter;
 
 /// Time to reach the API server. After it the operator tries again, and another server may answer.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
-/// Longest silence of the API server in the middle of an answer. Watches end by themselves before that.
+/// Longest silence of the API server in the middle of an answer. Watches end by themselves before
+/// that.
 const READ_TIMEOUT: Duration = Duration::from_secs(25);
 
 type Failure = Box<dyn std::error::Error>;
@@ -80,13 +81,17 @@ async fn client() -> Result<Client, Failure> {
         config.reset_reader_on_write = true;
         Client::try_from(config)
     });
-    Ok(client
-        .map_err(|error| format!("no way to the API server: {error}; in a cluster a ServiceAccount is needed, outside KUBECONFIG"))?)
+    Ok(client.map_err(|error| {
+        format!(
+            "no way to the API server: {error}; in a cluster a ServiceAccount is needed, outside \
+             KUBECONFIG"
+        )
+    })?)
 }
 
 fn start_logging(config: &Config) {
-    // The client library returns its errors to the operator, which logs them. The library's own lines would repeat
-    // them.
+    // The client library returns its errors to the operator, which logs them. The library's own
+    // lines would repeat them.
     let filter = EnvFilter::new(format!("{},kube_client=off", config.log_level.as_str()));
     let builder = tracing_subscriber::fmt()
         .with_env_filter(filter)
@@ -131,7 +136,8 @@ async fn run(config: Config) -> Result<(), Failure> {
     };
     let mut elector = Elector::new(client.clone(), candidacy, times);
     let joins = Registry::of_a_candidate(config.certificate_lifetime, certificate);
-    // The port is open from the start, because operators that do not lead redirect agents to the leader.
+    // The port is open from the start, because operators that do not lead redirect agents to the
+    // leader.
     let mut port = Port::bind(
         config.join_address(),
         joins.clone(),
@@ -179,7 +185,8 @@ async fn run(config: Config) -> Result<(), Failure> {
     }
     // Everything that writes has been dropped by now.
     metrics.leader.set(0);
-    // Agents whose joins are under way are told to ask again. Meanwhile an operator that stands by takes the Lease.
+    // Agents whose joins are under way are told to ask again. Meanwhile an operator that stands by
+    // takes the Lease.
     tokio::select! {
         () = elector.release() => {}
         () = port.follow() => {}

@@ -1,4 +1,5 @@
-//! Metrics of the operator. The number of series is bounded: no label names an object, but for those of [`clusters`].
+//! Metrics of the operator. The number of series is bounded: no label names an object, but for
+//! those of [`clusters`].
 
 pub(crate) mod clusters;
 
@@ -140,7 +141,8 @@ impl Metrics {
             )?,
             certificates: vector(
                 "slotmesh_operator_certificates_issued_total",
-                "Certificates issued: to agents that join, to members that renew theirs, and to this operator itself.",
+                "Certificates issued: to agents that join, to members that renew theirs, and to \
+                 this operator itself.",
                 "purpose",
                 &["join", "renewal", "operator"],
             )?,
@@ -171,7 +173,8 @@ impl Metrics {
             convergence_seconds,
             maps_not_applied: counter(
                 "slotmesh_operator_maps_not_applied_total",
-                "Maps that some members had not said to have applied after 15 s, though no other map followed.",
+                "Maps that some members had not said to have applied after 15 s, though no other \
+                 map followed.",
             )?,
             verdicts: counter("slotmesh_operator_verdicts_total", "Verdicts come to.")?,
             reconcile_seconds: histogram(

@@ -1,5 +1,5 @@
-//! The namespaces that this operator watches: all, or only some. If namespaces are named, it asks for nothing that
-//! Roles in them do not allow.
+//! The namespaces that this operator watches: all, or only some. If namespaces are named, it asks
+//! for nothing that Roles in them do not allow.
 
 use std::collections::BTreeSet;
 use std::str::FromStr;
@@ -91,7 +91,8 @@ impl FromStr for Scope {
             .collect();
         if let Some(wrong) = namespaces.iter().find(|name| !is_name(name)) {
             return Err(format!(
-                "`{wrong}` is no name of a namespace; namespaces are separated by commas, such as team-a,team-b"
+                "`{wrong}` is no name of a namespace; namespaces are separated by commas, such as \
+                 team-a,team-b"
             ));
         }
         if namespaces.len() > NAMESPACES_MAX {

@@ -1,5 +1,6 @@
-//! Cached views of the API: clusters, their agents' pods, their children, and nodes. When an object changes, the view
-//! puts its cluster into the queue. Only the parts of objects that are read are kept.
+//! Cached views of the API: clusters, their agents' pods, their children, and nodes. When an object
+//! changes, the view puts its cluster into the queue. Only the parts of objects that are read are
+//! kept.
 
 mod child;
 mod ended;
@@ -44,8 +45,9 @@ pub use records::Records;
 pub use selected::SelectedView;
 use trim::{trim, trim_pod};
 
-/// Seconds after which a watch is started anew. If an API server disappears without notice, the operator finds out a
-/// few seconds after that. Only then does the next watch go to another server, or to the same one if it is back.
+/// Seconds after which a watch is started anew. If an API server disappears without notice, the
+/// operator finds out a few seconds after that. Only then does the next watch go to another server,
+/// or to the same one if it is back.
 pub(crate) const WATCH_SECONDS: u32 = 20;
 
 /// Objects of one kind, from every watched namespace.
@@ -99,7 +101,8 @@ where
     async fn answered(&self) {
         for part in &self.parts {
             let mut listing = part.listing.clone();
-            // If the sender is gone, its task has ended, and then nobody waits for this function either.
+            // If the sender is gone, its task has ended, and then nobody waits for this function
+            // either.
             let _ = listing.wait_for(|it| *it != Listing::Awaited).await;
         }
     }
@@ -256,8 +259,9 @@ impl Views {
         }
     }
 
-    /// Returns when everything is listed that decisions depend on, except in namespaces that this operator may not
-    /// read. (If the cache does not show a child yet, the operator reads it from the API server.)
+    /// Returns when everything is listed that decisions depend on, except in namespaces that this
+    /// operator may not read. (If the cache does not show a child yet, the operator reads it from
+    /// the API server.)
     pub async fn ready(&self) {
         tokio::join!(
             self.clusters.answered(),
@@ -267,7 +271,8 @@ impl Views {
         );
     }
 
-    /// Whether everything in the cluster's namespace is known that decisions about the cluster depend on.
+    /// Whether everything in the cluster's namespace is known that decisions about the cluster
+    /// depend on.
     #[must_use]
     pub fn know(&self, namespace: &str) -> bool {
         self.clusters.knows(namespace)
@@ -421,8 +426,8 @@ async fn follow<T>(
     }
 }
 
-/// Clusters that a watch has shown. If an object vanished while the watch was down, no event shows that, only its
-/// absence from the next listing.
+/// Clusters that a watch has shown. If an object vanished while the watch was down, no event shows
+/// that, only its absence from the next listing.
 #[derive(Debug, Default)]
 struct Seen {
     before: BTreeSet<Name>,
@@ -437,7 +442,8 @@ impl Seen {
     }
 }
 
-/// Watches nodes. They are optional: without the right to read them, zones come from pods, and no node is drained.
+/// Watches nodes. They are optional: without the right to read them, zones come from pods, and no
+/// node is drained.
 struct NodeWatch {
     nodes: Arc<RwLock<Nodes>>,
     clusters: Vec<Store<GossipCluster>>,
@@ -457,7 +463,8 @@ impl NodeWatch {
                         queue_clusters(&self.clusters, &self.queue);
                     }
                 }
-                // A node that is missing counts as deleted, so a list takes effect only when it is complete.
+                // A node that is missing counts as deleted, so a list takes effect only when it is
+                // complete.
                 Ok(watcher::Event::Init) => listed.clear(),
                 Ok(watcher::Event::InitApply(node)) => {
                     let facts = NodeFacts::of(&node);
@@ -476,8 +483,8 @@ impl NodeWatch {
         }
     }
 
-    /// Queues every cluster, because each may have an agent on the node. Most events of a node change nothing that
-    /// matters, and are ignored.
+    /// Queues every cluster, because each may have an agent on the node. Most events of a node
+    /// change nothing that matters, and are ignored.
     fn seen(&self, node: &Node) {
         let Some(name) = node.metadata.name.clone() else {
             return;

@@ -1,4 +1,5 @@
-//! Stage "cells": when a cell is split, and when two are merged. No slot changes its owner by either.
+//! Stage "cells": when a cell is split, and when two are merged. No slot changes its owner by
+//! either.
 //!
 //! ```text
 //!   in force ──▶ retired ───────────────▶ succeeded ─────────────────────▶ deleted
@@ -23,7 +24,8 @@ use crate::facts::Facts;
 use crate::members::successors;
 use crate::{PlanPreview, Write, split};
 
-/// Cells are merged when they have been small for this time, so that nodes that come back soon cause no merge.
+/// Cells are merged when they have been small for this time, so that nodes that come back soon
+/// cause no merge.
 const MERGE_AFTER: Duration = Duration::from_secs(30);
 /// A cell of so few members has no majority left after one death.
 const TOO_FEW: usize = 2;
@@ -40,7 +42,8 @@ impl Sizing {
         self.merge_at = Some(now);
     }
 
-    /// The last map of a cell that is to be split or merged now. Only cells in which nothing else changes take part.
+    /// The last map of a cell that is to be split or merged now. Only cells in which nothing else
+    /// changes take part.
     pub(crate) fn retire(
         &mut self,
         facts: &Facts<'_>,
@@ -88,7 +91,8 @@ fn is_too_large(facts: &Facts<'_>, map: &Map) -> bool {
     split::is_due(map, facts.policy.splitting.max_members)
 }
 
-/// The two smallest cells, if they should be one. The merged cell has to grow by a third at least before it is split again.
+/// The two smallest cells, if they should be one. The merged cell has to grow by a third at least
+/// before it is split again.
 fn smallest_pair<'a>(
     facts: &Facts<'_>,
     maps: impl Iterator<Item = &'a Map>,

@@ -1,5 +1,5 @@
-//! Checks a plan before it is written. It shares no arithmetic with the planner: it carries out the moves on a table of
-//! slots, and checks the resulting table.
+//! Checks a plan before it is written. It shares no arithmetic with the planner: it carries out the
+//! moves on a table of slots, and checks the resulting table.
 
 pub mod load;
 
@@ -195,8 +195,8 @@ fn fair(snapshot: &Snapshot, held: &[u64], capacity: u64) -> Result<(), PlanErro
     Ok(())
 }
 
-/// Checks that owners without slots get their share, and that others give no more than they have above theirs. Returns
-/// how many slots have to move.
+/// Checks that owners without slots get their share, and that others give no more than they have
+/// above theirs. Returns how many slots have to move.
 fn arrivals(
     snapshot: &Snapshot,
     held: &[u64],
@@ -256,9 +256,9 @@ fn nobody_is_flooded(
     Ok(())
 }
 
-/// The fewest moves that are necessary: every slot that may stay stays. An owner may keep its exact share rounded down,
-/// and one slot more if its remainder is among those that are rounded up. Of owners with equal remainders, one that
-/// holds enough slots to use the extra one gets it.
+/// The fewest moves that are necessary: every slot that may stay stays. An owner may keep its exact
+/// share rounded down, and one slot more if its remainder is among those that are rounded up. Of
+/// owners with equal remainders, one that holds enough slots to use the extra one gets it.
 fn fewest(snapshot: &Snapshot, held: &[u64], capacity: u64) -> u64 {
     let slots = u64::from(snapshot.slots.len());
     let mut stay = 0;

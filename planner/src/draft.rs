@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use slotmesh_mesh::identity::{Epoch, Uid};
 use slotmesh_mesh::map::{Map, MapError, Owner, Tokens};
-use slotmesh_mesh::owners::STAND_IN_TOKENS;
+use slotmesh_mesh::owners::PROVISIONAL_TOKENS;
 use slotmesh_mesh::slot::SlotSet;
 
 use crate::{Changes, Write};
@@ -14,7 +14,8 @@ pub(crate) struct Draft {
     pub(crate) before: Arc<Map>,
     /// It has the epoch and the tokens of `before` until it is finished.
     pub(crate) map: Map,
-    /// The epoch that it will have. It is final before members are admitted, whose incarnation it is.
+    /// The epoch that it will have. It is final before members are admitted, whose incarnation it
+    /// is.
     pub(crate) epoch: Epoch,
     pub(crate) changes: Changes,
     /// Cells that are merged into this one. Their slots keep their tokens.
@@ -45,9 +46,10 @@ impl Draft {
         self.map != *self.before || !self.merged.is_empty() || !self.renewed.is_empty()
     }
 
-    /// Makes the tokens of this map higher than any that came from a map of that epoch, provisional ones too.
+    /// Makes the tokens of this map higher than any that came from a map of that epoch, provisional
+    /// ones too.
     pub(crate) fn outrank(&mut self, epoch: Epoch) {
-        self.epoch = self.epoch.max(epoch + STAND_IN_TOKENS + 1);
+        self.epoch = self.epoch.max(epoch + PROVISIONAL_TOKENS + 1);
     }
 
     pub(crate) fn owners_mut(&mut self) -> impl Iterator<Item = &mut Owner> {

@@ -6,7 +6,7 @@ use std::time::Duration;
 use slotmesh_mesh::identity::{Epoch, MemberId, Uid};
 use slotmesh_mesh::load::LoadReport;
 use slotmesh_mesh::map::Map;
-use slotmesh_mesh::operator::{LendersWord, OperatorMachine};
+use slotmesh_mesh::operator::{OperatorMachine, VoterStatus};
 use slotmesh_mesh::owners::OwnerState;
 use slotmesh_mesh::slot::SlotSet;
 use slotmesh_mesh::time::Instant;
@@ -16,7 +16,7 @@ const SILENT_AFTER: Duration = Duration::from_secs(5);
 
 /// One look at the mesh of a cell.
 #[derive(Clone, Debug, Default)]
-pub struct Evidence {
+pub struct MeshObservation {
     /// (era, epoch) of the map under which it was found.
     pub version: (u32, Epoch),
     /// Members that failed by the verdict of their peers.
@@ -25,19 +25,20 @@ pub struct Evidence {
     pub owners: BTreeMap<Uid, OwnerState>,
     /// Slots whose token is below a provisional one that agents have given out.
     pub outdated_tokens: SlotSet,
-    /// Members that look dead while too few are left to agree, and for how long each has not answered the operator.
+    /// Members that look dead while too few are left to agree, and for how long each has not
+    /// answered the operator.
     pub unproven: Vec<(MemberId, Duration)>,
     /// The operator is connected to a member, or the cell has none.
     pub reachable: bool,
     /// Members that came from another cell and have not yet said that they have a map of this one.
     pub awaited: usize,
     /// What the voters say about themselves.
-    pub voters: LendersWord,
+    pub voters: VoterStatus,
     /// The load that each member reported, once after each round through all of them.
     pub loads: Option<BTreeMap<Uid, LoadReport>>,
 }
 
-impl Evidence {
+impl MeshObservation {
     /// What the operator's end of a mesh knows now.
     pub fn of(mesh: &mut OperatorMachine, now: Instant) -> Self {
         let loads = mesh.take_loads();
@@ -50,7 +51,7 @@ impl Evidence {
             unproven: mesh.unproven(now),
             reachable: mesh.reach() > 0 || map.members.is_empty(),
             awaited: mesh.awaited_members(),
-            voters: mesh.lenders_word(),
+            voters: mesh.voter_status(),
             loads,
         }
     }
@@ -84,7 +85,7 @@ impl Found {
         self.failed.is_empty() && self.unproven.is_empty() && !self.unreachable
     }
 
-    fn after(&self, now: Instant, evidence: &Evidence) -> Self {
+    fn after(&self, now: Instant, evidence: &MeshObservation) -> Self {
         let failed = evidence.failed.iter();
         let failed = failed.map(|id| (*id, self.failed.get(id).copied().unwrap_or(now)));
         let owners = evidence.owners.iter().map(|(uid, state)| {
@@ -132,7 +133,7 @@ impl Findings {
         self.cells.values().any(|found| !found.failed.is_empty())
     }
 
-    pub(crate) fn observe(&mut self, now: Instant, cell: &str, evidence: &Evidence) -> News {
+    pub(crate) fn observe(&mut self, now: Instant, cell: &str, evidence: &MeshObservation) -> News {
         let found = self.cells.entry(cell.to_owned()).or_default();
         let next = found.after(now, evidence);
         let news = News {
@@ -151,7 +152,8 @@ impl Findings {
         news
     }
 
-    /// Takes a recorded map. `is_new` says that it lists members which this planner has not heard in that cell before.
+    /// Takes a recorded map. `is_new` says that it lists members which this planner has not heard
+    /// in that cell before.
     pub(crate) fn follow(&mut self, now: Instant, map: &Map, is_new: bool) {
         if !map.delegation.is_empty() {
             self.cells.remove(&map.cell);

@@ -24,7 +24,8 @@ pub(crate) struct Facts<'a> {
 }
 
 impl Facts<'_> {
-    /// Whether that time has come. If not, the planner runs again when it does, so no stage needs a timer of its own.
+    /// Whether that time has come. If not, the planner runs again when it does, so no stage needs a
+    /// timer of its own.
     pub(crate) fn has_passed(&self, at: Instant) -> bool {
         if self.now < at {
             self.alarm

@@ -40,7 +40,8 @@ fn member(n: u16, zone: &str, slots: SlotSet) -> Member {
     }
 }
 
-/// `holders` members share all slots: each in turn gets the next `run` slots. Another `idle` members hold none.
+/// `holders` members share all slots: each in turn gets the next `run` slots. Another `idle`
+/// members hold none.
 pub fn map(holders: u16, idle: u16, zones: u16, run: u16) -> Map {
     let mut shares = vec![SlotSet::empty(); holders.into()];
     let mut left = SlotSet::full();

@@ -1,13 +1,13 @@
-//! What the stored records of a cluster say together, for readers that have no seal key. During a split, a merge or a
-//! transfer, two records name the same members or slots.
+//! What the stored records of a cluster say together, for readers that have no seal key. During a
+//! split, a merge or a transfer, two records name the same members or slots.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use slotmesh_api::{GossipCell, GossipCellSpec};
 use slotmesh_mesh::slot::SlotSet;
 
-/// The records in force, which name each member and each slot once. A retired cell counts until its successors list its
-/// members, and a slot in transfer counts for the giver until the taker has it.
+/// The records in force, which name each member and each slot once. A retired cell counts until its
+/// successors list its members, and a slot in transfer counts for the giver until the taker has it.
 #[must_use]
 pub fn in_force(mut records: Vec<GossipCell>) -> Vec<GossipCell> {
     let specs: BTreeMap<&str, &GossipCellSpec> =
@@ -16,7 +16,8 @@ pub fn in_force(mut records: Vec<GossipCell>) -> Vec<GossipCell> {
     let mut slots = BTreeMap::new();
     for (&cell, spec) in &specs {
         slots.insert(cell.to_owned(), parse(&spec.slots));
-        // The parts of a split never have their parent in the directory, and a merge takes the cell out of it.
+        // The parts of a split never have their parent in the directory, and a merge takes the cell
+        // out of it.
         let succeeds = |it: &&GossipCellSpec| it.directory.iter().all(|entry| entry.cell != cell);
         let parts = || spec.delegation.iter().map(|part| part.cell.as_str());
         if !spec.delegation.is_empty() && parts().all(|part| specs.get(part).is_some_and(succeeds))

@@ -25,8 +25,8 @@ pub struct PodFacts {
     pub cluster_uid_label: Option<Uid>,
     /// The pod has a deletionTimestamp.
     pub deleting: bool,
-    /// The pod's phase is Succeeded or Failed, or its node is tainted as out of service. That does not prove that its
-    /// process has ended: see [`Inventory::ended`].
+    /// The pod's phase is Succeeded or Failed, or its node is tainted as out of service. That does
+    /// not prove that its process has ended: see [`Inventory::ended`].
     pub finished: bool,
     /// The pod's condition Ready is True, and its node is not known to be unready.
     pub ready: bool,
@@ -61,7 +61,8 @@ pub struct SelectedPod {
     /// Weight; 0 drains it.
     pub capacity: u16,
     pub readiness: Readiness,
-    /// Readiness probes decide whether it is ready. Otherwise that means only that its containers run.
+    /// Readiness probes decide whether it is ready. Otherwise that means only that its containers
+    /// run.
     pub readiness_is_probed: bool,
     /// The pod is terminating.
     pub ending: bool,
@@ -84,24 +85,26 @@ pub enum Readiness {
 /// The pods of one cluster.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Inventory {
-    /// How many members the cluster should have. This is never `desiredNumberScheduled` alone, because that falls when
-    /// a node is tainted unreachable. Until the DaemonSet controller has reported, it is one more than the number of
-    /// pods, so that the first few pods are not taken for all of them.
+    /// How many members the cluster should have. This is never `desiredNumberScheduled` alone,
+    /// because that falls when a node is tainted unreachable. Until the DaemonSet controller has
+    /// reported, it is one more than the number of pods, so that the first few pods are not taken
+    /// for all of them.
     pub wanted: usize,
     /// Pods whose cluster UID label names this cluster, finished and deleting ones included.
     pub pods: BTreeMap<Uid, PodFacts>,
-    /// Pods with this cluster's name and another cluster UID. The operator makes the first map only when they are gone.
+    /// Pods with this cluster's name and another cluster UID. The operator makes the first map only
+    /// when they are gone.
     pub old_pods: usize,
     pub daemon_set_uid: Option<Uid>,
     /// The pods that own the slots; `None` where the agents do.
     pub selected: Option<SelectedPods>,
-    /// Agents' pods whose processes provably ended, each with the last incarnation of which that is known: a pod can run
-    /// again. The API server may have deleted them.
+    /// Agents' pods whose processes provably ended, each with the last incarnation of which that is
+    /// known: a pod can run again. The API server may have deleted them.
     pub ended: BTreeMap<Uid, Epoch>,
     /// The API shows that the cluster has had a map. Without a record it is then no new cluster.
     pub had_map: bool,
-    /// Versions of the cluster's records, by name of the cell, as the operator's watch shows them. A change shows that
-    /// another process wrote or deleted a record.
+    /// Versions of the cluster's records, by name of the cell, as the operator's watch shows them.
+    /// A change shows that another process wrote or deleted a record.
     pub records: BTreeMap<String, String>,
 }
 

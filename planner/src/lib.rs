@@ -1,7 +1,9 @@
-//! Decides which cells a cluster has, who their members are, and who owns each slot. Records, inventory, evidence and
-//! policy go into the [`Planner`], and writes come out. The operator records and publishes them.
+//! Decides which cells a cluster has, who their members are, and who owns each slot. Records,
+//! inventory, evidence and policy go into the [`Planner`], and writes come out. The operator
+//! records and publishes them.
 //!
-//! Nothing here does I/O, reads a clock or makes randomness: time is a parameter, and `clippy.toml` refuses the rest.
+//! Nothing here does I/O, reads a clock or makes randomness: time is a parameter, and `clippy.toml`
+//! refuses the rest.
 
 mod cells;
 pub mod checker;
@@ -28,14 +30,14 @@ mod stages;
 mod voters;
 mod write;
 
-pub use evidence::Evidence;
+pub use evidence::MeshObservation;
 pub use inventory::{CAPACITY_DEFAULT, Inventory, PodFacts, Readiness, SelectedPod, SelectedPods};
 pub use members::{Candidate, Joining};
 pub use planner::Planner;
 pub use policy::{Balancing, LoadPolicy, Policy, Settings, Splitting};
 pub use records::Record;
 pub use report::{
-    CellReport, DeadOwners, FrozenCause, Isolation, LeaseTroubles, OwnerTroubles, PlanPreview,
+    CellReport, DeadOwners, FrozenCause, Isolation, LeaseProblems, OwnerProblems, PlanPreview,
     Report, Restructuring, some,
 };
 pub use write::{Changes, LoadGain, PlanError, Write};

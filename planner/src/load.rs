@@ -1,12 +1,14 @@
-//! Balances by load: moves few slots, the right ones, from owners that have too much to do to those that have little.
+//! Balances by load: moves few slots, the right ones, from owners that have too much to do to those
+//! that have little.
 //!
-//! Each owner's target is its share of all load by capacity. Owners that are above it by more than the tolerance give
-//! slots away until they are within half of it, so that the next small change does not start another plan. Each slot
-//! goes from the owner with the largest excess to the one with the most room. Of the slots that fit there, it is the
-//! lightest that ends the excess, or else the heaviest: that needs the fewest moves.
+//! Each owner's target is its share of all load by capacity. Owners that are above it by more than
+//! the tolerance give slots away until they are within half of it, so that the next small change
+//! does not start another plan. Each slot goes from the owner with the largest excess to the one
+//! with the most room. Of the slots that fit there, it is the lightest that ends the excess, or
+//! else the heaviest: that needs the fewest moves.
 //!
-//! A slot that alone is more than an owner's target cannot be divided. Its owner gives away its other slots, and the
-//! plan names the slot.
+//! A slot that alone is more than an owner's target cannot be divided. Its owner gives away its
+//! other slots, and the plan names the slot.
 
 mod reports;
 
@@ -92,8 +94,8 @@ impl Target {
         self.share + self.share * percent_above / 100
     }
 
-    /// The load up to which the owner keeps its slots. Beside a slot that alone is more than its share it keeps a little:
-    /// to give away every last slot would not help.
+    /// The load up to which the owner keeps its slots. Beside a slot that alone is more than its
+    /// share it keeps a little: to give away every last slot would not help.
     fn keeps(&self, percent_above: u64, hottest: u64) -> u64 {
         let limit = self.limit(percent_above);
         if hottest > limit {
@@ -110,7 +112,8 @@ impl Target {
     }
 }
 
-/// A slot that alone is above the target of its owner by more than the tolerance: no move helps, only smaller keys.
+/// A slot that alone is above the target of its owner by more than the tolerance: no move helps,
+/// only smaller keys.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct HotSlot {
     /// The slot.
@@ -126,7 +129,8 @@ pub struct HotSlot {
 pub struct LoadPlan {
     /// The moves, by giver and receiver.
     pub moves: Vec<Move>,
-    /// Load of the owner that is the furthest above its target, in percent of that, before the moves and after them.
+    /// Load of the owner that is the furthest above its target, in percent of that, before the
+    /// moves and after them.
     pub highest_percent: (u64, u64),
     /// The hottest slot that cannot be evened out.
     pub hot_slot: Option<HotSlot>,
@@ -183,7 +187,8 @@ impl Giver {
     }
 }
 
-/// Makes a plan. It is empty where no owner is above its target by more than the tolerance, or nothing helps.
+/// Makes a plan. It is empty where no owner is above its target by more than the tolerance, or
+/// nothing helps.
 #[must_use]
 pub fn plan_by_load(snapshot: &LoadSnapshot<'_>, limits: Limits) -> LoadPlan {
     let mut targets = targets(snapshot.owners, snapshot.loads);
@@ -268,7 +273,8 @@ fn movable(snapshot: &LoadSnapshot<'_>, owner: Uid) -> Vec<(u64, Slot)> {
     slots
 }
 
-/// Takes the lightest slot that ends the excess, or else the heaviest, of those that fit into the room.
+/// Takes the lightest slot that ends the excess, or else the heaviest, of those that fit into the
+/// room.
 fn choose(slots: &mut Vec<(u64, Slot)>, excess: u64, room: u64) -> Option<(u64, Slot)> {
     let fitting = slots.partition_point(|(load, _)| *load <= room);
     let enough = slots.partition_point(|(load, _)| *load < excess);
@@ -276,7 +282,8 @@ fn choose(slots: &mut Vec<(u64, Slot)>, excess: u64, room: u64) -> Option<(u64, 
     Some(slots.remove(index))
 }
 
-/// The hottest of the slots that alone are above the target of their owner by more than the tolerance.
+/// The hottest of the slots that alone are above the target of their owner by more than the
+/// tolerance.
 fn hot_slot(snapshot: &LoadSnapshot<'_>, tolerance_percent: u16) -> Option<HotSlot> {
     let targets = targets(snapshot.owners, snapshot.loads);
     let slots = targets.iter().filter_map(|(uid, target)| {

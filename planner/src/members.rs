@@ -9,8 +9,8 @@
 //!                                                  └─ Kubernetes loses its node ──▶ removed
 //! ```
 //!
-//! [`fates`] says what becomes of each member, [`freeze`] how many are too many, and [`successors`] who takes over on
-//! the same node.
+//! [`fates`] says what becomes of each member, [`freeze`] how many are too many, and [`successors`]
+//! who takes over on the same node.
 
 pub(crate) mod admission;
 pub(crate) mod fates;
@@ -27,7 +27,8 @@ use fates::{Fate, Fates};
 pub(crate) use roster::Roster;
 pub use roster::{Candidate, Joining};
 
-/// Removes the members that go, and returns them. Marks those that have failed and keep their slots.
+/// Removes the members that go, and returns them. Marks those that have failed and keep their
+/// slots.
 pub(crate) fn remove(
     facts: &Facts<'_>,
     draft: &mut Draft,

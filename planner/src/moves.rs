@@ -5,8 +5,8 @@
 //!                                      └────── the slot moves again, or the move is old ──┴──▶ forgotten
 //! ```
 //!
-//! A move goes with its slots through transfers, splits and merges. That it is old causes no map: it is left out of one
-//! that is written anyway.
+//! A move goes with its slots through transfers, splits and merges. That it is old causes no map:
+//! it is left out of one that is written anyway.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
@@ -177,7 +177,8 @@ fn reason(draft: &Draft, member: &Member, owner: &Owner) -> MoveReason {
     }
 }
 
-/// The previous owners that are alive. Only a pod that some cell lists is watched, and so known to be.
+/// The previous owners that are alive. Only a pod that some cell lists is watched, and so known to
+/// be.
 fn alive(facts: &Facts<'_>, drafts: &[Draft]) -> BTreeSet<(Uid, SocketAddr)> {
     let drafted = || drafts.iter().map(|draft| &draft.map);
     let named = drafted()
@@ -202,7 +203,8 @@ fn alive(facts: &Facts<'_>, drafts: &[Draft]) -> BTreeSet<(Uid, SocketAddr)> {
     alive
 }
 
-/// Joins moves that say the same. Beyond the limit the oldest go, but none of the few that tell of a death.
+/// Joins moves that say the same. Beyond the limit the oldest go, but none of the few that tell of
+/// a death.
 fn compact(moves: Vec<Move>) -> Vec<Move> {
     let (mut joined, mut places) = (Vec::<Move>::new(), BTreeMap::new());
     for moved in moves {

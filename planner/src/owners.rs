@@ -168,8 +168,8 @@ fn is_probed(map: &Map) -> bool {
     ownership.is_some_and(|it| it.settings.probe.is_some())
 }
 
-/// An agent that says Leave shows that its node is alive. That counts until other members have probed its pods; where
-/// nobody probes, it counts until Kubernetes knows better.
+/// An agent that says Leave shows that its node is alive. That counts until other members have
+/// probed its pods; where nobody probes, it counts until Kubernetes knows better.
 fn has_just_left(facts: &Facts<'_>, map: &Map, member: &Member) -> bool {
     let since = facts.roster.leaves_since(member);
     facts.inventory.selected.is_some()
@@ -181,8 +181,8 @@ fn is_unheard_of(facts: &Facts<'_>, map: &Map, member: &Member) -> bool {
     member.failed && !facts.has_passed(facts.findings.of(&map.cell).began + PROBE_WAIT)
 }
 
-/// Whether pods beside an agent that is gone hold slots and are alive: then the member stays listed until another agent
-/// runs on its node.
+/// Whether pods beside an agent that is gone hold slots and are alive: then the member stays listed
+/// until another agent runs on its node.
 pub(crate) fn outlive(facts: &Facts<'_>, map: &Map, member: &Member) -> bool {
     let found = facts.findings.of(&map.cell);
     member.owners.iter().any(|owner| {

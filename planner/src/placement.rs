@@ -1,5 +1,5 @@
-//! Stages "shares" and "placement": which owner gets which slots, over all cells at once. A move whose ends lie in two
-//! cells becomes a transfer ([`crate::cells::transfers`]).
+//! Stages "shares" and "placement": which owner gets which slots, over all cells at once. A move
+//! whose ends lie in two cells becomes a transfer ([`crate::cells::transfers`]).
 
 pub(crate) mod loads;
 mod overload;

@@ -1,15 +1,16 @@
-//! Decides which owner gets which slots, by their number. [`crate::checker`] checks each plan before it is
-//! written.
+//! Decides which owner gets which slots, by their number. [`crate::checker`] checks each plan
+//! before it is written.
 //!
-//! Each owner's quota is its share of the slots by capacity (Hamilton's largest remainder). Of owners with equal
-//! remainders, one that holds more than its share rounded down gets the extra slot, so that nothing moves only because
-//! of rounding. Only slots that are ownerless or above a quota move: `ownerless + sum(max(0, held - quota))`. No
-//! assignment with these quotas needs fewer moves, because each of those slots has to move. Where only ownerless slots
-//! may move ([`Reach::Ownerless`]), they go to owners below their quota: these always lack at least as many slots as
-//! are ownerless.
+//! Each owner's quota is its share of the slots by capacity (Hamilton's largest remainder). Of
+//! owners with equal remainders, one that holds more than its share rounded down gets the extra
+//! slot, so that nothing moves only because of rounding. Only slots that are ownerless or above a
+//! quota move: `ownerless + sum(max(0, held - quota))`. No assignment with these quotas needs fewer
+//! moves, because each of those slots has to move. Where only ownerless slots may move
+//! ([`Reach::Ownerless`]), they go to owners below their quota: these always lack at least as many
+//! slots as are ownerless.
 //!
-//! Cells change nothing about that. Where there is a choice, a slot stays in its cell, because that takes one write
-//! instead of three.
+//! Cells change nothing about that. Where there is a choice, a slot stays in its cell, because that
+//! takes one write instead of three.
 
 mod shares;
 
@@ -58,8 +59,8 @@ pub enum Reach {
     /// Every owner gets its share.
     #[default]
     Everything,
-    /// Slots without an owner and those of drained owners get one, and owners that hold nothing get their share. All
-    /// others stay where they are, because their load decides where they belong.
+    /// Slots without an owner and those of drained owners get one, and owners that hold nothing get
+    /// their share. All others stay where they are, because their load decides where they belong.
     Arrivals,
     /// Slots without an owner get one. All others stay where they are, even with drained owners.
     Ownerless,
@@ -105,7 +106,8 @@ impl Snapshot {
 pub struct Layout {
     /// The slots of each cell.
     pub slots: Vec<SlotSet>,
-    /// The place of each owner's cell in `slots`. An owner that is missing here is in the first cell.
+    /// The place of each owner's cell in `slots`. An owner that is missing here is in the first
+    /// cell.
     pub homes: BTreeMap<Uid, usize>,
 }
 
@@ -125,7 +127,8 @@ pub fn plan(snapshot: &Snapshot, reach: Reach) -> Plan {
     plan_across(snapshot, reach, &layout)
 }
 
-/// Makes a plan in which the slots of each move come from one cell. If no owner has any capacity, nothing moves.
+/// Makes a plan in which the slots of each move come from one cell. If no owner has any capacity,
+/// nothing moves.
 #[must_use]
 pub fn plan_across(snapshot: &Snapshot, reach: Reach, layout: &Layout) -> Plan {
     let quotas = quotas(snapshot, layout);
@@ -183,8 +186,8 @@ fn deal(pool: &mut Pool, to: Uid, wanted: &mut u16, moves: &mut Vec<Move>) {
     }
 }
 
-/// Who gets how many of the `free` slots. Owners that hold nothing come first, then those that lack the most slots, so
-/// that long runs stay whole.
+/// Who gets how many of the `free` slots. Owners that hold nothing come first, then those that lack
+/// the most slots, so that long runs stay whole.
 fn receivers(snapshot: &Snapshot, quotas: &BTreeMap<Uid, u16>, mut free: u16) -> Vec<(Uid, u16)> {
     let owners = snapshot.owners.iter().zip(quotas.values());
     let mut lacking: Vec<(bool, Reverse<u16>, Uid)> = owners
@@ -228,8 +231,8 @@ fn given(snapshot: &Snapshot, quotas: &BTreeMap<Uid, u16>, reach: Reach) -> Vec<
     }
 }
 
-/// Chooses `count` slots to give away: first short runs as a whole, then the end of a longer one, so that the remaining
-/// slots have few ranges.
+/// Chooses `count` slots to give away: first short runs as a whole, then the end of a longer one,
+/// so that the remaining slots have few ranges.
 fn surplus(held: &SlotSet, count: u16) -> SlotSet {
     let mut runs: Vec<(u16, u16)> = held.ranges().collect();
     runs.sort_by_key(|(start, end)| (end - start, *start));

@@ -1,4 +1,5 @@
-//! The planner of one cluster: takes the inputs, and decides when to plan. [`crate::stages`] makes the plans.
+//! The planner of one cluster: takes the inputs, and decides when to plan. [`crate::stages`] makes
+//! the plans.
 
 use std::cell::Cell;
 use std::sync::Arc;
@@ -16,8 +17,8 @@ use crate::members::{Roster, fates};
 use crate::records::Records;
 use crate::stages::Stages;
 use crate::{
-    Candidate, Changes, Evidence, Inventory, Joining, PlanError, Policy, Record, Report, Settings,
-    Write,
+    Candidate, Changes, Inventory, Joining, MeshObservation, PlanError, Policy, Record, Report,
+    Settings, Write,
 };
 
 /// Pause after a plan that was refused.
@@ -65,8 +66,9 @@ impl Inputs {
 
 /// Decides everything about the cells of one cluster.
 ///
-/// Give it policy, inventory and records, in that order, and then all news. At [`Planner::next_deadline`] carry out the
-/// writes of [`Planner::plan`], and report each that succeeded. If one failed, list the records again.
+/// Give it policy, inventory and records, in that order, and then all news. At
+/// [`Planner::next_deadline`] carry out the writes of [`Planner::plan`], and report each that
+/// succeeded. If one failed, list the records again.
 #[derive(Clone, Debug)]
 pub struct Planner {
     inputs: Inputs,
@@ -75,7 +77,8 @@ pub struct Planner {
     batch: Batch,
     /// When to plan although no news has come.
     alarm: Option<Instant>,
-    /// When to go on with a transfer, split or merge. That waits for no batch, and not for the end of a pause.
+    /// When to go on with a transfer, split or merge. That waits for no batch, and not for the end
+    /// of a pause.
     follow_up: Option<Instant>,
 }
 
@@ -103,9 +106,10 @@ impl Planner {
         self.inputs.records.all()
     }
 
-    /// Whether a record is missing or cannot be trusted. Only a new list of the records can change that.
+    /// Whether a record is missing or cannot be trusted. Only a new list of the records can change
+    /// that.
     #[must_use]
-    pub fn doubts_records(&self) -> bool {
+    pub fn has_record_faults(&self) -> bool {
         let Inputs {
             records, inventory, ..
         } = &self.inputs;
@@ -180,15 +184,16 @@ impl Planner {
         self.inputs.refresh(now);
         self.batch.begin(now);
         if self.inputs.anybody_goes() {
-            return self.batch.hasten(now);
+            return self.batch.on_member_gone(now);
         }
         if let Some(selected) = &inventory.selected {
             let mut terminating = selected.pods.iter().filter(|(_, pod)| pod.ending);
             if terminating.any(|(uid, _)| before.selected_pod(*uid).is_some_and(|it| !it.ending)) {
-                self.batch.rush(now);
+                self.batch.on_pod_terminating(now);
             }
         } else {
-            // Nodes are cordoned one after another. Without a wait, slots could move to the one that is next.
+            // Nodes are cordoned one after another. Without a wait, slots could move to the one
+            // that is next.
             let mut drained = inventory.pods.values().filter(|pod| pod.capacity == 0);
             if drained.any(|pod| before.pods.get(&pod.uid).is_some_and(|it| it.capacity > 0)) {
                 self.batch.hold_for_joins(now);
@@ -216,8 +221,8 @@ impl Planner {
         self.inputs.roster.withdraw(uid, key);
     }
 
-    /// UIDs and names of members whose pods the inventory lacks. A cache may lag, so only a read from the API server
-    /// decides that they are gone.
+    /// UIDs and names of members whose pods the inventory lacks. A cache may lag, so only a read
+    /// from the API server decides that they are gone.
     #[must_use]
     pub fn missing_pods(&self) -> Vec<(Uid, String)> {
         let Inputs {
@@ -235,7 +240,7 @@ impl Planner {
     /// The API server says that an agent's pod no longer exists.
     pub fn pod_gone(&mut self, now: Instant, uid: Uid) {
         self.inputs.roster.pod_gone(now, uid);
-        self.batch.hasten(now);
+        self.batch.on_member_gone(now);
     }
 
     /// Takes an event from the operator's end of a cell's mesh.
@@ -248,7 +253,7 @@ impl Planner {
             Event::VerdictAwaited { .. } => self.batch.hold_for_deaths(now, interval(&map)),
             Event::Leaving { member } => {
                 inputs.roster.leave(now, *member);
-                self.batch.hasten(now);
+                self.batch.on_member_gone(now);
             }
             Event::MapConflict { epoch } => {
                 inputs.records.conflict_seen(&inputs.settings, cell, *epoch)
@@ -260,8 +265,8 @@ impl Planner {
         }
     }
 
-    /// The members of a cell that Kubernetes has given up. The operator's machine has to check on them, because too few
-    /// may be left to report their death.
+    /// The members of a cell that Kubernetes has given up. The operator's machine has to check on
+    /// them, because too few may be left to report their death.
     #[must_use]
     pub fn unready_members(&self, now: Instant, cell: &str) -> Vec<MemberId> {
         let (facts, map) = (self.inputs.at(now), self.inputs.in_force(cell));
@@ -274,7 +279,7 @@ impl Planner {
     }
 
     /// Takes a look at a cell's mesh: each second, and when a verdict or a probe has changed.
-    pub fn observe(&mut self, now: Instant, cell: &str, mut evidence: Evidence) {
+    pub fn observe(&mut self, now: Instant, cell: &str, mut evidence: MeshObservation) {
         let Some(map) = self.inputs.in_force(cell) else {
             return;
         };
@@ -301,7 +306,7 @@ impl Planner {
         if news.verdict {
             self.batch.release();
             if !evidence.failed.is_empty() {
-                self.batch.ripen(now, interval(&map));
+                self.batch.on_verdict(now, interval(&map));
             }
         }
         let voters_change =
@@ -325,7 +330,8 @@ impl Planner {
         at.filter(|_| !self.inputs.policy.paused)
     }
 
-    /// The writes that are due: at most one for each cell. Any of them may fail without harm to the others.
+    /// The writes that are due: at most one for each cell. Any of them may fail without harm to the
+    /// others.
     ///
     /// # Errors
     /// If the checker refuses a plan, or a map would break a rule.

@@ -34,10 +34,11 @@ pub struct Policy {
 /// How slots are divided among owners.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Balancing {
-    /// Automatic evens out the slots. Preview and Disabled only give owners to slots that have none, and Preview shows
-    /// what evening out would move.
+    /// Automatic evens out the slots. Preview and Disabled only give owners to slots that have
+    /// none, and Preview shows what evening out would move.
     pub mode: Automation,
-    /// When more members than this share have failed, and more than one, their slots do not move (1 to 100).
+    /// When more members than this share have failed, and more than one, their slots do not move (1
+    /// to 100).
     pub max_unhealthy_percent: u8,
     /// How slots are divided by load; `None` where their number counts.
     pub load: Option<LoadPolicy>,
@@ -68,7 +69,8 @@ impl Default for Balancing {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Splitting {
     pub mode: Automation,
-    /// A cell with more members is split. Two cells that together have at most half as many are merged.
+    /// A cell with more members is split. Two cells that together have at most half as many are
+    /// merged.
     pub max_members: usize,
 }
 

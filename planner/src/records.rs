@@ -1,7 +1,8 @@
 //! The records of a cluster: one consistent list, and what this operator has written since.
 //!
-//! Every write is a compare-and-swap on one record, and any failed write is followed by a new list. So a decision may
-//! rest on an old state of another record, but never on states that did not exist together.
+//! Every write is a compare-and-swap on one record, and any failed write is followed by a new list.
+//! So a decision may rest on an old state of another record, but never on states that did not exist
+//! together.
 
 mod doubts;
 
@@ -39,8 +40,8 @@ pub(crate) struct Records {
     /// Cells whose record somebody has deleted. They are written again.
     deleted: BTreeSet<String>,
     doubts: BTreeMap<String, Doubts>,
-    /// Parts of a split that a list has lacked, each with the time until which another write may still create it. That
-    /// would succeed if the part were split and deleted by then.
+    /// Parts of a split that a list has lacked, each with the time until which another write may
+    /// still create it. That would succeed if the part were split and deleted by then.
     pub(crate) contested: BTreeMap<String, Instant>,
     /// The newest wire version whose maps the installed CRD keeps whole, if that is an older one.
     pub(crate) wire_version_max: Option<u16>,
@@ -67,7 +68,8 @@ impl Records {
 
     /// Whether other records list the members of a retired cell by now.
     pub(crate) fn is_succeeded(&self, map: &Map) -> bool {
-        // The parts of a split never have their parent in the directory, and a merge takes the cell out of it.
+        // The parts of a split never have their parent in the directory, and a merge takes the cell
+        // out of it.
         let has_members = |cell: &str| {
             let successor = self.get(cell);
             successor.is_some_and(|it| it.directory.iter().all(|entry| entry.cell != map.cell))
@@ -143,7 +145,8 @@ impl Records {
                 }
             }
         }
-        // An operator deletes a record only when other cells have its slots and no directory names it.
+        // An operator deletes a record only when other cells have its slots and no directory names
+        // it.
         let (unclaimed, named) = (self.unclaimed(), self.named());
         self.deleted.clear();
         for map in known {
@@ -202,8 +205,8 @@ impl Records {
         self.maps.remove(cell);
     }
 
-    /// Writes deleted records again, each with an epoch above every map that the mesh has shown: a second map of one
-    /// epoch would be a conflict.
+    /// Writes deleted records again, each with an epoch above every map that the mesh has shown: a
+    /// second map of one epoch would be a conflict.
     pub(crate) fn restore(&self) -> impl Iterator<Item = Write> {
         let maps = self.deleted.iter().filter_map(|cell| self.get(cell));
         maps.map(|map| {
@@ -245,7 +248,9 @@ impl Records {
 /// What to say about a record that is gone before this operator has read it.
 pub(crate) fn gone(settings: &Settings, record: &str) -> String {
     format!(
-        "the record is gone: {record} was deleted before this operator read it; its agents go on with their last map, and a new record would start a second group beside them. Restore it from a backup, or begin anew: kubectl -n {} delete gossip {}, and apply it again",
+        "the record is gone: {record} was deleted before this operator read it; its agents go on \
+         with their last map, and a new record would start a second group beside them. Restore it \
+         from a backup, or begin anew: kubectl -n {} delete gossip {}, and apply it again",
         settings.namespace, settings.name
     )
 }

@@ -30,8 +30,8 @@ pub struct Report {
     /// Nodes whose agents the mesh has found dead, and on which no other agent works.
     pub dead_nodes: BTreeSet<String>,
     pub dead_owners: DeadOwners,
-    pub owners: OwnerTroubles,
-    pub leases: LeaseTroubles,
+    pub owners: OwnerProblems,
+    pub leases: LeaseProblems,
     /// The hottest slot that no plan can even out, with the name of its owner.
     pub hot_slot: Option<(HotSlot, String)>,
     pub preview: Option<PlanPreview>,
@@ -83,7 +83,8 @@ pub enum Isolation {
 /// Why the operator refuses to plan.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum FrozenCause {
-    /// The record cannot be used. The operator reports causes in the order of this list, the gravest first.
+    /// The record cannot be used. The operator reports causes in the order of this list, the
+    /// gravest first.
     RecordTampered,
     /// The mesh holds a newer map than the record.
     EpochRegression,
@@ -108,15 +109,16 @@ pub struct PlanPreview {
     pub moves: u32,
     /// Slots that would change their owner.
     pub slots: u32,
-    /// The field of the spec that must be set to Automatic for the plan to be carried out: `balancing.mode` or
-    /// `cells.mode`.
+    /// The field of the spec that must be set to Automatic for the plan to be carried out:
+    /// `balancing.mode` or `cells.mode`.
     pub field: &'static str,
 }
 
 /// What is wrong with owners, by their names.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct OwnerTroubles {
-    /// Ready pods that never answered their agent: most likely a NetworkPolicy keeps its probes out.
+pub struct OwnerProblems {
+    /// Ready pods that never answered their agent: most likely a NetworkPolicy keeps its probes
+    /// out.
     pub unheard: Vec<String>,
     /// Pods that do not work and keep their slots, because too many others do not work either.
     pub unhealthy: Vec<String>,
@@ -134,7 +136,7 @@ pub struct OwnerTroubles {
 
 /// What keeps a cell from granting leases, or will when one more member is lost.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct LeaseTroubles {
+pub struct LeaseProblems {
     /// The members that grant leases; none where ownership is best effort.
     pub voters: Vec<MemberId>,
     /// Too few of them are left, so nobody may act.
@@ -146,8 +148,8 @@ pub struct LeaseTroubles {
 /// Members that are dead, while no other member has taken over their slots.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct DeadOwners {
-    /// Number of slots of those members that the map does not list as failed: according to the map, these slots are
-    /// served.
+    /// Number of slots of those members that the map does not list as failed: according to the map,
+    /// these slots are served.
     pub slots: u32,
     /// Names of the members.
     pub names: Vec<String>,

@@ -1,14 +1,15 @@
-//! Detects owners that die one after another, each soon after it took over the same slots. Something in those slots may
-//! kill them (a poisonous key, a load that no owner can carry), and then the next owner would die too.
+//! Detects owners that die one after another, each soon after it took over the same slots.
+//! Something in those slots may kill them (a poisonous key, a load that no owner can carry), and
+//! then the next owner would die too.
 //!
 //! ```text
 //!   owner dies ──▶ fail-over ──▶ dies within SEQUENCE_WINDOW ──▶ fail-over ──▶ dies within it: no more
 //!      1                                   2                                       3
 //! ```
 //!
-//! Slots leave the chain when they move away from a living owner. An agent leaves it when it is a member again, so
-//! agents that are killed at random and return never make a chain of three. A selected pod stays in it, because its
-//! container is restarted long before the next one dies.
+//! Slots leave the chain when they move away from a living owner. An agent leaves it when it is a
+//! member again, so agents that are killed at random and return never make a chain of three. A
+//! selected pod stays in it, because its container is restarted long before the next one dies.
 
 use std::time::Duration;
 
@@ -25,7 +26,8 @@ pub(crate) const SEQUENCE_WINDOW: Duration = Duration::from_secs(30);
 pub(crate) const SEQUENCE_REST: Duration = Duration::from_secs(60);
 /// At this death in a chain, the slots get no new owner.
 const SEQUENCE_DEATHS: usize = 3;
-/// Number of sequences that are remembered; beyond it the oldest are forgotten. (Each lives for the window at most.)
+/// Number of sequences that are remembered; beyond it the oldest are forgotten. (Each lives for the
+/// window at most.)
 const SEQUENCES_MAX: usize = 256;
 
 /// UID and name of an owner that died.

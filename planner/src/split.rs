@@ -7,8 +7,9 @@
 //!            write); it changes no more    create                    map                     deleted
 //! ```
 //!
-//! The parent's record alone determines everything after the first write, so the next leader continues where the last
-//! one stopped. The hashes in the record show whether it gets the same maps.
+//! The parent's record alone determines everything after the first write, so the next leader
+//! continues where the last one stopped. The hashes in the record show whether it gets the same
+//! maps.
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
@@ -24,8 +25,8 @@ use slotmesh_mesh::slot::SlotSet;
 /// A part never has fewer members than this.
 pub const PART_MEMBERS_MIN: usize = 4;
 
-/// Whether to split a cell: it has too many members. Where slots cannot move between the parts later, every slot must
-/// be served too, and no member failed.
+/// Whether to split a cell: it has too many members. Where slots cannot move between the parts
+/// later, every slot must be served too, and no member failed.
 #[must_use]
 pub fn is_due(map: &Map, members_max: usize) -> bool {
     map.members.len() > members_max
@@ -41,7 +42,8 @@ fn has_transfers(map: &Map) -> bool {
     map.protocol.wire_version >= WIRE_VERSION_WITH_TRANSFERS
 }
 
-/// The parent's last map, which names its parts. `None` if no cut leaves enough members on both sides.
+/// The parent's last map, which names its parts. `None` if no cut leaves enough members on both
+/// sides.
 ///
 /// # Errors
 /// If the parts would break a rule of maps: a defect.
@@ -83,8 +85,8 @@ pub fn delegate(
     Ok(Some(parent))
 }
 
-/// The first maps of the parts, in the order of the delegation. They list the parent's members with their slots. A
-/// member without slots goes to the part that has fewer members by then.
+/// The first maps of the parts, in the order of the delegation. They list the parent's members with
+/// their slots. A member without slots goes to the part that has fewer members by then.
 ///
 /// # Errors
 /// If a map breaks a rule.
@@ -151,8 +153,8 @@ pub fn first_maps(parent: &Map) -> Result<Vec<Map>, MapError> {
     Ok(parts)
 }
 
-/// The entry for this cell in the maps of other cells. Addresses that are still good stay, so that a death in this cell
-/// makes no new map in the others.
+/// The entry for this cell in the maps of other cells. Addresses that are still good stay, so that
+/// a death in this cell makes no new map in the others.
 #[must_use]
 pub fn entry_of(map: &Map, before: Option<&DirectoryEntry>) -> DirectoryEntry {
     let address = |member: &Member| SocketAddr::new(member.address.ip(), names::PORT_HTTP);
@@ -180,9 +182,9 @@ pub fn entry_of(map: &Map, before: Option<&DirectoryEntry>) -> DirectoryEntry {
     }
 }
 
-/// The slots of the two halves. The members of each zone are dealt out to both halves, so that the loss of a zone does
-/// not cost one of them its majority sooner than the other. Within a zone the members with the lowest slots go to the
-/// first half, so that the halves have few ranges.
+/// The slots of the two halves. The members of each zone are dealt out to both halves, so that the
+/// loss of a zone does not cost one of them its majority sooner than the other. Within a zone the
+/// members with the lowest slots go to the first half, so that the halves have few ranges.
 fn halves(map: &Map) -> Option<[SlotSet; 2]> {
     let mut holders: Vec<(&str, u16, Uid, SlotSet)> = map
         .members

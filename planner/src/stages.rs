@@ -1,4 +1,5 @@
-//! One round of planning, stage by stage. Each stage reads the [`Facts`] and changes the drafts of the next maps.
+//! One round of planning, stage by stage. Each stage reads the [`Facts`] and changes the drafts of
+//! the next maps.
 //!
 //! ```text
 //!   go on with what is under way ──▶ members ──▶ owner health ──▶ shares, placement ──▶ voters ──▶ moves ──▶ cells
@@ -10,7 +11,7 @@ use std::time::Duration;
 
 use slotmesh_api::{Automation, names};
 use slotmesh_mesh::map::{Map, Protocol, WIRE_VERSION_WITH_TRANSFERS};
-use slotmesh_mesh::owners::stand_ins;
+use slotmesh_mesh::owners::provisional_owners;
 use slotmesh_mesh::slot::SlotSet;
 use slotmesh_mesh::time::Instant;
 
@@ -36,7 +37,8 @@ use crate::{Changes, LoadGain, PlanError, Write};
 /// Time after the first join for which the first map waits for agents that are still missing.
 const FIRST_MAP_WAIT: Duration = Duration::from_secs(10);
 
-/// What the stages remember from round to round. None of it is needed for safety: the next operator starts without.
+/// What the stages remember from round to round. None of it is needed for safety: the next operator
+/// starts without.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Stages {
     pub(crate) freezes: Freezes,
@@ -172,8 +174,9 @@ impl Stages {
             for Draft { before, .. } in &*drafts {
                 let replaced = provisional::replaced(facts, before);
                 if !replaced.is_empty() {
-                    let mut seats = stand_ins(before, &replaced);
-                    // By their hash, suspects that went to one pod together would do so at each try.
+                    let mut seats = provisional_owners(before, &replaced);
+                    // By their hash, suspects that went to one pod together would do so at each
+                    // try.
                     seats.values_mut().for_each(|it| it.remove(&suspects));
                     group.seat(seats);
                 }
@@ -241,7 +244,8 @@ pub(crate) fn together(facts: &Facts<'_>, cells: &[JudgedCell<'_>]) -> usize {
     }
 }
 
-/// The draft of a cluster's first map, once all agents have asked to join or the wait for them is over.
+/// The draft of a cluster's first map, once all agents have asked to join or the wait for them is
+/// over.
 fn first_draft(facts: &Facts<'_>) -> Option<Draft> {
     let (settings, inventory) = (facts.settings, facts.inventory);
     let candidates = facts.roster.candidates.len();

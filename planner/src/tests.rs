@@ -1,5 +1,3 @@
-#![allow(clippy::unwrap_used, clippy::indexing_slicing)]
-
 mod batch;
 mod cells;
 mod dead_owners;
@@ -22,7 +20,7 @@ use slotmesh_api::Automation;
 use slotmesh_mesh::identity::{Keypair, MemberId, Uid};
 use slotmesh_mesh::limits;
 use slotmesh_mesh::map::{Map, Member, OwnerProbe};
-use slotmesh_mesh::operator::LendersWord;
+use slotmesh_mesh::operator::VoterStatus;
 use slotmesh_mesh::owners::OwnerState;
 use slotmesh_mesh::slot::{SLOT_COUNT, Slot, SlotSet};
 use slotmesh_mesh::time::Instant;
@@ -97,7 +95,8 @@ fn running_with(lease_ms: Option<u32>, count: u8) -> Harness {
     planner
 }
 
-/// The API's list of pods: number of the pod, number of its node, and whether the pod lives. The DaemonSet is known.
+/// The API's list of pods: number of the pod, number of its node, and whether the pod lives. The
+/// DaemonSet is known.
 fn inventory(wanted: usize, pods: &[(u8, u8, bool)]) -> Inventory {
     let facts = |(n, node, lives): &(u8, u8, bool)| PodFacts {
         name: format!("agent-{n:03}"),

@@ -1,8 +1,9 @@
-//! Stage "voters": chooses the members that grant leases, in a cluster where at most one owner acts for a slot.
-//! `slotmesh_mesh::lease` has the rules; here it is decided who is a good voter.
+//! Stage "voters": chooses the members that grant leases, in a cluster where at most one owner acts
+//! for a slot. `slotmesh_mesh::lease` has the rules; here it is decided who is a good voter.
 //!
-//! One voter is added or removed in a map, and not before the last change of voters is settled. So a cell goes on as long
-//! as a majority of the voters lives. When a majority is gone, it needs proof that those processes ended.
+//! One voter is added or removed in a map, and not before the last change of voters is settled. So
+//! a cell goes on as long as a majority of the voters lives. When a majority is gone, it needs
+//! proof that those processes ended.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -12,17 +13,18 @@ use slotmesh_mesh::lease::Terms;
 use slotmesh_mesh::lease::change::Voters;
 use slotmesh_mesh::limits::LEASE_VOTERS_MAX;
 use slotmesh_mesh::map::{Leases, Map, Member};
-use slotmesh_mesh::operator::LendersWord;
+use slotmesh_mesh::operator::VoterStatus;
 use slotmesh_mesh::time::Instant;
 
-use crate::LeaseTroubles;
+use crate::LeaseProblems;
 use crate::facts::Facts;
 use crate::members::fates::is_dead;
 
 /// Members from which on there are three voters, and five.
 const MEMBERS_FOR_THREE: usize = 3;
 const MEMBERS_FOR_FIVE: usize = 10;
-/// A voter makes way for a better placed member after this time, so that pods that come and go change no voters.
+/// A voter makes way for a better placed member after this time, so that pods that come and go
+/// change no voters.
 const RELOCATE_AFTER: Duration = Duration::from_secs(30);
 
 type Set = BTreeSet<MemberId>;
@@ -54,9 +56,9 @@ impl Election {
         }
     }
 
-    /// Takes what the voters say about themselves, and returns whether the next map would differ for it. The passing of
-    /// time alone can allow the next change.
-    pub(crate) fn hear(&mut self, facts: &Facts<'_>, map: &Map, word: &LendersWord) -> bool {
+    /// Takes what the voters say about themselves, and returns whether the next map would differ
+    /// for it. The passing of time alone can allow the next change.
+    pub(crate) fn hear(&mut self, facts: &Facts<'_>, map: &Map, word: &VoterStatus) -> bool {
         for voter in map.leases.iter().flat_map(|leases| &leases.voters) {
             if word.settled.contains(voter) {
                 self.known.has_applied(facts.now, *voter);
@@ -68,7 +70,8 @@ impl Election {
         self.leases(facts, map, map.epoch) != map.leases
     }
 
-    /// What a map that will have that epoch says about leases. So far it has those of the map before.
+    /// What a map that will have that epoch says about leases. So far it has those of the map
+    /// before.
     pub(crate) fn leases(&mut self, facts: &Facts<'_>, map: &Map, epoch: Epoch) -> Option<Leases> {
         let lease_ms = facts.settings.lease_ms?;
         let known = map.leases.as_ref();
@@ -78,7 +81,7 @@ impl Election {
                 (0..wanted(map)).fold(Set::new(), |voters, _| self.with_best(facts, map, &voters))
             }
             Some(known) => {
-                let loan = Terms::loan_for(Duration::from_millis(lease_ms.into()));
+                let loan = Terms::grant_duration(Duration::from_millis(lease_ms.into()));
                 self.next(facts, map, known.voters.iter().copied().collect(), loan)
             }
         };
@@ -112,7 +115,8 @@ impl Election {
             false => voters.clone(),
         };
         let without = |voter: Option<MemberId>| &present - &voter.into_iter().collect();
-        // While one that goes still votes, there is one voter more, so that the cell can lose another one meanwhile.
+        // While one that goes still votes, there is one voter more, so that the cell can lose
+        // another one meanwhile.
         let has_room = gone.is_none() && present.len() <= wanted.min(LEASE_VOTERS_MAX - 1);
         let one_more = going.filter(|_| has_room).and_then(|going| {
             self.best(facts, map, &without(Some(going)), &present)
@@ -161,8 +165,8 @@ impl Election {
         voters.iter().copied().chain(best).collect()
     }
 
-    /// The best placed member beside these voters. Of equal ones, one that an update of the agents does not replace soon,
-    /// and of those the one that has run for the longest time.
+    /// The best placed member beside these voters. Of equal ones, one that an update of the agents
+    /// does not replace soon, and of those the one that has run for the longest time.
     fn best<'a>(
         &self,
         facts: &Facts<'_>,
@@ -193,7 +197,7 @@ impl Election {
         })
     }
 
-    pub(crate) fn troubles(&self, facts: &Facts<'_>, map: &Map) -> Option<LeaseTroubles> {
+    pub(crate) fn problems(&self, facts: &Facts<'_>, map: &Map) -> Option<LeaseProblems> {
         let voters = &map.leases.as_ref()?.voters;
         let silent = &facts.findings.of(&map.cell).silent;
         let has_ended = |voter: &MemberId| self.known.ended().any(|ended| ended == *voter);
@@ -201,7 +205,7 @@ impl Election {
         lost.retain(|it| voting(facts, map, *it).is_none() || silent.contains(it));
         let no_majority = 2 * lost.len() >= voters.len();
         lost.retain(|voter| no_majority && !has_ended(voter));
-        Some(LeaseTroubles {
+        Some(LeaseProblems {
             voters: voters.clone(),
             no_majority,
             lost,

@@ -49,11 +49,13 @@ pub struct Changes {
     pub recovered: Vec<String>,
     /// Names of members that failed by the verdict of their peers.
     pub failed: Vec<String>,
-    /// Names of members whose death no peers proved: they do not answer the operator, and their pod or node is not ready.
+    /// Names of members whose death no peers proved: they do not answer the operator, and their pod
+    /// or node is not ready.
     pub presumed: Vec<String>,
     /// Names of members whose pods are gone, while the new pods on their nodes do not take over.
     pub overdue: Vec<String>,
-    /// Of the members that this map removes or marks, the mesh found the first one failed at this time.
+    /// Of the members that this map removes or marks, the mesh found the first one failed at this
+    /// time.
     pub verdict_at: Option<Instant>,
     /// Names of members that left or whose pod is gone.
     pub left: Vec<String>,
@@ -61,19 +63,22 @@ pub struct Changes {
     pub dropped: Vec<String>,
     /// Names of owners of capacity 0 that give away their last slots.
     pub drained: Vec<String>,
-    /// Names of selected pods that lost their slots because they terminate, or are selected no longer.
+    /// Names of selected pods that lost their slots because they terminate, or are selected no
+    /// longer.
     pub owners_ended: Vec<String>,
     /// Names of selected pods that lost their slots because they or their nodes failed.
     pub owners_failed: Vec<String>,
     /// Number of slots that had lost their owner and got a new one.
     pub failed_over: u16,
-    /// Number of slots that change their owner by plan, which the checker found to be the fewest possible.
+    /// Number of slots that change their owner by plan, which the checker found to be the fewest
+    /// possible.
     pub moves: u16,
     /// Number of those that go to another cell.
     pub transferred: u16,
     /// What was gained, if slots moved because of their load.
     pub load_gain: Option<LoadGain>,
-    /// Number of slots that went from an agent to its successor on the same node. They are no `moves`.
+    /// Number of slots that went from an agent to its successor on the same node. They are no
+    /// `moves`.
     pub inherited: u16,
     /// Names of the agents that these slots came from.
     pub inherited_from: Vec<String>,
@@ -126,7 +131,8 @@ impl Changes {
     }
 }
 
-/// The gain of a plan by load: load of the busiest owner, in percent of its share, before and after.
+/// The gain of a plan by load: load of the busiest owner, in percent of its share, before and
+/// after.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct LoadGain {
     pub from_percent: u64,

@@ -1,7 +1,7 @@
 //! Tables of what was measured: printed, and written as JSON under `target/report/`.
 //!
-//! A table can be measured in parts, at different times: a row then takes the place of the older one of
-//! its case, except that a shortened run never takes the place of a whole one.
+//! A table can be measured in parts, at different times: a row then takes the place of the older
+//! one of its case, except that a shortened run never takes the place of a whole one.
 
 pub mod origin;
 pub mod series;
@@ -36,7 +36,8 @@ pub struct Row {
     /// Less was done than the aim asks for.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub shortened: bool,
-    /// The single figures that it comes from, in its unit and in the order in which they were measured.
+    /// The single figures that it comes from, in its unit and in the order in which they were
+    /// measured.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub samples: Vec<f64>,
     /// Of what; empty when unknown.

@@ -13,7 +13,8 @@ use serde::{Deserialize, Serialize};
 pub const LINES_MAX: usize = 12;
 /// Most points of one line.
 pub const POINTS_MAX: usize = 10_000;
-/// Largest coordinate, above or below zero: axes are divided into steps that must not be lost to rounding.
+/// Largest coordinate, above or below zero: axes are divided into steps that must not be lost to
+/// rounding.
 pub const COORDINATE_MAX: f64 = 1e12;
 /// Longest of each text, in bytes.
 pub const TEXT_MAX: usize = 400;
@@ -102,8 +103,8 @@ impl Series {
         Ok(Some(series))
     }
 
-    /// Whether it can be drawn: it has a title, units, a command and lines, each line has points, all of them
-    /// are numbers, and nothing is above its limit.
+    /// Whether it can be drawn: it has a title, units, a command and lines, each line has points,
+    /// all of them are numbers, and nothing is above its limit.
     ///
     /// # Errors
     /// The first thing that is not so.

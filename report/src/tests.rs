@@ -1,6 +1,4 @@
 //! Aims, shortened runs and tables that grow part by part.
-#![allow(clippy::unwrap_used, clippy::indexing_slicing)]
-
 use super::*;
 
 fn table(case: &str, value: f64, shortened: bool) -> Report {

@@ -1,4 +1,5 @@
-//! The port for probes and metrics. It is apart, so that every path of the other port belongs to the application.
+//! The port for probes and metrics. It is apart, so that every path of the other port belongs to
+//! the application.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -44,7 +45,8 @@ pub async fn serve(listener: TcpListener, router: Arc<Router>) {
     }
 }
 
-/// A router with an old map stays ready: most of that map is still right, and the other routers have no better one.
+/// A router with an old map stays ready: most of that map is still right, and the other routers
+/// have no better one.
 fn answer(router: &Router, path: &str) -> (StatusCode, String) {
     let unready = |why: String| (StatusCode::SERVICE_UNAVAILABLE, why);
     match path {

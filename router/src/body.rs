@@ -1,4 +1,5 @@
-//! Bodies on their way through the router. None is collected: each piece is passed on when the other side takes it.
+//! Bodies on their way through the router. None is collected: each piece is passed on when the
+//! other side takes it.
 
 use std::error::Error;
 use std::pin::Pin;
@@ -147,7 +148,8 @@ impl Body for ResponseBody {
     }
 }
 
-/// Server-sent events. They always end without an error: `EventSource` then drops half an event and reconnects.
+/// Server-sent events. They always end without an error: `EventSource` then drops half an event and
+/// reconnects.
 pub struct Events {
     body: Incoming,
     interrupted: BoxFuture<'static, Interruption>,

@@ -8,7 +8,8 @@ use hyper::header::HeaderValue;
 
 use crate::key::KeySource;
 
-/// Sends each HTTP request to the pod that owns its key. The operator runs it for a GossipCluster with spec.router.
+/// Sends each HTTP request to the pod that owns its key. The operator runs it for a GossipCluster
+/// with spec.router.
 #[derive(Clone, Debug, Parser)]
 #[command(name = "slotmesh-router", version)]
 pub struct Config {
@@ -16,7 +17,8 @@ pub struct Config {
     #[arg(long, env = "SLOTMESH_URL", value_parser = host_and_port)]
     pub url: String,
 
-    /// Where a request has its key: header:NAME, query:NAME, cookie:NAME, pathSegment:NUMBER, path or host.
+    /// Where a request has its key: header:NAME, query:NAME, cookie:NAME, pathSegment:NUMBER, path
+    /// or host.
     #[arg(long, env = "SLOTMESH_ROUTER_KEY")]
     pub key: KeySource,
 

@@ -1,4 +1,5 @@
-//! A request that has reached an owner, until its response has ended; and the reasons to end a stream early.
+//! A request that has reached an owner, until its response has ended; and the reasons to end a
+//! stream early.
 
 use std::future::pending;
 use std::sync::Arc;

@@ -1,5 +1,6 @@
-//! Watches the maps of all cells at one agent after the other. The members of the map are asked directly, so that
-//! neither DNS nor the endpoints of a Service are needed once the first map has come.
+//! Watches the maps of all cells at one agent after the other. The members of the map are asked
+//! directly, so that neither DNS nor the endpoints of a Service are needed once the first map has
+//! come.
 
 use std::io;
 use std::net::SocketAddr;
@@ -59,7 +60,8 @@ pub async fn run(router: Arc<Router>) {
 }
 
 impl Follower {
-    /// The agent on the own node is best: it does not fall silent together with another node's owners.
+    /// The agent on the own node is best: it does not fall silent together with another node's
+    /// owners.
     fn choose(&self, last: &str) -> String {
         let others = self.maps.healthy_members().map(|it| self.address(it));
         let others: Vec<String> = others.filter(|it| it != last).collect();

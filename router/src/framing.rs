@@ -1,5 +1,5 @@
-//! Finds the boundaries of WebSocket frames and gRPC messages in bytes that pass by. Only at a boundary can the router
-//! end a stream in a way that the client understands.
+//! Finds the boundaries of WebSocket frames and gRPC messages in bytes that pass by. Only at a
+//! boundary can the router end a stream in a way that the client understands.
 
 /// The longest header: that of a masked WebSocket frame with a length of 64 bits.
 const HEADER_BYTES_MAX: usize = 14;
@@ -88,8 +88,6 @@ impl Framing {
 
 #[cfg(test)]
 mod tests {
-    #![allow(clippy::unwrap_used)]
-
     use tokio_tungstenite::tungstenite::protocol::frame::Frame;
     use tokio_tungstenite::tungstenite::protocol::frame::coding::{Data, OpCode};
 

@@ -1,6 +1,7 @@
-//! gRPC calls whose key moves. Streams must end, with the status `UNAVAILABLE`: a reset would read as `INTERNAL`, on
-//! which nobody reconnects. Unary calls must finish. Nothing on the wire says which is which, so a call counts as a
-//! stream once it behaves like one: the client goes on sending, or the owner has sent a message and no status.
+//! gRPC calls whose key moves. Streams must end, with the status `UNAVAILABLE`: a reset would read
+//! as `INTERNAL`, on which nobody reconnects. Unary calls must finish. Nothing on the wire says
+//! which is which, so a call counts as a stream once it behaves like one: the client goes on
+//! sending, or the owner has sent a message and no status.
 
 use std::future::poll_fn;
 use std::pin::Pin;
@@ -27,7 +28,8 @@ pub const UNAVAILABLE: u16 = 14;
 
 /// Time in which the end of a unary request or response follows its message.
 const END_WAIT: Duration = Duration::from_millis(250);
-/// Time for a call without an answer so far: it is slow, or a subscription that the former owner will never answer.
+/// Time for a call without an answer so far: it is slow, or a subscription that the former owner
+/// will never answer.
 const ANSWER_WAIT: Duration = Duration::from_secs(5);
 /// The same if the client has set a deadline, which subscriptions seldom have.
 const ANSWER_WAIT_WITH_DEADLINE: Duration = Duration::from_secs(60);

@@ -1,5 +1,5 @@
-//! What a proxy must change in the head of a message (RFC 9110 section 7.6, RFC 9112, RFC 9113 section 8), and what
-//! this one adds.
+//! What a proxy must change in the head of a message (RFC 9110 section 7.6, RFC 9112, RFC 9113
+//! section 8), and what this one adds.
 
 use hyper::header::{
     CONNECTION, CONTENT_LENGTH, CONTENT_TYPE, COOKIE, Entry, HOST, HeaderName, HeaderValue,
@@ -32,7 +32,8 @@ impl Kind {
         let headers = &request.headers;
         match request.version {
             Version::HTTP_2 if is_grpc(headers) => Self::Grpc,
-            // No other upgrade is passed on: through one to h2c, requests for any key would reach one pod unchecked.
+            // No other upgrade is passed on: through one to h2c, requests for any key would reach
+            // one pod unchecked.
             Version::HTTP_11
                 if request.method == Method::GET
                     && lists(headers, UPGRADE, "websocket")
@@ -62,7 +63,8 @@ pub fn is_reserved(name: &HeaderName) -> bool {
     rest.is_some_and(|rest| rest.starts_with(['-', '_']))
 }
 
-/// Checks a client's request, and removes what was meant for this hop only. Afterwards it has exactly one `Host`.
+/// Checks a client's request, and removes what was meant for this hop only. Afterwards it has
+/// exactly one `Host`.
 pub fn accept(request: &mut request::Parts) -> Result<(), Refusal> {
     if request.method == Method::CONNECT {
         return Err(Refusal::not_implemented(

@@ -1,4 +1,5 @@
-//! Finds the key of a request. Its slot is the one that the clients compute for the text that the application sees.
+//! Finds the key of a request. Its slot is the one that the clients compute for the text that the
+//! application sees.
 
 use std::borrow::Cow;
 use std::fmt;
@@ -28,7 +29,8 @@ pub enum KeySource {
 type Key<'a> = Cow<'a, [u8]>;
 
 impl KeySource {
-    /// The slot of a request that has passed [`headers::accept`]; `None` if its key is missing or empty.
+    /// The slot of a request that has passed [`headers::accept`]; `None` if its key is missing or
+    /// empty.
     pub fn slot(&self, request: &Parts) -> Result<Option<Slot>, Refusal> {
         let values = |name| {
             request
@@ -45,7 +47,8 @@ impl KeySource {
                 let named = pairs.filter(|(found, _)| **found == *name.as_bytes());
                 self.only(named.map(|(_, value)| value))?
             }
-            // Browsers send two cookies of one name if their paths differ, the more specific one first.
+            // Browsers send two cookies of one name if their paths differ, the more specific one
+            // first.
             Self::Cookie(name) => {
                 let mut lines = request.headers.get_all(COOKIE).iter();
                 lines.find_map(|line| cookie(line.as_bytes(), name))
@@ -64,7 +67,8 @@ impl KeySource {
             .map(|key| slot_of_key(&key)))
     }
 
-    /// Frameworks disagree on which of two values counts, so a guess could send a key to the wrong pod.
+    /// Frameworks disagree on which of two values counts, so a guess could send a key to the wrong
+    /// pod.
     fn only<'a>(
         &self,
         mut keys: impl Iterator<Item = Key<'a>>,
@@ -154,8 +158,6 @@ impl fmt::Display for KeySource {
 
 #[cfg(test)]
 mod tests {
-    #![allow(clippy::unwrap_used)]
-
     use super::*;
 
     fn slot(source: &str, target: &str, headers: &str) -> Result<Option<Slot>, Refusal> {

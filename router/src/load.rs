@@ -1,4 +1,5 @@
-//! Counts requests and messages by slot, and reports them to the agents for `balancing.objective: Load`.
+//! Counts requests and messages by slot, and reports them to the agents for `balancing.objective:
+//! Load`.
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
@@ -17,7 +18,8 @@ use crate::router::Router;
 use crate::table::Table;
 
 const PERIOD: Duration = Duration::from_secs(5);
-/// An agent names only its 128 busiest slots to the operator, so several of them give a finer picture.
+/// An agent names only its 128 busiest slots to the operator, so several of them give a finer
+/// picture.
 const AGENTS_A_CELL: usize = 8;
 const REPORTS_AT_ONCE: usize = 32;
 
@@ -36,7 +38,8 @@ impl Costs {
         }
     }
 
-    /// Each slot goes to an agent of its own cell: only those can sum up the less busy slots by owner.
+    /// Each slot goes to an agent of its own cell: only those can sum up the less busy slots by
+    /// owner.
     fn take_by_agent(&self, table: &Table) -> BTreeMap<IpAddr, BTreeMap<u16, u64>> {
         let agent = |number: u16| {
             let (_, pod) = table.get(Slot::new(number)?)?;

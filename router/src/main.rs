@@ -1,8 +1,8 @@
 //! The SlotMesh router: an HTTP proxy that sends each request to the pod that owns its key.
 //!
-//! [`key`], [`headers`], [`framing`], [`maps`] and [`table`] decide, without I/O. [`follow`] gets the maps from an agent
-//! and publishes them as [`routes`]. A request passes [`server`], [`proxy`] and [`upstream`]; its response goes back
-//! through [`body`] or [`websocket`].
+//! [`key`], [`headers`], [`framing`], [`maps`] and [`table`] decide, without I/O. [`follow`] gets
+//! the maps from an agent and publishes them as [`routes`]. A request passes [`server`], [`proxy`]
+//! and [`upstream`]; its response goes back through [`body`] or [`websocket`].
 
 mod admin;
 mod agent;

@@ -115,7 +115,8 @@ pub struct Maps {
     by_cell: BTreeMap<String, Map>,
     /// Cells of which the present watch has sent a map.
     sent: BTreeSet<String>,
-    /// The present watch goes through the cluster's Service, not to an address that another pod may have by now.
+    /// The present watch goes through the cluster's Service, not to an address that another pod may
+    /// have by now.
     is_by_service: bool,
 }
 
@@ -180,8 +181,8 @@ impl Maps {
         if known.is_none() && self.by_cell.len() >= CELLS_MAX {
             return Err(LineError::TooManyCells);
         }
-        // Provisional owners come and go within one version. An agent that is cut off may not know of them, so its
-        // first word replaces nothing.
+        // Provisional owners come and go within one version. An agent that is cut off may not know
+        // of them, so its first word replaces nothing.
         let is_first = self.sent.insert(map.cell.clone());
         let is_outdated = |known: &Map| match map.stale && is_first {
             true => map.version() <= known.version(),

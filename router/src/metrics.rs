@@ -1,4 +1,5 @@
-//! The router's metrics. Every series exists from the start, so that `rate` sees its first increase.
+//! The router's metrics. Every series exists from the start, so that `rate` sees its first
+//! increase.
 
 use std::sync::Mutex;
 use std::time::{Duration, Instant};
@@ -138,7 +139,8 @@ impl Metrics {
     }
 }
 
-/// One of the things that a gauge counts, until it is dropped. So the limits count exactly what the metrics show.
+/// One of the things that a gauge counts, until it is dropped. So the limits count exactly what the
+/// metrics show.
 pub struct Counted(IntGauge);
 
 impl Counted {

@@ -1,4 +1,5 @@
-//! One request: finds the owner, waits for it if need be, and decides whether the request may be repeated.
+//! One request: finds the owner, waits for it if need be, and decides whether the request may be
+//! repeated.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -82,8 +83,8 @@ async fn forward(
     headers::translate(&mut head, kind, router.config.owner_protocol, has_length)?;
 
     let (version, is_get) = (head.version, head.method == Method::GET);
-    // Not PUT and DELETE: they are idempotent at one pod, but two pods would each keep the result. And only once, or a
-    // request that kills its pod would kill them all.
+    // Not PUT and DELETE: they are idempotent at one pod, but two pods would each keep the result.
+    // And only once, or a request that kills its pod would kill them all.
     let mut repetition = (head.method.is_safe() && body.is_end_stream()).then(|| head.clone());
     let mut request = Request::from_parts(head, RequestBody::new(body));
     let mut closed_connections = 0;
@@ -138,7 +139,8 @@ async fn forward(
             unsent
         } else if let Some(head) = repetition.take() {
             router.metrics.retries.inc();
-            // A dying process closes its sockets one by one. The only repetition must not go to the next of them.
+            // A dying process closes its sockets one by one. The only repetition must not go to the
+            // next of them.
             let _ = Box::pin(timeout(RECONNECT_PAUSE, route.moved(&router.routes))).await;
             route.upstream.forget_connections();
             Request::from_parts(head, RequestBody::default())
@@ -159,7 +161,8 @@ async fn forward(
         && body.size_hint().exact().is_none()
         && headers::has_media_type(&head.headers, "text/event-stream")
     {
-        // Only for GET: nobody reconnects to the events that answer a POST, so that is a request like any other.
+        // Only for GET: nobody reconnects to the events that answer a POST, so that is a request
+        // like any other.
         ResponseBody::events(body, running)
     } else {
         ResponseBody::Plain {
@@ -183,7 +186,8 @@ fn admit(client: &Client) -> Result<Counted, Refusal> {
 fn slot_of(router: &Router, head: &Parts) -> Result<Option<Slot>, Refusal> {
     let key = &router.config.key;
     let slot = key.slot(head)?;
-    // A browser's CORS preflight has neither the cookies nor the headers of the request that it asks about.
+    // A browser's CORS preflight has neither the cookies nor the headers of the request that it
+    // asks about.
     if slot.is_none()
         && router.config.missing_key == MissingKey::Reject
         && head.method != Method::OPTIONS
@@ -200,8 +204,8 @@ fn pick(router: &Router, slot: Option<Slot>, now: Instant) -> Option<Route> {
     slot.map_or_else(|| routes.any(now), |slot| routes.get(slot))
 }
 
-/// Waits for a connection to whichever pod owns the slot by then. The request's body stays unread meanwhile, so its
-/// size does not matter.
+/// Waits for a connection to whichever pod owns the slot by then. The request's body stays unread
+/// meanwhile, so its size does not matter.
 async fn connect(
     router: &Router,
     slot: Option<Slot>,
@@ -247,12 +251,17 @@ async fn connect(
         }
     };
     let outcome = timeout(Duration::from_secs(seconds), attempts).await;
-    outcome.unwrap_or_else(|_| Err(match obstacle {
-        Some((pod, cause)) => Reason::OwnerUnreachable.because(format!(
-            "no connection to the owner {pod} in {seconds} s ({cause}); see `kubectl slotmesh doctor`"
-        )),
-        None => Reason::NoOwner.because(format!("the key has had no owner for {seconds} s; see `kubectl slotmesh status`")),
-    }))
+    outcome.unwrap_or_else(|_| {
+        Err(match obstacle {
+            Some((pod, cause)) => Reason::OwnerUnreachable.because(format!(
+                "no connection to the owner {pod} in {seconds} s ({cause}); see `kubectl slotmesh \
+                 doctor`"
+            )),
+            None => Reason::NoOwner.because(format!(
+                "the key has had no owner for {seconds} s; see `kubectl slotmesh status`"
+            )),
+        })
+    })
 }
 
 fn explain(route: &Route, error: &hyper::Error) -> Refusal {
@@ -261,7 +270,8 @@ fn explain(route: &Route, error: &hyper::Error) -> Refusal {
         Reason::BadRequest.because("the request's body is malformed or incomplete")
     } else if error.is_parse() {
         Reason::OwnerFailed.because(format!(
-            "the answer of the owner {pod} is no valid HTTP ({error}); check spec.owners.port and spec.router.ownerProtocol"
+            "the answer of the owner {pod} is no valid HTTP ({error}); check spec.owners.port and \
+             spec.router.ownerProtocol"
         ))
     } else {
         Reason::OwnerFailed.because(format!(

@@ -71,7 +71,8 @@ impl Routes {
         })
     }
 
-    /// A random slot's route, so that each owner gets its share and a drained one nothing. Prefers owners that answer.
+    /// A random slot's route, so that each owner gets its share and a drained one nothing. Prefers
+    /// owners that answer.
     pub fn any(&self, now: Instant) -> Option<Route> {
         let (first, count) = (random(), u32::from(SLOT_COUNT));
         // The golden section of the ring: consecutive picks lie far apart.
@@ -81,7 +82,8 @@ impl Routes {
         usable.or_else(|| routes.next())
     }
 
-    /// Whether the route's pod has had the slot all the time. The token tells if another one had it in between.
+    /// Whether the route's pod has had the slot all the time. The token tells if another one had it
+    /// in between.
     pub fn still_has(&self, route: &Route) -> bool {
         self.table.get(route.slot).is_some_and(|(assignment, pod)| {
             assignment.token == route.assignment.token

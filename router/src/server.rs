@@ -40,7 +40,8 @@ pub struct Client {
 }
 
 impl Client {
-    /// Lets the running requests finish, and has the client open another connection for the next ones.
+    /// Lets the running requests finish, and has the client open another connection for the next
+    /// ones.
     pub fn close(&self) {
         self.closing.notify_one();
     }
@@ -50,7 +51,8 @@ pub async fn serve(listener: TcpListener, router: Arc<Router>) {
     let mut http = Builder::new(TokioExecutor::new());
     http.http1().max_buf_size(limits::HEAD_BYTES as usize);
     http.http2()
-        // More than the router takes, so that the surplus is refused instead of waiting unseen in the client.
+        // More than the router takes, so that the surplus is refused instead of waiting unseen in
+        // the client.
         .max_concurrent_streams(router.config.max_connections + REFUSALS_MAX)
         .initial_stream_window_size(limits::STREAM_WINDOW)
         .initial_connection_window_size(limits::CONNECTION_WINDOW)

@@ -1,4 +1,5 @@
-//! Ends the router so that no request fails. Its port stays open to the last: it is the clients that leave.
+//! Ends the router so that no request fails. Its port stays open to the last: it is the clients
+//! that leave.
 
 use std::time::Duration;
 
@@ -22,7 +23,8 @@ pub enum Phase {
     Serving,
     /// Not ready, and each response of HTTP/1.1 ends its connection.
     Terminating,
-    /// New connections lead to other routers by now, so streams and HTTP/2 connections are closed too.
+    /// New connections lead to other routers by now, so streams and HTTP/2 connections are closed
+    /// too.
     Draining,
 }
 

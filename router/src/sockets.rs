@@ -22,7 +22,8 @@ pub fn make_room_for(connections: u32) -> io::Result<u32> {
     let room = (files.saturating_sub(FILES_RESERVED) / 2).clamp(1, connections.into()) as u32;
     if room < connections {
         tracing::warn!(
-            "{files} open files allow only {room} connections; raise LimitNOFILE of the container runtime"
+            "{files} open files allow only {room} connections; raise LimitNOFILE of the container \
+             runtime"
         );
     }
     Ok(room)

@@ -1,4 +1,5 @@
-//! Who owns each slot by the maps of all cells, and which owners have failed from one table to the next.
+//! Who owns each slot by the maps of all cells, and which owners have failed from one table to the
+//! next.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
@@ -122,8 +123,9 @@ impl Table {
 
     /// The UIDs of the pods that have lost their slots since `before` because they failed.
     ///
-    /// Being unhealthy is not enough: when many pods miss their probes at once they keep their slots, and may well
-    /// answer. And a terminating pod closes its port while it finishes its requests.
+    /// Being unhealthy is not enough: when many pods miss their probes at once they keep their
+    /// slots, and may well answer. And a terminating pod closes its port while it finishes its
+    /// requests.
     pub fn failed_since<'a>(&self, before: &'a Self) -> BTreeSet<&'a str> {
         let unhealthy = self
             .pods
@@ -159,8 +161,9 @@ impl Table {
         failed
     }
 
-    /// Previous owners that the map has stopped naming although the slot has not moved again. One that has exited on a
-    /// healthy node is not among them: its last responses may still be on their way to slow clients.
+    /// Previous owners that the map has stopped naming although the slot has not moved again. One
+    /// that has exited on a healthy node is not among them: its last responses may still be on
+    /// their way to slow clients.
     fn died_while_draining<'a>(&self, before: &'a Self) -> impl Iterator<Item = &'a str> {
         let withdrawn = before
             .slots

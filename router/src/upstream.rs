@@ -20,12 +20,13 @@ use crate::router::lock;
 use crate::table::Pod;
 use crate::{limits, sockets};
 
-/// Less than servers keep an idle connection (gunicorn 2 s, Node.js 5 s): a POST that crosses their FIN is lost.
+/// Less than servers keep an idle connection (gunicorn 2 s, Node.js 5 s): a POST that crosses their
+/// FIN is lost.
 const IDLE_MAX: Duration = Duration::from_millis(1500);
 /// While a pod takes no connections, one request in this time tries it, however many wait.
 pub const RECONNECT_PAUSE: Duration = Duration::from_millis(100);
-/// How long requests are held back from a pod that has become unhealthy. By then it has a successor, also without an
-/// operator, or it will get none and is worth a try.
+/// How long requests are held back from a pod that has become unhealthy. By then it has a
+/// successor, also without an operator, or it will get none and is worth a try.
 const SUCCESSOR_WAIT: Duration = Duration::from_secs(2);
 /// What RFC 9113 asks every server to allow. Streams beyond a server's limit would hang.
 const STREAMS_A_CONNECTION: usize = 100;

@@ -20,7 +20,8 @@ use crate::exchange::{Exchange, Interruption, Running};
 use crate::framing::Framing;
 use crate::router::random;
 
-/// Close codes. Clients reconnect after the first; the owner learns from the second that its client is gone.
+/// Close codes. Clients reconnect after the first; the owner learns from the second that its client
+/// is gone.
 const SERVICE_RESTART: u16 = 1012;
 const GOING_AWAY: u16 = 1001;
 /// Time for both ends to close after one has, or after the router has asked them to.
@@ -135,8 +136,8 @@ impl<'a> Direction<'a> {
         })
     }
 
-    /// In the middle of a frame there is no place for a close frame. The other end then sees the code 1006, after
-    /// which clients reconnect too.
+    /// In the middle of a frame there is no place for a close frame. The other end then sees the
+    /// code 1006, after which clients reconnect too.
     async fn close(mut self, frame: &[u8]) -> io::Result<()> {
         let mut farewell = self.unsent.chain(frame);
         if self.framing.is_at_boundary() {

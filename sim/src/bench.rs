@@ -1,7 +1,7 @@
 //! Measures in simulations what SlotMesh promises.
 //!
-//! Each row is a scenario, written here because sizes and seeds vary. The seeds of a row start at 1, so
-//! `mesh-sim bench --only ROW` repeats it bit by bit.
+//! Each row is a scenario, written here because sizes and seeds vary. The seeds of a row start at
+//! 1, so `mesh-sim bench --only ROW` repeats it bit by bit.
 
 mod edge_model;
 mod lifeguard;

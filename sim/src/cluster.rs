@@ -6,7 +6,8 @@
 //!                     └──────────▶ agents ────────▶ mesh: real or modelled ── leases ──▶ invariants
 //! ```
 //!
-//! [`live`] runs one seed: a random cluster meets random incidents, and then has to come to rest in good order.
+//! [`live`] runs one seed: a random cluster meets random incidents, and then has to come to rest in
+//! good order.
 
 mod agenda;
 mod agents;
@@ -173,7 +174,7 @@ impl Cluster {
                     .event(self.now, operator, &cell, &event, &self.kubernetes);
                 self.operators.tell(operator, Message::Event(cell, event));
             }
-            Notice::Deposed(uid) => self.on_deposed(uid),
+            Notice::Evicted(uid) => self.on_deposed(uid),
             Notice::Alone(uid) => self.request(uid, None),
             Notice::Heard(uid) => self.withdraw(uid),
             Notice::CheckIn(uid, key) => self.request(uid, Some(key)),

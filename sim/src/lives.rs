@@ -39,7 +39,8 @@ pub fn replay(seed: u64) -> Result<bool> {
         "two runs of seed {seed} differ: look for a clock or a hash map in what changed"
     );
     println!(
-        "{setup:?}\n* marks an incident. A map shows each member's node, and how many slots each owner there has."
+        "{setup:?}\n* marks an incident. A map shows each member's node, and how many slots each \
+         owner there has."
     );
     println!("{}", life.trace.join("\n"));
     match &life.violation {

@@ -16,11 +16,12 @@ use std::process::ExitCode;
 use anyhow::Result;
 use clap::{Parser, Subcommand};
 
-/// Runs the real protocol of many members in one process, under virtual time, with the network and machine faults of a
-/// scenario. One seed gives one run, bit by bit.
+/// Runs the real protocol of many members in one process, under virtual time, with the network and
+/// machine faults of a scenario. One seed gives one run, bit by bit.
 ///
-/// Start with `mesh-sim list`, then `mesh-sim run crash-100`. A scenario is named by its file, or by the name of a
-/// built-in one. Exit code: 0 when everything held, 1 when something did not, 2 for mistakes.
+/// Start with `mesh-sim list`, then `mesh-sim run crash-100`. A scenario is named by its file, or
+/// by the name of a built-in one. Exit code: 0 when everything held, 1 when something did not, 2
+/// for mistakes.
 #[derive(Debug, Parser)]
 #[command(name = "mesh-sim", version, arg_required_else_help = true)]
 struct Arguments {
@@ -61,7 +62,8 @@ enum Command {
         #[arg(long)]
         jobs: Option<usize>,
     },
-    /// Runs one seed twice, checks that both runs are the same, and prints what happened line by line.
+    /// Runs one seed twice, checks that both runs are the same, and prints what happened line by
+    /// line.
     Replay {
         /// File, or name of a built-in scenario.
         scenario: String,
@@ -75,7 +77,8 @@ enum Command {
         #[arg(long, default_value_t = 500)]
         lines: usize,
     },
-    /// Runs the lives of random clusters around the real planner, on all cores, and lists the seeds that break a rule.
+    /// Runs the lives of random clusters around the real planner, on all cores, and lists the seeds
+    /// that break a rule.
     Lives {
         /// Number of seeds.
         #[arg(long, default_value_t = 1000)]
@@ -95,25 +98,28 @@ enum Command {
     },
     /// Measures what SlotMesh promises, prints the table and writes it to target/report/mesh.json.
     ///
-    /// Rows above 1000 members need `RUSTFLAGS="--cfg beyond_record"` when mesh-sim is built: `make mesh-sim` does
-    /// that.
+    /// Rows above 1000 members need `RUSTFLAGS="--cfg beyond_record"` when mesh-sim is built: `make
+    /// mesh-sim` does that.
     Bench {
         /// Only this row, e.g. P3, or a part of it, e.g. P3/out; may be given several times.
         #[arg(long)]
         only: Vec<String>,
-        /// Fewer seeds and smaller cells: a row can then show that an aim is missed, but not that it is met.
+        /// Fewer seeds and smaller cells: a row can then show that an aim is missed, but not that
+        /// it is met.
         #[arg(long)]
         quick: bool,
-        /// Seeds at most, where a row asks for more: a row can then show that an aim is missed, but not that it is met.
+        /// Seeds at most, where a row asks for more: a row can then show that an aim is missed, but
+        /// not that it is met.
         #[arg(long, value_parser = clap::value_parser!(u64).range(1..))]
         seeds: Option<u64>,
     },
     /// Writes docs/benchmarks.json and docs/plots/*.svg from the measurements.
     ///
-    /// Rows come from mesh.json: `make bench-mesh` measures all of them, `mesh-sim bench` the simulated ones. A plot is
-    /// drawn from series/NAME.json, which its row writes; when that file is missing, the command for that row is
-    /// printed. The same input gives the same bytes. Exit code 0, also when aims are missed: that is a result; 2 for
-    /// input that cannot be read, and then nothing is written.
+    /// Rows come from mesh.json: `make bench-mesh` measures all of them, `mesh-sim bench` the
+    /// simulated ones. A plot is drawn from series/NAME.json, which its row writes; when that file
+    /// is missing, the command for that row is printed. The same input gives the same bytes. Exit
+    /// code 0, also when aims are missed: that is a result; 2 for input that cannot be read, and
+    /// then nothing is written.
     Plots {
         /// Folder of mesh.json and series/; target/report of this clone when not given.
         #[arg(long, value_name = "FOLDER")]
@@ -122,8 +128,8 @@ enum Command {
         #[arg(long, value_name = "FOLDER")]
         docs: Option<PathBuf>,
     },
-    /// Measures what signatures and maps cost on this machine, and prints the cost that the simulator assumes beside
-    /// it.
+    /// Measures what signatures and maps cost on this machine, and prints the cost that the
+    /// simulator assumes beside it.
     Costs,
 }
 

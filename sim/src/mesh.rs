@@ -1,4 +1,5 @@
-//! The members of one cell, their operator, and a network under virtual time: a discrete-event simulator.
+//! The members of one cell, their operator, and a network under virtual time: a discrete-event
+//! simulator.
 //!
 //! ```text
 //!   Schedule ── what is due ──▶ Simulation ── Input ──▶ MemberMachine, OperatorMachine (the real ones)
@@ -6,11 +7,12 @@
 //!      └── delay, loss, cuts ──────┘   └────── Output ────────┘
 //! ```
 //!
-//! The machines are the real ones that agents and the operator run. Modelled are the network and its connections
-//! ([`connection`]), the shell of an agent ([`node`]), and the operator's shell around the planner
-//! ([`operator`]). One seed gives one run, bit by bit ([`Simulation::trace_digest`]). The [`invariants`] are checked
-//! after every input. The structure follows `proto/sim.rs` of iroh-gossip, the test pair of quinn-proto, and the VOPR
-//! of TigerBeetle.
+//! The machines are the real ones that agents and the operator run. Modelled are the network and
+//! its connections ([`connection`]), the shell of an agent ([`node`]), and the operator's shell
+//! around the planner ([`operator`]). One seed gives one run, bit by bit
+//! ([`Simulation::trace_digest`]). The [`invariants`] are checked after every input. The structure
+//! follows `proto/sim.rs` of iroh-gossip, the test pair of quinn-proto, and the VOPR of
+//! TigerBeetle.
 
 mod clock;
 mod connection;
@@ -104,14 +106,17 @@ pub struct Settings {
     pub network: NetworkSettings,
     /// Number of zones; members are distributed over them in turn.
     pub zones: u16,
-    /// Only this many members are in the first map; the others all ask to be admitted at the same time.
+    /// Only this many members are in the first map; the others all ask to be admitted at the same
+    /// time.
     pub founders: Option<u16>,
     /// Whether the operator admits new members.
     pub admits: bool,
-    /// When more than this share of the members has failed, they keep their slots and stay listed as failed.
+    /// When more than this share of the members has failed, they keep their slots and stay listed
+    /// as failed.
     pub freeze_above_percent: Option<u8>,
-    /// Whether a process that was paused handles its timers first, and then the messages that waited at its socket.
-    /// Runtimes differ, and this order is the harder one for a failure detector.
+    /// Whether a process that was paused handles its timers first, and then the messages that
+    /// waited at its socket. Runtimes differ, and this order is the harder one for a failure
+    /// detector.
     pub timers_first: bool,
 }
 
@@ -295,8 +300,8 @@ impl Simulation {
         self.now = end;
     }
 
-    /// Handles the next event that is due until `end`. One that was due before now (such as the end of a window that is
-    /// no longer held open) happens now: time never goes back.
+    /// Handles the next event that is due until `end`. One that was due before now (such as the end
+    /// of a window that is no longer held open) happens now: time never goes back.
     fn step(&mut self, end: Instant) -> Option<()> {
         let (at, what) = self.schedule.pop_until(end)?;
         self.now = self.now.max(at);
@@ -396,7 +401,8 @@ impl Simulation {
     /// The view of every process.
     pub fn views(&self) -> impl Iterator<Item = View> {
         let record = &self.operator.record;
-        // If a member has the newest map and no evidence, its view is that map, and nothing has to be counted.
+        // If a member has the newest map and no evidence, its view is that map, and nothing has to
+        // be counted.
         let plain = record.map().members.iter().all(|member| !member.failed);
         let plain = plain.then(|| *record.sha256());
         let numbered = (1..).map(NodeId).zip(&self.nodes);
@@ -462,10 +468,10 @@ fn view(node: NodeId, mesh: Option<&MemberMachine>, plain: Option<&[u8; 32]>) ->
     let count = |wanted| members.iter().filter(|m| m.health == wanted).count();
     View {
         node,
-        is_member: !mesh.is_deposed(),
+        is_member: !mesh.is_evicted(),
         epoch: mesh.signed_map().map().epoch,
         map_sha256: *mesh.signed_map().sha256(),
-        evidence: mesh.evidence_digest(),
+        evidence: mesh.statements_digest(),
         failed: count(Health::Failed),
         reported: count(Health::Suspect),
     }

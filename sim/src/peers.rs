@@ -6,7 +6,8 @@
 //!      └── delay, loss, cuts ───┘  └──── Output, as data ─────┘
 //! ```
 //!
-//! The network is the one of the simulator ([`slotmesh_sim::mesh::parts`]); only the members differ.
+//! The network is the one of the simulator ([`slotmesh_sim::mesh::parts`]); only the members
+//! differ.
 
 pub mod crash;
 pub mod foca;

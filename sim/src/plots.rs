@@ -7,8 +7,9 @@
 //!   docs/benchmarks.json, plots/*.json  what is known, committed ──▶ plots/*.svg
 //! ```
 //!
-//! A complete run takes hours, and the live rows need a machine without other work. So the parts are measured at
-//! different times, and their results are committed. The same results give the same bytes.
+//! A complete run takes hours, and the live rows need a machine without other work. So the parts
+//! are measured at different times, and their results are committed. The same results give the same
+//! bytes.
 
 mod draw;
 
@@ -74,7 +75,8 @@ impl Folders {
     }
 }
 
-/// Writes table and plots, and prints which series are missing. Always returns true: a missed aim is a result too.
+/// Writes table and plots, and prints which series are missing. Always returns true: a missed aim
+/// is a result too.
 ///
 /// Everything is read and drawn before anything is written.
 pub fn plots(folders: &Folders) -> Result<bool> {

@@ -88,11 +88,11 @@ fn print_counters(simulation: &Simulation) {
         meshes().map(|mesh| what(mesh.counters())).sum::<u64>() as f64 / members
     };
     println!(
-        "each member     {:.1} statements signed, {:.0} received ({:.0} with copies), {:.1} summaries, {:.1} verdicts, \
-         {:.1} messages dropped",
-        mean(|counted| counted.evidence_signed),
-        mean(|counted| counted.evidence_received),
-        mean(|counted| counted.evidence_copies),
+        "each member     {:.1} statements signed, {:.0} received ({:.0} with copies), {:.1} \
+         summaries, {:.1} verdicts, {:.1} messages dropped",
+        mean(|counted| counted.statements_signed),
+        mean(|counted| counted.statements_received),
+        mean(|counted| counted.statement_copies),
         mean(|counted| counted.summaries_sent),
         mean(|counted| counted.verdicts),
         mean(|counted| counted.send_drops),

@@ -90,7 +90,8 @@ mod tests {
 
     use super::*;
 
-    /// Each scenario can be read, has a promise, and lists states that it must reach, unless nothing happens in it.
+    /// Each scenario can be read, has a promise, and lists states that it must reach, unless
+    /// nothing happens in it.
     #[test]
     #[allow(clippy::panic)]
     fn all_built_in_ones_are_sound() {
@@ -112,8 +113,8 @@ mod tests {
         }
     }
 
-    /// A sweep fails when no seed reaches a state that its scenario lists. So every state must be listed by at least
-    /// one scenario.
+    /// A sweep fails when no seed reaches a state that its scenario lists. So every state must be
+    /// listed by at least one scenario.
     #[test]
     fn every_state_is_one_that_some_scenario_must_come_by() {
         let scenarios = BUILT_IN.iter().filter_map(|(_, text)| parse(text).ok());

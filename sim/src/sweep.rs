@@ -51,8 +51,8 @@ pub fn outcomes(
     })
 }
 
-/// Runs a function so many times, on all cores unless the user chose another number, and shows the progress; returns
-/// the results in order.
+/// Runs a function so many times, on all cores unless the user chose another number, and shows the
+/// progress; returns the results in order.
 pub fn on_all_cores<T: Send>(
     name: &str,
     what: &str,
@@ -193,8 +193,8 @@ impl<'a> Progress<'a> {
 
 #[cfg(test)]
 mod tests {
-    /// Scenarios that take only a moment, with as many seeds as are needed to reach all listed states: some 10 s on one
-    /// core. For the others, and for more seeds: `mesh-sim sweep`.
+    /// Scenarios that take only a moment, with as many seeds as are needed to reach all listed
+    /// states: some 10 s on one core. For the others, and for more seeds: `mesh-sim sweep`.
     const SHORT: &[(&str, u64)] = &[
         ("crash-10", 3),
         ("clocks-and-slow-cpus", 3),

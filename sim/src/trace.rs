@@ -95,7 +95,8 @@ fn tell(simulation: &Simulation, record: &Record) -> Option<String> {
         }
         Event::VerdictAwaited { .. } => "waits for more reports".to_owned(),
         Event::VerdictWithdrawn { .. } => "withdraws its verdict".to_owned(),
-        // Only the member that makes a report prints it: a line for each member that receives it would fill the screen.
+        // Only the member that makes a report prints it: a line for each member that receives it
+        // would fill the screen.
         Event::Suspected { observer, subject } => {
             own(simulation, record, observer)?;
             format!("reports {}", name(subject))
@@ -108,9 +109,11 @@ fn tell(simulation: &Simulation, record: &Record) -> Option<String> {
             own(simulation, record, member)?;
             "leaves".to_owned()
         }
-        Event::Deposed { epoch } => format!("learns from map {epoch} that it was removed"),
-        Event::SelfDoubt { on: true } => "hears no other member and doubts itself".to_owned(),
-        Event::SelfDoubt { on: false } => "hears somebody again".to_owned(),
+        Event::Evicted { epoch } => format!("learns from map {epoch} that it was removed"),
+        Event::LocallyUnhealthy { on: true } => {
+            "hears no other member and doubts itself".to_owned()
+        }
+        Event::LocallyUnhealthy { on: false } => "hears somebody again".to_owned(),
         Event::MapConflict { epoch } => format!("ALARM: two maps of epoch {epoch}"),
         _ => return None,
     })

@@ -92,8 +92,8 @@ impl Authority {
         &self.key_pem
     }
 
-    /// Issues a certificate for a member. Only the key is taken from the request; the caller has to know which pod it
-    /// belongs to.
+    /// Issues a certificate for a member. Only the key is taken from the request; the caller has to
+    /// know which pod it belongs to.
     ///
     /// # Errors
     /// When the request is malformed or its signature does not hold.

@@ -34,8 +34,8 @@ use traffic::Traffic;
 
 pub use traffic::Sums as TrafficSums;
 
-/// Happenings that wait for the machine. When the queue is full, the tasks that read connections wait, but the network
-/// never does.
+/// Happenings that wait for the machine. When the queue is full, the tasks that read connections
+/// wait, but the network never does.
 const HAPPENINGS_MAX: usize = 4096;
 /// Happenings that the machine handles before the driver carries out its outputs.
 const BATCH_MAX: usize = 64;
@@ -80,8 +80,8 @@ impl Dialer {
 
 type Command<M> = Box<dyn FnOnce(&mut M) + Send>;
 
-/// A running driver. Dropping it stops the machine without a message to the peers; [`Driver::stop`] closes the
-/// connections first.
+/// A running driver. Dropping it stops the machine without a message to the peers; [`Driver::stop`]
+/// closes the connections first.
 #[derive(Debug)]
 pub struct Driver<M> {
     commands: mpsc::Sender<Command<M>>,
@@ -209,8 +209,8 @@ impl<M: Machine + Send + 'static> Driver<M> {
         self.refusals.counts()
     }
 
-    /// Closes every connection, tells the peers that this process goes away, and ends. Another driver can then use the
-    /// endpoint.
+    /// Closes every connection, tells the peers that this process goes away, and ends. Another
+    /// driver can then use the endpoint.
     pub async fn stop(mut self) {
         if let Some(stop) = self.stop.take() {
             let _ = stop.send(());

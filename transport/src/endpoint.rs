@@ -46,7 +46,8 @@ impl Credentials {
     }
 }
 
-/// An agent's endpoint. It is bound once for the agent's life, and accepts no connections before [`accept_as`].
+/// An agent's endpoint. It is bound once for the agent's life, and accepts no connections before
+/// [`accept_as`].
 ///
 /// # Errors
 /// When the address cannot be bound.
@@ -54,8 +55,8 @@ pub fn bind(address: SocketAddr) -> Result<Endpoint, EndpointError> {
     endpoint(address, EndpointConfig::default(), None)
 }
 
-/// An agent's endpoint when there may have been an earlier agent in the same pod. It tells that agent's peers that the
-/// process at the other end of their connections is gone.
+/// An agent's endpoint when there may have been an earlier agent in the same pod. It tells that
+/// agent's peers that the process at the other end of their connections is gone.
 ///
 /// # Errors
 /// When the address cannot be bound.
@@ -63,8 +64,8 @@ pub fn bind_as_successor(address: SocketAddr, keys: &ResetKeys) -> Result<Endpoi
     endpoint(address, keys.endpoint_config(), None)
 }
 
-/// Makes the endpoint accept members from now on, and returns the configuration for dialing them. Both use this
-/// certificate, and both verify the peer.
+/// Makes the endpoint accept members from now on, and returns the configuration for dialing them.
+/// Both use this certificate, and both verify the peer.
 ///
 /// # Errors
 /// When the certificate cannot be used.
@@ -113,8 +114,8 @@ fn server_config(
     quic_server(tls)
 }
 
-/// The settings of all endpoints that accept connections. Sessions cannot be resumed: each connection verifies the peer
-/// anew, and tickets cost bytes.
+/// The settings of all endpoints that accept connections. Sessions cannot be resumed: each
+/// connection verifies the peer anew, and tickets cost bytes.
 pub(crate) fn quic_server(mut tls: rustls::ServerConfig) -> Result<ServerConfig, EndpointError> {
     tls.send_tls13_tickets = 0;
     let tls =

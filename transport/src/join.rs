@@ -1,7 +1,8 @@
-//! The join stream. An agent without a certificate connects to the operator, and verifies the operator's certificate
-//! against the CA in the trust ConfigMap. One port serves many clusters: the agent names its cluster in the TLS
-//! greeting, and the operator shows the certificate of that cluster. An operator that does not lead points to the one
-//! that does ([`crate::leader_redirect`]).
+//! The join stream. An agent without a certificate connects to the operator, and verifies the
+//! operator's certificate against the CA in the trust ConfigMap. One port serves many clusters: the
+//! agent names its cluster in the TLS greeting, and the operator shows the certificate of that
+//! cluster. An operator that does not lead points to the one that does
+//! ([`crate::leader_redirect`]).
 
 mod reach;
 
@@ -50,7 +51,8 @@ pub enum JoinError {
     /// No operator answers at this address.
     #[error("the operator at {0} does not answer")]
     Unreachable(SocketAddr),
-    /// The handshake failed: the peer has another CA, belongs to another cluster, or is no operator.
+    /// The handshake failed: the peer has another CA, belongs to another cluster, or is no
+    /// operator.
     #[error("the operator at {address} is not trusted: {reason}")]
     NotTrusted {
         /// The address of the peer.
@@ -93,8 +95,8 @@ impl Joining {
         Self::start_with_first_of(local, &[operator], roots, request).await
     }
 
-    /// Joins with the first operator that leads. It tries several at the same time, and begins with the first in the
-    /// list.
+    /// Joins with the first operator that leads. It tries several at the same time, and begins with
+    /// the first in the list.
     ///
     /// # Errors
     /// When no operator can be reached that leads.
@@ -177,7 +179,8 @@ pub struct Request {
     pub responder: Responder,
 }
 
-/// Answers one request. Dropping it closes the connection, so that an agent takes up its place no longer than needed.
+/// Answers one request. Dropping it closes the connection, so that an agent takes up its place no
+/// longer than needed.
 #[derive(Debug)]
 pub struct Responder {
     stream: SendStream,

@@ -1,10 +1,11 @@
 //! An operator that does not lead redirects agents to the one that does.
 //!
-//! Such an operator holds no key of any cluster, so it cannot prove to an agent who it is, and does not try. Its
-//! certificate is signed by itself, and contains no identity, only the leader's address. An agent refuses it like that
-//! of any stranger, before it has sent a token, and keeps the address as a hint. The process at that address then has
-//! to prove that it is the operator. So the worst effect of a forged redirect is one failed handshake (an agent follows
-//! only a few in a row).
+//! Such an operator holds no key of any cluster, so it cannot prove to an agent who it is, and does
+//! not try. Its certificate is signed by itself, and contains no identity, only the leader's
+//! address. An agent refuses it like that of any stranger, before it has sent a token, and keeps
+//! the address as a hint. The process at that address then has to prove that it is the operator. So
+//! the worst effect of a forged redirect is one failed handshake (an agent follows only a few in a
+//! row).
 
 use std::net::SocketAddr;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -37,8 +38,8 @@ pub(crate) fn certificate(leader: SocketAddr) -> Result<CertifiedKey, EndpointEr
     Ok(CertifiedKey::new(vec![certificate.der().clone()], key))
 }
 
-/// The leader that a certificate names. None if the certificate is no such redirect, or if the address cannot be
-/// dialed.
+/// The leader that a certificate names. None if the certificate is no such redirect, or if the
+/// address cannot be dialed.
 fn read(leaf: &CertificateDer<'_>) -> Option<SocketAddr> {
     let (_, parsed) = X509Certificate::from_der(leaf).ok()?;
     let names = parsed.subject_alternative_name().ok()??;
@@ -50,7 +51,8 @@ fn read(leaf: &CertificateDer<'_>) -> Option<SocketAddr> {
     (leader.port() != 0 && !ip.is_unspecified() && !ip.is_multicast()).then_some(leader)
 }
 
-/// Verifies certificates like the normal verifier, and remembers the address to which a refused one points.
+/// Verifies certificates like the normal verifier, and remembers the address to which a refused one
+/// points.
 #[derive(Debug)]
 pub(crate) struct Reader {
     verifier: Arc<PeerVerifier>,
@@ -128,8 +130,6 @@ impl ServerCertVerifier for Reader {
 
 #[cfg(test)]
 mod tests {
-    #![allow(clippy::unwrap_used)]
-
     use super::*;
     use crate::testing::{authority, credentials};
 

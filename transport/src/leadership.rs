@@ -1,9 +1,10 @@
 //! Operators that stand by notice within a second when the leader is gone.
 //!
-//! Each of them keeps a connection to the join port of the leader. While the leader leads, it sends a beat on this
-//! connection every 200 ms. When no beats arrive, the operator that stands by tries one more connection; if that fails
-//! too, the leader is gone. This works without any cluster's keys: the leader's Lease contains the fingerprint of the
-//! only certificate that counts, so trust in this certificate rests on the right to write the Lease.
+//! Each of them keeps a connection to the join port of the leader. While the leader leads, it sends
+//! a beat on this connection every 200 ms. When no beats arrive, the operator that stands by tries
+//! one more connection; if that fails too, the leader is gone. This works without any cluster's
+//! keys: the leader's Lease contains the fingerprint of the only certificate that counts, so trust
+//! in this certificate rests on the right to write the Lease.
 //!
 //! A wrong conclusion does no harm, because leaders write by compare-and-swap.
 
@@ -38,7 +39,8 @@ const BEAT_INTERVAL: Duration = Duration::from_millis(200);
 const SILENCE_MAX: Duration = Duration::from_millis(800);
 /// Time for that connection and its first beat.
 const SECOND_TRY: Duration = Duration::from_millis(300);
-/// If a wait took longer than asked for by this much, this process was paused, and the leader was not silent.
+/// If a wait took longer than asked for by this much, this process was paused, and the leader was
+/// not silent.
 const STALL: Duration = Duration::from_millis(200);
 /// Pause between two tries to reach a leader that this process has never heard.
 const PAUSE: Duration = Duration::from_secs(1);
@@ -147,8 +149,9 @@ pub enum Gone {
     Silent,
 }
 
-/// Calls `on_heard` when the leader at this address is heard, and returns when it is gone. If the leader was never
-/// heard, its silence means nothing. Then this function tries for ever, and the Lease has to expire.
+/// Calls `on_heard` when the leader at this address is heard, and returns when it is gone. If the
+/// leader was never heard, its silence means nothing. Then this function tries for ever, and the
+/// Lease has to expire.
 pub async fn watch_leader(
     local: IpAddr,
     leader: SocketAddr,

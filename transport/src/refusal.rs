@@ -1,7 +1,7 @@
 //! Why a handshake failed, in a few stable words for logs and metrics.
 //!
-//! Both sides know the same TLS alert, because one sends it and the other receives it. The codes are those of RFC 8446,
-//! section 6.2, which QUIC carries as 0x100 + alert (RFC 9001, section 4.8).
+//! Both sides know the same TLS alert, because one sends it and the other receives it. The codes
+//! are those of RFC 8446, section 6.2, which QUIC carries as 0x100 + alert (RFC 9001, section 4.8).
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -28,7 +28,8 @@ pub enum Refusal {
     UnknownCluster,
     /// The peer speaks another protocol, or another version of it.
     OtherProtocol,
-    /// The certificate is valid, but does not have the pod and key that the map lists for this address.
+    /// The certificate is valid, but does not have the pod and key that the map lists for this
+    /// address.
     OtherProcess,
     /// There were too many handshakes at once, or another cause.
     Other,
@@ -75,8 +76,8 @@ impl Refusal {
         }
     }
 
-    /// The same for a connection that seemed to be up: in TLS 1.3 the dialing side finishes before the other side has
-    /// checked its certificate. None if the handshake was not the cause.
+    /// The same for a connection that seemed to be up: in TLS 1.3 the dialing side finishes before
+    /// the other side has checked its certificate. None if the handshake was not the cause.
     #[must_use]
     pub fn after_handshake(error: &ConnectionError) -> Option<Self> {
         tls_alert(error).map(Self::of_alert)
@@ -113,8 +114,8 @@ pub(crate) struct Refusals {
 }
 
 impl Refusals {
-    /// Counts a failed handshake and logs it. Of many with the same cause it logs only the 1st, 2nd, 4th, 8th and so
-    /// on.
+    /// Counts a failed handshake and logs it. Of many with the same cause it logs only the 1st,
+    /// 2nd, 4th, 8th and so on.
     pub(crate) fn count(&self, refusal: Refusal, peer: SocketAddr, reason: &str) {
         let times = {
             let mut counts = self.counts.lock().unwrap_or_else(PoisonError::into_inner);

@@ -1,10 +1,10 @@
-//! A process that restarts in its pod proves to peers that its predecessor is gone. It answers packets of the
-//! predecessor's connections with a stateless reset (RFC 9000, section 10.3). The peer accepts the reset, because both
-//! processes derive the same keys from a secret of the pod.
+//! A process that restarts in its pod proves to peers that its predecessor is gone. It answers
+//! packets of the predecessor's connections with a stateless reset (RFC 9000, section 10.3). The
+//! peer accepts the reset, because both processes derive the same keys from a secret of the pod.
 //!
-//! Both processes also need the same connection-ID key: quinn answers only IDs that look like its own. (QUIC gives the
-//! first ID of a dialing side no reset token. But quinn's accepting side stops using that ID at once, so the reset
-//! works in both directions.)
+//! Both processes also need the same connection-ID key: quinn answers only IDs that look like its
+//! own. (QUIC gives the first ID of a dialing side no reset token. But quinn's accepting side stops
+//! using that ID at once, so the reset works in both directions.)
 
 use std::fmt;
 use std::sync::Arc;
@@ -35,8 +35,8 @@ impl fmt::Debug for ResetKeys {
 }
 
 impl ResetKeys {
-    /// Derives the keys. Any process that knows the secret can end the pod's connections, so the secret must be random
-    /// and known to this pod only.
+    /// Derives the keys. Any process that knows the secret can end the pod's connections, so the
+    /// secret must be random and known to this pod only.
     #[must_use]
     pub fn of_pod(secret: &[u8; 32], pod: Uid) -> Self {
         let derive = |domain: &[u8]| -> [u8; 32] {
@@ -87,7 +87,8 @@ impl HmacKey for Key {
 }
 
 fn mac(key: &[u8; 32]) -> Hmac<Sha256> {
-    // HMAC uses a key of one block or less as it is, padded with zeros (RFC 2104), so a whole block can be passed.
+    // HMAC uses a key of one block or less as it is, padded with zeros (RFC 2104), so a whole block
+    // can be passed.
     let mut block = hmac::digest::Key::<Hmac<Sha256>>::default();
     for (target, byte) in block.iter_mut().zip(key) {
         *target = *byte;

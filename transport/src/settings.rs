@@ -1,4 +1,5 @@
-//! QUIC settings of the mesh. They were chosen by measurements with 40 agents on one machine, with 20 connections each.
+//! QUIC settings of the mesh. They were chosen by measurements with 40 agents on one machine, with
+//! 20 connections each.
 
 use std::net::{SocketAddr, UdpSocket};
 use std::sync::Arc;
@@ -10,7 +11,8 @@ use socket2::{Domain, Protocol, Socket, Type};
 
 /// ALPN of the mesh; the number is the version of the wire format.
 pub const ALPN_MESH: &[u8] = b"slotmesh/1";
-/// ALPN of the join endpoint, by the newest wire version that the agent speaks. The messages are the same.
+/// ALPN of the join endpoint, by the newest wire version that the agent speaks. The messages are
+/// the same.
 pub const ALPN_JOIN: [(&[u8], u16); 3] = [
     (b"slotmesh-join/3", 3),
     (b"slotmesh-join/2", 2),
@@ -18,16 +20,17 @@ pub const ALPN_JOIN: [(&[u8], u16); 3] = [
 ];
 /// ALPN of operators that watch the leader, on the port of the join endpoint.
 pub const ALPN_LEADER: &[u8] = b"slotmesh-leader/1";
-/// Shortest time between two resets; quinn's default is 20 ms. A process that restarted has to answer 20 peers, which
-/// each send a beat every 200 ms.
+/// Shortest time between two resets; quinn's default is 20 ms. A process that restarted has to
+/// answer 20 peers, which each send a beat every 200 ms.
 pub const RESET_INTERVAL_MIN: Duration = Duration::from_millis(2);
 /// Time for a peer to send one whole message.
 pub const FRAME_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// QUIC sends a lost first packet again after three times this value; the default is 333 ms.
 const INITIAL_RTT: Duration = Duration::from_millis(30);
-/// A joining agent waits for its first map, and nothing else is sent meanwhile. If the operator dies without closing
-/// the connection, the agent notices this after `JOIN_IDLE_TIMEOUT` and asks the next leader.
+/// A joining agent waits for its first map, and nothing else is sent meanwhile. If the operator
+/// dies without closing the connection, the agent notices this after `JOIN_IDLE_TIMEOUT` and asks
+/// the next leader.
 const JOIN_KEEP_ALIVE: Duration = Duration::from_secs(1);
 const JOIN_IDLE_TIMEOUT: Duration = Duration::from_secs(3);
 const DATAGRAMS_RECEIVE: usize = 4096;
@@ -35,15 +38,16 @@ const DATAGRAMS_SEND: usize = 1500;
 const CRYPTO_BUFFER: usize = 8192;
 /// With this buffer, 250 handshakes at once take 0.25 s; with the default they take 3 to 7 s.
 const RECEIVE_BUFFER: usize = 2 << 20;
-/// First packets that wait until they are accepted. An endpoint may be open before its driver accepts connections.
+/// First packets that wait until they are accepted. An endpoint may be open before its driver
+/// accepts connections.
 const INCOMING: usize = 1024;
 /// Bytes that may follow a first packet meanwhile: the rest of one greeting.
 const INCOMING_BUFFER: u64 = 16 * 1024;
 /// The same for all of them.
 const INCOMING_BUFFER_TOTAL: u64 = 4 << 20;
 
-/// Settings of every connection of the mesh. The beats keep a connection alive, so no other packets are needed for
-/// that.
+/// Settings of every connection of the mesh. The beats keep a connection alive, so no other packets
+/// are needed for that.
 #[must_use]
 pub fn transport() -> Arc<TransportConfig> {
     Arc::new(common())
@@ -109,7 +113,8 @@ pub fn bind(address: SocketAddr) -> std::io::Result<UdpSocket> {
         tracing::warn!(
             granted,
             wanted = RECEIVE_BUFFER,
-            "the receive buffer is clamped: many joins at once will be slow; raise net.core.rmem_max"
+            "the receive buffer is clamped: many joins at once will be slow; raise \
+             net.core.rmem_max"
         );
     }
     socket.bind(&address.into())?;
@@ -117,8 +122,8 @@ pub fn bind(address: SocketAddr) -> std::io::Result<UdpSocket> {
     Ok(socket.into())
 }
 
-/// The size of the receive buffer that the kernel granted. Linux doubles the requested size for its own overhead, and
-/// reports the doubled value (socket(7)).
+/// The size of the receive buffer that the kernel granted. Linux doubles the requested size for its
+/// own overhead, and reports the doubled value (socket(7)).
 fn granted(said: usize) -> usize {
     if cfg!(target_os = "linux") {
         said / 2

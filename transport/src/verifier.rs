@@ -1,6 +1,6 @@
-//! Verifies peers on both sides. A certificate must chain to the cluster's CA and no other, name exactly one SPIFFE
-//! identity of this cluster, and hold an Ed25519 key. The verifiers of rustls cannot be used, because they need a DNS
-//! or IP name.
+//! Verifies peers on both sides. A certificate must chain to the cluster's CA and no other, name
+//! exactly one SPIFFE identity of this cluster, and hold an Ed25519 key. The verifiers of rustls
+//! cannot be used, because they need a DNS or IP name.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -16,8 +16,8 @@ use webpki::{EndEntityCert, KeyUsage, anchor_from_trusted_cert};
 
 use crate::identity::{IdentityError, peer_of};
 
-/// Whether the current map lists a peer. The certificate of such a peer may have expired, because only the map revokes
-/// a member, expiry does not.
+/// Whether the current map lists a peer. The certificate of such a peer may have expired, because
+/// only the map revokes a member, expiry does not.
 pub type IsListed = dyn Fn(&PeerIdentity) -> bool + Send + Sync;
 
 /// Verifies peers of one cluster.
@@ -107,7 +107,8 @@ fn chain_error(error: webpki::Error) -> Error {
     Error::InvalidCertificate(match error {
         E::CertExpired { .. } => CertificateError::Expired,
         E::CertNotValidYet { .. } => CertificateError::NotValidYet,
-        // All CAs of one cluster have the same name, so only the signature shows that another CA was used.
+        // All CAs of one cluster have the same name, so only the signature shows that another CA
+        // was used.
         E::UnknownIssuer | E::InvalidSignatureForPublicKey => CertificateError::UnknownIssuer,
         other => CertificateError::Other(rustls::OtherError(Arc::new(other))),
     })

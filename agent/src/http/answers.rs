@@ -3,12 +3,12 @@
 use std::net::SocketAddr;
 
 use serde::Serialize;
-use slotmesh_mesh::evidence::Edge;
 use slotmesh_mesh::identity::{MemberId, Uid};
 use slotmesh_mesh::lease::owner::Permit;
 use slotmesh_mesh::map::{Map, Member, Mode, Owner};
 use slotmesh_mesh::member::{Health, MemberHealth};
 use slotmesh_mesh::slot::Slot;
+use slotmesh_mesh::statement::Edge;
 
 use super::holding::OwnerName;
 use super::leases::{LeaseBody, boot_id};
@@ -202,7 +202,8 @@ struct DepartedBody {
     at_unix_milliseconds: u64,
 }
 
-/// A link that does not work: the observer misses the subject's heartbeats, but other observers receive them.
+/// A link that does not work: the observer misses the subject's heartbeats, but other observers
+/// receive them.
 #[derive(Serialize)]
 #[serde(rename_all = "camelCase")]
 struct LinkBody {

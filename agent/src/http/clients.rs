@@ -1,4 +1,5 @@
-//! Counts the connections of each client, so that one client alone cannot keep out the kubelet's probes.
+//! Counts the connections of each client, so that one client alone cannot keep out the kubelet's
+//! probes.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;

@@ -43,7 +43,8 @@ impl Connection {
         self.0.stalled.load(Ordering::Relaxed)
     }
 
-    /// A watch ends by itself, so the server does not end its connection when that reaches its maximum age.
+    /// A watch ends by itself, so the server does not end its connection when that reaches its
+    /// maximum age.
     pub(super) fn set_watching(&self, watching: bool) {
         self.0.watching.send_replace(watching);
     }
@@ -57,7 +58,8 @@ impl Connection {
         self.0.over.notified().await;
     }
 
-    /// Returns when the time for the last answer is over. For a watch, this time begins when the watch ends.
+    /// Returns when the time for the last answer is over. For a watch, this time begins when the
+    /// watch ends.
     pub(super) async fn last_answer_is_due(&self, limit: Duration) {
         // `self` holds the sender, so the channel is open.
         let _ = self

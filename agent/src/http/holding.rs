@@ -1,4 +1,5 @@
-//! `GET /v1/self`: what one owner holds, for the owner itself. The agent on its node answers; others redirect to it.
+//! `GET /v1/self`: what one owner holds, for the owner itself. The agent on its node answers;
+//! others redirect to it.
 
 use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
@@ -50,7 +51,8 @@ impl OwnerName {
         found.max_by_key(|(map, _)| map.version())
     }
 
-    /// Whether slots of this owner go to another cell. Only that cell's map says when they have arrived.
+    /// Whether slots of this owner go to another cell. Only that cell's map says when they have
+    /// arrived.
     pub(super) fn gives_slots(&self, map: &Map) -> bool {
         map.transfers.iter().any(|transfer| {
             self.find(map)
@@ -65,7 +67,9 @@ impl OwnerName {
             .ok_or_else(|| {
                 let name: String = self.0.chars().take(80).collect();
                 Problem::NotAnOwner.because(format!(
-                    "{name:?} owns nothing in cell {}: a pod can own slots when spec.owners selects it, a member runs on its node, and it is Ready or answers probes; kubectl describe the GossipCluster says what is missing",
+                    "{name:?} owns nothing in cell {}: a pod can own slots when spec.owners \
+                     selects it, a member runs on its node, and it is Ready or answers probes; \
+                     kubectl describe the GossipCluster says what is missing",
                     map.cell
                 ))
             })
@@ -145,7 +149,8 @@ async fn wait_for_other_cells(api: &Api, name: &OwnerName, query: &str) -> Resul
     Ok(())
 }
 
-/// Leads the client to the owner's agent in another cell, or to another member there while that one is dead.
+/// Leads the client to the owner's agent in another cell, or to another member there while that one
+/// is dead.
 fn to_another_cell(table: &Table, name: &OwnerName, port: u16, query: &str) -> Option<Response> {
     let (map, owner) = name.anywhere(table).filter(|_| !is_redirected(query))?;
     let living = map.members.iter().filter(|member| !member.failed);

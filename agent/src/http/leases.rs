@@ -1,5 +1,6 @@
-//! Leases over HTTP: what `GET /v1/self` with a `holder` grants, `POST /v1/self/stopped`, by which a holder gives slots
-//! back before its time is over, and `POST /v1/self/acknowledged`, by which it shows that it runs.
+//! Leases over HTTP: what `GET /v1/self` with a `holder` grants, `POST /v1/self/stopped`, by which
+//! a holder gives slots back before its time is over, and `POST /v1/self/acknowledged`, by which it
+//! shows that it runs.
 
 use std::net::{IpAddr, SocketAddr};
 
@@ -124,7 +125,8 @@ fn shown(address: Option<IpAddr>) -> String {
 
 pub(super) fn wrong_address(address: Option<IpAddr>, owner: &str) -> Refusal {
     Problem::WrongAddress.because(format!(
-        "this request comes from {}, not from {owner}; if addresses are translated on the way, turn off spec.owners.verifySourceAddress",
+        "this request comes from {}, not from {owner}; if addresses are translated on the way, \
+         turn off spec.owners.verifySourceAddress",
         shown(address)
     ))
 }

@@ -1,4 +1,5 @@
-//! The sockets of a server: one on the pod's address, and one on its loopback, which `kubectl port-forward` uses.
+//! The sockets of a server: one on the pod's address, and one on its loopback, which `kubectl
+//! port-forward` uses.
 
 use std::future::poll_fn;
 use std::io;
@@ -7,8 +8,8 @@ use std::task::Poll;
 
 use tokio::net::{TcpListener, TcpSocket, TcpStream};
 
-/// Bytes that wait in the kernel until a client reads them (it takes twice as many). So a thousand clients that do not
-/// read take up 32 MiB.
+/// Bytes that wait in the kernel until a client reads them (it takes twice as many). So a thousand
+/// clients that do not read take up 32 MiB.
 const SEND_BUFFER_BYTES: u32 = 16 * 1024;
 /// Connections that wait to be accepted.
 const BACKLOG: u32 = 1024;
@@ -51,8 +52,9 @@ fn listen(address: SocketAddr) -> io::Result<TcpListener> {
     socket.listen(BACKLOG)
 }
 
-/// Listens on the loopback where possible. People use it for convenience, so the agent runs without it: where pods
-/// share the network of their node, another agent may have the port, and not every machine has both IPv4 and IPv6.
+/// Listens on the loopback where possible. People use it for convenience, so the agent runs without
+/// it: where pods share the network of their node, another agent may have the port, and not every
+/// machine has both IPv4 and IPv6.
 fn on_loopback(port: u16) -> impl Iterator<Item = TcpListener> {
     let both = [IpAddr::V4(Ipv4Addr::LOCALHOST), Ipv6Addr::LOCALHOST.into()];
     both.into_iter().filter_map(move |ip| {
@@ -67,8 +69,6 @@ fn on_loopback(port: u16) -> impl Iterator<Item = TcpListener> {
 
 #[cfg(test)]
 mod tests {
-    #![allow(clippy::unwrap_used)]
-
     use super::*;
 
     #[tokio::test]

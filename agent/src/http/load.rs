@@ -20,7 +20,8 @@ use crate::loads::COST_MAX;
 /// Longest body: all slots, with a cost of many digits each.
 const BODY_BYTES_MAX: usize = 1024 * 1024;
 
-/// The token of routers, whose addresses no map lists. Digests are compared, so timing tells nothing about the token.
+/// The token of routers, whose addresses no map lists. Digests are compared, so timing tells
+/// nothing about the token.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct LoadToken([u8; 32]);
 

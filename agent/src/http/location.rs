@@ -1,7 +1,9 @@
-//! Who owns a slot. For a slot of another cell the agent redirects the client to a member of that cell.
+//! Who owns a slot. For a slot of another cell the agent redirects the client to a member of that
+//! cell.
 //!
-//! While slots cross cells, two agents can each believe that the other one's cell has them. So a redirect carries a
-//! marker, and whoever gets it answers from the table over all cells: there is never a second hop.
+//! While slots cross cells, two agents can each believe that the other one's cell has them. So a
+//! redirect carries a marker, and whoever gets it answers from the table over all cells: there is
+//! never a second hop.
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -58,13 +60,15 @@ pub(super) async fn answer(
     let Some((map, claim)) = table.locate(slot) else {
         let cell = by_directory(&table, slot).map_or("", |other| &other.cell);
         return Err(Problem::SlotUnserved.because(format!(
-            "slot {number} belongs to cell {cell}, and no member of it has named an owner; kubectl describe the GossipCluster says why"
+            "slot {number} belongs to cell {cell}, and no member of it has named an owner; kubectl \
+             describe the GossipCluster says why"
         )));
     };
     let body = LocationBody::of(map, claim, slot, key).ok_or_else(|| {
         let (epoch, cause) = (map.epoch, why_unserved(map, claim));
         Problem::SlotUnserved.because(format!(
-            "slot {number} has no owner in the map of epoch {epoch}{cause}; kubectl describe the GossipCluster says why"
+            "slot {number} has no owner in the map of epoch {epoch}{cause}; kubectl describe the \
+             GossipCluster says why"
         ))
     })?;
     Ok(aged(map.confirmed_at.map(|at| at.elapsed()), Json(body)))
@@ -81,7 +85,8 @@ pub(super) fn redirected(query: &str) -> String {
     format!("{query}{and}{REDIRECTED}=true")
 }
 
-/// Whether waiting would bring no better answer. A healthy owner serves a slot in transit until it is taken.
+/// Whether waiting would bring no better answer. A healthy owner serves a slot in transit until it
+/// is taken.
 fn can_answer(table: &Table, slot: Slot) -> bool {
     match table.locate(slot) {
         Some((_, claim)) if claim.in_transit => {

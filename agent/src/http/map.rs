@@ -1,5 +1,5 @@
-//! `GET /v1/map`: answers at once with the map if it is newer than the client's, or sends each newer map
-//! ([`super::watch`]).
+//! `GET /v1/map`: answers at once with the map if it is newer than the client's, or sends each
+//! newer map ([`super::watch`]).
 
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
@@ -57,7 +57,8 @@ pub(super) async fn map(
     Ok(whole(&api, &snapshot))
 }
 
-/// Waits for the other cells first: a client that connects again must not be told less than it knows.
+/// Waits for the other cells first: a client that connects again must not be told less than it
+/// knows.
 async fn all_cells(api: &Api, query: MapQuery<'_>) -> Subject {
     let patience = match query.watch {
         true => OTHER_CELLS_WAIT,
@@ -106,8 +107,9 @@ pub(super) struct MapQuery<'a> {
     follower: bool,
     /// The cell to which the client's epoch belongs.
     cell: Option<&'a str>,
-    /// The client wants only maps newer than this (era, epoch). If the request names no era, the first one counts:
-    /// after a record was restored, the client then gets a map once too often instead of never.
+    /// The client wants only maps newer than this (era, epoch). If the request names no era, the
+    /// first one counts: after a record was restored, the client then gets a map once too often
+    /// instead of never.
     pub(super) newer_than: (u32, Epoch),
     pub(super) timeout: Duration,
 }
@@ -137,8 +139,8 @@ impl<'a> MapQuery<'a> {
         })
     }
 
-    /// Adapts the query to the cell of this agent. Each cell counts its own epochs, so an epoch of another cell says
-    /// nothing about the age of this cell's map, and the client gets the map.
+    /// Adapts the query to the cell of this agent. Each cell counts its own epochs, so an epoch of
+    /// another cell says nothing about the age of this cell's map, and the client gets the map.
     pub(super) fn at(self, cell: &str) -> Self {
         match self.cell {
             Some(other) if other != cell => Self {

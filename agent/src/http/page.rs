@@ -1,4 +1,5 @@
-//! `GET /`: a page for people that follows this agent's API. One document, so that it needs nothing but the agent.
+//! `GET /`: a page for people that follows this agent's API. One document, so that it needs nothing
+//! but the agent.
 
 use std::sync::LazyLock;
 
@@ -36,16 +37,19 @@ impl Page {
         let document = HTML
             .replace("<style></style>", &format!("<style>{STYLE}</style>"))
             .replace("<script></script>", &format!("<script>{SCRIPT}</script>"));
-        // The browser runs only this script, also if a name in the cluster ever became markup. Only a page below the
-        // same address may show this one in a frame, as a portal does that is a proxy for the agent.
+        // The browser runs only this script, also if a name in the cluster ever became markup. Only
+        // a page below the same address may show this one in a frame, as a portal does that is a
+        // proxy for the agent.
         let policy = format!(
-            "default-src 'none'; script-src {}; style-src {}; img-src data:; connect-src 'self'; base-uri 'none'; form-action 'none'; frame-ancestors 'self'",
+            "default-src 'none'; script-src {}; style-src {}; img-src data:; connect-src 'self'; \
+             base-uri 'none'; form-action 'none'; frame-ancestors 'self'",
             source(SCRIPT),
             source(STYLE)
         );
         Self {
             document: document.into(),
-            // Base64 has no character that a header cannot have. Without a policy the page may do nothing at all.
+            // Base64 has no character that a header cannot have. Without a policy the page may do
+            // nothing at all.
             policy: HeaderValue::try_from(policy)
                 .unwrap_or(HeaderValue::from_static("default-src 'none'")),
         }

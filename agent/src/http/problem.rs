@@ -87,7 +87,8 @@ impl Problem {
         }
     }
 
-    /// Status of an answer. The last line of a watch has no status, because the server sent it long before.
+    /// Status of an answer. The last line of a watch has no status, because the server sent it long
+    /// before.
     pub(crate) fn status(self) -> StatusCode {
         match self {
             Self::BadParameter

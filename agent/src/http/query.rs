@@ -1,7 +1,7 @@
 //! Parameters of a query string. Unknown ones are ignored: later versions may use them.
 //!
-//! A key is bytes, not text, so this module decodes it by hand: a library that replaces invalid UTF-8 would lead to the
-//! slot of another key.
+//! A key is bytes, not text, so this module decodes it by hand: a library that replaces invalid
+//! UTF-8 would lead to the slot of another key.
 
 use std::str::FromStr;
 
@@ -78,16 +78,16 @@ pub(super) fn number(query: &str, name: &str, max: u64) -> Result<Option<u64>, S
     }
 }
 
-/// Reads a number that consists of digits only. The library also takes a sign, which no answer of the API contains (and
-/// in a query `+` is a space).
+/// Reads a number that consists of digits only. The library also takes a sign, which no answer of
+/// the API contains (and in a query `+` is a space).
 pub(super) fn digits<N: FromStr>(text: &str) -> Option<N> {
     let is_plain = text.bytes().all(|byte| byte.is_ascii_digit());
     text.parse().ok().filter(|_| is_plain)
 }
 
-/// Reads a boolean; false when the parameter is missing. It takes what Go's `strconv.ParseBool` takes, in upper or
-/// lower case, because clients write booleans as their language does. A parameter without a value is true, as in the
-/// Kubernetes API.
+/// Reads a boolean; false when the parameter is missing. It takes what Go's `strconv.ParseBool`
+/// takes, in upper or lower case, because clients write booleans as their language does. A
+/// parameter without a value is true, as in the Kubernetes API.
 pub(super) fn flag(query: &str, name: &str) -> Result<bool, String> {
     let Some(text) = value(query, name)? else {
         return Ok(false);

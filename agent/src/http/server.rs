@@ -1,4 +1,5 @@
-//! The HTTP server. It limits what one client can use up, because every pod of the namespace may be a client.
+//! The HTTP server. It limits what one client can use up, because every pod of the namespace may be
+//! a client.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -30,8 +31,8 @@ const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 /// Limits for clients.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Limits {
-    /// Connections at once; HTTP/1 has one request at a time on each. Further clients wait until the server accepts
-    /// them, and the server closes idle connections to make room.
+    /// Connections at once; HTTP/1 has one request at a time on each. Further clients wait until
+    /// the server accepts them, and the server closes idle connections to make room.
     pub(crate) connections: usize,
     /// How many of these one client may have. The server refuses more.
     pub(crate) connections_per_client: usize,
@@ -43,7 +44,8 @@ pub(crate) struct Limits {
     pub(crate) head_timeout: Duration,
     /// Time in which a client must take at least one byte of what the server writes.
     pub(crate) write_stall: Duration,
-    /// Maximum age of a connection. When it is reached, the current answer is the last. A watch has its own time limit.
+    /// Maximum age of a connection. When it is reached, the current answer is the last. A watch has
+    /// its own time limit.
     pub(crate) connection_age: Duration,
     /// Time for that last answer. After it the server cuts off a client that does not read.
     pub(crate) last_answer: Duration,
@@ -114,7 +116,8 @@ async fn accept(listeners: Listeners, router: Router, limits: Limits) {
     }
 }
 
-/// Sends the reason for the refusal. It only tries once: the client's kernel always has room for a few bytes at first.
+/// Sends the reason for the refusal. It only tries once: the client's kernel always has room for a
+/// few bytes at first.
 fn refuse(stream: &TcpStream, limits: Limits) {
     let most = limits.connections_per_client;
     let refusal = Problem::TooManyConnections.because(format!(
@@ -125,7 +128,8 @@ fn refuse(stream: &TcpStream, limits: Limits) {
     let status = refusal.problem.status();
     let (length, kind) = (body.len(), "application/json");
     let text = format!(
-        "HTTP/1.1 {status}\r\ncontent-type: {kind}\r\ncontent-length: {length}\r\nretry-after: 1\r\nconnection: close\r\n\r\n{body}"
+        "HTTP/1.1 {status}\r\ncontent-type: {kind}\r\ncontent-length: {length}\r\nretry-after: \
+         1\r\nconnection: close\r\n\r\n{body}"
     );
     let _ = stream.try_write(text.as_bytes());
 }

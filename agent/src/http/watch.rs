@@ -1,9 +1,10 @@
-//! A watch of the map, or of what one owner holds, in the form of a Kubernetes watch, with one JSON object on each line:
-//! `MODIFIED` with each newer state, `BOOKMARK` with only the map's number, `DELETED` for a cell that is no more, and
-//! `ERROR` as the last line.
+//! A watch of the map, or of what one owner holds, in the form of a Kubernetes watch, with one JSON
+//! object on each line: `MODIFIED` with each newer state, `BOOKMARK` with only the map's number,
+//! `DELETED` for a cell that is no more, and `ERROR` as the last line.
 //!
-//! There is no queue: when a line has left, the agent makes the next one from the newest map. So a slow client misses
-//! epochs but never the newest one, and costs no memory. The agent drops a client that is too slow.
+//! There is no queue: when a line has left, the agent makes the next one from the newest map. So a
+//! slow client misses epochs but never the newest one, and costs no memory. The agent drops a
+//! client that is too slow.
 
 use std::convert::Infallible;
 use std::sync::Arc;
@@ -37,7 +38,8 @@ use crate::table::follow::{self, Need};
 /// The time limits of a watch.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Pace {
-    /// Longest silence. After it the agent sends a bookmark, so that both sides notice a dead connection.
+    /// Longest silence. After it the agent sends a bookmark, so that both sides notice a dead
+    /// connection.
     pub(crate) bookmark: Duration,
     /// Time in which a client must take a line.
     pub(crate) line: Duration,
@@ -56,7 +58,8 @@ impl Default for Pace {
 pub(super) enum Subject {
     /// The map of this agent's cell.
     Map,
-    /// The same for an agent of another cell, which also needs to know when an owner's health changes.
+    /// The same for an agent of another cell, which also needs to know when an owner's health
+    /// changes.
     Follower { sent: Option<Arc<CellMap>> },
     /// The maps of all cells. Without `on`, the watch ends when each was sent.
     Cells { feed: Feed, on: bool },
@@ -207,7 +210,8 @@ impl Watch {
         }
         if let Subject::Owner { name, .. } = &self.subject {
             if has_moved && name.find(&snapshot.map).is_err() {
-                // The owner went to the other part of a split. The client asks again, and is led there.
+                // The owner went to the other part of a split. The client asks again, and is led
+                // there.
                 self.permit.ended = WatchEnd::InTime;
                 return Some(Next::End);
             }
@@ -226,8 +230,8 @@ impl Watch {
                 acting: Some(_),
                 ..
             } if is_elsewhere(snapshot, name) => {
-                // The client asks again, and is led to the agent that can lend it slots now. Until then it acts by the leases
-                // that it has.
+                // The client asks again, and is led to the agent that can lend it slots now. Until
+                // then it acts by the leases that it has.
                 self.permit.ended = WatchEnd::InTime;
                 return Some(Next::End);
             }
@@ -244,7 +248,8 @@ impl Watch {
                 (!is_sent).then(|| self.maps.encoded(table.own()).line)
             }
             Subject::Cells { feed, on } => {
-                // A bookmark names this agent's cell, and tells clients that no further map is to be waited for.
+                // A bookmark names this agent's cell, and tells clients that no further map is to
+                // be waited for.
                 if has_moved {
                     self.told_stale = None;
                 }
@@ -292,8 +297,8 @@ fn holds(
         let (_, owner) = name.find(&snapshot.map)?;
         let grants = acting.grant(clock::now(), &owner.slots);
         let grants = grants.ok_or_else(|| displaced(owner))?;
-        // While this agent takes the place of an earlier one, the process may still act by what that one lent it. A line
-        // without leases would end that.
+        // While this agent takes the place of an earlier one, the process may still act by what
+        // that one lent it. A line without leases would end that.
         if told.is_none() && grants.is_empty() && !owner.slots.is_empty() {
             return Ok(None);
         }
@@ -405,7 +410,8 @@ impl WatchPermits {
         let Ok(permit) = self.free.clone().try_acquire_owned() else {
             self.metrics.watchers_refused.inc();
             return Err(Problem::TooManyWatchers.because(format!(
-                "{} clients watch the map at this agent already: share one watch among the threads of a process, or ask without watch=true",
+                "{} clients watch the map at this agent already: share one watch among the threads \
+                 of a process, or ask without watch=true",
                 self.count
             )));
         };
@@ -436,7 +442,8 @@ impl Drop for WatchPermit {
             }
             if matches!(ended, WatchEnd::SlowReader | WatchEnd::Stalled) {
                 let (remote, cause) = (connection.remote(), ended.cause());
-                tracing::warn!(%remote, cause, "a watcher of the map was dropped: it reads too slowly");
+                tracing::warn!(%remote, cause, "a watcher of the map was dropped: it reads too \
+                    slowly");
             }
         }
         self.metrics.watch_ended(ended);

@@ -1,9 +1,10 @@
-//! Decides which operators to ask next: all known ones, beginning with the one that another operator pointed to.
+//! Decides which operators to ask next: all known ones, beginning with the one that another
+//! operator pointed to.
 
 use std::net::SocketAddr;
 
-/// Number of redirects that the agent follows in a row. After them it makes the usual pause, so two operators that
-/// point to each other do not keep it in a loop.
+/// Number of redirects that the agent follows in a row. After them it makes the usual pause, so two
+/// operators that point to each other do not keep it in a loop.
 const HOPS_MAX: usize = 3;
 
 /// The way to the leader.
@@ -14,8 +15,8 @@ pub(crate) struct Route {
 }
 
 impl Route {
-    /// The operators to ask, the most likely leader first: the target of a redirect, then the operator that the mesh
-    /// named, then those of the trust ConfigMap.
+    /// The operators to ask, the most likely leader first: the target of a redirect, then the
+    /// operator that the mesh named, then those of the trust ConfigMap.
     pub(crate) fn next(
         &mut self,
         named: Option<SocketAddr>,
@@ -31,7 +32,8 @@ impl Route {
         all
     }
 
-    /// Notes that an operator does not lead. Returns whether to ask the operator that it points to at once.
+    /// Notes that an operator does not lead. Returns whether to ask the operator that it points to
+    /// at once.
     pub(crate) fn follow(&mut self, leader: Option<SocketAddr>) -> bool {
         let Some(leader) = leader.filter(|_| self.hops < HOPS_MAX) else {
             self.hops = 0;
@@ -51,8 +53,6 @@ impl Route {
 
 #[cfg(test)]
 mod tests {
-    #![allow(clippy::unwrap_used)]
-
     use super::*;
 
     fn at(n: u8) -> SocketAddr {

@@ -1,13 +1,12 @@
-//! The real meters and the real planner in virtual time, with clients that send batches every 4 to 6 s.
-
-#![allow(clippy::unwrap_used)]
+//! The real meters and the real planner in virtual time, with clients that send batches every 4 to
+//! 6 s.
 
 use std::sync::Arc;
 
 use rand::{RngExt, SeedableRng};
 use rand_pcg::Pcg64;
 use slotmesh_mesh::time;
-use slotmesh_planner::{Evidence, LoadPolicy, Planner, Policy, Record, Settings, fixture};
+use slotmesh_planner::{LoadPolicy, MeshObservation, Planner, Policy, Record, Settings, fixture};
 
 use super::*;
 
@@ -18,7 +17,8 @@ const ROUND_SECONDS: u32 = 10;
 #[derive(Clone, Copy, Debug)]
 struct Traffic {
     keys_a_pod: u16,
-    /// Requests a second to each pod, at random times; without it, each key costs exactly 1 a second.
+    /// Requests a second to each pod, at random times; without it, each key costs exactly 1 a
+    /// second.
     random: Option<f64>,
     /// How many times as much the keys cost that the first pod had at the start.
     hot: f64,
@@ -145,11 +145,11 @@ impl Cluster {
             }
             reports.insert(owner.uid, pod.meter.report(at(asked), &map));
         }
-        let evidence = Evidence {
+        let evidence = MeshObservation {
             version: map.version(),
             reachable: true,
             loads: Some(reports),
-            ..Evidence::default()
+            ..MeshObservation::default()
         };
         let now = time::Instant::from_micros(u64::from(self.seconds) * 1_000_000);
         self.planner.observe(now, &map.cell, evidence);

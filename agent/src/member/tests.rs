@@ -1,7 +1,5 @@
 //! Tests a membership in a real cell of one member, without the rest of the agent.
 
-#![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic)]
-
 use slotmesh_mesh::machine::{ConnectionId, Machine, PeerIdentity};
 use slotmesh_mesh::wire::Frame;
 
@@ -71,7 +69,8 @@ async fn after_two_maps_of_one_epoch_answers_are_stale_since_the_last_confirmati
         assert_eq!(now.freshness, MapFreshness::Conflict);
         assert_eq!(now.confirmed_at, before.confirmed_at);
     }
-    // When the member also hears no other member, it stays in conflict, and the map stays unconfirmed.
+    // When the member also hears no other member, it stays in conflict, and the map stays
+    // unconfirmed.
     member.alone = true;
     member.publish().await.unwrap();
     let now = snapshots.load_full().unwrap();

@@ -8,7 +8,8 @@ use slotmesh_mesh::map::HttpProbe;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
-/// A second connection is tried after this time, because the kernel repeats a lost first packet only after a second.
+/// A second connection is tried after this time, because the kernel repeats a lost first packet
+/// only after a second.
 const SECOND_TRY: Duration = Duration::from_millis(80);
 /// Bytes of an answer up to its status: `HTTP/1.1 200`.
 const STATUS_LINE: usize = 12;
@@ -63,7 +64,8 @@ async fn connect(address: SocketAddr) -> io::Result<TcpStream> {
 /// Sends a GET request; returns whether the status is from 200 to 399.
 async fn ask(stream: &mut TcpStream, address: SocketAddr, path: &str) -> io::Result<bool> {
     let request = format!(
-        "GET {path} HTTP/1.1\r\nHost: {address}\r\nUser-Agent: slotmesh-agent\r\nAccept: */*\r\nConnection: close\r\n\r\n"
+        "GET {path} HTTP/1.1\r\nHost: {address}\r\nUser-Agent: slotmesh-agent\r\nAccept: \
+         */*\r\nConnection: close\r\n\r\n"
     );
     stream.write_all(request.as_bytes()).await?;
     let mut line = [0; STATUS_LINE];
@@ -76,8 +78,6 @@ async fn ask(stream: &mut TcpStream, address: SocketAddr, path: &str) -> io::Res
 
 #[cfg(test)]
 mod tests {
-    #![allow(clippy::unwrap_used)]
-
     use tokio::net::TcpListener;
 
     use super::*;

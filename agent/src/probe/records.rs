@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use slotmesh_mesh::identity::Uid;
-use slotmesh_mesh::owners::{Finding, OwnerState};
+use slotmesh_mesh::owners::{OwnerState, ProbeResult};
 
 use super::attempt::Outcome;
 use super::targets::Target;
@@ -37,7 +37,8 @@ impl Records {
                     };
                 }
                 Outcome::Refused => record.refuses = true,
-                // A bad answer shows that nothing keeps probes out. Only a pod that has worked is given more tries.
+                // A bad answer shows that nothing keeps probes out. Only a pod that has worked is
+                // given more tries.
                 Outcome::Failed => {
                     record.missed = record.missed.saturating_add(1);
                     record.silent |= record.missed >= threshold || !record.heard || record.refuses;
@@ -62,11 +63,12 @@ impl Records {
         self.0.retain(|owner, _| known.contains(owner));
     }
 
-    /// What the mesh needs to know, the most urgent first: a statement has room for some of it only.
-    pub(super) fn findings(&self, targets: &[Target]) -> Vec<Finding> {
+    /// What the mesh needs to know, the most urgent first: a statement has room for some of it
+    /// only.
+    pub(super) fn findings(&self, targets: &[Target]) -> Vec<ProbeResult> {
         let answering = targets.iter().filter(|target| self.answers(target.owner));
         let reached: BTreeSet<Uid> = answering.filter_map(|target| target.elsewhere).collect();
-        let mut findings: Vec<(u8, Finding)> = Vec::new();
+        let mut findings: Vec<(u8, ProbeResult)> = Vec::new();
         for target in targets {
             let state = match target.elsewhere {
                 None => self.state_here(target),
@@ -80,19 +82,20 @@ impl Records {
                     OwnerState::Answers | OwnerState::Silent => 2,
                     OwnerState::Refuses | OwnerState::Unheard => 3,
                 };
-                (urgency, Finding::Owner(state, target.owner))
+                (urgency, ProbeResult::Owner(state, target.owner))
             }));
         }
         findings.extend(
             reached
                 .into_iter()
-                .map(|member| (1, Finding::AllAnswer(member))),
+                .map(|member| (1, ProbeResult::AllAnswer(member))),
         );
         findings.sort_unstable();
         findings.into_iter().map(|(_, finding)| finding).collect()
     }
 
-    /// The state of an owner on this node, if it is worth a word: that an owner with slots answers is not.
+    /// The state of an owner on this node, if it is worth a word: that an owner with slots answers
+    /// is not.
     fn state_here(&self, target: &Target) -> Option<OwnerState> {
         match self.0.get(&target.owner)? {
             Record { refuses: true, .. } => Some(OwnerState::Refuses),

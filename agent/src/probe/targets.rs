@@ -1,4 +1,5 @@
-//! Which owners this agent probes: those on its own node, and those of members that may be dead and whose deputy it is.
+//! Which owners this agent probes: those on its own node, and those of members that may be dead and
+//! whose deputy it is.
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
@@ -6,11 +7,12 @@ use std::net::SocketAddr;
 use slotmesh_mesh::identity::Uid;
 use slotmesh_mesh::map::{Member, Owner};
 use slotmesh_mesh::member::Health;
-use slotmesh_mesh::owners::deputies;
+use slotmesh_mesh::owners::indirect_probers;
 
 use crate::snapshot::Snapshot;
 
-/// Members for which one agent stands as deputy at once. More are dead together only when no slot moves anyway.
+/// Members for which one agent stands as deputy at once. More are dead together only when no slot
+/// moves anyway.
 const MEMBERS_MAX: usize = 8;
 
 /// An owner to probe.
@@ -50,7 +52,7 @@ pub(super) fn targets(snapshot: &Snapshot) -> Vec<Target> {
         .collect();
     let is_mine = |member: &&Member| {
         doubtful.contains(&member.uid)
-            && deputies(map, member.uid, |uid| doubtful.contains(&uid)).contains(&me)
+            && indirect_probers(map, member.uid, |uid| doubtful.contains(&uid)).contains(&me)
     };
     // An agent is no pod of a selection.
     let pods = |member: &Member, elsewhere: Option<Uid>| -> Vec<Target> {

@@ -1,4 +1,5 @@
-//! Publishes the snapshot. Readers take it without waiting; watchers wake only for the changes that they watch for.
+//! Publishes the snapshot. Readers take it without waiting; watchers wake only for the changes that
+//! they watch for.
 
 use std::sync::Arc;
 
@@ -20,7 +21,8 @@ pub(crate) struct News {
     pub(crate) version: Option<Version>,
     /// Whether answers may be outdated.
     pub(crate) stale: bool,
-    /// Whether this agent was told to end: it leaves the mesh, and clients should ask another agent.
+    /// Whether this agent was told to end: it leaves the mesh, and clients should ask another
+    /// agent.
     pub(crate) leaving: bool,
     /// Whether there will be no more changes.
     pub(crate) closing: bool,
@@ -87,7 +89,8 @@ impl Published {
         self.table.subscribe()
     }
 
-    /// `change` returns whether readers are to be woken. Those that hold the table keep it as it was.
+    /// `change` returns whether readers are to be woken. Those that hold the table keep it as it
+    /// was.
     pub(crate) fn change_table(&self, change: impl FnOnce(&mut Table) -> bool) {
         self.table
             .send_if_modified(|table| change(Arc::make_mut(table)));

@@ -150,7 +150,8 @@ impl CellMap {
             owner: transfer.owner,
             slots: transfer.slots.clone(),
         };
-        // Provisional owners change slots only, so both maps list the same owners in the same order.
+        // Provisional owners change slots only, so both maps list the same owners in the same
+        // order.
         let owners = map.owners().zip(snapshot.signed.map().owners());
         let owners = owners.map(|((member, owner), (_, recorded))| Owner {
             name: owner.name.clone(),
@@ -202,8 +203,8 @@ impl CellMap {
         self.directory.iter().find(|other| other.cell == cell)
     }
 
-    /// Whether the other cell was split into this one, or merged into it. Only then does a member change its cell
-    /// without joining anew.
+    /// Whether the other cell was split into this one, or merged into it. Only then does a member
+    /// change its cell without joining anew.
     pub(super) fn succeeds(&self, other: &Self) -> bool {
         let is_here = |member: &Member| {
             let mut here = self.members.iter();
@@ -247,7 +248,8 @@ impl Held {
 }
 
 impl Move {
-    /// The moves of owned slots. What the map says of a slot in transfer is meant for its next owner.
+    /// The moves of owned slots. What the map says of a slot in transfer is meant for its next
+    /// owner.
     pub(crate) fn of(map: &Map, slots: &SlotSet) -> Vec<Self> {
         let moves = map.moves_within(&slots.difference(&map.outgoing()));
         let of = |moved: map::Move| Self {
@@ -271,8 +273,8 @@ impl Move {
     }
 }
 
-/// Describes the mode's guarantee so that a reader needs no manual. Where only the applied map decides, two agents can
-/// have different maps for a moment.
+/// Describes the mode's guarantee so that a reader needs no manual. Where only the applied map
+/// decides, two agents can have different maps for a moment.
 pub(crate) fn guarantee(mode: Mode) -> &'static str {
     match mode {
         Mode::Affinity => "best effort",

@@ -18,9 +18,10 @@ pub(crate) struct Claim {
     pub(crate) in_transit: bool,
     /// (era, epoch) at which the claim was certainly true; the later of two claims wins.
     ///
-    /// That is the claim with the higher token, because a cell gets slots at an epoch above that of each map that had
-    /// them before. It also decides where tokens cannot: they stay the same in a split or merge, and a slot without an
-    /// owner has none. A giver's epoch may pass the taker's, so for slots that it gives away only their token counts.
+    /// That is the claim with the higher token, because a cell gets slots at an epoch above that of
+    /// each map that had them before. It also decides where tokens cannot: they stay the same in a
+    /// split or merge, and a slot without an owner has none. A giver's epoch may pass the taker's,
+    /// so for slots that it gives away only their token counts.
     pub(super) true_at: (u32, Epoch),
 }
 
@@ -78,7 +79,8 @@ fn runs(values: &[Epoch], first: u16, last: u16) -> impl Iterator<Item = (Epoch,
 }
 
 impl Claim {
-    /// What is left of a claim when its cell has a newer map: the last known owner, with its health by that map.
+    /// What is left of a claim when its cell has a newer map: the last known owner, with its health
+    /// by that map.
     pub(super) fn remembered(&self, slots: SlotSet, newer: &CellMap) -> Self {
         let by_now = |owner: &Arc<Owner>| {
             let listed = newer.owners.iter().find(|it| it.uid == owner.uid);

@@ -1,13 +1,14 @@
 //! The lines that take a client from one table to the next. Pure.
 //!
-//! Clients keep the newest map of each cell, and where two maps name a slot they believe the higher epoch. They act
-//! after each line. So that none sees a token fall or a slot without its owner:
+//! Clients keep the newest map of each cell, and where two maps name a slot they believe the higher
+//! epoch. They act after each line. So that none sees a token fall or a slot without its owner:
 //!
-//! * A cell's line has only the slots that the table gives it, so a busy giver cannot win them back.
+//! * A cell's line has only the slots that the table gives it, so a busy giver cannot win them
+//!   back.
 //! * Takers come before givers, and successors before `DELETED`.
-//! * Where no order will do (two cells swap slots, or nobody knows what a client that has just connected remembers), a
-//!   line *bridges*: it also lists the present owners of slots whose cell's line is still to come. Afterwards the
-//!   same map comes again without them.
+//! * Where no order will do (two cells swap slots, or nobody knows what a client that has just
+//!   connected remembers), a line *bridges*: it also lists the present owners of slots whose cell's
+//!   line is still to come. Afterwards the same map comes again without them.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -39,7 +40,8 @@ pub(crate) struct Feed {
 enum Pending {
     /// A cell's map, and the slots of other cells that it bridges.
     Map(Arc<Cell>, SlotSet),
-    /// A map of epoch 0 without members, for a cell that sent none: clients wait for each cell of the directory.
+    /// A map of epoch 0 without members, for a cell that sent none: clients wait for each cell of
+    /// the directory.
     Empty {
         cell: String,
         stale: bool,
@@ -107,11 +109,13 @@ impl Feed {
             true => SlotSet::full(),
             false => SlotSet::empty(),
         };
-        // The client may be ahead of this agent. A bridge under a lower epoch cannot hide what it knows.
+        // The client may be ahead of this agent. A bridge under a lower epoch cannot hide what it
+        // knows.
         self.send(&cells, |cell, later| {
             let mut slots = later.slots().intersection(&open);
             if later.map.version() < cell.map.version() {
-                // Only this agent's cell comes out of turn, and of that it is known which slots it had.
+                // Only this agent's cell comes out of turn, and of that it is known which slots it
+                // had.
                 slots = slots.intersection(&table.given.union(&cell.map.slots()));
             }
             open.remove(&slots);
@@ -159,7 +163,8 @@ impl Feed {
         self.delete(table);
     }
 
-    /// Whether the client lacks this map: it may have named the version of this agent's cell that it has.
+    /// Whether the client lacks this map: it may have named the version of this agent's cell that
+    /// it has.
     fn wants(&mut self, table: &Table, cell: &Cell) -> bool {
         self.told.insert(cell.map.cell.clone());
         if cell.map.cell != table.own.cell {
@@ -174,7 +179,8 @@ impl Feed {
         !has
     }
 
-    /// Sends the cells in this order. `bridge` says which slots of a later cell a cell's line has to list.
+    /// Sends the cells in this order. `bridge` says which slots of a later cell a cell's line has
+    /// to list.
     fn send(&mut self, cells: &[&Arc<Cell>], mut bridge: impl FnMut(&Cell, &Cell) -> SlotSet) {
         let mut again = Vec::new();
         for (index, cell) in cells.iter().copied().enumerate() {
@@ -189,7 +195,8 @@ impl Feed {
     }
 
     fn delete(&mut self, table: &Table) {
-        // What the client remembers of a former cell may be all that anybody here knows of some slots.
+        // What the client remembers of a former cell may be all that anybody here knows of some
+        // slots.
         if table.knows_all_slots() {
             let missing: BTreeSet<&String> = table.missing().map(|it| &it.cell).collect();
             let is_gone = |cell: &String| table.cell(cell).is_none() && !missing.contains(cell);

@@ -4,8 +4,9 @@
 //!   a task for each cell ── GET /v1/map?watch=true&follower=true ──▶ one of its members
 //! ```
 //!
-//! The directory names three members of a cell. They only give the first map; then each agent chooses another one of
-//! all members, so that each serves about as many followers as there are cells.
+//! The directory names three members of a cell. They only give the first map; then each agent
+//! chooses another one of all members, so that each serves about as many followers as there are
+//! cells.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::hash::{BuildHasher, RandomState};
@@ -32,7 +33,8 @@ use crate::task::Task;
 /// Longest silence towards a follower, and the header by which an agent promises it.
 pub(crate) const BOOKMARK: Duration = Duration::from_secs(1);
 pub(crate) const PROMISE: &str = "slotmesh-follower";
-/// A member that is silent for longer is left. Those of earlier releases send a line only each 15 s.
+/// A member that is silent for longer is left. Those of earlier releases send a line only each 15
+/// s.
 const SILENCE_MAX: Duration = Duration::from_secs(2);
 const SILENCE_WITHOUT_PROMISE_MAX: Duration = Duration::from_secs(20);
 const CONNECT_TIMEOUT: Duration = Duration::from_millis(500);
@@ -43,14 +45,16 @@ const PAUSE_MAX: Duration = Duration::from_secs(1);
 const FAILURES_MAX: u32 = 3;
 /// Bytes of one line: several times the map of the largest cell.
 const LINE_BYTES_MAX: usize = 16 << 20;
-/// Cells are followed at least so long after the last need, so that a row of look-ups does not connect anew for each.
+/// Cells are followed at least so long after the last need, so that a row of look-ups does not
+/// connect anew for each.
 const LINGER: Duration = Duration::from_secs(10);
 
 /// The other cells are followed while somebody holds one.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Need(Arc<()>);
 
-/// While cells are followed: the need that is handed out, and whether it was held since the last look.
+/// While cells are followed: the need that is handed out, and whether it was held since the last
+/// look.
 #[derive(Debug, Default)]
 pub(crate) struct Demand(Mutex<Option<(Need, bool)>>);
 
@@ -72,7 +76,8 @@ pub(crate) fn need(shared: &Shared) -> Need {
     need.clone()
 }
 
-/// Follows the other cells until the table is good enough or the time is over, and returns the table.
+/// Follows the other cells until the table is good enough or the time is over, and returns the
+/// table.
 pub(crate) async fn until(
     shared: &Shared,
     patience: Duration,
@@ -135,7 +140,8 @@ pub(super) struct Sources<H> {
 }
 
 impl<H: BuildHasher> Sources<H> {
-    /// Members of the last map and entries of the directory take turns, because either may be outdated.
+    /// Members of the last map and entries of the directory take turns, because either may be
+    /// outdated.
     pub(super) fn next(&mut self, table: &Table, cell: &str) -> Option<SocketAddr> {
         let entries = table.entries(cell);
         // All agents answer on the same port.
@@ -216,7 +222,8 @@ impl Follower {
         }
     }
 
-    /// Reads a member's maps until it fails, or until the cell's first map names a member to ask in its place.
+    /// Reads a member's maps until it fails, or until the cell's first map names a member to ask in
+    /// its place.
     async fn watch(&mut self, member: SocketAddr) -> Result<(), Failure> {
         let mut is_first = self.shared.table().cell(&self.cell).is_none();
         let stream = timeout(CONNECT_TIMEOUT, TcpStream::connect(member)).await??;

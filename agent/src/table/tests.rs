@@ -1,5 +1,3 @@
-#![allow(clippy::unwrap_used, clippy::indexing_slicing, clippy::panic)]
-
 mod cluster;
 
 use proptest::prelude::*;
@@ -31,7 +29,8 @@ fn owner(table: &Table, slot: u16) -> Option<SocketAddr> {
 const BLOCK: u16 = 2048;
 const BLOCKS: u16 = SLOT_COUNT / BLOCK;
 
-/// Combines cells as the clients of release 0e3728e do, and fails when a token falls or a slot loses its owner.
+/// Combines cells as the clients of release 0e3728e do, and fails when a token falls or a slot
+/// loses its owner.
 #[derive(Default)]
 struct Client {
     maps: BTreeMap<String, CellMap>,
@@ -271,8 +270,8 @@ fn operate(cluster: &mut Cluster, kind: u8, (x, y): (usize, usize)) {
 proptest! {
     #![proptest_config(ProptestConfig { failure_persistence: None, max_shrink_iters: 50, ..ProptestConfig::default() })]
 
-    /// Maps of transfers, splits and merges reach the agent of member 1 late, twice or never. One client reads slowly, and
-    /// another one is connected only now and then.
+    /// Maps of transfers, splits and merges reach the agent of member 1 late, twice or never. One
+    /// client reads slowly, and another one is connected only now and then.
     #[test]
     fn no_client_sees_a_gap_or_a_falling_token(events in prop::collection::vec((0..14_u8, 0..999_usize, 0..999_usize), 60)) {
         let mut cluster = Cluster::new(&[

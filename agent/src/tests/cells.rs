@@ -1,4 +1,5 @@
-//! Agents of several cells on real sockets: look-ups, `/v1/self` and `cells=all` while slots and members change cells.
+//! Agents of several cells on real sockets: look-ups, `/v1/self` and `cells=all` while slots and
+//! members change cells.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -15,7 +16,8 @@ use crate::snapshot::{MapFreshness, Shared, Snapshot};
 use crate::table::follow;
 use crate::table::tests::{Cluster, address, uid};
 
-/// Agent 1 in cell `a`, and agents 2 and 3 in `b`. All have the same port, each on its own loopback address.
+/// Agent 1 in cell `a`, and agents 2 and 3 in `b`. All have the same port, each on its own loopback
+/// address.
 struct Agents {
     cluster: Cluster,
     shared: [Shared; 3],

@@ -99,7 +99,8 @@ fn a_wrong_value_is_one_clear_line_and_exit_2() {
     }
 }
 
-/// Some wrong values only show when the agent starts. It then ends with one line that says which flag to set.
+/// Some wrong values only show when the agent starts. It then ends with one line that says which
+/// flag to set.
 #[tokio::test]
 async fn an_address_that_cannot_be_bound_gives_one_line_with_the_flag_to_set() {
     let udp = std::net::UdpSocket::bind("127.0.0.1:0").unwrap();
@@ -141,7 +142,8 @@ async fn an_address_that_cannot_be_bound_gives_one_line_with_the_flag_to_set() {
     }
 }
 
-/// Tests causes that a test machine may not produce: a port for which only root has the right, a link-local address.
+/// Tests causes that a test machine may not produce: a port for which only root has the right, a
+/// link-local address.
 #[test]
 fn a_value_that_can_never_work_gives_exit_code_2() {
     use std::io::ErrorKind;

@@ -36,7 +36,8 @@ fn the_agent_has_no_kubernetes_client() {
     );
 }
 
-/// `make deny` checks this for the whole workspace. This test checks what the binaries link, without any tool.
+/// `make deny` checks this for the whole workspace. This test checks what the binaries link,
+/// without any tool.
 #[test]
 fn both_binaries_have_one_provider_of_cryptography() {
     for package in ["slotmesh-agent", "slotmesh-operator"] {

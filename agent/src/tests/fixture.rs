@@ -1,4 +1,5 @@
-//! A cell of two members for tests of the local API. The examples in `docs/agent-api.md` come from it too.
+//! A cell of two members for tests of the local API. The examples in `docs/agent-api.md` come from
+//! it too.
 
 use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;

@@ -260,7 +260,8 @@ async fn degraded_links_are_listed_with_both_ends() {
     assert_eq!(body["degradedLinks"], links);
 }
 
-/// For slots of another cell the agent redirects clients to that cell's members, and spreads them over those members.
+/// For slots of another cell the agent redirects clients to that cell's members, and spreads them
+/// over those members.
 #[tokio::test]
 async fn requests_for_slots_of_other_cells_are_redirected() {
     let mut snapshot = freshness(MapFreshness::Member);

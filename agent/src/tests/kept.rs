@@ -1,5 +1,5 @@
-//! When an agent's container restarts, the agent answers from the map that it kept, marked as stale, until it has
-//! joined again.
+//! When an agent's container restarts, the agent answers from the map that it kept, marked as
+//! stale, until it has joined again.
 
 use tempfile::TempDir;
 

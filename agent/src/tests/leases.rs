@@ -169,7 +169,8 @@ async fn routers_report_load_with_their_token() {
         .await;
         let body = json!({"slots": {"7": 1}}).to_string();
         let request = format!(
-            "POST /v1/load HTTP/1.0\r\nauthorization: {authorization}\r\ncontent-length: {}\r\n\r\n{body}",
+            "POST /v1/load HTTP/1.0\r\nauthorization: {authorization}\r\ncontent-length: \
+             {}\r\n\r\n{body}",
             body.len()
         );
         assert_eq!(
@@ -184,7 +185,8 @@ async fn routers_report_load_with_their_token() {
 async fn a_frozen_holder_is_silent_beyond_the_time_of_its_watch_until_it_ends() {
     let server = exclusive(false).await;
     let is_silent = async || !server.shared.leases().silent(clock::now()).is_empty();
-    // The watch is over before the lease is. On a slow machine even before the second line: then try again.
+    // The watch is over before the lease is. On a slow machine even before the second line: then
+    // try again.
     let mut frozen = None;
     for hours in 2..30 {
         let mut lines = watch(&server, OWNER, "frozen&timeoutSeconds=1").await;

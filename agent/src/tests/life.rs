@@ -1,5 +1,5 @@
-//! Tests whole agents over real QUIC and HTTP, with an operator that admits every agent. Each agent has its own thread
-//! and runtime, as in its own process.
+//! Tests whole agents over real QUIC and HTTP, with an operator that admits every agent. Each agent
+//! has its own thread and runtime, as in its own process.
 
 pub(crate) mod agent;
 mod leaders;
@@ -140,7 +140,8 @@ async fn an_invalid_first_map_is_rejected() {
 #[tokio::test]
 async fn a_sleeper_that_was_removed_joins_again_with_a_new_key() {
     let operator = Operator::start();
-    // The sleeper has the largest UID, so it dials no member; and members dial only peers that the map lists.
+    // The sleeper has the largest UID, so it dials no member; and members dial only peers that the
+    // map lists.
     let agents = [1, 2, 3, 4].map(|n| Agent::start(&operator, n));
     let all: Vec<&Agent> = agents.iter().collect();
     until_ready(&all).await;

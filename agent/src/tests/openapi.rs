@@ -38,7 +38,8 @@ impl Description {
         part["$ref"].as_str().map_or(part, target)
     }
 
-    /// Stricter than JSON Schema: the description lets later releases add fields, but must know all of this one.
+    /// Stricter than JSON Schema: the description lets later releases add fields, but must know all
+    /// of this one.
     fn check(&self, schema: &Value, value: &Value) -> Result<(), String> {
         let schema = self.resolved(schema);
         if let Some(choices) = schema["oneOf"].as_array() {
@@ -148,7 +149,8 @@ async fn the_agent_reads_each_parameter() {
     }
 }
 
-/// The cell with all that is optional: it is stale, has an unhealthy owner and moves, and gives a slot to another cell.
+/// The cell with all that is optional: it is stale, has an unhealthy owner and moves, and gives a
+/// slot to another cell.
 fn troubled(server: &Server, other: &Server) -> Snapshot {
     let mut map = (*server.shared.load_full().unwrap().map).clone();
     (map.epoch, map.leases, map.protocol) = (9, None, snapshot().map.protocol);

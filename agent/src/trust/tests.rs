@@ -1,5 +1,3 @@
-#![allow(clippy::unwrap_used)]
-
 use std::time::SystemTime;
 
 use slotmesh_mesh::identity::{Keypair, Uid};

@@ -117,9 +117,10 @@ impl Connection {
         self.ask(&migrate).await
     }
 
-    /// Takes slots over, whoever had them. The other servers believe whoever has the highest epoch. Hearing of it from each
-    /// other would take them seconds; but when a server ends an import, it tells all of them at once. So the last slot is
-    /// "imported", from any server. A server refuses that while it moves keys.
+    /// Takes slots over, whoever had them. The other servers believe whoever has the highest epoch.
+    /// Hearing of it from each other would take them seconds; but when a server ends an import, it
+    /// tells all of them at once. So the last slot is "imported", from any server. A server refuses
+    /// that while it moves keys.
     pub(super) async fn claim_by_import(
         &mut self,
         (slots, taken): (&SlotSet, &SlotSet),
@@ -154,7 +155,8 @@ impl Connection {
         Ok(answers.iter().any(|answer| answer.starts_with("BUMPED")))
     }
 
-    /// Returns whether the epoch rose, which it does unless it is the highest. Only then does Valkey 9 tell the others.
+    /// Returns whether the epoch rose, which it does unless it is the highest. Only then does
+    /// Valkey 9 tell the others.
     pub(super) async fn bump_epoch(&mut self) -> RedisResult<bool> {
         self.claim_by_epoch((&SlotSet::empty(), &SlotSet::empty()))
             .await

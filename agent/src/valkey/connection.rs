@@ -15,7 +15,7 @@ use rustls::{
 };
 use rustls_pki_types::pem::PemObject;
 use rustls_pki_types::{CertificateDer, ServerName, UnixTime};
-use slotmesh_mesh::load::ServerTrouble;
+use slotmesh_mesh::load::ServerProblem;
 use tokio::io::{AsyncBufReadExt, AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, BufReader};
 use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
@@ -58,17 +58,17 @@ impl Access {
     }
 
     /// Reads the secrets anew, as they may have changed since the last time.
-    pub(super) async fn connect(&self, server: SocketAddr) -> Result<Connection, ServerTrouble> {
+    pub(super) async fn connect(&self, server: SocketAddr) -> Result<Connection, ServerProblem> {
         let opened = tokio::time::timeout(CONNECT_TIMEOUT, TcpStream::connect(server)).await;
         let Ok(Ok(stream)) = opened else {
-            return Err(ServerTrouble::Unreachable);
+            return Err(ServerProblem::Unreachable);
         };
         // The commands are short, and each is waited for.
         let _ = stream.set_nodelay(true);
         if !self.with_tls {
             return self.log_in(stream).await;
         }
-        let client = self.tls().ok_or(ServerTrouble::CaMissing)?;
+        let client = self.tls().ok_or(ServerProblem::CaMissing)?;
         let name = ServerName::from(server.ip());
         let secured = async {
             let mut stream = TlsConnector::from(Arc::new(client))
@@ -84,13 +84,13 @@ impl Access {
             Ok(Ok(stream)) => self.log_in(stream).await,
             Ok(Err(error)) => {
                 tracing::debug!(%server, %error, "TLS to a server");
-                Err(ServerTrouble::TlsRefused(tls_cause(&error).as_str().into()))
+                Err(ServerProblem::TlsRefused(tls_cause(&error).as_str().into()))
             }
-            Err(_) => Err(ServerTrouble::Unreachable),
+            Err(_) => Err(ServerProblem::Unreachable),
         }
     }
 
-    async fn log_in<S>(&self, stream: S) -> Result<Connection, ServerTrouble>
+    async fn log_in<S>(&self, stream: S) -> Result<Connection, ServerProblem>
     where
         S: AsyncRead + AsyncWrite + Send + Unpin + 'static,
     {
@@ -102,7 +102,7 @@ impl Access {
             let password = self
                 .secret(PASSWORD)
                 .and_then(|it| String::from_utf8(it).ok());
-            let password = password.ok_or(ServerTrouble::PasswordMissing)?;
+            let password = password.ok_or(ServerProblem::PasswordMissing)?;
             // Many an editor ends a file with a new line, and no password does.
             user = user.set_password(password.trim_end_matches(['\r', '\n']));
         }
@@ -110,11 +110,11 @@ impl Access {
         let opened = MultiplexedConnection::new_with_config(&user, stream, config);
         let opened = tokio::time::timeout(ANSWER_TIMEOUT, opened).await;
         let (commands, driver) = opened
-            .map_err(|_| ServerTrouble::Unreachable)?
+            .map_err(|_| ServerProblem::Unreachable)?
             // Nothing but user and password is sent yet.
             .map_err(|error| match error.is_io_error() {
-                true => ServerTrouble::Unreachable,
-                false => ServerTrouble::PasswordRefused,
+                true => ServerProblem::Unreachable,
+                false => ServerProblem::PasswordRefused,
             })?;
         Ok(Connection {
             commands,
@@ -149,17 +149,20 @@ fn tls_cause(error: &std::io::Error) -> String {
     use CertificateError::{BadSignature, UnknownIssuer};
     use rustls::Error::{AlertReceived, InvalidCertificate, InvalidMessage};
 
-    // The library has no variants for these two, which are what `openssl` makes unless it is told otherwise.
+    // The library has no variants for these two, which are what `openssl` makes unless it is told
+    // otherwise.
     let text = error.to_string();
     let advice = match error.get_ref().and_then(|it| it.downcast_ref()) {
         _ if text.contains("CaUsedAsEndEntity") => {
             "the server shows the certificate of an authority; give it one with CA:FALSE"
         }
         _ if text.contains("UnsupportedCertVersion") => {
-            "the certificate is of X.509 version 1; issue one with an extension, such as subjectAltName"
+            "the certificate is of X.509 version 1; issue one with an extension, such as \
+             subjectAltName"
         }
         Some(InvalidCertificate(UnknownIssuer | BadSignature)) => {
-            "the authority in owners.valkey.tls did not sign the server's certificate; name the one that did"
+            "the authority in owners.valkey.tls did not sign the server's certificate; name the \
+             one that did"
         }
         Some(InvalidCertificate(_)) => "the server's certificate is not valid; issue a new one",
         Some(AlertReceived(AlertDescription::CertificateRequired)) => {
@@ -174,23 +177,23 @@ fn tls_cause(error: &std::io::Error) -> String {
 }
 
 /// What an answer of the server means for the user.
-pub(super) fn trouble(error: &RedisError) -> ServerTrouble {
+pub(super) fn trouble(error: &RedisError) -> ServerProblem {
     match error.code() {
-        Some("WRONGPASS" | "NOAUTH") => ServerTrouble::PasswordRefused,
+        Some("WRONGPASS" | "NOAUTH") => ServerProblem::PasswordRefused,
         // A transaction is refused as a whole if one of its commands is.
-        Some("NOPERM" | "EXECABORT") => ServerTrouble::CommandRefused,
+        Some("NOPERM" | "EXECABORT") => ServerProblem::CommandRefused,
         _ if error.kind() == redis::ErrorKind::AuthenticationFailed => {
-            ServerTrouble::PasswordRefused
+            ServerProblem::PasswordRefused
         }
         _ if error.to_string().contains("cluster support disabled") => {
-            ServerTrouble::NotInClusterMode
+            ServerProblem::NotInClusterMode
         }
-        _ => ServerTrouble::Unreachable,
+        _ => ServerProblem::Unreachable,
     }
 }
 
-/// Checks who signed a certificate, as the servers do among themselves, and not its name: pods are reached by addresses that
-/// no certificate can know.
+/// Checks who signed a certificate, as the servers do among themselves, and not its name: pods are
+/// reached by addresses that no certificate can know.
 #[derive(Debug)]
 struct AnyName(Arc<WebPkiServerVerifier>);
 
@@ -242,8 +245,6 @@ impl ServerCertVerifier for AnyName {
 
 #[cfg(test)]
 mod tests {
-    #![allow(clippy::unwrap_used)]
-
     use super::*;
 
     #[test]

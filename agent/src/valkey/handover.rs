@@ -1,7 +1,7 @@
 //! How much of a move fits into its target, and when a failed one is tried again. Pure.
 //!
-//! A target cannot evict keys that it is still importing. So a move that is too large makes it evict all its own keys,
-//! and then fails.
+//! A target cannot evict keys that it is still importing. So a move that is too large makes it
+//! evict all its own keys, and then fails.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -13,10 +13,12 @@ use super::commands::Memory;
 /// The wait after the first failure. It doubles with each further one, so often at most.
 const BACKOFF: Duration = Duration::from_secs(1);
 const DOUBLINGS_MAX: u32 = 6;
-/// The share of a target's `maxmemory` that moves leave free, for buffers and for what clients write meanwhile.
+/// The share of a target's `maxmemory` that moves leave free, for buffers and for what clients
+/// write meanwhile.
 const RESERVE_PERCENT: u64 = 10;
 
-/// What a source holds. Servers count the keys of a slot and not its bytes, so each key is taken to be an average one.
+/// What a source holds. Servers count the keys of a slot and not its bytes, so each key is taken to
+/// be an average one.
 #[derive(Debug)]
 pub(super) struct Sizes {
     keys: BTreeMap<u16, u64>,
@@ -62,8 +64,8 @@ impl Handover {
         self.last_bytes <= self.budget(target, sources)
     }
 
-    /// The slots to move next, to a target that so many sources fill at once. They take half of its room, because sizes
-    /// are estimates; the next portion sees what this one really took.
+    /// The slots to move next, to a target that so many sources fill at once. They take half of its
+    /// room, because sizes are estimates; the next portion sees what this one really took.
     pub(super) fn portion(
         &mut self,
         slots: &SlotSet,
@@ -117,8 +119,6 @@ fn room(target: Memory, sources: u64) -> u64 {
 
 #[cfg(test)]
 mod tests {
-    #![allow(clippy::unwrap_used)]
-
     use super::*;
 
     fn memory(limit: u64, used: u64) -> Memory {

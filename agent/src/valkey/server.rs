@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 
 use redis::RedisResult;
 use slotmesh_mesh::identity::Uid;
-use slotmesh_mesh::load::ServerTrouble;
+use slotmesh_mesh::load::ServerProblem;
 use slotmesh_mesh::slot::SlotSet;
 
 use super::commands::{Memory, Migration};
@@ -27,7 +27,8 @@ const PAUSE: Duration = Duration::from_secs(1);
 const PAUSE_AFTER_STEPS: Duration = Duration::from_millis(100);
 /// Time between two looks at what its slots cost.
 const LOAD_PAUSE: Duration = Duration::from_secs(10);
-/// A server that lacks slots for longer is in trouble. Most moves take less, and large ones are seen to go on.
+/// A server that lacks slots for longer is in trouble. Most moves take less, and large ones are
+/// seen to go on.
 const PATIENCE: Duration = Duration::from_secs(30);
 /// First version that hands slots over with their keys.
 const MOVES_KEYS_SINCE: u32 = 9;
@@ -67,7 +68,8 @@ impl Look<'_> {
         match &mut self.sizes {
             Some(sizes) => sizes,
             none => {
-                // A user without the permission to count keys still moves them, as if they were spread evenly.
+                // A user without the permission to count keys still moves them, as if they were
+                // spread evenly.
                 let even = self.seen.me.slots.iter().map(|slot| (slot.number(), 1));
                 let keys = server.key_counts().await.unwrap_or_else(|_| even.collect());
                 none.insert(Sizes::new(keys, held))
@@ -128,7 +130,7 @@ impl Server {
         }
     }
 
-    async fn connect(&mut self) -> Result<Connection, ServerTrouble> {
+    async fn connect(&mut self) -> Result<Connection, ServerProblem> {
         let mut connection = self.access.connect(self.address).await?;
         self.version = connection.version().await.map_err(|it| trouble(&it))?;
         self.costs = SlotCosts::default();
@@ -141,16 +143,16 @@ impl Server {
         &mut self,
         connection: &mut Option<Connection>,
         wanted: &Wanted,
-    ) -> Result<(ServerState, bool), ServerTrouble> {
+    ) -> Result<(ServerState, bool), ServerProblem> {
         let mut news = self.snapshots.subscribe();
         let server = match connection {
             Some(server) => server,
             None => connection.insert(self.connect().await?),
         };
         let look = self.read(server, wanted).await.map_err(|it| trouble(&it))?;
-        let mut look = look.ok_or(ServerTrouble::NotInClusterMode)?;
+        let mut look = look.ok_or(ServerProblem::NotInClusterMode)?;
         if !look.seen.me.is_primary {
-            return Err(ServerTrouble::Replica);
+            return Err(ServerProblem::Replica);
         }
         let steps = self
             .patience
@@ -163,14 +165,15 @@ impl Server {
         for step in &steps {
             let taken = tokio::select! {
                 biased;
-                // Another server that does not answer must not delay the claim of a dead one's slots.
+                // Another server that does not answer must not delay the claim of a dead one's
+                // slots.
                 _ = news.changed(), if !matches!(step, Step::Claim { .. }) => break,
                 taken = self.take(server, step, &mut look) => taken,
             };
             if let Err(error) = taken {
                 match trouble(&error) {
                     // The topology changed since the look. The next look shows how.
-                    ServerTrouble::Unreachable if error.code().is_some() => {
+                    ServerProblem::Unreachable if error.code().is_some() => {
                         tracing::debug!(server = %self.address, ?step, %error, "not taken");
                     }
                     trouble => return Err(trouble),
@@ -181,12 +184,12 @@ impl Server {
         let missing = wanted.slots.difference(&look.seen.me.slots);
         let late = self
             .is_late(&missing, look.ability)
-            .then_some(ServerTrouble::Differs);
+            .then_some(ServerProblem::Differs);
         let failure = self.handovers.values().find_map(|it| it.failure.as_deref());
         let state = ServerState {
             missing: missing.len(),
             trouble: failure
-                .map(|it| ServerTrouble::MoveFailed(it.into()))
+                .map(|it| ServerProblem::MoveFailed(it.into()))
                 .or(late),
         };
         Ok((state, !steps.is_empty()))
@@ -300,8 +303,9 @@ impl Server {
         if server.claim_by_epoch(slots).await? {
             return Ok(());
         }
-        // The server had the highest epoch, as after each import, and so has told nobody. It does once another server has
-        // passed it. That one must hold none of the slots, or it would win them back.
+        // The server had the highest epoch, as after each import, and so has told nobody. It does
+        // once another server has passed it. That one must hold none of the slots, or it would win
+        // them back.
         let others = look.seen.others.iter();
         let others = others.filter(|it| it.is_up && it.slots.intersection(slots.0).is_empty());
         let mut others = others.filter_map(|node| node.address);
@@ -405,7 +409,7 @@ impl Server {
         self.lacks_since.get_or_insert_with(Instant::now).elapsed() >= PATIENCE
     }
 
-    fn failed(&self, table: &Table, wanted: &Wanted, trouble: ServerTrouble) -> ServerState {
+    fn failed(&self, table: &Table, wanted: &Wanted, trouble: ServerProblem) -> ServerState {
         // Whether a server is dead, the probes tell.
         let mut owners = table.own().owners.iter();
         let is_dead = owners.any(|owner| owner.uid == self.owner && owner.unhealthy);

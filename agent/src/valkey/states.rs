@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use slotmesh_mesh::identity::Uid;
-use slotmesh_mesh::load::ServerTrouble;
+use slotmesh_mesh::load::ServerProblem;
 
 /// The state of each server, by the owner that it is.
 #[derive(Debug, Default)]
@@ -15,7 +15,7 @@ pub(crate) struct ServerStates(Mutex<BTreeMap<Uid, ServerState>>);
 pub(super) struct ServerState {
     /// Slots that the map gives it and that it does not have.
     pub(super) missing: u16,
-    pub(super) trouble: Option<ServerTrouble>,
+    pub(super) trouble: Option<ServerProblem>,
 }
 
 impl ServerStates {
@@ -32,12 +32,12 @@ impl ServerStates {
     }
 
     /// What keeps servers from following the map.
-    pub(crate) fn troubles(&self, wire_version: u16) -> Vec<(Uid, ServerTrouble)> {
+    pub(crate) fn problems(&self, wire_version: u16) -> Vec<(Uid, ServerProblem)> {
         let all = self.all();
-        let troubles = all.iter().filter_map(|(uid, it)| {
+        let problems = all.iter().filter_map(|(uid, it)| {
             Some((*uid, it.trouble.clone()?.at_wire_version(wire_version)))
         });
-        troubles.collect()
+        problems.collect()
     }
 
     /// Number of missing slots, and of servers in trouble.

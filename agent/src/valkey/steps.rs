@@ -1,13 +1,15 @@
-//! What a server must be told so that it follows the maps: a pure function of table, topology and time.
+//! What a server must be told so that it follows the maps: a pure function of table, topology and
+//! time.
 //!
-//! Each agent leads the servers on its own node only. A server claims the slots that the map gives it; those that it
-//! lost, the new owner's claim takes from it. So a server that nobody can reach keeps nobody waiting.
+//! Each agent leads the servers on its own node only. A server claims the slots that the map gives
+//! it; those that it lost, the new owner's claim takes from it. So a server that nobody can reach
+//! keeps nobody waiting.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
-use slotmesh_mesh::load::ServerTrouble;
+use slotmesh_mesh::load::ServerProblem;
 use slotmesh_mesh::slot::SlotSet;
 
 use super::topology::{Node, Topology};
@@ -18,8 +20,8 @@ use crate::table::cell_map::union;
 const MEET_MAX: usize = 4;
 /// Time after which the same server is introduced again.
 const MEET_PAUSE: Duration = Duration::from_secs(1);
-/// Time that a living server has to hand over the next slots with their keys, not counting the time while keys flow.
-/// Then they are claimed without.
+/// Time that a living server has to hand over the next slots with their keys, not counting the time
+/// while keys flow. Then they are claimed without.
 const HANDOVER: Duration = Duration::from_secs(20);
 /// Time after which a server is forgotten that is neither up nor in the map.
 const FORGET_AFTER: Duration = Duration::from_secs(10);
@@ -88,7 +90,8 @@ struct Wait {
     idle: Duration,
 }
 
-/// Another healthy server: its address, the slots that it should own, and what this server knows of it.
+/// Another healthy server: its address, the slots that it should own, and what this server knows of
+/// it.
 type Peer<'a> = (SocketAddr, &'a SlotSet, Option<&'a Node>);
 
 impl Patience {
@@ -99,13 +102,13 @@ impl Patience {
         wanted: &Wanted,
         seen: &Topology,
         ability: Ability,
-    ) -> Result<Vec<Step>, ServerTrouble> {
+    ) -> Result<Vec<Step>, ServerProblem> {
         let ours = seen.others.iter().filter(|node| self.is_ours(wanted, node));
         self.ours = ours.map(|node| node.id.clone()).collect();
         if self.is_foreign(wanted, seen) {
             return match wanted.awaits_maps {
                 true => Ok(Vec::new()),
-                false => Err(ServerTrouble::OfAnotherCluster),
+                false => Err(ServerProblem::OfAnotherCluster),
             };
         }
         let peers = peers(wanted, seen);
@@ -122,7 +125,8 @@ impl Patience {
         (node.is_up && !node.is_new && wanted.lists(node.address)) || self.ours.contains(&node.id)
     }
 
-    /// Whether a server belongs to another cache. Addresses of pods are used again, and a map can be late.
+    /// Whether a server belongs to another cache. Addresses of pods are used again, and a map can
+    /// be late.
     fn is_foreign(&self, wanted: &Wanted, seen: &Topology) -> bool {
         let living = || seen.others.iter().filter(|node| node.is_up);
         living().any(|node| !node.slots.is_empty())
@@ -141,8 +145,8 @@ impl Patience {
             .others
             .iter()
             .any(|it| it.is_up && it.id == theirs.me.id);
-        // A cache of one server has no others that would give it away. But two servers of this one can each have had all
-        // slots while the other was cut off, and must find together.
+        // A cache of one server has no others that would give it away. But two servers of this one
+        // can each have had all slots while the other was cut off, and must find together.
         let is_alone = seen.me.slots == SlotSet::full() && !seen.others.iter().any(|it| it.is_up);
         let is_a_cache = theirs.me.slots == SlotSet::full()
             && wanted
@@ -161,8 +165,8 @@ impl Patience {
         seen: &Topology,
         peers: &[Peer<'_>],
     ) -> Vec<Step> {
-        // A server learns its own address from whoever meets it. Until then some clients cannot use it, so one that is
-        // alone meets itself.
+        // A server learns its own address from whoever meets it. Until then some clients cannot use
+        // it, so one that is alone meets itself.
         let me = seen.me.address.is_none().then_some(wanted.address);
         let unknown = peers.iter().filter(|(.., node)| node.is_none());
         let mut due: Vec<_> = me
@@ -205,8 +209,8 @@ impl Patience {
         steps
     }
 
-    /// Whether the server knows by now which slots the others have. It hears that from each message but the first, and
-    /// one that has started anew knows nobody.
+    /// Whether the server knows by now which slots the others have. It hears that from each message
+    /// but the first, and one that has started anew knows nobody.
     fn is_acquainted(&mut self, seen: &Topology, peers: &[Peer<'_>]) -> bool {
         if !peers.is_empty() && seen.others.is_empty() {
             self.first_heard.clear();
@@ -277,9 +281,11 @@ impl Patience {
     }
 }
 
-/// The other healthy servers, beginning after this one: so that the first to be introduced are others for each server.
+/// The other healthy servers, beginning after this one: so that the first to be introduced are
+/// others for each server.
 fn peers<'a>(wanted: &'a Wanted, seen: &'a Topology) -> Vec<Peer<'a>> {
-    // A server that was replaced, or is being met again, is listed twice. The entry that works comes last and counts.
+    // A server that was replaced, or is being met again, is listed twice. The entry that works
+    // comes last and counts.
     let mut nodes: Vec<&Node> = seen.others.iter().collect();
     nodes.sort_by_key(|node| (node.is_up, !node.is_new));
     let nodes: BTreeMap<_, _> = nodes.into_iter().map(|it| (it.address, it)).collect();

@@ -60,8 +60,8 @@ impl Topology {
     }
 }
 
-/// `<id> <ip:port@bus-port[,name]> <flags> <primary> <ping> <pong> <epoch> <link> <slot> ...`, and whether it is the server
-/// that was asked.
+/// `<id> <ip:port@bus-port[,name]> <flags> <primary> <ping> <pong> <epoch> <link> <slot> ...`, and
+/// whether it is the server that was asked.
 fn node(line: &str) -> Option<(Node, bool)> {
     let mut words = line.split(' ');
     let id = words.next()?.to_owned();
@@ -92,7 +92,8 @@ fn place(text: &str) -> Option<(Option<SocketAddr>, u16)> {
     Some((address.flatten(), bus_port.parse().ok()?))
 }
 
-/// `5` or `5-9`. A slot that is on its way between two servers is shown in brackets, and listed where it still is.
+/// `5` or `5-9`. A slot that is on its way between two servers is shown in brackets, and listed
+/// where it still is.
 fn run(word: &str) -> Option<(u16, u16)> {
     let (first, last) = word.split_once('-').unwrap_or((word, word));
     let (first, last) = (first.parse().ok()?, last.parse().ok()?);
@@ -101,15 +102,14 @@ fn run(word: &str) -> Option<(u16, u16)> {
 
 #[cfg(test)]
 mod tests {
-    #![allow(clippy::unwrap_used)]
-
     use super::*;
 
-    const ANSWER: &str = "\
-cbf9e7cefa835335b10c76c97a55ee654d5dd4b0 10.0.1.7:6379@16379,cache-1,shard-id=5f master - 0 1797594915265 2 connected 5461-10922 [93-<-f052]\n\
-5bf7d386a237235f6c7627b30d1c293bf18925e1 :6379@16379 myself,master - 0 0 1 connected 0-5459 5460\n\
-f05264114930f583178801eae92db9c690b3b532 fd00::9:6379@16379 master,fail? - 1 2 0 disconnected\n\
-a05264114930f583178801eae92db9c690b3b532 10.0.1.8:6379@16379 handshake - 1 2 0 connected\n";
+    const ANSWER: &str = "cbf9e7cefa835335b10c76c97a55ee654d5dd4b0 \
+        10.0.1.7:6379@16379,cache-1,shard-id=5f master - 0 1797594915265 2 connected 5461-10922 \
+        [93-<-f052]\n5bf7d386a237235f6c7627b30d1c293bf18925e1 :6379@16379 myself,master - 0 0 1 \
+        connected 0-5459 5460\nf05264114930f583178801eae92db9c690b3b532 fd00::9:6379@16379 \
+        master,fail? - 1 2 0 disconnected\na05264114930f583178801eae92db9c690b3b532 \
+        10.0.1.8:6379@16379 handshake - 1 2 0 connected\n";
 
     #[test]
     fn each_node_is_read_with_its_slots() {

@@ -1,4 +1,5 @@
-//! What the table wants of one server, and what it says about the others, in whichever cell they are.
+//! What the table wants of one server, and what it says about the others, in whichever cell they
+//! are.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
@@ -20,7 +21,8 @@ pub(super) struct Wanted {
     pub(super) peers: BTreeMap<SocketAddr, SlotSet>,
     /// The pods of all servers that a map lists, healthy or not.
     pub(super) listed: BTreeSet<IpAddr>,
-    /// The map of another cell is on its way, so a server that is not listed may still be one of this cluster.
+    /// The map of another cell is on its way, so a server that is not listed may still be one of
+    /// this cluster.
     pub(super) awaits_maps: bool,
 }
 
@@ -45,14 +47,16 @@ impl Wanted {
             )
         };
         let maps = || table.cells().map(|cell| &cell.map);
-        // Nobody vouches for the servers of a cell without members, and nobody would make them hand over their keys.
+        // Nobody vouches for the servers of a cell without members, and nobody would make them hand
+        // over their keys.
         let has_members = |cell| {
             table
                 .own()
                 .other(cell)
                 .is_none_or(|it| !it.entries.is_empty())
         };
-        // The map of a cell that was just split is stale too, and those of its parts are on their way.
+        // The map of a cell that was just split is stale too, and those of its parts are on their
+        // way.
         let awaits_maps = !table.has_heard_all();
         let peers = maps()
             .filter(|map| (awaits_maps || !map.stale) && has_members(&map.cell))

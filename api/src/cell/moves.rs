@@ -3,7 +3,8 @@
 use kube::KubeSchema;
 use serde::{Deserialize, Serialize};
 
-/// Why slots last left an owner, and who that was. Applications use it to let state follow its keys.
+/// Why slots last left an owner, and who that was. Applications use it to let state follow its
+/// keys.
 #[derive(KubeSchema, Serialize, Deserialize, Clone, Debug, PartialEq, Eq)]
 #[serde(rename_all = "camelCase")]
 pub struct CellMoves {

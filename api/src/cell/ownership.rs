@@ -10,7 +10,8 @@ pub struct CellOwnership {
     /// How agents probe the pods that own slots; unset where they do not.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub probe: Option<CellOwnerProbe>,
-    /// When a larger share of the members than this is dead, in percent, nobody stands in for the dead.
+    /// When a larger share of the members than this is dead, in percent, nobody stands in for the
+    /// dead.
     #[schemars(range(min = 1, max = 100))]
     pub max_unhealthy_percent: i32,
     /// Since when owners hold their slots.

@@ -3,8 +3,8 @@
 use kube::KubeSchema;
 use serde::{Deserialize, Serialize};
 
-/// Slots that a cell is giving to other cells. They get no new owner in this cell, which drops them once the
-/// record of the other cell has them.
+/// Slots that a cell is giving to other cells. They get no new owner in this cell, which drops them
+/// once the record of the other cell has them.
 #[derive(KubeSchema, Serialize, Deserialize, Clone, Debug, PartialEq, Eq)]
 #[serde(rename_all = "camelCase")]
 pub struct CellTransfers {

@@ -56,13 +56,13 @@ pub struct AgentSpec {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub update: Option<UpdateSpec>,
 
-    /// Merged over the agents' pod template: `metadata.labels`, `metadata.annotations` and `spec`, as
-    /// in a PodTemplateSpec. Containers, environment and volumes are merged by name (the agent's
-    /// container is `agent`), lists that Kubernetes keeps whole are replaced. What the mesh rests on
-    /// is refused (Stalled/InvalidPodOverrides): `hostNetwork`, `hostPID`, `hostIPC`,
-    /// `serviceAccountName`, `serviceAccount`, `automountServiceAccountToken`, `nodeName`, the agent's
-    /// `command` and `args`, and labels, ports, volumes and mounts that the operator sets. Of the
-    /// agent's environment, names that begin with `SLOTMESH_` are the operator's, but for
+    /// Merged over the agents' pod template: `metadata.labels`, `metadata.annotations` and `spec`,
+    /// as in a PodTemplateSpec. Containers, environment and volumes are merged by name (the agent's
+    /// container is `agent`), lists that Kubernetes keeps whole are replaced. What the mesh rests
+    /// on is refused (Stalled/InvalidPodOverrides): `hostNetwork`, `hostPID`, `hostIPC`,
+    /// `serviceAccountName`, `serviceAccount`, `automountServiceAccountToken`, `nodeName`, the
+    /// agent's `command` and `args`, and labels, ports, volumes and mounts that the operator sets.
+    /// Of the agent's environment, names that begin with `SLOTMESH_` are the operator's, but for
     /// `SLOTMESH_LOG_LEVEL` and `SLOTMESH_LOG_FORMAT`, which are yours.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(schema_with = "any_object")]
@@ -116,7 +116,8 @@ pub struct UpdateSpec {
     // Not nullable: a null that reached us would keep the operator from reading any cluster.
     #[serde(default = "max_surge_default")]
     #[schemars(extend("nullable" = false))]
-    #[x_kube(validation = Rule::new("type(self) == string ? self.matches('^([1-9][0-9]?|100)%$') : (self >= 1 && self <= 100)")
+    #[x_kube(validation = Rule::new("type(self) == string ? self.matches('^([1-9][0-9]?|100)%$') : \
+        (self >= 1 && self <= 100)")
         .message("maxSurge must be 1 to 100, or \"1%\" to \"100%\""))]
     pub max_surge: IntOrString,
 }

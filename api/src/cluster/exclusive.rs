@@ -11,13 +11,15 @@ pub const LEASE_SECONDS_DEFAULT: i32 = 3;
 #[derive(KubeSchema, Serialize, Deserialize, Clone, Debug, Default, PartialEq, Eq)]
 #[serde(rename_all = "camelCase")]
 pub struct OwnershipSpec {
-    /// Affinity, which is also what counts if this is unset: best effort, two pods can believe for a moment that
-    /// they own a slot. Exclusive: at most one pod acts for a slot, with a lease and a token that grows.
+    /// Affinity, which is also what counts if this is unset: best effort, two pods can believe for
+    /// a moment that they own a slot. Exclusive: at most one pod acts for a slot, with a lease and
+    /// a token that grows.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub mode: Option<OwnershipMode>,
 
-    /// Time for which a pod may act before its lease must be renewed, in seconds (2 to 60); 3 if unset. After the
-    /// silent death of a node nobody acts for its slots until that time is over. Only for the mode Exclusive.
+    /// Time for which a pod may act before its lease must be renewed, in seconds (2 to 60); 3 if
+    /// unset. After the silent death of a node nobody acts for its slots until that time is over.
+    /// Only for the mode Exclusive.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(range(min = 2, max = 60))]
     pub lease_seconds: Option<i32>,
@@ -37,9 +39,10 @@ pub enum OwnershipMode {
     Exclusive,
 }
 
-/// What the deletion of a Node says about its machine; MayRun if unset. Choose Destroyed only where a Node is deleted after
-/// its machine and never before: then a cluster of mode Exclusive goes on by itself when most of its voters were on deleted
-/// Nodes. If such a machine still runs, two pods can act for one key.
+/// What the deletion of a Node says about its machine; MayRun if unset. Choose Destroyed only where
+/// a Node is deleted after its machine and never before: then a cluster of mode Exclusive goes on
+/// by itself when most of its voters were on deleted Nodes. If such a machine still runs, two pods
+/// can act for one key.
 #[derive(Serialize, Deserialize, JsonSchema, Clone, Copy, Debug, PartialEq, Eq)]
 pub enum DeletedNodes {
     /// Nothing: the machine may be cut off and run on.

@@ -19,15 +19,20 @@ pub const PROBE_FAILURE_THRESHOLD_DEFAULT: i32 = 3;
 #[derive(KubeSchema, Serialize, Deserialize, Clone, Debug, PartialEq)]
 #[serde(rename_all = "camelCase")]
 pub struct OwnersSpec {
-    /// Labels of the pods, in the cluster's own namespace. Any pod can own slots: of a Deployment, a
-    /// StatefulSet, a DaemonSet, or one without any of them.
-    #[x_kube(validation = Rule::new("(has(self.matchLabels) && self.matchLabels.size() > 0) || (has(self.matchExpressions) && self.matchExpressions.size() > 0)")
-        .message("owners.selector must name a label: without one it would select every pod of the namespace"))]
+    /// Labels of the pods, in the cluster's own namespace. Any pod can own slots: of a Deployment,
+    /// a StatefulSet, a DaemonSet, or one without any of them.
+    #[x_kube(validation = Rule::new("(has(self.matchLabels) && self.matchLabels.size() > 0) || \
+        (has(self.matchExpressions) && self.matchExpressions.size() > 0)")
+        .message("owners.selector must name a label: without one it would select every pod of the \
+                  namespace"))]
     pub selector: LabelSelector,
 
-    /// The port to which clients are sent: a number (1 to 65535), or the name of a container's port.
+    /// The port to which clients are sent: a number (1 to 65535), or the name of a container's
+    /// port.
     #[schemars(extend("nullable" = false))]
-    #[x_kube(validation = Rule::new("type(self) == string ? self.matches('^[a-z0-9]([a-z0-9-]{0,13}[a-z0-9])?$') && !self.matches('^[0-9]+$') : (self >= 1 && self <= 65535)")
+    #[x_kube(validation = Rule::new("type(self) == string ? \
+        self.matches('^[a-z0-9]([a-z0-9-]{0,13}[a-z0-9])?$') && !self.matches('^[0-9]+$') : (self \
+        >= 1 && self <= 65535)")
         .message("owners.port must be 1 to 65535, or the name of a container's port"))]
     pub port: IntOrString,
 
@@ -35,14 +40,15 @@ pub struct OwnersSpec {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub probe: Option<OwnerProbeSpec>,
 
-    /// If true, agents grant a pod's leases only to requests from its own address, and take load only from
-    /// these pods and from routers. Leave it unset where addresses are translated on the way to the agents (SNAT, a service
-    /// mesh): there nobody would get a lease. A change restarts the agents.
+    /// If true, agents grant a pod's leases only to requests from its own address, and take load
+    /// only from these pods and from routers. Leave it unset where addresses are translated on the
+    /// way to the agents (SNAT, a service mesh): there nobody would get a lease. A change restarts
+    /// the agents.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub verify_source_address: Option<bool>,
 
-    /// Set where the pods are Valkey or Redis servers in cluster mode. The agents then make the servers
-    /// follow the slots, so that every client of such a cluster finds its keys.
+    /// Set where the pods are Valkey or Redis servers in cluster mode. The agents then make the
+    /// servers follow the slots, so that every client of such a cluster finds its keys.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub valkey: Option<ValkeySpec>,
 }
@@ -53,9 +59,9 @@ pub struct OwnersSpec {
     .message("probe.http needs probe.type HTTP"))]
 #[serde(rename_all = "camelCase")]
 pub struct OwnerProbeSpec {
-    /// TCP: the port accepts a connection. HTTP: the answer has a status from 200 to 399. None: only
-    /// Kubernetes says whether a pod is healthy, which takes seconds longer, and if a node's agent dies
-    /// alone, its pods lose their slots.
+    /// TCP: the port accepts a connection. HTTP: the answer has a status from 200 to 399. None:
+    /// only Kubernetes says whether a pod is healthy, which takes seconds longer, and if a node's
+    /// agent dies alone, its pods lose their slots.
     #[serde(rename = "type", default)]
     pub type_: OwnerProbeType,
 
@@ -68,7 +74,8 @@ pub struct OwnerProbeSpec {
     #[schemars(range(min = 100, max = 60000))]
     pub period_milliseconds: i32,
 
-    /// Probes in a row that a pod may leave unanswered (1 to 100). A refused connection counts at once.
+    /// Probes in a row that a pod may leave unanswered (1 to 100). A refused connection counts at
+    /// once.
     #[serde(default = "failure_threshold_default")]
     #[schemars(range(min = 1, max = 100))]
     pub failure_threshold: i32,

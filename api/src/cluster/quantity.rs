@@ -9,8 +9,8 @@ use serde_json::Value;
 /// What the API server takes for a quantity; everything else is refused before it is stored.
 const PATTERN: &str = r"^\+?(([0-9]+(\.[0-9]*)?)|(\.[0-9]+))(([KMGTPE]i)|[numkMGTPE]|([eE](\+|-)?(([0-9]+(\.[0-9]*)?)|(\.[0-9]+))))?$";
 
-/// An amount of a resource (`20m`, `128Mi`, or a number). It is kept as it was written: one odd value
-/// in one object must never keep the operator from reading all the others.
+/// An amount of a resource (`20m`, `128Mi`, or a number). It is kept as it was written: one odd
+/// value in one object must never keep the operator from reading all the others.
 #[derive(Serialize, Clone, Debug, PartialEq, Eq)]
 pub struct Quantity(pub String);
 
@@ -32,8 +32,9 @@ impl JsonSchema for Quantity {
         true
     }
 
-    /// A pod's `cpu: 0.5` needs no quotes. A schema of type int-or-string takes no fraction, and one of
-    /// two types there is not, so it has no type: each rule looks at values of one kind alone.
+    /// A pod's `cpu: 0.5` needs no quotes. A schema of type int-or-string takes no fraction, and
+    /// one of two types there is not, so it has no type: each rule looks at values of one kind
+    /// alone.
     fn json_schema(_: &mut SchemaGenerator) -> Schema {
         json_schema!({
             "description": "An amount of the resource, such as 20m, 0.5 or 128Mi.",

@@ -17,24 +17,27 @@ pub struct RouterSpec {
     #[serde(default)]
     pub missing_key: MissingKey,
 
-    /// Auto sends gRPC to the owners by HTTP/2, and all else by HTTP/1.1. HTTP2 is for owners that speak only
-    /// HTTP/2, and also tells Gateways to use it (`appProtocol: kubernetes.io/h2c`). Neither uses TLS.
+    /// Auto sends gRPC to the owners by HTTP/2, and all else by HTTP/1.1. HTTP2 is for owners that
+    /// speak only HTTP/2, and also tells Gateways to use it (`appProtocol: kubernetes.io/h2c`).
+    /// Neither uses TLS.
     #[serde(default)]
     pub owner_protocol: OwnerProtocol,
 
-    /// Number of routers (1 to 1000). If unset, the Deployment starts with 2, and the operator leaves the number to
-    /// a HorizontalPodAutoscaler or `kubectl scale`.
+    /// Number of routers (1 to 1000). If unset, the Deployment starts with 2, and the operator
+    /// leaves the number to a HorizontalPodAutoscaler or `kubectl scale`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(range(min = 1, max = 1000))]
     pub replicas: Option<i32>,
 
-    /// Resources of the router's container, which uses one core at most. Unset requests 100m CPU and 64Mi of memory,
-    /// with a limit of 1Gi of memory. Replaced as a whole, never merged with that.
+    /// Resources of the router's container, which uses one core at most. Unset requests 100m CPU
+    /// and 64Mi of memory, with a limit of 1Gi of memory. Replaced as a whole, never merged with
+    /// that.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub resources: Option<AgentResources>,
 
-    /// Merged over the routers' pod template by the rules of `agent.podOverrides`. The router's container is `router`.
-    /// Variables that begin with `SLOTMESH_ROUTER_` may be set too, unless they come from this spec.
+    /// Merged over the routers' pod template by the rules of `agent.podOverrides`. The router's
+    /// container is `router`. Variables that begin with `SLOTMESH_ROUTER_` may be set too, unless
+    /// they come from this spec.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(schema_with = "any_object")]
     pub pod_overrides: Option<serde_json::Value>,
@@ -42,15 +45,19 @@ pub struct RouterSpec {
 
 /// Where a request has its key.
 #[derive(KubeSchema, Serialize, Deserialize, Clone, Debug, Default, PartialEq, Eq)]
-#[x_kube(validation = Rule::new("[has(self.header), has(self.query), has(self.cookie), has(self.pathSegment), has(self.path) && self.path, has(self.host) && self.host].exists_one(given, given)")
-    .message("router.key needs exactly one of header: NAME, query: NAME, cookie: NAME, pathSegment: NUMBER, path: true, host: true"))]
+#[x_kube(validation = Rule::new("[has(self.header), has(self.query), has(self.cookie), \
+    has(self.pathSegment), has(self.path) && self.path, has(self.host) && \
+    self.host].exists_one(given, given)")
+    .message("router.key needs exactly one of header: NAME, query: NAME, cookie: NAME, \
+              pathSegment: NUMBER, path: true, host: true"))]
 #[serde(rename_all = "camelCase")]
 pub struct RouterKey {
     /// The value of this header, or of this gRPC metadata. The case of the name does not matter.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(min = 1, max = 256))]
     #[x_kube(
-        validation = Rule::new(IS_TOKEN).message("router.key.header must be the name of a header, such as x-room, without colon or spaces"),
+        validation = Rule::new(IS_TOKEN).message("router.key.header must be the name of a header, \
+            such as x-room, without colon or spaces"),
         validation = Rule::new("!self.lowerAscii().startsWith('slotmesh-')")
             .message("router.key.header must not begin with Slotmesh-: routers drop such headers")
     )]
@@ -60,7 +67,8 @@ pub struct RouterKey {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(min = 1, max = 256))]
     #[x_kube(validation = Rule::new("self.matches('^[!-~]+$') && !self.matches('[?&=#]')")
-        .message("router.key.query must be the name of a query parameter in ASCII, such as room, without ?, &, =, # or spaces"))]
+        .message("router.key.query must be the name of a query parameter in ASCII, such as room, \
+                  without ?, &, =, # or spaces"))]
     pub query: Option<String>,
 
     /// The value of this cookie.
@@ -69,7 +77,8 @@ pub struct RouterKey {
     #[x_kube(validation = Rule::new(IS_TOKEN).message("router.key.cookie must be the name of a cookie, such as session, without =, ; or spaces"))]
     pub cookie: Option<String>,
 
-    /// This segment of the path, counted from 1 (at most 64): 2 is `lobby` in `/rooms/lobby/messages`.
+    /// This segment of the path, counted from 1 (at most 64): 2 is `lobby` in
+    /// `/rooms/lobby/messages`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(range(min = 1, max = 64))]
     pub path_segment: Option<i32>,

@@ -26,8 +26,8 @@ pub struct GossipClusterStatus {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub members: Option<i32>,
 
-    /// Agents that the recorded map lists as failed, and agents whose pod exists, that were members and
-    /// are not listed now.
+    /// Agents that the recorded map lists as failed, and agents whose pod exists, that were members
+    /// and are not listed now.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub failed_members: Option<i32>,
 
@@ -55,8 +55,8 @@ pub struct GossipClusterStatus {
     #[x_kube(merge_strategy = ListMerge::Atomic)]
     pub agent_versions: Vec<AgentVersion>,
 
-    /// The processes that the annotation `slotmesh.dev/ended` is about, each as `UID@EPOCH`: those of that pod that were
-    /// admitted up to that epoch.
+    /// The processes that the annotation `slotmesh.dev/ended` is about, each as `UID@EPOCH`: those
+    /// of that pod that were admitted up to that epoch.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[schemars(length(max = 1000))]
     #[x_kube(merge_strategy = ListMerge::Atomic)]
@@ -99,14 +99,14 @@ pub struct CellSummary {
     pub members: i32,
     /// Slots of the cell that have an owner.
     pub slots: i32,
-    /// How fast a map came into force on the members: the last one that all have applied, or that some
-    /// have not after 15 s.
+    /// How fast a map came into force on the members: the last one that all have applied, or that
+    /// some have not after 15 s.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub convergence: Option<MapConvergence>,
 }
 
-/// How fast a map came into force. Times are rounded up (1, 2, 5, 10, 15, 20, 25, 50, 100, 150, 250, 500,
-/// 1000, 2500, 5000, 10000 ms), and left out where that share was not reached.
+/// How fast a map came into force. Times are rounded up (1, 2, 5, 10, 15, 20, 25, 50, 100, 150,
+/// 250, 500, 1000, 2500, 5000, 10000 ms), and left out where that share was not reached.
 #[derive(KubeSchema, Serialize, Deserialize, Clone, Debug, Default, PartialEq, Eq)]
 #[serde(rename_all = "camelCase")]
 pub struct MapConvergence {

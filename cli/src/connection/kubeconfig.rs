@@ -1,4 +1,5 @@
-//! Finds the API server and the credentials where kubectl does: in kubeconfigs, or else in the pod that it runs in.
+//! Finds the API server and the credentials where kubectl does: in kubeconfigs, or else in the pod
+//! that it runs in.
 
 use std::env;
 use std::path::{Path, PathBuf};
@@ -52,8 +53,11 @@ fn of_pod() -> Result<Config, Failure> {
         return Err(unusable("there is none, or it has no current context"));
     }
     let mut config = Config::incluster().map_err(|error| {
-        Failure::new(format!("no kubeconfig has a current context, and the ServiceAccount of this pod is not usable: {error}"))
-            .next("set automountServiceAccountToken in the pod, or name a file with --kubeconfig")
+        Failure::new(format!(
+            "no kubeconfig has a current context, and the ServiceAccount of this pod is not \
+             usable: {error}"
+        ))
+        .next("set automountServiceAccountToken in the pod, or name a file with --kubeconfig")
     })?;
     if let Some(namespace) = variable("POD_NAMESPACE") {
         config.default_namespace = namespace;

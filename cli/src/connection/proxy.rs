@@ -1,5 +1,6 @@
-//! A client that reaches the API server through a proxy. kube's own features for that stay off: with them, it refuses
-//! every kubeconfig where `NO_PROXY` has an entry that it cannot read, such as the empty one after a last comma.
+//! A client that reaches the API server through a proxy. kube's own features for that stay off:
+//! with them, it refuses every kubeconfig where `NO_PROXY` has an entry that it cannot read, such
+//! as the empty one after a last comma.
 
 use base64::prelude::{BASE64_STANDARD, Engine};
 use hyper::Uri;

@@ -1,5 +1,5 @@
-//! Which proxy the environment names for a server, by the rules of Go, which are those of kubectl. The matchers of
-//! kube and hyper-util have other rules for subdomains, ports and empty entries.
+//! Which proxy the environment names for a server, by the rules of Go, which are those of kubectl.
+//! The matchers of kube and hyper-util have other rules for subdomains, ports and empty entries.
 
 use std::net::IpAddr;
 

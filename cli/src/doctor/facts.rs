@@ -52,7 +52,8 @@ pub struct Facts {
     pub routed: Read<Vec<Routed>>,
 }
 
-/// A cluster with routers, and the pods on the way of its requests. Those that terminate or have finished are left out.
+/// A cluster with routers, and the pods on the way of its requests. Those that terminate or have
+/// finished are left out.
 #[derive(Clone, Debug)]
 pub struct Routed {
     /// The cluster.

@@ -1,5 +1,5 @@
-//! Reads from the API server what the checks need. What the user may not read is left out, with the right that is
-//! missing.
+//! Reads from the API server what the checks need. What the user may not read is left out, with the
+//! right that is missing.
 
 use std::collections::BTreeSet;
 use std::fmt::Debug;
@@ -29,7 +29,8 @@ use crate::failure::Failure;
 
 /// Objects in one answer.
 const PAGE: u32 = 500;
-/// Pages that are read of one kind: 50 000 objects, more than a Kubernetes cluster has of any that is read here.
+/// Pages that are read of one kind: 50 000 objects, more than a Kubernetes cluster has of any that
+/// is read here.
 const PAGES_MAX: usize = 100;
 /// Questions about rights that are asked at once.
 const QUESTIONS_AT_ONCE: usize = 16;
@@ -278,7 +279,8 @@ async fn routed(connection: &Connection, clusters: &[GossipCluster]) -> Read<Vec
     Ok(found)
 }
 
-/// The objects of all namespaces, or of the user's own if it was named or the others may not be read.
+/// The objects of all namespaces, or of the user's own if it was named or the others may not be
+/// read.
 async fn list<K, T>(
     connection: &Connection,
     parameters: &ListParams,

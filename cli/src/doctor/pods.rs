@@ -1,5 +1,5 @@
-//! What keeps a pod from being ready, in the words of Kubernetes. The operator says this of agents, but only while it
-//! works, and nobody says it of the operator's own pods.
+//! What keeps a pod from being ready, in the words of Kubernetes. The operator says this of agents,
+//! but only while it works, and nobody says it of the operator's own pods.
 
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{ContainerStatus, Pod, PodStatus};

@@ -1,5 +1,5 @@
-//! The rights that the operator needs. docs/permissions.md says what for, and a test compares them with the roles that
-//! are installed.
+//! The rights that the operator needs. docs/permissions.md says what for, and a test compares them
+//! with the roles that are installed.
 
 use std::collections::BTreeMap;
 

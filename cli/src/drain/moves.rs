@@ -1,4 +1,5 @@
-//! Foresees which slots will move, by the same planner as the operator's. Pure functions of the records.
+//! Foresees which slots will move, by the same planner as the operator's. Pure functions of the
+//! records.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -33,8 +34,8 @@ pub struct Moves {
     pub obstacles: Vec<(String, String)>,
 }
 
-/// What a change of capacity moves in one cluster; `None` if the cluster has no owner there. `own` are the capacities
-/// of pods that have an annotation of their own.
+/// What a change of capacity moves in one cluster; `None` if the cluster has no owner there. `own`
+/// are the capacities of pods that have an annotation of their own.
 #[must_use]
 pub fn foresee(
     change: Change,

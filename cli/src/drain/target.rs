@@ -130,8 +130,8 @@ impl Target {
         }
     }
 
-    /// Whether the annotation of this object counts for the owners of a cluster. Where agents own the slots, only that
-    /// of the node does.
+    /// Whether the annotation of this object counts for the owners of a cluster. Where agents own
+    /// the slots, only that of the node does.
     #[must_use]
     pub fn counts_for(&self, cluster: &GossipCluster) -> bool {
         match &self.kind {
@@ -142,7 +142,8 @@ impl Target {
         }
     }
 
-    /// Pods on this node that have an annotation of their own, which counts more than that of the node.
+    /// Pods on this node that have an annotation of their own, which counts more than that of the
+    /// node.
     ///
     /// # Errors
     /// If the pods cannot be read.

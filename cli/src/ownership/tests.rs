@@ -1,10 +1,3 @@
-#![allow(
-    clippy::unwrap_used,
-    clippy::expect_used,
-    clippy::indexing_slicing,
-    clippy::panic
-)]
-
 use slotmesh_api::{CellDelegation, CellTransfer, CellTransfers};
 use slotmesh_planner::in_force::in_force;
 

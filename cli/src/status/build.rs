@@ -159,7 +159,8 @@ fn orphans<'a>(gathered: &Gathered, cells: &'a [Cell]) -> (u32, Vec<&'a str>) {
     (slots.iter().sum(), names)
 }
 
-/// Drained owners, and how to undo that for the first: a pod's own annotation goes before that of its node.
+/// Drained owners, and how to undo that for the first: a pod's own annotation goes before that of
+/// its node.
 fn drained(gathered: &Gathered, owners: &[Owner]) -> Option<Problem> {
     let drained: Vec<&Owner> = owners.iter().filter(|owner| owner.drained).collect();
     let names: Vec<&str> = drained.iter().map(|owner| owner.pod.as_str()).collect();

@@ -9,7 +9,8 @@ use super::report::Change;
 
 /// Changes that a report has.
 const CHANGES_MAX: usize = 20;
-/// The events of one map come within this time. A later one with the same epoch is about another cell.
+/// The events of one map come within this time. A later one with the same epoch is about another
+/// cell.
 const ONE_MAP: SignedDuration = SignedDuration::from_secs(60);
 
 /// The changes that events tell, the newest first.

@@ -1,4 +1,5 @@
-//! Draws a report for a person who was just woken: first what is wrong and what to type, then who is there.
+//! Draws a report for a person who was just woken: first what is wrong and what to type, then who
+//! is there.
 
 use jiff::Timestamp;
 

@@ -1,4 +1,5 @@
-//! Slots for which nobody may act yet, where at most one pod may: their new owners wait for the leases of the old ones.
+//! Slots for which nobody may act yet, where at most one pod may: their new owners wait for the
+//! leases of the old ones.
 
 use jiff::{SignedDuration, Timestamp};
 use slotmesh_api::GossipCell;
@@ -6,7 +7,8 @@ use slotmesh_map::slot::SlotSet;
 
 use super::report::{Problem, Urgency};
 
-/// How long voters wait at most beyond a lease: their clocks may differ by one percent, and the map must reach them.
+/// How long voters wait at most beyond a lease: their clocks may differ by one percent, and the map
+/// must reach them.
 const SLACK: SignedDuration = SignedDuration::from_secs(1);
 
 /// What the newest maps moved, if the leases of the old owners may still be in force.
@@ -22,7 +24,8 @@ pub fn waiting(records: &[&GossipCell], now: Timestamp) -> Option<Problem> {
         urgency: Urgency::Wait,
         reason: "WaitingForLeases".to_owned(),
         message: format!(
-            "{} slots have new owners, which may act in {seconds} s at the latest: the old ones may still be at work ({})",
+            "{} slots have new owners, which may act in {seconds} s at the latest: the old ones \
+             may still be at work ({})",
             slots.len(),
             brief(&slots)
         ),
@@ -62,8 +65,6 @@ fn brief(slots: &SlotSet) -> String {
 
 #[cfg(test)]
 mod tests {
-    #![allow(clippy::unwrap_used)]
-
     use slotmesh_api::CellLeases;
 
     use super::*;

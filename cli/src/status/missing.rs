@@ -139,8 +139,8 @@ fn last_event(events: &[Event], reason: &str, pod: &Pod) -> Option<Timestamp> {
     told.filter_map(time_of).max()
 }
 
-/// The pods of a StatefulSet reuse their names. An event about the former one may come just after the next was created,
-/// and creation times are rounded down to seconds.
+/// The pods of a StatefulSet reuse their names. An event about the former one may come just after
+/// the next was created, and creation times are rounded down to seconds.
 fn concerns_predecessor(pod: &Pod, told: Timestamp) -> bool {
     let created = pod.metadata.creation_timestamp.as_ref();
     created.is_some_and(|created| told.as_second() <= created.0.as_second() + 1)

@@ -63,14 +63,16 @@ pub fn may_pass(problem: &Problem) -> bool {
     OF_NO_OPERATOR.contains(&problem.reason.as_str())
 }
 
-/// Slots that belong to pods which are gone or not selected. The conditions are then older than that.
+/// Slots that belong to pods which are gone or not selected. The conditions are then older than
+/// that.
 #[must_use]
 pub fn owners_gone(slots: u32, pods: &[&str]) -> Problem {
     Problem {
         urgency: Urgency::Act,
         reason: OWNERS_GONE.to_owned(),
         message: format!(
-            "{slots} slots belong to pods that are gone or no longer selected ({}), and no operator has reported that",
+            "{slots} slots belong to pods that are gone or no longer selected ({}), and no \
+             operator has reported that",
             some(pods)
         ),
         next: Some(DOCTOR.to_owned()),
@@ -164,8 +166,8 @@ fn urgency(condition: &Condition, age: SignedDuration) -> Urgency {
     }
 }
 
-/// Takes the next command out of a message, so that it can have a line of its own. A command that destroys something
-/// stays in the message, because that says when it is right.
+/// Takes the next command out of a message, so that it can have a line of its own. A command that
+/// destroys something stays in the message, because that says when it is right.
 #[must_use]
 pub fn split(message: &str, namespace: &str) -> (String, Option<String>) {
     let Some((before, after)) = message.split_once("kubectl ") else {

@@ -17,7 +17,8 @@ pub struct Report {
 pub struct ClusterReport {
     pub namespace: String,
     pub name: String,
-    /// Every slot has a live owner: the condition Ready is True, and no slot belongs to a pod that is gone.
+    /// Every slot has a live owner: the condition Ready is True, and no slot belongs to a pod that
+    /// is gone.
     pub ready: bool,
     /// Reason of the condition Ready, and since when it has its status.
     pub reason: String,

@@ -1,4 +1,5 @@
-//! Lets the conformance suite drive the Rust client. `clients/conformance/README.md` has the commands.
+//! Lets the conformance suite drive the Rust client. `clients/conformance/README.md` has the
+//! commands.
 
 use std::io;
 use std::sync::mpsc::channel;

@@ -1,5 +1,5 @@
-//! Reads keys, one a line, and answers each with its owner and, if this pod holds the key, the token; `-` stands for
-//! neither. Changes appear on stderr.
+//! Reads keys, one a line, and answers each with its owner and, if this pod holds the key, the
+//! token; `-` stands for neither. Changes appear on stderr.
 
 use std::io::{self, BufRead, Write};
 use std::time::Duration;

@@ -1,4 +1,5 @@
-//! The clock by which agents say when leases end, and by which processes with the same kernel agree.
+//! The clock by which agents say when leases end, and by which processes with the same kernel
+//! agree.
 
 use std::io;
 use std::time::Duration;
@@ -6,8 +7,8 @@ use std::time::Duration;
 /// Linux draws this anew with each start of the machine.
 const ID: &str = "/proc/sys/kernel/random/boot_id";
 
-/// The time since this machine started, with the time that it slept. The clocks of the standard library stop meanwhile,
-/// or can be set, and `/proc/uptime` can be that of a container (lxcfs).
+/// The time since this machine started, with the time that it slept. The clocks of the standard
+/// library stop meanwhile, or can be set, and `/proc/uptime` can be that of a container (lxcfs).
 #[cfg(target_os = "linux")]
 pub(crate) fn time() -> Duration {
     use nix::time::{ClockId, clock_gettime};

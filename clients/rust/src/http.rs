@@ -46,7 +46,8 @@ impl Agent {
         let agent = agent.filter(|agent| !agent.host.is_empty() && !url.contains(is_strange));
         agent.ok_or_else(|| {
             let message = format!(
-                "`{url}` is no URL of agents: set SLOTMESH_URL, or `Options::url`, to one like http://sessions-slotmesh:7402"
+                "`{url}` is no URL of agents: set SLOTMESH_URL, or `Options::url`, to one like \
+                 http://sessions-slotmesh:7402"
             );
             io::Error::new(ErrorKind::InvalidInput, message)
         })

@@ -12,7 +12,8 @@ use crate::http::Agent;
 use crate::watch::random;
 use crate::{Shared, boot};
 
-/// A key for which only this process may act, and only for one piece of work: drop it when that has ended.
+/// A key for which only this process may act, and only for one piece of work: drop it when that has
+/// ended.
 ///
 /// It borrows the client, because that gives all leases back when it is dropped.
 #[derive(Debug)]
@@ -25,14 +26,15 @@ pub struct Lease<'client> {
 }
 
 impl Lease<'_> {
-    /// Send it along with writes, and let the store refuse smaller ones: nothing else helps when a process is paused
-    /// between its look at the clock and the write.
+    /// Send it along with writes, and let the store refuse smaller ones: nothing else helps when a
+    /// process is paused between its look at the clock and the write.
     #[must_use]
     pub fn token(&self) -> u64 {
         self.token
     }
 
-    /// The time in which this process must have stopped, or zero. It is renewed while the key stays this pod's.
+    /// The time in which this process must have stopped, or zero. It is renewed while the key stays
+    /// this pod's.
     #[must_use]
     pub fn left(&self) -> Duration {
         let state = self.shared.leases.state();
@@ -196,7 +198,8 @@ impl Leases {
             let known = before.get(&slot).or_else(|| state.lost.get(&slot));
             let known = known.filter(|term| term.token == token && term.deadline > now);
             if known.is_some_and(|term| term.is_given_back) {
-                // The agent may have sent this line before it was told, and may have lent the slot to others since.
+                // The agent may have sent this line before it was told, and may have lent the slot
+                // to others since.
                 continue;
             }
             let since = known.map(|term| term.since);
@@ -216,8 +219,8 @@ impl Leases {
         self.changed.notify_all();
     }
 
-    /// Waits for slots that others wait for and that nobody works on, all with the same lender and token. None: the client
-    /// is closed.
+    /// Waits for slots that others wait for and that nobody works on, all with the same lender and
+    /// token. None: the client is closed.
     pub(crate) fn stopped(&self) -> Option<Stopped> {
         let mut state = self.state();
         while !state.closed {

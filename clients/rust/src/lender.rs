@@ -143,7 +143,8 @@ impl Lender {
                     if news.boot != self.boot {
                         leases.take(agent, BTreeMap::new());
                         let message = format!(
-                            "the agent has another kernel (bootID {}, here {}), so its times mean nothing here",
+                            "the agent has another kernel (bootID {}, here {}), so its times mean \
+                             nothing here",
                             news.boot, self.boot
                         );
                         return Err(io::Error::other(message));

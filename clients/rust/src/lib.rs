@@ -27,13 +27,14 @@ use watch::Watch;
 /// What a client needs to know. The default takes it from the environment.
 #[derive(Clone, Debug)]
 pub struct Options {
-    /// Where agents answer, such as `http://sessions-slotmesh:7402`; several are separated by commas. Default:
-    /// `SLOTMESH_URL`.
+    /// Where agents answer, such as `http://sessions-slotmesh:7402`; several are separated by
+    /// commas. Default: `SLOTMESH_URL`.
     pub url: String,
-    /// The uid, name or address of this pod, with or without port. Default: `POD_UID`. If it is empty, the client can
-    /// only ask for owners.
+    /// The uid, name or address of this pod, with or without port. Default: `POD_UID`. If it is
+    /// empty, the client can only ask for owners.
     pub me: String,
-    /// A connection without a line for this long is dead. Default: 20 s; agents send a line every 15 s.
+    /// A connection without a line for this long is dead. Default: 20 s; agents send a line every
+    /// 15 s.
     pub silence: Duration,
 }
 
@@ -47,8 +48,8 @@ impl Default for Options {
     }
 }
 
-/// A local copy of the map, which a thread keeps up to date. One is enough for a process: share it in an [`Arc`].
-/// Dropping it closes the connection, and gives leases back.
+/// A local copy of the map, which a thread keeps up to date. One is enough for a process: share it
+/// in an [`Arc`]. Dropping it closes the connection, and gives leases back.
 #[derive(Debug)]
 pub struct Client {
     shared: Arc<Shared>,
@@ -88,19 +89,21 @@ impl Client {
         Ok(())
     }
 
-    /// The address of the pod that owns the key, if one is known. It asks nobody and never waits for the network.
+    /// The address of the pod that owns the key, if one is known. It asks nobody and never waits
+    /// for the network.
     pub fn owner(&self, key: impl AsRef<[u8]>) -> Option<Arc<str>> {
         self.shared.slot(slot(key), |slot| slot.owner.clone())
     }
 
-    /// Why a [`slot`] came to its present owner, and from whom. `None` if that is unknown or long ago.
+    /// Why a [`slot`] came to its present owner, and from whom. `None` if that is unknown or long
+    /// ago.
     #[must_use]
     pub fn last_move(&self, slot: u16) -> Option<Arc<Move>> {
         self.shared.slot(slot, |slot| slot.last_move.clone())
     }
 
-    /// Says that the key belongs to this pod, and lets you check later whether it still does. In a cluster of mode
-    /// Exclusive that needs a lease too.
+    /// Says that the key belongs to this pod, and lets you check later whether it still does. In a
+    /// cluster of mode Exclusive that needs a lease too.
     pub fn hold(&self, key: impl AsRef<[u8]>) -> Option<Hold> {
         let number = slot(key);
         let table = self.shared.table();
@@ -119,9 +122,9 @@ impl Client {
         })
     }
 
-    /// Begins a piece of work for which at most one pod may act, in a cluster of mode Exclusive. `at_least` is the longest
-    /// time that it can take: a lease leaves about two thirds of the cluster's `leaseSeconds`. Others wait for the key until
-    /// the lease is dropped, or over.
+    /// Begins a piece of work for which at most one pod may act, in a cluster of mode Exclusive.
+    /// `at_least` is the longest time that it can take: a lease leaves about two thirds of the
+    /// cluster's `leaseSeconds`. Others wait for the key until the lease is dropped, or over.
     ///
     /// # Errors
     /// If this process may not act for the key now, or not for so long.
@@ -129,9 +132,9 @@ impl Client {
         self.shared.lease(slot(key), at_least)
     }
 
-    /// Tells what the key has cost, so that the operator can balance slots by load. The unit is yours, if a busy pod does
-    /// more than 1 a second: 1 for each request, or milliseconds of work. It never waits for the network; a thread sends
-    /// the sums every 5 s.
+    /// Tells what the key has cost, so that the operator can balance slots by load. The unit is
+    /// yours, if a busy pod does more than 1 a second: 1 for each request, or milliseconds of work.
+    /// It never waits for the network; a thread sends the sums every 5 s.
     ///
     /// # Errors
     /// If the cost is no number from 0 to 1e12, or the system starts no thread.
@@ -146,11 +149,12 @@ impl Client {
         Ok(())
     }
 
-    /// Calls `changed(gained, lost, token)` when this pod has gained or lost slots, first with all that it has now.
-    /// `token` is the epoch of the map that did it. A slot in both lists belonged to another pod in between.
+    /// Calls `changed(gained, lost, token)` when this pod has gained or lost slots, first with all
+    /// that it has now. `token` is the epoch of the map that did it. A slot in both lists belonged
+    /// to another pod in between.
     ///
-    /// A thread makes the calls, one at a time and in order. Changes during a call are put together in the next one.
-    /// If `changed` panics, no further call follows.
+    /// A thread makes the calls, one at a time and in order. Changes during a call are put together
+    /// in the next one. If `changed` panics, no further call follows.
     ///
     /// # Errors
     /// If the client does not know its pod, or the system starts no thread.
@@ -175,7 +179,8 @@ impl Client {
         })
     }
 
-    /// Whether the map may be outdated: the agent says so, or none answers. Look-ups go on with the last map.
+    /// Whether the map may be outdated: the agent says so, or none answers. Look-ups go on with the
+    /// last map.
     #[must_use]
     pub fn stale(&self) -> bool {
         self.shared.stale.load(Ordering::Relaxed)
@@ -208,7 +213,8 @@ pub struct Hold {
 }
 
 impl Hold {
-    /// Whether the key has been this pod's ever since, without a gap. False once the client is dropped.
+    /// Whether the key has been this pod's ever since, without a gap. False once the client is
+    /// dropped.
     #[must_use]
     pub fn still_mine(&self) -> bool {
         if self.is_leased {
@@ -217,14 +223,16 @@ impl Hold {
         self.shared.slot(self.slot, |slot| slot.since == self.since)
     }
 
-    /// Send it along with writes, and let the store refuse smaller ones. Each later owner of the key has a higher one.
+    /// Send it along with writes, and let the store refuse smaller ones. Each later owner of the
+    /// key has a higher one.
     #[must_use]
     pub fn token(&self) -> u64 {
         self.token
     }
 }
 
-/// What the threads share. Locks are held for moments only, never while the network or a caller's function is at work.
+/// What the threads share. Locks are held for moments only, never while the network or a caller's
+/// function is at work.
 struct Shared {
     table: RwLock<Arc<Table>>,
     stale: AtomicBool,

@@ -16,7 +16,8 @@ const COST: f64 = 1e12;
 const SHORTEST_PAUSE: u64 = 4000;
 const LONGEST_PAUSE: u64 = 6000;
 const LIMIT: Duration = Duration::from_secs(3);
-/// Agents of the earlier release take no load. They get only each 12th batch, which is one a minute.
+/// Agents of the earlier release take no load. They get only each 12th batch, which is one a
+/// minute.
 const SPARED: u32 = 11;
 
 /// By slot.
@@ -90,8 +91,6 @@ impl Sender {
 
 #[cfg(test)]
 mod tests {
-    #![allow(clippy::unwrap_used, clippy::indexing_slicing)]
-
     use std::io::{BufRead, BufReader, Read, Write};
     use std::net::TcpListener;
     use std::sync::mpsc::{Receiver, channel};
@@ -105,8 +104,8 @@ mod tests {
     const MAP: &str =
         r#"{"type":"MODIFIED","object":{"cluster":"c","cell":"x","epoch":1,"owners":[]}}"#;
 
-    /// A client that watches an agent, and whose batches go out when the test says so. The agent answers them with these
-    /// statuses and passes them on to the test.
+    /// A client that watches an agent, and whose batches go out when the test says so. The agent
+    /// answers them with these statuses and passes them on to the test.
     fn start(statuses: Vec<u16>) -> (Client, Sender, Receiver<Value>) {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let url = format!("http://{}", listener.local_addr().unwrap());

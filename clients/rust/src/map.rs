@@ -8,8 +8,8 @@ use serde::Deserialize;
 
 pub(crate) const SLOTS: u16 = 16_384;
 
-/// The slot of a key: CRC16/XMODEM modulo 16384. If something stands between the first `{` and the next `}`, only that
-/// counts, so that keys can be kept together.
+/// The slot of a key: CRC16/XMODEM modulo 16384. If something stands between the first `{` and the
+/// next `}`, only that counts, so that keys can be kept together.
 ///
 /// ```
 /// assert_eq!(slotmesh_client::slot("user:42"), 15880);
@@ -196,7 +196,8 @@ impl fmt::Display for Ranges {
 pub(crate) struct Slot {
     pub(crate) owner: Option<Arc<str>>,
     pub(crate) token: u64,
-    /// Number of the table since which this pod has had the slot without a gap. 0: it does not have it.
+    /// Number of the table since which this pod has had the slot without a gap. 0: it does not have
+    /// it.
     pub(crate) since: u64,
     pub(crate) last_move: Option<Arc<Move>>,
 }

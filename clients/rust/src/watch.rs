@@ -73,7 +73,8 @@ impl Watch {
         let mut failures = 0;
         while let Some(agent) = self.agent(failures) {
             let Err(problem) = self.follow(&agent);
-            // A watch ends now and then, and another agent goes on at once. Whoever ends it again and again must wait.
+            // A watch ends now and then, and another agent goes on at once. Whoever ends it again
+            // and again must wait.
             let lasted = self.answered.take().map(|since| since.elapsed());
             let has_lasted = lasted > Some(Duration::from_millis(LONGEST_PAUSE));
             failures = if has_lasted { 0 } else { failures + 1 };
@@ -170,8 +171,8 @@ impl Watch {
         }
     }
 
-    /// No DELETED comes for a cell that was split or merged between two connections. It is known to be gone once this
-    /// connection has sent every cell that its maps name.
+    /// No DELETED comes for a cell that was split or merged between two connections. It is known to
+    /// be gone once this connection has sent every cell that its maps name.
     fn forget_former_cells(&mut self) {
         let sent = || self.maps.values().filter(|map| map.is_sent);
         let mut named = sent().flat_map(|map| &map.directory);

@@ -1,5 +1,5 @@
-//! Builds missing programs: it shows the progress, never leaves half a program behind, and builds each one only once
-//! even if two runs need it.
+//! Builds missing programs: it shows the progress, never leaves half a program behind, and builds
+//! each one only once even if two runs need it.
 
 use std::fs::{self, File, TryLockError};
 use std::path::{Path, PathBuf};
@@ -14,21 +14,22 @@ use super::version::{MODULE, Version};
 
 /// Raise this when the environment of the build changes, or its flags other than those below.
 const RECIPE: &str = "2";
-/// Without inlining Go compiles a quarter faster, and a control plane for a few nodes is fast enough. Debug information
-/// is left out because nobody debugs these programs.
+/// Without inlining Go compiles a quarter faster, and a control plane for a few nodes is fast
+/// enough. Debug information is left out because nobody debugs these programs.
 const COMPILER: &str = "-gcflags=all=-l -dwarf=false";
 /// Time between two lines of progress.
 const TICK: Duration = Duration::from_secs(15);
 /// Pause between two attempts to lock.
 const LOCK_PAUSE: Duration = Duration::from_millis(200);
-/// Average time to compile a package on one core (measured), and how many compiled packages this assumption weighs as
-/// much as.
+/// Average time to compile a package on one core (measured), and how many compiled packages this
+/// assumption weighs as much as.
 const PACKAGE_SECONDS: f64 = 0.2;
 const ASSUMED_PACKAGES: f64 = 200.0;
 /// Lines of the log that an error shows.
 const LOG_LINES: usize = 15;
 
-const NO_GO: &str = "cannot run `go`: install Go 1.26 or later (https://go.dev/dl/), or set KUBEBUILDER_ASSETS to a folder with the binaries";
+const NO_GO: &str = "cannot run `go`: install Go 1.26 or later (https://go.dev/dl/), or set \
+    KUBEBUILDER_ASSETS to a folder with the binaries";
 
 /// A key that changes whenever something changes that influences the binaries.
 pub(super) fn key(version: &Version) -> Result<String> {
@@ -76,8 +77,8 @@ fn sources(folder: &Path) -> Result<Vec<PathBuf>> {
     Ok(found)
 }
 
-/// Builds programs into a folder, unless they are there. All are one binary, which acts as the program by whose name it
-/// is called.
+/// Builds programs into a folder, unless they are there. All are one binary, which acts as the
+/// program by whose name it is called.
 pub(super) async fn build(
     version: &Version,
     names: &[&str],
@@ -107,7 +108,8 @@ pub(super) async fn build(
         "{packages} packages to compile: about {}",
         minutes(left)
     ));
-    // The name contains our process number: a `go` that outlived a killed run may still write to its own file.
+    // The name contains our process number: a `go` that outlived a killed run may still write to
+    // its own file.
     let part = cache.join(format!("{}.part", std::process::id()));
     compile(version, names, &part, &estimate, say).await?;
     for name in names {
@@ -169,12 +171,14 @@ async fn compile(
     Ok(())
 }
 
-/// Runs Go on the module, always with the same flags: with other flags Go would compile everything again.
+/// Runs Go on the module, always with the same flags: with other flags Go would compile everything
+/// again.
 fn go(verb: &str, version: &Version, names: &[&str]) -> Command {
     let mut go = Command::new("go");
     // Each program has a build tag, in which Go allows no hyphen.
     let tags = names.join(",").replace('-', "_");
-    // Unlike other children it gets our own environment: a download of modules may need a proxy and its CA.
+    // Unlike other children it gets our own environment: a download of modules may need a proxy and
+    // its CA.
     go.args([verb, "-trimpath", COMPILER, "-ldflags", &stamp(version)])
         .args(["-tags", &tags])
         .current_dir(MODULE)
@@ -225,7 +229,8 @@ async fn lock(cache: &Path, say: &mut impl FnMut(&str)) -> Result<File> {
     }
 }
 
-/// Removes half-built programs of runs that were ended; we hold the lock, so no other run is building.
+/// Removes half-built programs of runs that were ended; we hold the lock, so no other run is
+/// building.
 fn remove_parts(cache: &Path) {
     for entry in fs::read_dir(cache).into_iter().flatten().flatten() {
         if entry.file_name().to_string_lossy().ends_with(".part") {
@@ -241,8 +246,8 @@ fn stamp(version: &Version) -> String {
     format!("-s -w -X {stamp}.gitVersion={full} -X {stamp}.gitMajor=1 -X {stamp}.gitMinor={minor}")
 }
 
-/// Estimates the remaining time: for each package that is left, the average time of those compiled so far. The assumed
-/// average counts as if some packages had been compiled already.
+/// Estimates the remaining time: for each package that is left, the average time of those compiled
+/// so far. The assumed average counts as if some packages had been compiled already.
 #[derive(Debug)]
 pub(super) struct Estimate {
     packages: usize,

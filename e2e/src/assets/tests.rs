@@ -1,6 +1,4 @@
 //! Which versions fit, and how the remaining time is estimated.
-#![allow(clippy::unwrap_used, clippy::indexing_slicing)]
-
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
@@ -43,8 +41,8 @@ fn only_the_same_minor_version_fits() {
 /// Creates a program that only prints a version.
 fn put(folder: &Path, name: &str, script: &str) -> PathBuf {
     let path = folder.join(name);
-    // Another process writes the file. If this one did, a child of a parallel test could inherit the open file, and the
-    // program could not be started ("text file busy").
+    // Another process writes the file. If this one did, a child of a parallel test could inherit
+    // the open file, and the program could not be started ("text file busy").
     let write = "mkdir -p \"$3\" && printf '%s' \"$1\" > \"$2\" && chmod +x \"$2\"";
     let mut command = Command::new("sh");
     command.args(["-c", write, "sh", script]);
@@ -157,7 +155,8 @@ fn the_time_left_follows_the_speed_of_the_machine() {
     );
     // As fast as assumed: the estimate only goes down by the elapsed time.
     assert_eq!(seconds(estimate.left(1000, all / 3)), seconds(all * 2 / 3));
-    // Half as fast as assumed: the estimate gets better with each package, and grows while none is finished.
+    // Half as fast as assumed: the estimate gets better with each package, and grows while none is
+    // finished.
     let halfway = estimate.left(1500, all).as_secs_f64() / all.as_secs_f64();
     assert!(halfway > 0.9 && halfway < 1.0, "{halfway}");
     assert!(estimate.left(0, all) > all);

@@ -1,4 +1,5 @@
-//! The versions of Kubernetes that can be built. Each stands only in the Go module file that pins it.
+//! The versions of Kubernetes that can be built. Each stands only in the Go module file that pins
+//! it.
 
 use std::path::{Path, PathBuf};
 
@@ -37,7 +38,10 @@ impl Version {
         }
         let file = Path::new(OTHERS).join(format!("{name}.mod"));
         let full = required_by(&file).with_context(|| {
-            format!("{VARIABLE}={name} is not pinned: name a version in {OTHERS}, or add one with the script `pin` there")
+            format!(
+                "{VARIABLE}={name} is not pinned: name a version in {OTHERS}, or add one with the \
+                 script `pin` there"
+            )
         })?;
         Ok(Self {
             full,

@@ -1,5 +1,5 @@
-//! The table `apps` measures what an application notices whose pods own the slots: the example workload `examples/rooms`
-//! with 12 pods on 8 nodes, each node in a network namespace of its own.
+//! The table `apps` measures what an application notices whose pods own the slots: the example
+//! workload `examples/rooms` with 12 pods on 8 nodes, each node in a network namespace of its own.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -307,7 +307,8 @@ async fn away(report: &mut Report, fixture: &mut Fixture) -> Result<()> {
         .await?;
     fixture.test_cluster.return_operators(&operators)?;
     ensure!(owners.len() == 1, "the agents name {owners:?}");
-    let case = "no operator, no API server, a node goes silent: until all agents name one provisional owner";
+    let case = "no operator, no API server, a node goes silent: until all agents name one \
+                provisional owner";
     report.at_most(case, seconds, "s", 2.5);
     fixture.bring_back(&owner, Death::Node).await
 }

@@ -1,5 +1,5 @@
-//! The table `balance` measures how the planner divides slots: by number beside `redis-cli --cluster rebalance`, and by
-//! load in simulated clusters.
+//! The table `balance` measures how the planner divides slots: by number beside `redis-cli
+//! --cluster rebalance`, and by load in simulated clusters.
 
 mod autoscaler;
 mod plans;

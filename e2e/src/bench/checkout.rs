@@ -1,4 +1,5 @@
-//! Runs `make demo` and `.ci/run` in a clean clone, first with empty and then with filled caches, as a new user would.
+//! Runs `make demo` and `.ci/run` in a clean clone, first with empty and then with filled caches,
+//! as a new user would.
 
 use std::fs::File;
 use std::io::{Read, Seek, SeekFrom};
@@ -27,7 +28,8 @@ const PAUSE: Duration = Duration::from_millis(20);
 /// Bytes of a log's end, for its last lines.
 const LOG_END: i64 = 4096;
 const LOG_LINES: usize = 20;
-/// Variables that `make`, `cargo run` or the user of this program set, and that a new user would not have.
+/// Variables that `make`, `cargo run` or the user of this program set, and that a new user would
+/// not have.
 const UNSET: [&str; 19] = [
     "MAKEFLAGS",
     "MFLAGS",
@@ -89,7 +91,8 @@ async fn measure(report: &mut Report, case: &Case) -> Result<()> {
         (
             "cold",
             case.cold_minutes_max,
-            "fresh clone, target, programs of Kubernetes and Go's build cache; crates and Go modules may be downloaded already",
+            "fresh clone, target, programs of Kubernetes and Go's build cache; crates and Go \
+             modules may be downloaded already",
         ),
         ("warm", case.warm_minutes_max, "the same clone once more"),
     ];
@@ -97,7 +100,8 @@ async fn measure(report: &mut Report, case: &Case) -> Result<()> {
         let log = run.log_file(&format!("clone-{state}"));
         let before = ended_children_seconds()?;
         let (code, time) = execute(case, state, &clone, &run, &log).await?;
-        // Unlike the elapsed time, the CPU time hardly depends on the number of cores and on other work on the machine.
+        // Unlike the elapsed time, the CPU time hardly depends on the number of cores and on other
+        // work on the machine.
         let cpu_minutes = (ended_children_seconds()? - before) / 60.0;
         let name = format!("clean clone, {}, {state}", case.name);
         report.exactly(format!("{name}: exit code"), f64::from(code), "", 0.0);
@@ -239,8 +243,8 @@ impl Group {
 
 impl Drop for Group {
     fn drop(&mut self) {
-        // The id is None once we have waited for the process: it ended by itself, and another process may have its
-        // number by now.
+        // The id is None once we have waited for the process: it ended by itself, and another
+        // process may have its number by now.
         if self.child.id().is_none() {
             return;
         }
@@ -280,8 +284,6 @@ fn end_of(log: &Path) -> String {
 
 #[cfg(test)]
 mod tests {
-    #![allow(clippy::unwrap_used)]
-
     use super::*;
 
     #[tokio::test]

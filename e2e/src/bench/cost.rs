@@ -1,5 +1,5 @@
-//! What each of 30 agents costs: CPU and memory as counted by the kernel, bytes and connections as counted by the
-//! agents, plus the packet headers that the agents do not count.
+//! What each of 30 agents costs: CPU and memory as counted by the kernel, bytes and connections as
+//! counted by the agents, plus the packet headers that the agents do not count.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -73,7 +73,8 @@ pub(super) async fn measure(report: &mut Report) -> Result<()> {
     add_rows(report, "an agent of 30", &before, &after)
 }
 
-/// Waits until the mesh has formed, because its handshakes do not belong to the cost of an agent at rest.
+/// Waits until the mesh has formed, because its handshakes do not belong to the cost of an agent at
+/// rest.
 pub(super) async fn steady(fixture: &Fixture<'_>) -> Result<()> {
     fixture.settled().await?;
     let (mut last, mut since) = (0.0, Instant::now());

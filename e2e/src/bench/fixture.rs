@@ -92,8 +92,8 @@ impl<'a> Fixture<'a> {
         Record::whole(self.test_cluster, CLUSTER).await
     }
 
-    /// Waits until every agent is a member in the recorded map, every agent has that map in force, and the cluster is
-    /// Ready; returns the record.
+    /// Waits until every agent is a member in the recorded map, every agent has that map in force,
+    /// and the cluster is Ready; returns the record.
     pub(super) async fn settled(&self) -> Result<Record> {
         let record = Record::in_force(self.test_cluster, CLUSTER, &self.agents).await?;
         let members = i32::try_from(self.agents.len())?;

@@ -8,7 +8,8 @@ use tokio::process::Command;
 
 use crate::run_folder::cache_folder;
 
-/// Builds the program in `source` with the Go of this machine; Go itself skips the build when nothing has changed.
+/// Builds the program in `source` with the Go of this machine; Go itself skips the build when
+/// nothing has changed.
 pub(super) async fn build(source: &str, name: &str) -> Result<PathBuf> {
     let folder = cache_folder()?.join("peers");
     std::fs::create_dir_all(&folder)?;

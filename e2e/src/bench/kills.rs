@@ -1,5 +1,6 @@
-//! Agents fail one after another (killed and kept down, or frozen) and come back. Measured are the time until every
-//! survivor knew of the failure, the time until every agent had the new map, and the number of slots that moved.
+//! Agents fail one after another (killed and kept down, or frozen) and come back. Measured are the
+//! time until every survivor knew of the failure, the time until every agent had the new map, and
+//! the number of slots that moved.
 
 use std::time::Instant;
 
@@ -15,7 +16,8 @@ use crate::test_cluster::Agent;
 use slotmesh_report::Report;
 
 const NODES: u8 = 8;
-/// A few survivors get the operator's map before their own evidence is complete: see [`crate::measure`].
+/// A few survivors get the operator's map before their own evidence is complete: see
+/// [`crate::measure`].
 const FROM_MAP_MAX_PERCENT: f64 = 5.0;
 
 /// One failure and its return.
@@ -64,8 +66,8 @@ pub(super) async fn measure(report: &mut Report, kills: u32, whole: u32) -> Resu
     result
 }
 
-/// Every agent fails in turn, by a kill and a freeze in turn. The order is reversed in each round, so that every agent
-/// fails in both ways.
+/// Every agent fails in turn, by a kill and a freeze in turn. The order is reversed in each round,
+/// so that every agent fails in both ways.
 pub(super) fn choose(agents: &[Agent], number: u32) -> Result<(Agent, Failure)> {
     let number = usize::try_from(number)?;
     let count = agents.len().max(1);
@@ -130,7 +132,8 @@ fn progress(rounds: &[Round], kills: u32, victim: &Agent, begun: Instant) {
         Failure::PowerOff => "power-off",
     };
     println!(
-        "  failure {done} of {kills} ({what} of {}): known after {:.2} s, new map {:.2} s later; so far median {:.2} s, slowest {:.2} s; about {} left",
+        "  failure {done} of {kills} ({what} of {}): known after {:.2} s, new map {:.2} s later; \
+         so far median {:.2} s, slowest {:.2} s; about {} left",
         victim.node,
         round.spread.verdict,
         round.spread.epoch_after,
@@ -224,8 +227,6 @@ fn add_rows(report: &mut Report, rounds: &[Round]) {
 
 #[cfg(test)]
 mod tests {
-    #![allow(clippy::unwrap_used)]
-
     use std::collections::BTreeSet;
 
     use super::*;

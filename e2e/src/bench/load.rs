@@ -26,8 +26,8 @@ impl Load {
             load.threads.push(thread.spawn(move || {
                 let mut work = 0_u64;
                 while !stop.load(Ordering::Relaxed) {
-                    // Real work instead of a pause instruction, which would leave half of the core to its other
-                    // hardware thread.
+                    // Real work instead of a pause instruction, which would leave half of the core
+                    // to its other hardware thread.
                     work = black_box(work.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1));
                 }
             })?);

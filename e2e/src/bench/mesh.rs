@@ -1,5 +1,5 @@
-//! The table `mesh` compares the health mesh with memberlist and Redis Cluster, live on this machine and without
-//! Kubernetes.
+//! The table `mesh` compares the health mesh with memberlist and Redis Cluster, live on this
+//! machine and without Kubernetes.
 
 mod agents;
 mod crowd;
@@ -30,9 +30,11 @@ pub(super) use redis::{Rebalance, rebalances as redis_rebalances};
 const SILENT: &str = "P1r";
 /// Label of the rows of deaths whose address answers.
 const KILLED: &str = "P1k";
-/// Pause before a failure, in which all edges become clear again and the traffic of the previous failure ends.
+/// Pause before a failure, in which all edges become clear again and the traffic of the previous
+/// failure ends.
 const REST: Duration = Duration::from_secs(3);
-/// Longest time until every member finds the victim failed; memberlist has taken 12 s at 100 members.
+/// Longest time until every member finds the victim failed; memberlist has taken 12 s at 100
+/// members.
 const DEADLINE: Duration = Duration::from_secs(120);
 /// How long agents are watched at rest.
 const AT_REST: Duration = Duration::from_secs(60);
@@ -229,8 +231,8 @@ async fn at_rest(report: &mut Report) -> Result<()> {
     Ok(())
 }
 
-/// The start of a row about agents; `row` is the label of the measurement, `how` names the conditions that differ from
-/// the usual ones.
+/// The start of a row about agents; `row` is the label of the measurement, `how` names the
+/// conditions that differ from the usual ones.
 fn agents_case(row: &str, count: usize, how: &str, fault: Fault) -> String {
     format!("{row} {count} agents{how}, {}", words(fault))
 }

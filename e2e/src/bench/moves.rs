@@ -1,4 +1,5 @@
-//! A node joins, an agent dies, and an agent returns: the slots that changed their owner, beside the minimum.
+//! A node joins, an agent dies, and an agent returns: the slots that changed their owner, beside
+//! the minimum.
 
 use anyhow::{Context, Result};
 

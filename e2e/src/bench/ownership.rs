@@ -1,5 +1,5 @@
-//! The table `ownership` measures how long nobody acts for a slot, in a cluster where at most one pod may: the example
-//! `examples/jobs` on nodes in network namespaces of their own.
+//! The table `ownership` measures how long nobody acts for a slot, in a cluster where at most one
+//! pod may: the example `examples/jobs` on nodes in network namespaces of their own.
 
 mod cost;
 mod peer;

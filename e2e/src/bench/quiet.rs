@@ -1,4 +1,5 @@
-//! Some minutes in which no agent fails, on a quiet machine and on a busy one: no agent may be found failed.
+//! Some minutes in which no agent fails, on a quiet machine and on a busy one: no agent may be
+//! found failed.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -129,8 +130,6 @@ impl Counted {
 
 #[cfg(test)]
 mod tests {
-    #![allow(clippy::unwrap_used)]
-
     use super::*;
 
     fn metrics(started: f64, verdicts: f64) -> BTreeMap<String, f64> {

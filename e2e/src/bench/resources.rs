@@ -5,7 +5,8 @@ use std::fs;
 use anyhow::{Context, Result, ensure};
 use tokio::time::Instant;
 
-/// Ticks per second in /proc: the same on every Linux that Rust supports, whatever the kernel's internal tick is.
+/// Ticks per second in /proc: the same on every Linux that Rust supports, whatever the kernel's
+/// internal tick is.
 const TICKS_PER_SECOND: f64 = 100.0;
 
 /// One process at one moment.
@@ -81,8 +82,6 @@ fn resident_mib(status: &str) -> Result<f64> {
 
 #[cfg(test)]
 mod tests {
-    #![allow(clippy::unwrap_used)]
-
     use super::*;
 
     #[test]

@@ -19,8 +19,8 @@ pub(super) trait Table {
     /// Which parts were asked for.
     fn chosen(&self) -> &Chosen<Self::Part>;
 
-    /// Downloads what a part needs. This is called before any part is measured, because a part that has left the
-    /// machine's network cannot come back.
+    /// Downloads what a part needs. This is called before any part is measured, because a part that
+    /// has left the machine's network cannot come back.
     async fn fetch(&self, _part: Self::Part) -> Result<()> {
         Ok(())
     }
@@ -114,7 +114,8 @@ pub(super) async fn run<T: Table>(table: &T) -> Result<bool> {
     let left_out = table.chosen().left_out();
     if !left_out.is_empty() {
         println!(
-            "not measured now: {}; each takes long and runs only when named, e.g. make bench-{} ARGS=\"--only {}\"",
+            "not measured now: {}; each takes long and runs only when named, e.g. make bench-{} \
+             ARGS=\"--only {}\"",
             left_out.join(", "),
             T::NAME,
             left_out.join(" --only ")
@@ -122,7 +123,8 @@ pub(super) async fn run<T: Table>(table: &T) -> Result<bool> {
     }
     if !failed.is_empty() {
         bail!(
-            "parts that did not come to their end: {}; what went wrong stands above, beginning with `part NAME: FAILED`",
+            "parts that did not come to their end: {}; what went wrong stands above, beginning \
+             with `part NAME: FAILED`",
             failed.join(", ")
         );
     }

@@ -1,5 +1,5 @@
-//! The table `valkey` measures what stock clients notice of a Valkey cluster that follows SlotMesh: the sample
-//! `deploy/samples/valkey.yaml` on 3 nodes, each in a network namespace of its own.
+//! The table `valkey` measures what stock clients notice of a Valkey cluster that follows SlotMesh:
+//! the sample `deploy/samples/valkey.yaml` on 3 nodes, each in a network namespace of its own.
 
 mod failover;
 mod keys;

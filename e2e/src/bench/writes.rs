@@ -1,5 +1,5 @@
-//! What an idle cluster writes to the API, according to the API server's audit log: the leader's Lease, and nothing
-//! else.
+//! What an idle cluster writes to the API, according to the API server's audit log: the leader's
+//! Lease, and nothing else.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -19,7 +19,8 @@ const LEASE: &str = "slotmesh-operator";
 const LENGTH: Duration = Duration::from_secs(90);
 /// When SlotMesh has written nothing for that long, the formation of the cluster is over.
 const SILENCE: Duration = Duration::from_secs(10);
-/// Longest wait for that silence; if something still writes then, it is what this measurement has to show.
+/// Longest wait for that silence; if something still writes then, it is what this measurement has
+/// to show.
 const PATIENCE: Duration = Duration::from_secs(60);
 
 pub(super) async fn measure(report: &mut Report) -> Result<()> {
@@ -44,7 +45,8 @@ pub(super) async fn measure(report: &mut Report) -> Result<()> {
     let (leases, others) = ours(writes);
     ensure!(
         !leases.is_empty(),
-        "the audit log shows no renewal of the Lease {OPERATOR_NAMESPACE}/{LEASE}, so it shows nothing at all: does an operator lead?"
+        "the audit log shows no renewal of the Lease {OPERATOR_NAMESPACE}/{LEASE}, so it shows \
+         nothing at all: does an operator lead?"
     );
     let seconds = LENGTH.as_secs();
     report.exactly(

@@ -10,9 +10,11 @@ use super::workloads::{KEYS, Workload};
 
 /// Recovery needs so long a time without an error.
 pub const QUIET_SECONDS: f64 = 8.0;
-/// From the end of the faults until every key is served. Nodes boot and kubelets back off within it, on a busy machine.
+/// From the end of the faults until every key is served. Nodes boot and kubelets back off within
+/// it, on a busy machine.
 const SERVED_SECONDS: f64 = 120.0;
-/// From the end of the faults until the status is at rest. A kubelet's back-off and that of a flapping owner reach 300 s.
+/// From the end of the faults until the status is at rest. A kubelet's back-off and that of a
+/// flapping owner reach 300 s.
 const SETTLED_SECONDS: f64 = 420.0;
 /// How long a cluster may be Ready without any fault while nobody serves a key.
 const READY_LAG_SECONDS: f64 = 60.0;
@@ -88,7 +90,8 @@ pub fn safety(history: &History) -> Vec<Violation> {
     violations
 }
 
-/// Whether, lately, nothing failed and each key had one pod, with a token that a fencing store still takes.
+/// Whether, lately, nothing failed and each key had one pod, with a token that a fencing store
+/// still takes.
 fn all_served(history: &History, now: f64) -> Result<(), String> {
     let mut highest = BTreeMap::new();
     for (it, served) in successes(history).filter(|(it, _)| it.ended < now - QUIET_SECONDS) {
@@ -104,7 +107,8 @@ fn all_served(history: &History, now: f64) -> Result<(), String> {
         if let Some(highest) = highest.get(&key).filter(|highest| *highest > token) {
             return Err(about(&format!("{pod} has token {token}, below {highest}")));
         }
-        // A planned move is no outage, so only two pods with one token count. Two Valkey servers lose writes.
+        // A planned move is no outage, so only two pods with one token count. Two Valkey servers
+        // lose writes.
         let other = pods.insert((key, token), pod).filter(|other| *other != pod);
         if let Some(other) = other.filter(|_| it.source != Source::Valkey) {
             return Err(about(&format!("both {other} and {pod} serve it")));

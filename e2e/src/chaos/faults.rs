@@ -104,7 +104,8 @@ async fn switch(
         (Fault::Drain(node), true) => {
             let node = node_name(*node);
             let flags = "--ignore-daemonsets --delete-emptydir-data --timeout=3s";
-            // The pods are evicted by then, and end beside the other faults. A disruption budget may keep some.
+            // The pods are evicted by then, and end beside the other faults. A disruption budget
+            // may keep some.
             match kubectl(plane, &format!("drain {node} {flags}")).await {
                 Err(error) if error.to_string().contains("unable to drain node") => {}
                 other => other?,

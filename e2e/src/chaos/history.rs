@@ -1,4 +1,5 @@
-//! What clients and stores saw in one round. Times are seconds of `CLOCK_BOOTTIME`, which all nodes share.
+//! What clients and stores saw in one round. Times are seconds of `CLOCK_BOOTTIME`, which all nodes
+//! share.
 
 use std::fmt;
 
@@ -99,7 +100,8 @@ impl History {
         }
     }
 
-    /// A round ends with each key at its highest token, so its last seconds are all that the next one needs.
+    /// A round ends with each key at its highest token, so its last seconds are all that the next
+    /// one needs.
     pub fn forget_before(&mut self, time: f64) {
         self.operations.retain(|it| it.ended >= time);
         self.shares.retain(|it| it.at >= time);

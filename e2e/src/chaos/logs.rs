@@ -14,7 +14,8 @@ use crate::test_cluster::TestCluster;
 
 const PERIOD: Duration = Duration::from_secs(3);
 
-/// A kubelet deletes the log of a container that is gone. A second link to each, in `pods/`, keeps it.
+/// A kubelet deletes the log of a container that is gone. A second link to each, in `pods/`, keeps
+/// it.
 pub async fn preserve(logs: PathBuf) {
     let entries = |folder: PathBuf| fs::read_dir(folder).into_iter().flatten().flatten();
     let kept = logs.join("pods");

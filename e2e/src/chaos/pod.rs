@@ -1,4 +1,5 @@
-//! The application in the pods: it works on the keys that the Rust client gives it, and tells a router's clients who it is.
+//! The application in the pods: it works on the keys that the Rust client gives it, and tells a
+//! router's clients who it is.
 
 use std::convert::Infallible;
 use std::fs::File;
@@ -24,7 +25,8 @@ use crate::process::until_signal;
 pub(super) const PORT: u16 = 8080;
 /// A file that all nodes share. No network cut hides from it what a pod does.
 pub(super) const STORE: &str = "/store";
-/// One piece of work follows the other at once, so that two pods with leases for a key cannot miss each other.
+/// One piece of work follows the other at once, so that two pods with leases for a key cannot miss
+/// each other.
 const WORK: Duration = Duration::from_millis(500);
 /// Requests still come for a moment after SIGTERM.
 const LINGER: Duration = Duration::from_secs(3);
@@ -121,7 +123,8 @@ async fn work(Options { workload, pod }: &Options) -> Result<()> {
             pod: pod.clone(),
             slots: slots.load(Ordering::Relaxed),
         }));
-        // One write, so that lines do not mix. A kill can cut it short, and the next one must still begin a line.
+        // One write, so that lines do not mix. A kill can cut it short, and the next one must still
+        // begin a line.
         store.write_all(format!("\n{}\n", serde_json::to_string(&events)?).as_bytes())?;
     }
 }

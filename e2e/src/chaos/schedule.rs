@@ -74,7 +74,8 @@ impl Fault {
     }
 }
 
-/// A fault and its times: planned, in seconds of the round; or as it happened, on the clock of the history.
+/// A fault and its times: planned, in seconds of the round; or as it happened, on the clock of the
+/// history.
 #[derive(Clone, Debug, PartialEq, Serialize)]
 pub struct Timed {
     pub fault: Fault,

@@ -63,8 +63,8 @@ pub(super) fn api_server(
         file("cert-dir", &folder.join("apiserver")),
     ];
     if address.is_loopback() {
-        // Otherwise the API server would try to register its loopback address as an endpoint every ten seconds, which
-        // is refused.
+        // Otherwise the API server would try to register its loopback address as an endpoint every
+        // ten seconds, which is refused.
         arguments.push("--endpoint-reconciler-type=none".into());
     }
     Ok(arguments)

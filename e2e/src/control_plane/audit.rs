@@ -58,8 +58,8 @@ pub(super) fn arguments(folder: &Path, log: &Path) -> Result<[String; 3]> {
     Ok([
         format!("--audit-policy-file={}", policy.display()),
         format!("--audit-log-path={}", log.display()),
-        // The API server logs a request before it answers it, so a client that has the answer finds the request in the
-        // log.
+        // The API server logs a request before it answers it, so a client that has the answer finds
+        // the request in the log.
         "--audit-log-mode=blocking-strict".into(),
     ])
 }
@@ -137,8 +137,6 @@ impl From<Event> for Write {
 
 #[cfg(test)]
 mod tests {
-    #![allow(clippy::unwrap_used)]
-
     use super::*;
 
     const LINE: &str = r#"{"kind":"Event","level":"Metadata","test_cluster":"ResponseComplete","requestURI":"/apis/x","verb":"update","user":{"username":"system:serviceaccount:a:b","groups":[]},"objectRef":{"resource":"gossipclusters","namespace":"default","name":"c","apiGroup":"slotmesh.dev","subresource":"status"},"responseStatus":{"metadata":{},"code":200}}"#;

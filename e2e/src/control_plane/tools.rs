@@ -87,7 +87,8 @@ impl ControlPlane {
             .spawn()
             .with_context(|| format!("cannot run {command}"))?;
         let mut pipe = child.stdin.take().context("no pipe")?;
-        // Writes and reads at the same time: a tool may write output before it has read all of its input.
+        // Writes and reads at the same time: a tool may write output before it has read all of its
+        // input.
         let run = async {
             let feed = async {
                 let fed = pipe.write_all(input.as_bytes()).await;

@@ -1,5 +1,5 @@
-//! Makes `deploy/monitoring/`: the dashboards and alerts of the chart as files, for users without prometheus-operator or
-//! without the sidecar of Grafana.
+//! Makes `deploy/monitoring/`: the dashboards and alerts of the chart as files, for users without
+//! prometheus-operator or without the sidecar of Grafana.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -23,7 +23,8 @@ const HEAD: &str = "\
 # Made by `make manifests` from charts/slotmesh/files/rules.yaml, not by hand.
 ";
 
-/// Paths below `deploy/monitoring/`, and what each of these files contains, made from Helm's output.
+/// Paths below `deploy/monitoring/`, and what each of these files contains, made from Helm's
+/// output.
 ///
 /// # Errors
 /// When that is no ConfigMap with dashboards, or the chart has no rules.

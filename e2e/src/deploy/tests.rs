@@ -1,5 +1,3 @@
-#![allow(clippy::unwrap_used, clippy::indexing_slicing, clippy::panic)]
-
 use std::path::{Path, PathBuf};
 
 use dockerfile_parser_rs::{Dockerfile, Instruction};
@@ -10,7 +8,8 @@ use crate::test_cluster::CHART;
 
 #[test]
 fn lines_for_helm_only_are_left_out() {
-    let rendered = "---\n# Source: slotmesh/templates/a.yaml\nkind: A\nmetadata:\n  labels:\n    app.kubernetes.io/managed-by: Helm\n    helm.sh/chart: slotmesh-1\n    x: y\n";
+    let rendered = "---\n# Source: slotmesh/templates/a.yaml\nkind: A\nmetadata:\n  labels:\n    \
+        app.kubernetes.io/managed-by: Helm\n    helm.sh/chart: slotmesh-1\n    x: y\n";
     let file = install_yaml(rendered).unwrap();
     assert!(file.starts_with("# SlotMesh") && file.contains("kind: Namespace"));
     assert!(
@@ -210,7 +209,8 @@ fn the_images_are_built_from_every_member_of_the_workspace() {
         else {
             continue;
         };
-        // Workspace members find each other, and the simulator finds its scenarios, by relative paths.
+        // Workspace members find each other, and the simulator finds its scenarios, by relative
+        // paths.
         let kept = sources[..] == [destination.clone()] || destination == "./";
         assert!(kept, "{sources:?} go to {destination}");
         copied.extend(sources.clone());
@@ -229,7 +229,8 @@ fn the_images_are_built_from_every_member_of_the_workspace() {
     );
 }
 
-/// The parser returns a command for a shell as one word too, so this test looks at the lines themselves.
+/// The parser returns a command for a shell as one word too, so this test looks at the lines
+/// themselves.
 #[test]
 fn signals_reach_the_binary_and_no_shell() {
     let file = std::fs::read_to_string(Path::new(DEPLOY).join("Dockerfile")).unwrap();

@@ -1,5 +1,5 @@
-//! Which agent serves a node. It is chosen as the node-local Service chooses its endpoint, so that an application gets
-//! an answer while a roll-out replaces agents.
+//! Which agent serves a node. It is chosen as the node-local Service chooses its endpoint, so that
+//! an application gets an answer while a roll-out replaces agents.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -72,8 +72,8 @@ async fn follow(
     }
 }
 
-/// For each node the newest Ready agent that is not being deleted; if there is none, a Ready agent that is being
-/// deleted (KEP-1669).
+/// For each node the newest Ready agent that is not being deleted; if there is none, a Ready agent
+/// that is being deleted (KEP-1669).
 fn serving(pods: &[Arc<Pod>]) -> BTreeMap<String, Agent> {
     let mut ready: Vec<&Arc<Pod>> = pods.iter().filter(|pod| is_ready(pod)).collect();
     ready.sort_by_key(|pod| (pod.metadata.deletion_timestamp.is_none(), started(pod)));
@@ -99,8 +99,6 @@ fn is_ready(pod: &Pod) -> bool {
 
 #[cfg(test)]
 mod tests {
-    #![allow(clippy::unwrap_used)]
-
     use serde_json::json;
 
     use super::*;

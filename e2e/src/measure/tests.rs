@@ -1,6 +1,4 @@
 //! The result of a failure, computed from what each survivor knew.
-#![allow(clippy::unwrap_used)]
-
 use super::*;
 
 const AT: f64 = 1000.0;
@@ -39,7 +37,8 @@ fn a_survivor_that_knew_from_the_map_counts_from_the_map() {
 
 #[test]
 fn moves_are_read_from_an_event() {
-    let line = "2048 slots of a-1 have new owners (epoch 17): 2050 slots moved, 2048 is the fewest possible";
+    let line = "2048 slots of a-1 have new owners (epoch 17): 2050 slots moved, 2048 is the fewest \
+                possible";
     assert_eq!(parse_moves(line), Some((17, 2050, 2048)));
     assert_eq!(parse_moves("nothing of that kind"), None);
 }

@@ -1,4 +1,5 @@
-//! The dashboards in `deploy/monitoring/dashboards/`: their panels and queries, with values for Grafana's variables.
+//! The dashboards in `deploy/monitoring/dashboards/`: their panels and queries, with values for
+//! Grafana's variables.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -11,8 +12,8 @@ use super::FOLDER;
 use crate::rooms;
 use crate::test_cluster::NAMESPACE;
 
-/// What stands for Grafana's variables: the example workload, and times that fit a scrape each second. Where a variable
-/// can be All, it is.
+/// What stands for Grafana's variables: the example workload, and times that fit a scrape each
+/// second. Where a variable can be All, it is.
 const VARIABLES: [(&str, &str); 5] = [
     ("cluster", ""),
     ("namespace", NAMESPACE),
@@ -230,8 +231,6 @@ pub fn read() -> Result<Vec<Dashboard>> {
 
 #[cfg(test)]
 mod tests {
-    #![allow(clippy::unwrap_used, clippy::indexing_slicing)]
-
     use super::*;
 
     #[test]

@@ -1,5 +1,6 @@
-//! Finds pods for Prometheus. Debian's build of it cannot ask Kubernetes, so this does: it writes what
-//! `kubernetes_sd_configs` of the role `pod` finds, as far as `scrape.yaml` uses it, into files that Prometheus watches.
+//! Finds pods for Prometheus. Debian's build of it cannot ask Kubernetes, so this does: it writes
+//! what `kubernetes_sd_configs` of the role `pod` finds, as far as `scrape.yaml` uses it, into
+//! files that Prometheus watches.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};

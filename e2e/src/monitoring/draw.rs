@@ -1,4 +1,5 @@
-//! Draws a dashboard with its data as Grafana lays it out, so that a run can be looked at without one.
+//! Draws a dashboard with its data as Grafana lays it out, so that a run can be looked at without
+//! one.
 
 mod graph;
 mod values;
@@ -57,8 +58,9 @@ pub(super) async fn dashboard(
     );
     // The background is white, because pages may be shown on a dark one.
     let mut svg = format!(
-        "<svg xmlns=\"http://www.w3.org/2000/svg\" viewBox=\"0 0 {width} {height}\" width=\"{width}\" \
-         font-family=\"sans-serif\" font-size=\"12\">\n<rect width=\"100%\" height=\"100%\" fill=\"#fff\"/>\n"
+        "<svg xmlns=\"http://www.w3.org/2000/svg\" viewBox=\"0 0 {width} {height}\" \
+         width=\"{width}\" font-family=\"sans-serif\" font-size=\"12\">\n<rect width=\"100%\" \
+         height=\"100%\" fill=\"#fff\"/>\n"
     );
     for panel in &dashboard.panels {
         let mut data = Vec::new();
@@ -97,7 +99,8 @@ impl Filled<'_> {
         }
         let Area { x, y, w, h } = area;
         let mut svg = format!(
-            "<rect x=\"{x}\" y=\"{y}\" width=\"{w}\" height=\"{h}\" fill=\"none\" stroke=\"#ccc\"/>\n"
+            "<rect x=\"{x}\" y=\"{y}\" width=\"{w}\" height=\"{h}\" fill=\"none\" \
+             stroke=\"#ccc\"/>\n"
         );
         area = Area {
             x: x + 7.0,

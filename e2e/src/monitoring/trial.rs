@@ -1,5 +1,5 @@
-//! A run to look at: the example workload under Prometheus, first calm, then with deaths and roll-outs. It ends with
-//! the pictures of the dashboards in `docs/plots/`.
+//! A run to look at: the example workload under Prometheus, first calm, then with deaths and
+//! roll-outs. It ends with the pictures of the dashboards in `docs/plots/`.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -61,7 +61,8 @@ pub async fn run(run: Arc<RunFolder>, calm_minutes: u32) -> Result<bool> {
     Ok(none_fired)
 }
 
-/// A pod's process dies, then an agent, both come back; pods and agents are replaced; a node dies and stays dead.
+/// A pod's process dies, then an agent, both come back; pods and agents are replaced; a node dies
+/// and stays dead.
 async fn events(test_cluster: &TestCluster, nodes: &Nodes, begun: SystemTime) -> Result<()> {
     let tell = |what: &str| {
         let seconds = begun.elapsed().unwrap_or_default().as_secs();

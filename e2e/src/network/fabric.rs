@@ -30,7 +30,8 @@ pub struct Fabric {
 #[derive(Debug, Default)]
 struct State {
     links: BTreeMap<String, Link>,
-    /// Rule -> the node that is switched off, or the name of a cut; None for other cuts and silences.
+    /// Rule -> the node that is switched off, or the name of a cut; None for other cuts and
+    /// silences.
     drops: BTreeMap<u32, Option<String>>,
 }
 
@@ -111,13 +112,15 @@ impl Fabric {
         )
     }
 
-    /// The same for a node that routes: the lower half of the network is for the bridge of its pods.
+    /// The same for a node that routes: the lower half of the network is for the bridge of its
+    /// pods.
     ///
     /// # Errors
     /// When it cannot be made.
     pub fn join_router(&self, node: &str, group: u8, number: u8) -> Result<Namespace> {
         let subnet = format!("10.{group}.{number}");
-        // `onlink`: the kernel must not check the way to the router, because packets on it may still be dropped.
+        // `onlink`: the kernel must not check the way to the router, because packets on it may
+        // still be dropped.
         let namespace = self.link_up(
             node,
             [group, number],
@@ -207,7 +210,8 @@ impl Fabric {
         self.drop_what(&self.between(from, to)?, None)
     }
 
-    /// Drops the packets that some participants send to others, until [`Fabric::end_cut`] with this name.
+    /// Drops the packets that some participants send to others, until [`Fabric::end_cut`] with this
+    /// name.
     ///
     /// # Errors
     /// When there is no such participant.

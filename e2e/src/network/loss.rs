@@ -4,8 +4,9 @@
 //!   a node ── eth0 ──▶ the router: counted ─ each with the same chance ─▶ dropped, or on to another node
 //! ```
 //!
-//! The rules apply where the router forwards, not where a node sends: there the sender would get an error. A packet
-//! crosses the router once on its way, so the share that is lost in each direction is the configured one.
+//! The rules apply where the router forwards, not where a node sends: there the sender would get an
+//! error. A packet crosses the router once on its way, so the share that is lost in each direction
+//! is the configured one.
 
 use std::process::Command;
 
@@ -46,8 +47,8 @@ impl Forwarded {
 }
 
 impl Fabric {
-    /// From now on drops so many percent of all packets between nodes, and between nodes and harness. Call it only
-    /// once; it ends with the router.
+    /// From now on drops so many percent of all packets between nodes, and between nodes and
+    /// harness. Call it only once; it ends with the router.
     ///
     /// # Errors
     /// When `iptables` fails.
@@ -104,7 +105,8 @@ fn lose(percent: u8) -> Result<()> {
 fn drop_some(filter: &str, percent: u8) -> Result<()> {
     let chance = f64::from(percent) / 100.0;
     iptables(&format!(
-        "--append FORWARD {filter} --match statistic --mode random --probability {chance:.2} --jump DROP"
+        "--append FORWARD {filter} --match statistic --mode random --probability {chance:.2} \
+         --jump DROP"
     ))
     .map(drop)
 }

@@ -1,4 +1,5 @@
-//! `kubectl logs`: the part of a kubelet's API that the API server calls for it. All other clients are refused.
+//! `kubectl logs`: the part of a kubelet's API that the API server calls for it. All other clients
+//! are refused.
 
 use std::collections::BTreeMap;
 use std::convert::Infallible;
@@ -126,7 +127,8 @@ impl Server {
         };
         listener.with_context(|| {
             format!(
-                "cannot listen on {}: does another run use it? `slotmesh-e2e clean` ends crashed ones",
+                "cannot listen on {}: does another run use it? `slotmesh-e2e clean` ends crashed \
+                 ones",
                 self.address
             )
         })
@@ -306,7 +308,8 @@ impl Piece {
     ) -> BoxStream<'static, std::io::Result<Frame<Bytes>>> {
         futures::stream::try_unfold((self, follow), async |(mut piece, follow)| {
             loop {
-                // Checked before the file is read, so that the last lines before the container's end are still sent.
+                // Checked before the file is read, so that the last lines before the container's
+                // end are still sent.
                 let goes_on = follow
                     .as_ref()
                     .is_some_and(|(host, key)| host.logs.get(key).is_some_and(|log| log.runs));
@@ -327,7 +330,6 @@ impl Piece {
 
 #[cfg(test)]
 mod tests {
-    #![allow(clippy::unwrap_used)]
     use super::*;
 
     fn piece(content: &str, lines: usize) -> String {

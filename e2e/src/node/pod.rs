@@ -1,5 +1,5 @@
-//! The life of one pod: one process for each container, restarted with back-off, probed, reported, and
-//! ended with grace.
+//! The life of one pod: one process for each container, restarted with back-off, probed, reported,
+//! and ended with grace.
 //!
 //! ```text
 //!   verbs, deletion ─▶ life ─▶ process        told ─▶ writer of the status ─▶ API
@@ -7,8 +7,9 @@
 //!                       └─────────────────────────────── mounted
 //! ```
 //!
-//! Only the writer and the volumes ask the API, beside the life and not within it: while the API hangs
-//! or the node is cut off from it, processes are still started, watched, killed, held and frozen.
+//! Only the writer and the volumes ask the API, beside the life and not within it: while the API
+//! hangs or the node is cut off from it, processes are still started, watched, killed, held and
+//! frozen.
 
 use std::collections::BTreeMap;
 use std::ffi::OsString;
@@ -211,8 +212,8 @@ impl Life {
         Ok(())
     }
 
-    /// Waits while a test keeps the pod down, and for the end of the back-off; when the test releases the pod, it
-    /// starts at once. False when the pod is deleted first.
+    /// Waits while a test keeps the pod down, and for the end of the back-off; when the test
+    /// releases the pod, it starts at once. False when the pod is deleted first.
     async fn may_start(&mut self, mut again: Instant) -> bool {
         loop {
             let held = self.verbs.borrow_and_update().held;
@@ -324,7 +325,8 @@ impl Life {
         self.tell_end(code);
     }
 
-    /// Runs the command that the pod wants to be run before its end, with the programs of its image.
+    /// Runs the command that the pod wants to be run before its end, with the programs of its
+    /// image.
     async fn pre_stop(&self, program: &Program) -> Result<()> {
         let lifecycle = self.container.lifecycle.as_ref();
         let hook = lifecycle.and_then(|it| it.pre_stop.as_ref()?.exec.as_ref()?.command.as_ref());
@@ -388,7 +390,8 @@ impl Life {
             };
             environment.insert(entry.name.clone(), map_path(&value, &mounts));
         }
-        // A real pod has an address and a file system of its own. Here the scripts of some images need to know these.
+        // A real pod has an address and a file system of its own. Here the scripts of some images
+        // need to know these.
         let folder = self.host.pod_folder(&pod.uid().unwrap_or_default());
         environment.insert("PROCESS_NODE_IP".into(), self.ip.to_string());
         environment.insert("PROCESS_NODE_FOLDER".into(), folder.display().to_string());
@@ -428,7 +431,8 @@ impl Life {
         }
     }
 
-    /// A real pod reaches the API server through a Service; here it gets a kubeconfig with its token.
+    /// A real pod reaches the API server through a Service; here it gets a kubeconfig with its
+    /// token.
     fn kubeconfig(&self, token_folder: &Path) -> Result<PathBuf> {
         let path = token_folder.with_extension("kubeconfig");
         let config = json!({

@@ -88,7 +88,8 @@ impl Prober {
         })
     }
 
-    /// Probes once per period until a threshold is reached; returns whether it is the one for success.
+    /// Probes once per period until a threshold is reached; returns whether it is the one for
+    /// success.
     async fn verdict(&mut self, host: &Host, container: &Container, ip: IpAddr) -> bool {
         loop {
             self.ticks.tick().await;

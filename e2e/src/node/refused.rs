@@ -1,5 +1,5 @@
-//! Features of pods that process nodes do not have. A pod that needs one is refused, and its status says why: if the
-//! node ignored the feature, the test would test something else.
+//! Features of pods that process nodes do not have. A pod that needs one is refused, and its status
+//! says why: if the node ignored the feature, the test would test something else.
 
 use k8s_openapi::api::core::v1::{Container, EnvVar, Pod, Probe};
 

@@ -92,7 +92,8 @@ pub(super) async fn heartbeat(host: Arc<Host>) {
     let mut ticks = tokio::time::interval(HEARTBEAT);
     loop {
         ticks.tick().await;
-        // Once the node controller has written Unknown, renewing the Lease alone does not make the node Ready again.
+        // Once the node controller has written Unknown, renewing the Lease alone does not make the
+        // node Ready again.
         let beat = async {
             renew(&host).await?;
             report_ready(&host).await

@@ -1,6 +1,7 @@
-//! Services of process nodes. Their pods have addresses that the endpoints of a Service cannot have, and no DNS. So where
-//! the environment of a pod names a Service of its namespace by URL, the pod gets an address of its own node instead,
-//! which leads to a ready pod of that Service: one on the same node, if there is one.
+//! Services of process nodes. Their pods have addresses that the endpoints of a Service cannot
+//! have, and no DNS. So where the environment of a pod names a Service of its namespace by URL, the
+//! pod gets an address of its own node instead, which leads to a ready pod of that Service: one on
+//! the same node, if there is one.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -25,7 +26,8 @@ pub(crate) struct Services {
 }
 
 impl Services {
-    /// The URL by which pods of this node reach what `url` names; `None` if that is no Service of the namespace.
+    /// The URL by which pods of this node reach what `url` names; `None` if that is no Service of
+    /// the namespace.
     pub(super) async fn url(&self, host: &Arc<Host>, namespace: &str, url: &str) -> Option<String> {
         let (name, port) = url.strip_prefix("http://")?.split_once(':')?;
         let port: i32 = port.parse().ok().filter(|_| !name.contains('.'))?;

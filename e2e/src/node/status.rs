@@ -64,8 +64,8 @@ impl Told {
     }
 }
 
-/// Writes the status of one pod. The pod's processes do not wait for it, as a kubelet's containers do not wait for the
-/// kubelet's API calls.
+/// Writes the status of one pod. The pod's processes do not wait for it, as a kubelet's containers
+/// do not wait for the kubelet's API calls.
 pub(super) struct Teller {
     pub(super) host: Arc<Host>,
     pub(super) pod: watch::Receiver<Arc<Pod>>,
@@ -74,8 +74,8 @@ pub(super) struct Teller {
 }
 
 impl Teller {
-    /// Writes the status whenever it differs from the last written one, and also when somebody else has changed it:
-    /// controllers do that to the pods of a silent node.
+    /// Writes the status whenever it differs from the last written one, and also when somebody else
+    /// has changed it: controllers do that to the pods of a silent node.
     pub(super) async fn keep_told(&self, mut news: watch::Receiver<Told>) -> Infallible {
         let mut seen = self.pod.clone();
         let mut written = None;
@@ -95,8 +95,8 @@ impl Teller {
                 }
                 written = Some(told);
             } else if differs {
-                // Waits first: the watch may show a state that is older than our own write, and a controller that wants
-                // another status would write again just as fast.
+                // Waits first: the watch may show a state that is older than our own write, and a
+                // controller that wants another status would write again just as fast.
                 let paused = tokio::time::timeout(AGAIN, news.changed()).await;
                 differed = paused.is_err();
                 continue;
@@ -172,8 +172,8 @@ impl Teller {
     }
 }
 
-/// Whether a pod's recorded status differs from this one. Fields that a kubelet never writes are not compared, so that
-/// the node does not fight over them with others.
+/// Whether a pod's recorded status differs from this one. Fields that a kubelet never writes are
+/// not compared, so that the node does not fight over them with others.
 fn differs(status: &Value, pod: &Pod) -> bool {
     let Ok(wanted) = serde_json::from_value::<PodStatus>(status.clone()) else {
         return true;
@@ -193,7 +193,8 @@ fn differs(status: &Value, pod: &Pod) -> bool {
         || wanted.container_statuses != found.container_statuses
 }
 
-/// Without fractions of a second, as the API stores it: the value that is read then equals the one that was written.
+/// Without fractions of a second, as the API stores it: the value that is read then equals the one
+/// that was written.
 fn now() -> jiff::Timestamp {
     let now = jiff::Timestamp::now();
     jiff::Timestamp::from_second(now.as_second()).unwrap_or(now)

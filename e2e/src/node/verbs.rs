@@ -119,14 +119,16 @@ impl Nodes {
 
 /// Nodes: power off, return.
 impl Nodes {
-    /// Cuts the power of a node: its processes are killed, its Lease is no longer renewed, and it writes nothing more.
-    /// A node in a namespace of its own does not answer either; on loopback its ports refuse connections.
+    /// Cuts the power of a node: its processes are killed, its Lease is no longer renewed, and it
+    /// writes nothing more. A node in a namespace of its own does not answer either; on loopback
+    /// its ports refuse connections.
     ///
     /// # Errors
     /// When there is no such node.
     pub fn power_off(&self, node: &str) -> Result<()> {
         let machine = self.machine(node)?;
-        // Done first, so that the node's kernel cannot report the end of the processes to their peers.
+        // Done first, so that the node's kernel cannot report the end of the processes to their
+        // peers.
         if machine.host.namespace.is_some() {
             self.fabric()?.switch_off(node)?;
         }
@@ -134,8 +136,8 @@ impl Nodes {
         Ok(())
     }
 
-    /// Boots a node that was powered off, with the same address; it then starts its pods, as after a reboot. Returns
-    /// false and does nothing when the node is on.
+    /// Boots a node that was powered off, with the same address; it then starts its pods, as after
+    /// a reboot. Returns false and does nothing when the node is on.
     ///
     /// # Errors
     /// When there is no such node, or its ports are taken.
@@ -165,7 +167,8 @@ impl Nodes {
         Ok(())
     }
 
-    /// Cuts two groups off from each other. [`OPERATORS`] stands for the operators and the API server.
+    /// Cuts two groups off from each other. [`OPERATORS`] stands for the operators and the API
+    /// server.
     ///
     /// # Errors
     /// When one has no namespace of its own.

@@ -1,6 +1,7 @@
-//! Volumes of a pod as folders: ConfigMaps, Secrets, projected tokens and the downward API. The node writes them before
-//! the process starts, and keeps them up to date while it runs. It never changes the content of an emptyDir, which
-//! outlives containers and is removed with the pod's folder.
+//! Volumes of a pod as folders: ConfigMaps, Secrets, projected tokens and the downward API. The
+//! node writes them before the process starts, and keeps them up to date while it runs. It never
+//! changes the content of an emptyDir, which outlives containers and is removed with the pod's
+//! folder.
 
 use std::collections::BTreeMap;
 use std::convert::Infallible;
@@ -80,7 +81,8 @@ impl Volumes {
                     Mounted::Failed(why)
                 }
             };
-            // A volume that was complete once stays mounted, even if its content is no longer the newest.
+            // A volume that was complete once stays mounted, even if its content is no longer the
+            // newest.
             mounted.send_if_modified(|mounted| {
                 let is_news = *mounted != Mounted::All && *mounted != now;
                 if is_news {
@@ -208,7 +210,8 @@ impl Volumes {
         let request = TokenRequest {
             spec: TokenRequestSpec {
                 audiences: source.audience.iter().cloned().collect(),
-                // Admission writes 3607 s into the pod, for which the API server would issue a token for one year.
+                // Admission writes 3607 s into the pod, for which the API server would issue a
+                // token for one year.
                 expiration_seconds: source.expiration_seconds.map(|seconds| seconds.min(3600)),
                 bound_object_ref: Some(
                     k8s_openapi::api::authentication::v1::BoundObjectReference {

@@ -1,5 +1,5 @@
-//! Turns the events of a watch of pods into changes. While the watch is broken it misses events, above all deletions;
-//! the list with which it starts again makes up for them.
+//! Turns the events of a watch of pods into changes. While the watch is broken it misses events,
+//! above all deletions; the list with which it starts again makes up for them.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

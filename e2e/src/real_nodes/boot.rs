@@ -1,13 +1,14 @@
-//! The inside of a node: the process that acts as its power supply, and the first process, which depends on it.
+//! The inside of a node: the process that acts as its power supply, and the first process, which
+//! depends on it.
 //!
 //! ```text
 //!   harness ─▶ power (in the node's network) ─▶ first process: number 1 of a PID namespace
 //!                        a pipe holds it alive ─┘   mounts ─▶ containerd ─▶ images ─▶ kubelet, kube-proxy
 //! ```
 //!
-//! When the power process ends, the pipe closes, and the node ends as well. When the first process ends, the kernel
-//! kills all others of its namespace at once, and their mounts disappear with them: nothing else comes as close to a
-//! power cut.
+//! When the power process ends, the pipe closes, and the node ends as well. When the first process
+//! ends, the kernel kills all others of its namespace at once, and their mounts disappear with
+//! them: nothing else comes as close to a power cut.
 
 use std::collections::BTreeMap;
 use std::convert::Infallible;
@@ -39,8 +40,8 @@ const PAUSE: Duration = Duration::from_millis(50);
 const ATTEMPTS: u32 = 1200;
 /// Pause before a service that has ended is started again.
 const RESTART: Duration = Duration::from_secs(1);
-/// Kernel settings that a kubelet changes on its machine. This machine is shared, so the node gets files of its own
-/// instead.
+/// Kernel settings that a kubelet changes on its machine. This machine is shared, so the node gets
+/// files of its own instead.
 const TUNABLES: [(&str, &str); 6] = [
     ("vm/overcommit_memory", "1"),
     ("vm/panic_on_oom", "0"),
@@ -80,7 +81,8 @@ pub(super) struct Service {
     pub arguments: Vec<String>,
 }
 
-/// Makes the namespaces of a node and keeps its first process alive, until either of the two processes ends.
+/// Makes the namespaces of a node and keeps its first process alive, until either of the two
+/// processes ends.
 pub(crate) fn power(file: &OsStr) -> Result<Infallible> {
     let plan = Plan::read(file)?;
     unshare(CloneFlags::CLONE_NEWPID | CloneFlags::CLONE_NEWNS).context("no new PID namespace")?;
@@ -125,7 +127,8 @@ pub(crate) fn first_process(file: &OsStr) -> Result<Infallible> {
     }
 }
 
-/// Gives the node a disk, a memory file system, a view of processes, and kernel settings of its own.
+/// Gives the node a disk, a memory file system, a view of processes, and kernel settings of its
+/// own.
 fn set_up_files(plan: &Plan) -> Result<()> {
     let (none, private) = (None::<&Path>, MsFlags::MS_REC | MsFlags::MS_PRIVATE);
     mount(none, "/", none, private, none)?;

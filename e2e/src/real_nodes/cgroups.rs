@@ -36,7 +36,8 @@ pub(super) fn create(name: &str) -> Result<()> {
     Ok(())
 }
 
-/// Removes it and everything below it, once the processes in it have ended; false when it did not exist.
+/// Removes it and everything below it, once the processes in it have ended; false when it did not
+/// exist.
 pub(crate) fn remove(name: &str) -> bool {
     let found = hierarchies().unwrap_or_default();
     let found = found.into_iter().map(|hierarchy| hierarchy.join(name));

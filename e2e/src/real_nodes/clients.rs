@@ -1,4 +1,5 @@
-//! Applications on nodes: a pod on each node, which does nothing itself; the tests send requests from its network.
+//! Applications on nodes: a pod on each node, which does nothing itself; the tests send requests
+//! from its network.
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
@@ -28,7 +29,8 @@ const DEADLINE: Duration = Duration::from_secs(120);
 pub struct Clients(pub(crate) BTreeMap<String, Arc<Namespace>>);
 
 impl Clients {
-    /// Waits until a client pod runs on each of so many nodes. A node that was off has new pods afterwards.
+    /// Waits until a client pod runs on each of so many nodes. A node that was off has new pods
+    /// afterwards.
     ///
     /// # Errors
     /// When one does not start.

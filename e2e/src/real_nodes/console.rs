@@ -41,7 +41,8 @@ pub async fn take_orders(fixture: &mut Fixture) -> Result<()> {
     let tools = fixture.test_cluster.plane.tools_folder()?.display();
     let kubeconfig = fixture.test_cluster.plane.kubeconfig().display();
     println!(
-        "a shell there:\n  nsenter --net=/proc/{}/ns/net env KUBECONFIG={kubeconfig} PATH={tools}:$PATH bash\nCtrl-C ends all of it; --help lists the commands.",
+        "a shell there:\n  nsenter --net=/proc/{}/ns/net env KUBECONFIG={kubeconfig} \
+         PATH={tools}:$PATH bash\nCtrl-C ends all of it; --help lists the commands.",
         std::process::id()
     );
     let (sender, mut lines) = mpsc::unbounded_channel();

@@ -1,5 +1,5 @@
-//! The cluster DNS of real nodes: the IPv4 addresses of Services and nothing else (RFC 1035, section 4.1). It runs in the
-//! harness, so it outlives any node.
+//! The cluster DNS of real nodes: the IPv4 addresses of Services and nothing else (RFC 1035,
+//! section 4.1). It runs in the harness, so it outlives any node.
 
 use std::net::Ipv4Addr;
 

@@ -1,4 +1,5 @@
-//! A plain Service in front of the client pods, and what new connections to it notice when a node loses power.
+//! A plain Service in front of the client pods, and what new connections to it notice when a node
+//! loses power.
 
 use std::net::{Ipv4Addr, SocketAddr};
 use std::time::{Duration, Instant};
@@ -13,7 +14,8 @@ use crate::wait;
 
 const PORT: u16 = 8080;
 const PAUSE: Duration = Duration::from_millis(25);
-/// A connection fails if it takes longer. The kernel would try again after a second, and might reach another pod.
+/// A connection fails if it takes longer. The kernel would try again after a second, and might
+/// reach another pod.
 const PATIENCE: Duration = Duration::from_millis(900);
 /// With a third of the endpoints dead, so many connections in a row do not succeed by chance.
 const SUCCESSES: usize = 100;
@@ -66,8 +68,8 @@ impl Fixture {
         self.whole().await.map(drop)
     }
 
-    /// Cuts the power of a node under new connections, until these no longer fail. Then brings the node back, and waits until
-    /// all its pods are Ready.
+    /// Cuts the power of a node under new connections, until these no longer fail. Then brings the
+    /// node back, and waits until all its pods are Ready.
     ///
     /// # Errors
     /// When connections fail for ever, or a pod stays unready.

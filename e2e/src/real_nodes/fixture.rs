@@ -1,4 +1,5 @@
-//! The test cluster of a scenario on real nodes: SlotMesh, installed as its README says, and a cluster.
+//! The test cluster of a scenario on real nodes: SlotMesh, installed as its README says, and a
+//! cluster.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -33,8 +34,8 @@ pub struct Fixture {
     pub nodes: RealNodes,
 }
 
-/// Runs something on so many real nodes; when it fails, the logs are kept. From then on this process is in a network
-/// namespace of its own, without the machine's network.
+/// Runs something on so many real nodes; when it fails, the logs are kept. From then on this
+/// process is in a network namespace of its own, without the machine's network.
 ///
 /// # Errors
 /// When this machine cannot run real nodes, something does not start, or the run itself fails.
@@ -83,8 +84,8 @@ impl Fixture {
         self.whole().await.map(drop)
     }
 
-    /// Waits until every node has an agent that is a member, the cluster is Ready, and all operators run; returns the
-    /// agents.
+    /// Waits until every node has an agent that is a member, the cluster is Ready, and all
+    /// operators run; returns the agents.
     ///
     /// # Errors
     /// When that does not happen in time.
@@ -104,8 +105,8 @@ impl Fixture {
             Ok((leaders == 1.0 && all_ready && operators.len() == OPERATORS).then_some(()))
         })
         .await?;
-        // The status may still come from the previous leader, and an agent that has not joined does not count as a
-        // survivor.
+        // The status may still come from the previous leader, and an agent that has not joined does
+        // not count as a survivor.
         let agents = self.test_cluster.agents(CLUSTER).await?;
         wait::until("all agents to be members", DEADLINE, async || {
             for agent in &agents {
@@ -167,8 +168,8 @@ impl Fixture {
         others.context("there is one node only")
     }
 
-    /// Cuts the power of the node with the leading operator; returns its name, and when the survivors knew the new
-    /// owners.
+    /// Cuts the power of the node with the leading operator; returns its name, and when the
+    /// survivors knew the new owners.
     ///
     /// # Errors
     /// When they never do.
@@ -182,7 +183,8 @@ impl Fixture {
         Ok((node, spread))
     }
 
-    /// Cuts the power of all nodes at once; returns the seconds from power-on until all agents serve the cluster again.
+    /// Cuts the power of all nodes at once; returns the seconds from power-on until all agents
+    /// serve the cluster again.
     ///
     /// # Errors
     /// When they do not.
@@ -199,8 +201,8 @@ impl Fixture {
         Ok(begun.elapsed().as_secs_f64())
     }
 
-    /// Kills an agent while applications look up keys through the Service, and waits until its kubelet has started it
-    /// again and all agents answer; returns the result of the look-ups.
+    /// Kills an agent while applications look up keys through the Service, and waits until its
+    /// kubelet has started it again and all agents answer; returns the result of the look-ups.
     ///
     /// # Errors
     /// When that does not happen in time.
@@ -258,8 +260,8 @@ impl Fixture {
         self.test_cluster.plane.kubectl(&scale).await.map(drop)
     }
 
-    /// Replaces every agent, as a change of the pod template does; returns the seconds until all new agents are
-    /// members.
+    /// Replaces every agent, as a change of the pod template does; returns the seconds until all
+    /// new agents are members.
     ///
     /// # Errors
     /// When one is not replaced.

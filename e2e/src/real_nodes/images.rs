@@ -14,12 +14,14 @@ use crate::image::IMAGES;
 use crate::test_cluster::binary;
 use crate::valkey;
 
-/// This image keeps the namespaces of each pod open. Its program only sleeps, so the client pods use it too.
+/// This image keeps the namespaces of each pod open. Its program only sleeps, so the client pods
+/// use it too.
 pub(crate) const PAUSE: &str = "localhost/slotmesh-pause:1";
 /// The user of the released images.
 const USER: &str = "65532:65532";
 
-/// Creates the images that the chart names by default, from the binaries of this build, and [`PAUSE`].
+/// Creates the images that the chart names by default, from the binaries of this build, and
+/// [`PAUSE`].
 pub(super) fn create(folder: &Path) -> Result<Vec<PathBuf>> {
     let version = env!("CARGO_PKG_VERSION");
     let sleep = needs::which("sleep").context("no program `sleep`")?;

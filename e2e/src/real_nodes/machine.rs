@@ -32,7 +32,8 @@ enum State {
     /// All of its processes have ended.
     Off,
     On(Process, Namespace),
-    /// Some of its processes may still be ending. Without its namespace the kernel would remove its link at any time.
+    /// Some of its processes may still be ending. Without its namespace the kernel would remove its
+    /// link at any time.
     Dying {
         power: Process,
         _network: Namespace,
@@ -92,7 +93,8 @@ impl Machine {
         })
     }
 
-    /// Switches the node on, with its existing disk. Returns false and does nothing when the node is on.
+    /// Switches the node on, with its existing disk. Returns false and does nothing when the node
+    /// is on.
     pub async fn power_on(&mut self) -> Result<bool> {
         if matches!(self.state, State::On(..)) {
             return Ok(false);
@@ -117,7 +119,8 @@ impl Machine {
 
     /// Cuts its power: it sends no message to anybody, and its disk stays.
     pub fn power_off(&mut self) -> Result<()> {
-        // Done first, so that the node's kernel cannot report the end of the processes to their peers.
+        // Done first, so that the node's kernel cannot report the end of the processes to their
+        // peers.
         self.fabric.switch_off(&self.name)?;
         match std::mem::replace(&mut self.state, State::Off) {
             State::On(power, _network) => {

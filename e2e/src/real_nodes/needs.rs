@@ -1,4 +1,5 @@
-//! What a machine must have to run real nodes, and a lock that lets only one run at a time use them.
+//! What a machine must have to run real nodes, and a lock that lets only one run at a time use
+//! them.
 
 use std::fs::{File, TryLockError};
 use std::path::{Path, PathBuf};
@@ -24,7 +25,8 @@ const PLUGIN_FOLDERS: [&str; 3] = ["/usr/lib/cni", "/opt/cni/bin", "/usr/libexec
 const PLUGINS: [&str; 3] = ["bridge", "host-local", "loopback"];
 /// Folders that each node has for itself: a node does not see what the machine has in them.
 const OF_NODES: [&str; 2] = ["/var", "/run"];
-/// The lock is for the whole machine, so its path depends neither on the user nor on the cache folder.
+/// The lock is for the whole machine, so its path depends neither on the user nor on the cache
+/// folder.
 const LOCK: &str = "/run/slotmesh-real-nodes.lock";
 const LOCK_PAUSE: Duration = Duration::from_millis(200);
 
@@ -79,7 +81,8 @@ pub(super) fn which(program: &str) -> Option<PathBuf> {
     found.find(|path| path.is_file())
 }
 
-/// Waits until no other run on this machine has real nodes, and reserves them until the returned file is dropped.
+/// Waits until no other run on this machine has real nodes, and reserves them until the returned
+/// file is dropped.
 ///
 /// # Errors
 /// When the lock cannot be made.

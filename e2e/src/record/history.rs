@@ -1,5 +1,5 @@
-//! Every map that is recorded from some moment on. Two records show only the sum of all changes between them; to see
-//! each single change, a test needs every record in between.
+//! Every map that is recorded from some moment on. Two records show only the sum of all changes
+//! between them; to see each single change, a test needs every record in between.
 
 use std::collections::BTreeMap;
 use std::pin::pin;
@@ -71,8 +71,8 @@ impl History {
         records.with_context(|| format!("no record of epoch {epoch} came"))
     }
 
-    /// Checks the state after each write so far: no slot has two owners, no token falls, and each new owner has a higher
-    /// one. Returns the number of states, and goes on from the last.
+    /// Checks the state after each write so far: no slot has two owners, no token falls, and each
+    /// new owner has a higher one. Returns the number of states, and goes on from the last.
     ///
     /// # Errors
     /// Names the first slot that breaks a rule.

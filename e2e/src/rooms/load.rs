@@ -1,4 +1,5 @@
-//! Requests to the rooms, as clients send them: each to any pod to which the Service leads, whoever owns the room.
+//! Requests to the rooms, as clients send them: each to any pod to which the Service leads, whoever
+//! owns the room.
 
 use std::fmt;
 use std::sync::Arc;
@@ -149,7 +150,8 @@ async fn ask(
     served
 }
 
-/// Asks one pod after the other until one answers. A Service leads a new connection to another pod as well.
+/// Asks one pod after the other until one answers. A Service leads a new connection to another pod
+/// as well.
 async fn one(asker: Asker, number: u64, pods: watch::Receiver<Arc<Vec<Pod>>>) -> Served {
     let begun = Instant::now();
     let mut served = Served::default();

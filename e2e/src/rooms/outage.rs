@@ -1,5 +1,5 @@
-//! For how long nobody answered for the keys of a dead pod: with SlotMesh, and with what people do today, which is to
-//! divide the keys among the ready endpoints of a Service.
+//! For how long nobody answered for the keys of a dead pod: with SlotMesh, and with what people do
+//! today, which is to divide the keys among the ready endpoints of a Service.
 
 use std::time::{Duration, Instant};
 
@@ -46,7 +46,8 @@ pub async fn by_slotmesh(outage: &Outage, living: &[Pod], died: Instant) -> Resu
     .await
 }
 
-/// Asks the pod to which the key belongs when keys are divided among the ready endpoints, until it answers.
+/// Asks the pod to which the key belongs when keys are divided among the ready endpoints, until it
+/// answers.
 ///
 /// # Errors
 /// When the deadline passes.

@@ -124,7 +124,8 @@ impl Streams {
             .collect())
     }
 
-    /// Waits for a line about what the client did after this call, by which nothing is split and nothing is missing.
+    /// Waits for a line about what the client did after this call, by which nothing is split and
+    /// nothing is missing.
     pub async fn in_sync(&mut self) -> Result<Status> {
         let earlier = self.history()?.len() + 1;
         wait::until("all streams to be in sync", DEADLINE, async || {

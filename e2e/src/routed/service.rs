@@ -15,7 +15,8 @@ use crate::wait;
 
 const SYNC_PERIOD: Duration = Duration::from_millis(500);
 
-/// Leads each connection to the next Ready router. Like kube-proxy it lags a little, and never tries a second pod.
+/// Leads each connection to the next Ready router. Like kube-proxy it lags a little, and never
+/// tries a second pod.
 #[derive(Debug)]
 pub struct Service {
     pub address: SocketAddr,

@@ -66,8 +66,8 @@ enum Owner {
     Lives,
     Crashed,
     BeforeReboot,
-    /// It belongs to another container or machine that shares our cache, or its folder is still being made: this run
-    /// must not touch it.
+    /// It belongs to another container or machine that shares our cache, or its folder is still
+    /// being made: this run must not touch it.
     Unknown,
 }
 
@@ -81,7 +81,8 @@ fn owner_of(run: &Path) -> Owner {
     let here = if lives { Owner::Lives } else { Owner::Crashed };
     let there = fs::read_to_string(run.join("machine")).unwrap_or_default();
     if there.trim().is_empty() {
-        // The owner is between two lines of `create`, or died there. That lasts only a moment, even on another machine.
+        // The owner is between two lines of `create`, or died there. That lasts only a moment, even
+        // on another machine.
         return if lives || is_old(run) {
             here
         } else {
@@ -90,7 +91,8 @@ fn owner_of(run: &Path) -> Owner {
     }
     match (Machine::parse(&there), Machine::here()) {
         (there, own) if there == own => here,
-        // Several machines may share a home folder: a changed boot ID proves something only for a run of this machine.
+        // Several machines may share a home folder: a changed boot ID proves something only for a
+        // run of this machine.
         (there, own) if there.id == own.id && there.boot != own.boot => Owner::BeforeReboot,
         _ => Owner::Unknown,
     }
@@ -179,8 +181,8 @@ fn is_running(pid: &str, started: &str) -> bool {
     now.is_some_and(|now| now.to_string() == started)
 }
 
-/// When a process started, in clock ticks since boot (field 22 of /proc/PID/stat). None when it is gone, or dead and
-/// its parent has not waited for it yet.
+/// When a process started, in clock ticks since boot (field 22 of /proc/PID/stat). None when it is
+/// gone, or dead and its parent has not waited for it yet.
 pub(super) fn start_time(pid: u32) -> Option<u64> {
     let stat = fs::read_to_string(format!("/proc/{pid}/stat")).ok()?;
     // The process name before them may contain anything, parentheses too.

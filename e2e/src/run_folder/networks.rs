@@ -1,6 +1,7 @@
-//! Loopback networks: each group of nodes gets one, 127.N.0.0/16. A run claims a network by binding a socket to an
-//! address in it that no pod gets. So two runs on one machine never give the same address to two pods, even if they
-//! have different users and cache folders. The kernel closes the socket when its owner ends, however it ends.
+//! Loopback networks: each group of nodes gets one, 127.N.0.0/16. A run claims a network by binding
+//! a socket to an address in it that no pod gets. So two runs on one machine never give the same
+//! address to two pods, even if they have different users and cache folders. The kernel closes the
+//! socket when its owner ends, however it ends.
 
 use std::io::ErrorKind;
 use std::net::{Ipv4Addr, UdpSocket};

@@ -60,7 +60,8 @@ impl fmt::Display for Resource {
     }
 }
 
-/// Start of the names of a run's resources: it contains the owner's process number, which no other running run has.
+/// Start of the names of a run's resources: it contains the owner's process number, which no other
+/// running run has.
 pub(super) fn tag_of(run: &Path) -> String {
     let name = run.file_name().unwrap_or_default().to_string_lossy();
     let pid = name.split('-').next().unwrap_or_default();

@@ -1,11 +1,4 @@
 //! Cleaning after crashed runs: only what certainly belongs to them is ended or removed.
-#![allow(
-    clippy::unwrap_used,
-    clippy::expect_used,
-    clippy::indexing_slicing,
-    clippy::panic
-)]
-
 use std::process::{Child, Command};
 
 use super::leftovers::{Machine, clean_leftovers_in, start_time};
@@ -163,7 +156,8 @@ fn a_network_is_claimed_once_and_given_back() {
     let first = Network::claim().unwrap();
     let second = Network::claim().unwrap();
     assert_ne!(first.number(), second.number());
-    // The kernel holds the claim, so another folder, user or process cannot take the network either.
+    // The kernel holds the claim, so another folder, user or process cannot take the network
+    // either.
     let address = (std::net::Ipv4Addr::new(127, first.number(), 255, 254), 7400);
     assert!(std::net::UdpSocket::bind(address).is_err());
     drop(first);

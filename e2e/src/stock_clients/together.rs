@@ -62,8 +62,8 @@ impl Writers {
         Ok(Self(writers))
     }
 
-    /// Waits until each can write again after the loss of a server, and returns the outages in the order of the clients.
-    /// See [`Writer::until_written_again`] for `since`.
+    /// Waits until each can write again after the loss of a server, and returns the outages in the
+    /// order of the clients. See [`Writer::until_written_again`] for `since`.
     ///
     /// # Errors
     /// Names those that cannot when the deadline passes, with what they say.

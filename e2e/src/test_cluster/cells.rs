@@ -49,8 +49,8 @@ impl TestCluster {
             .map(drop)
     }
 
-    /// Waits until exactly so many cells have a record and every agent is in one of them; returns the agents of each
-    /// cell.
+    /// Waits until exactly so many cells have a record and every agent is in one of them; returns
+    /// the agents of each cell.
     ///
     /// # Errors
     /// When the deadline passes, with what is missing.

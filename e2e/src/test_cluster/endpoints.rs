@@ -146,7 +146,8 @@ impl Agent {
         Ok(serde_json::from_value(answer)?)
     }
 
-    /// The owner (its pod's UID) of each of these slots, according to this agent or to the agent that it names.
+    /// The owner (its pod's UID) of each of these slots, according to this agent or to the agent
+    /// that it names.
     ///
     /// # Errors
     /// When a slot needs more than one hop, or gets no answer.
@@ -163,8 +164,8 @@ impl Agent {
 }
 
 impl Operator {
-    /// Whether this operator could take over if the leader died now. (The status of its pod may be from before a power
-    /// cut.)
+    /// Whether this operator could take over if the leader died now. (The status of its pod may be
+    /// from before a power cut.)
     ///
     /// # Errors
     /// When it does not answer.

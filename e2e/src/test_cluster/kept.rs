@@ -14,8 +14,9 @@ const DEADLINE: Duration = Duration::from_secs(120);
 const UID_BYTES: usize = 16;
 
 impl TestCluster {
-    /// Waits until an agent has stored the map that it has in force. The agent writes it in the background: a test that
-    /// kills the agent earlier finds an older map on disk, or none. Returns the file.
+    /// Waits until an agent has stored the map that it has in force. The agent writes it in the
+    /// background: a test that kills the agent earlier finds an older map on disk, or none. Returns
+    /// the file.
     ///
     /// # Errors
     /// When the deadline passes, with what the agent has stored.

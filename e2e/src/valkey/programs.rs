@@ -1,5 +1,5 @@
-//! Where the servers come from: Redis from PATH or Debian's package, and the newest Valkey from Debian's next release. Both are
-//! fetched once into the cache.
+//! Where the servers come from: Redis from PATH or Debian's package, and the newest Valkey from
+//! Debian's next release. Both are fetched once into the cache.
 
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
@@ -68,7 +68,8 @@ pub async fn redis() -> Result<Server> {
     unpacked(&cache).await.context(HOW)
 }
 
-/// The folder of the newest Valkey, with the scripts `valkey-server` and `valkey-cli`. It is fetched if it is not there.
+/// The folder of the newest Valkey, with the scripts `valkey-server` and `valkey-cli`. It is
+/// fetched if it is not there.
 ///
 /// # Errors
 /// Where there is no Debian that it could come from.
@@ -150,7 +151,9 @@ async fn fetch_from_next_release(cache: &Path) -> Result<()> {
         ("valkey-cli", "valkey-cli"),
     ] {
         let script = format!(
-            "#!/bin/sh\nhere=$(dirname \"$(dirname \"$(readlink -f \"$0\")\")\")\nlibraries=\"$here/{libraries}\"\nexec \"$libraries/{loader}\" --argv0 {name} --library-path \"$libraries\" \"$here/files/usr/bin/{binary}\" \"$@\"\n"
+            "#!/bin/sh\nhere=$(dirname \"$(dirname \"$(readlink -f \
+             \"$0\")\")\")\nlibraries=\"$here/{libraries}\"\nexec \"$libraries/{loader}\" --argv0 \
+             {name} --library-path \"$libraries\" \"$here/files/usr/bin/{binary}\" \"$@\"\n"
         );
         write_script(&part.join("bin").join(name), &script)?;
     }

@@ -166,7 +166,8 @@ pub async fn once() -> Result<()> {
     Ok(())
 }
 
-/// SIGTERM ends the build, and a half-built program is never taken for a complete one, then or later.
+/// SIGTERM ends the build, and a half-built program is never taken for a complete one, then or
+/// later.
 pub async fn interrupted() -> Result<()> {
     let machine = Machine::with(Some(HANGS))?;
     let mut assets = machine.assets().spawn()?;
@@ -232,7 +233,8 @@ pub async fn chosen() -> Result<()> {
     Ok(())
 }
 
-/// An error contains the message of the failed build, or says that Go is missing, and what to do next.
+/// An error contains the message of the failed build, or says that Go is missing, and what to do
+/// next.
 pub async fn complaints() -> Result<()> {
     for (go, part) in [(None, "install Go"), (Some(FAILS), "no space left, say")] {
         let machine = Machine::with(go)?;

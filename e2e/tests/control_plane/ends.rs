@@ -51,7 +51,8 @@ pub fn leaves_nothing(run: Arc<RunFolder>) -> Result<()> {
     Ok(())
 }
 
-/// A control plane for nodes in network namespaces listens on their bridge, which disappears with the run.
+/// A control plane for nodes in network namespaces listens on their bridge, which disappears with
+/// the run.
 pub async fn bridge_address(assets: &Assets) -> Result<()> {
     let run = RunFolder::create()?;
     let link = format!("{}-br", run.tag());
@@ -119,7 +120,8 @@ pub async fn up_ends_with(assets: &Assets, signal: &str) -> Result<()> {
     Ok(())
 }
 
-/// `up` is killed: its children end by themselves, and the next run finds, names and removes its files.
+/// `up` is killed: its children end by themselves, and the next run finds, names and removes its
+/// files.
 pub async fn up_killed(assets: &Assets) -> Result<()> {
     let home = Home::with(assets)?;
     let mut up = home.up().await?;

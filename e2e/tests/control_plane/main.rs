@@ -1,5 +1,5 @@
-//! The control plane itself: what it does, which failures it survives, and that it leaves nothing behind. Arguments
-//! select scenarios; without arguments all run.
+//! The control plane itself: what it does, which failures it survives, and that it leaves nothing
+//! behind. Arguments select scenarios; without arguments all run.
 
 #![allow(
     clippy::unwrap_used,

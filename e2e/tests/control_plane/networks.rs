@@ -1,5 +1,5 @@
-//! Networks of nodes: they change nothing on the machine, a silenced node gets and sends no packets, and a killed
-//! harness leaves nothing behind.
+//! Networks of nodes: they change nothing on the machine, a silenced node gets and sends no
+//! packets, and a killed harness leaves nothing behind.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -132,8 +132,8 @@ fn silence_and_cuts(fabric: &Fabric, one: &Namespace, two: &Namespace) -> Result
     crosses("with power again", true, true)
 }
 
-/// Returns whether a packet arrives. One that does not must be lost silently: a connection attempt then gets no answer
-/// at all, not even that there is no route.
+/// Returns whether a packet arrives. One that does not must be lost silently: a connection attempt
+/// then gets no answer at all, not even that there is no route.
 fn packet(from: &Namespace, source: &str, to: &Namespace, target: &str) -> Result<bool> {
     let bind = |address: &str| Ok(std::net::UdpSocket::bind((address, 0))?);
     let (sender, receiver) = (from.within(|| bind(source))?, to.within(|| bind(target))?);

@@ -31,7 +31,8 @@ async fn holds(plane: &ControlPlane, name: &str) -> Result<()> {
     Ok(())
 }
 
-/// kill -9 of the API server, which then returns with the same data and port; the controllers keep running.
+/// kill -9 of the API server, which then returns with the same data and port; the controllers keep
+/// running.
 pub async fn api_server_killed(plane: &mut ControlPlane) -> Result<()> {
     put(plane, "before-kill").await?;
     let pid = plane.pid(Component::ApiServer)?;

@@ -1,5 +1,5 @@
-//! Pods of process nodes: a test can kill, hold and freeze their processes, whatever the API server does at that
-//! moment.
+//! Pods of process nodes: a test can kill, hold and freeze their processes, whatever the API server
+//! does at that moment.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -97,8 +97,8 @@ impl<'a> Fixture<'a> {
         .await
     }
 
-    /// Waits until the pod's process is in that state, named as the kernel names it; None means that there is no
-    /// process.
+    /// Waits until the pod's process is in that state, named as the kernel names it; None means
+    /// that there is no process.
     async fn state(&self, state: Option<char>) -> Result<()> {
         wait::until(&format!("state {state:?}"), DEADLINE, async || {
             let pid = self.run.running_child(POD);
@@ -121,8 +121,8 @@ impl<'a> Fixture<'a> {
     }
 }
 
-/// While the API server hangs, the node still carries out the test's orders, and restarts a process that ended, as a
-/// kubelet does.
+/// While the API server hangs, the node still carries out the test's orders, and restarts a process
+/// that ended, as a kubelet does.
 pub async fn without_api(plane: &ControlPlane, run: &Arc<RunFolder>) -> Result<()> {
     let fixture = Fixture::create(plane, run).await?;
     fixture.create_pod(json!([])).await?;
@@ -151,7 +151,8 @@ async fn orders(fixture: &Fixture<'_>) -> Result<()> {
     fixture.state(Some('S')).await
 }
 
-/// An order that comes while a process starts is not lost: a held pod stays down, and a frozen process does not run.
+/// An order that comes while a process starts is not lost: a held pod stays down, and a frozen
+/// process does not run.
 pub async fn orders_at_starts(plane: &ControlPlane, run: &Arc<RunFolder>) -> Result<()> {
     let fixture = Fixture::create(plane, run).await?;
     let nodes = &fixture.nodes;
@@ -172,7 +173,8 @@ pub async fn orders_at_starts(plane: &ControlPlane, run: &Arc<RunFolder>) -> Res
     fixture.end().await
 }
 
-/// A pod that is held before its first process starts none; until then its status says what it waits for.
+/// A pod that is held before its first process starts none; until then its status says what it
+/// waits for.
 pub async fn held_from_the_start(plane: &ControlPlane, run: &Arc<RunFolder>) -> Result<()> {
     let fixture = Fixture::create(plane, run).await?;
     let volume = json!({"name": "settings", "configMap": {"name": "not-yet"}});
@@ -238,7 +240,8 @@ pub async fn statuses(plane: &ControlPlane, run: &Arc<RunFolder>) -> Result<()> 
     fixture.end().await
 }
 
-/// What a container forks is frozen with it, and ends with it: when it is killed, and when its pod is deleted.
+/// What a container forks is frozen with it, and ends with it: when it is killed, and when its pod
+/// is deleted.
 pub async fn forked_workers(plane: &ControlPlane, run: &Arc<RunFolder>) -> Result<()> {
     let fixture = Fixture::create(plane, run).await?;
     let command = ["sh", "-c", "sleep 600 & echo worker $!; wait"];
@@ -253,7 +256,8 @@ pub async fn forked_workers(plane: &ControlPlane, run: &Arc<RunFolder>) -> Resul
                 let pid = workers.nth(index).context("it has not started")?;
                 let stat = std::fs::read_to_string(format!("/proc/{pid}/stat")).unwrap_or_default();
                 let found = stat.rsplit_once(") ").and_then(|(_, s)| s.chars().next());
-                // Whether an orphan that has ended stays a zombie depends on the machine's first process.
+                // Whether an orphan that has ended stays a zombie depends on the machine's first
+                // process.
                 Ok((found.unwrap_or('Z') == state).then_some(()))
             },
         )

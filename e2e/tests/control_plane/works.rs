@@ -78,7 +78,8 @@ fn is_forbidden<T>(result: &kube::Result<T>) -> bool {
     matches!(result, Err(kube::Error::Api(status)) if status.code == 403)
 }
 
-/// The API server accepts a token of the mint exactly when it would accept the same token made by itself.
+/// The API server accepts a token of the mint exactly when it would accept the same token made by
+/// itself.
 pub async fn tokens(plane: &ControlPlane) -> Result<()> {
     let real = plane
         .kubectl(&["create", "token", "default", "--audience", "mesh"])

@@ -1,4 +1,5 @@
-//! Pods and nodes leave a cell, or many nodes lose power. The pods that are left must own all slots in even shares.
+//! Pods and nodes leave a cell, or many nodes lose power. The pods that are left must own all slots
+//! in even shares.
 
 use std::time::Instant;
 

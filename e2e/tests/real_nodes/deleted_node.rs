@@ -1,4 +1,5 @@
-//! Mode Exclusive: the only voter is cut off and its Node is deleted. It runs on and grants leases, so nobody else may.
+//! Mode Exclusive: the only voter is cut off and its Node is deleted. It runs on and grants leases,
+//! so nobody else may.
 
 use std::net::SocketAddr;
 

@@ -1,5 +1,5 @@
-//! Scenarios on real nodes with kubelet, containerd and kube-proxy. They run one after the other on one installation.
-//! On a machine that cannot run such nodes they print what is missing.
+//! Scenarios on real nodes with kubelet, containerd and kube-proxy. They run one after the other on
+//! one installation. On a machine that cannot run such nodes they print what is missing.
 
 #![allow(
     clippy::unwrap_used,
@@ -76,7 +76,8 @@ const DEADLINE: Duration = Duration::from_secs(180);
 #[derive(Parser)]
 #[command(name = "real_nodes")]
 struct Arguments {
-    /// Runs the scenarios whose names contain one of these words; without words the short form is run.
+    /// Runs the scenarios whose names contain one of these words; without words the short form is
+    /// run.
     scenarios: Vec<String>,
     /// The long form: every scenario.
     #[arg(long)]

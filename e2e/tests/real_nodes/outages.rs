@@ -12,8 +12,8 @@ use crate::DEADLINE;
 
 /// Longer than the operator needs to give the node's slots to other agents.
 const CUT: Duration = Duration::from_secs(20);
-/// A kubelet refreshes mounted ConfigMaps only once a minute: an agent that had to wait for that would take longer than
-/// this.
+/// A kubelet refreshes mounted ConfigMaps only once a minute: an agent that had to wait for that
+/// would take longer than this.
 const SLOW: Duration = Duration::from_secs(45);
 
 pub async fn all_off(fixture: &mut Fixture) -> Result<()> {

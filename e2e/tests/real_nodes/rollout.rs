@@ -1,4 +1,5 @@
-//! All agents are replaced, one node after the other, while applications look up keys through the Service.
+//! All agents are replaced, one node after the other, while applications look up keys through the
+//! Service.
 
 use anyhow::Result;
 use slotmesh_e2e::real_nodes::Fixture;

@@ -67,7 +67,8 @@ pub async fn run(fixture: &mut Fixture) -> Result<()> {
     let seconds = died.elapsed().as_secs_f64();
     let served = requests.stop().await?;
     println!(
-        "  power cut of a router's node: the Service answers all after {seconds:.1} s; the other router: {served}"
+        "  power cut of a router's node: the Service answers all after {seconds:.1} s; the other \
+         router: {served}"
     );
     served.ensure_all()?;
     wait::until("the event of the marked router", DEADLINE, async || {
@@ -98,7 +99,8 @@ async fn install(fixture: &Fixture) -> Result<SocketAddr> {
                     "topologyKey": "kubernetes.io/hostname", "maxSkew": 1,
                     "whenUnsatisfiable": "DoNotSchedule", "labelSelector": selector,
                 }],
-                // Any web server will do, and the nodes have this one: the probe port of an idle router.
+                // Any web server will do, and the nodes have this one: the probe port of an idle
+                // router.
                 "containers": [{
                     "name": "server", "image": concat!("slotmesh/slotmesh-agent:", env!("CARGO_PKG_VERSION")),
                     "command": ["/slotmesh-router", "--url=http://127.0.0.1:1", "--key=path", "--pod-ip=0.0.0.0"],

@@ -1,4 +1,5 @@
-//! The pods of a dead node leave their Services at once. Nothing that happens to an agent alone marks a pod.
+//! The pods of a dead node leave their Services at once. Nothing that happens to an agent alone
+//! marks a pod.
 
 use std::process::Command;
 use std::time::Duration;
@@ -125,7 +126,8 @@ async fn a_dead_agent_marks_nothing(fixture: &Fixture, node: &str) -> Result<()>
     fixture.whole().await?;
     nothing_is_marked(fixture, "killed").await?;
 
-    // The second rule is what a NetworkPolicy around the operator does: it reaches only its own node.
+    // The second rule is what a NetworkPolicy around the operator does: it reaches only its own
+    // node.
     let leader = fixture.node_of_leader().await?;
     let rules = [
         (

@@ -1,4 +1,5 @@
-//! The sample with Valkey servers on real kubelets, whose pods wait before their end until their slots are gone.
+//! The sample with Valkey servers on real kubelets, whose pods wait before their end until their
+//! slots are gone.
 
 use std::time::Instant;
 

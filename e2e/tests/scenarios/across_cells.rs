@@ -1,5 +1,6 @@
-//! The scheduler knows nothing of cells, so slots follow the pods from one cell to the other. Then the cells merge. The
-//! operators are killed between the writes of both. Every look-up is answered, released clients follow, and no token falls.
+//! The scheduler knows nothing of cells, so slots follow the pods from one cell to the other. Then
+//! the cells merge. The operators are killed between the writes of both. Every look-up is answered,
+//! released clients follow, and no token falls.
 
 use std::time::Instant;
 
@@ -185,7 +186,8 @@ impl Scenario<'_> {
         Ok(())
     }
 
-    /// Kills the operators at a step at which a policy holds them up, and starts them again after `release`.
+    /// Kills the operators at a step at which a policy holds them up, and starts them again after
+    /// `release`.
     async fn kill_operators_when(
         &self,
         is_there: fn(&Record) -> bool,

@@ -1,6 +1,7 @@
-//! All agents' pods are deleted at once. The DaemonSet creates new ones, and the cluster recovers without help: it is
-//! never Frozen, and every slot is served. (A leaving agent announces that it leaves, and its slots go to the members
-//! that are there at that moment: mostly to the new agent on the same node.)
+//! All agents' pods are deleted at once. The DaemonSet creates new ones, and the cluster recovers
+//! without help: it is never Frozen, and every slot is served. (A leaving agent announces that it
+//! leaves, and its slots go to the members that are there at that moment: mostly to the new agent
+//! on the same node.)
 
 use std::time::Instant;
 
@@ -47,7 +48,8 @@ pub async fn run(test_cluster: &mut TestCluster) -> Result<()> {
         .await?;
     }
     println!(
-        "  all {NODES} pods are deleted: a record of new agents after {recorded:.1} s, Ready and answering after {:.1} s",
+        "  all {NODES} pods are deleted: a record of new agents after {recorded:.1} s, Ready and \
+         answering after {:.1} s",
         begun.elapsed().as_secs_f64()
     );
     let after = Record::read(test_cluster, fixture.name).await?;

@@ -1,5 +1,5 @@
-//! Tries each validation rule of the CRDs against the real API server, with values that it must accept and values that
-//! it must refuse.
+//! Tries each validation rule of the CRDs against the real API server, with values that it must
+//! accept and values that it must refuse.
 
 mod bounds;
 mod clusters;
@@ -186,7 +186,8 @@ pub async fn run(test_cluster: &TestCluster) -> Result<()> {
     Ok(())
 }
 
-/// The mode of a cluster and the length of its leases cannot be changed, whether a field changes, comes or goes.
+/// The mode of a cluster and the length of its leases cannot be changed, whether a field changes,
+/// comes or goes.
 async fn ownership_stays(test_cluster: &TestCluster) -> Result<()> {
     let nowhere = json!({"nodeSelector": {"nobody": "is-here"}});
     let with = |ownership: Value| {
@@ -229,7 +230,8 @@ async fn ownership_stays(test_cluster: &TestCluster) -> Result<()> {
     Ok(())
 }
 
-/// What `kubectl explain` and `kubectl get` show of the kinds: that ownership is best effort, and the columns.
+/// What `kubectl explain` and `kubectl get` show of the kinds: that ownership is best effort, and
+/// the columns.
 async fn shown(test_cluster: &TestCluster) -> Result<()> {
     for kind in ["gossipcluster", "gossipcell"] {
         let said = test_cluster.plane.kubectl(&["explain", kind]).await?;
@@ -282,7 +284,8 @@ async fn try_it(
     match (answer, refused) {
         (Ok(_), None) => println!("  accepted: {what}"),
         (Err(error), Some(expected)) => {
-            // Only kubectl's own message: the command line and the paths of logs contain half of the expected words.
+            // Only kubectl's own message: the command line and the paths of logs contain half of
+            // the expected words.
             let said = error.downcast_ref::<Complaint>().map(|it| &it.said);
             ensure!(
                 said.is_some_and(|said| said.contains(expected)),

@@ -1,6 +1,6 @@
-//! The API server is down for half a minute, and an agent is killed in that time. The other agents find it failed as
-//! fast as ever, and look-ups go on. Once the API is back, the slots get new owners. Then etcd is restarted, and the
-//! agent comes back.
+//! The API server is down for half a minute, and an agent is killed in that time. The other agents
+//! find it failed as fast as ever, and look-ups go on. Once the API is back, the slots get new
+//! owners. Then etcd is restarted, and the agent comes back.
 
 use std::time::{Duration, Instant};
 
@@ -24,7 +24,8 @@ pub async fn run(test_cluster: &mut TestCluster) -> Result<()> {
     let survivors = fixture.others(victim);
     let look_ups = LookUps::start(survivors.iter().copied());
 
-    // They are paused too: their informers would back off, which would make the outage longer than it is.
+    // They are paused too: their informers would back off, which would make the outage longer than
+    // it is.
     let clients = [Component::ControllerManager, Component::Scheduler];
     for client in clients {
         test_cluster.plane.pause(client).await?;

@@ -1,6 +1,7 @@
-//! A namespace with a cluster is backed up, deleted and restored as Velero does it: every object without its owner
-//! reference, and the cluster with another UID. The remains of the old cluster disappear by themselves, and the new one
-//! becomes Ready with keys, a record and agents of its own.
+//! A namespace with a cluster is backed up, deleted and restored as Velero does it: every object
+//! without its owner reference, and the cluster with another UID. The remains of the old cluster
+//! disappear by themselves, and the new one becomes Ready with keys, a record and agents of its
+//! own.
 
 use std::time::Instant;
 
@@ -60,7 +61,8 @@ pub async fn run(test_cluster: &mut TestCluster) -> Result<()> {
         let excluded = &object["metadata"]["labels"]["velero.io/exclude-from-backup"];
         ensure!(!is_record || excluded == "true", "a record is backed up");
         records += u8::from(is_record);
-        // A backup tool that does not know that label, on an API server without the policy that guards records.
+        // A backup tool that does not know that label, on an API server without the policy that
+        // guards records.
         create(test_cluster, object, is_record.then_some(OPERATOR_USER)).await?;
     }
     ensure!(records == 1, "{records} records were backed up");

@@ -1,5 +1,5 @@
-//! The chart: lint, a matrix of values tried against the API's own schemas, refused values, the operator's rights, the
-//! files in `deploy/`, the policy for records, and `helm test`.
+//! The chart: lint, a matrix of values tried against the API's own schemas, refused values, the
+//! operator's rights, the files in `deploy/`, the policy for records, and `helm test`.
 
 mod deploy;
 mod matrix;
@@ -97,8 +97,9 @@ async fn first_cluster_of_the_notes(test_cluster: &TestCluster) -> Result<()> {
     Ok(())
 }
 
-/// Runs `helm test` on nodes of its own, first with rights in the whole cluster, then with Roles in one namespace only.
-/// It must pass, print what it did, and leave nothing behind. The operators must not lack a right in that time.
+/// Runs `helm test` on nodes of its own, first with rights in the whole cluster, then with Roles in
+/// one namespace only. It must pass, print what it did, and leave nothing behind. The operators
+/// must not lack a right in that time.
 async fn helm_tests(test_cluster: &mut TestCluster) -> Result<()> {
     let nodes = test_cluster.add_nodes("tried", NODES).await?;
     helm_test(test_cluster, OPERATOR_NAMESPACE, &["--logs"]).await?;

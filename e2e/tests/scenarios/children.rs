@@ -1,6 +1,7 @@
-//! Every child object of a cluster is deleted, and later edited: the operator restores it within seconds, and no agent
-//! is disturbed. What others add to a child stays. The operator never takes over an object of somebody else, refuses
-//! overrides of fields that the mesh depends on, and leaves a paused cluster alone.
+//! Every child object of a cluster is deleted, and later edited: the operator restores it within
+//! seconds, and no agent is disturbed. What others add to a child stays. The operator never takes
+//! over an object of somebody else, refuses overrides of fields that the mesh depends on, and
+//! leaves a paused cluster alone.
 
 use std::time::Instant;
 
@@ -141,8 +142,8 @@ impl Child {
     }
 }
 
-/// An annotation that somebody else adds stays, and causes no write. The test also edits a field next to it: when the
-/// operator has reverted that, it has looked at the annotation as well.
+/// An annotation that somebody else adds stays, and causes no write. The test also edits a field
+/// next to it: when the operator has reverted that, it has looked at the annotation as well.
 async fn what_others_add_stays(test_cluster: &TestCluster) -> Result<()> {
     let annotate = ["annotate", "service", "kept", "team=x", "-n", NAMESPACE];
     test_cluster.plane.kubectl(&annotate).await?;

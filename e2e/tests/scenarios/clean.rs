@@ -40,7 +40,8 @@ pub async fn clean(test_cluster: &TestCluster) -> Result<()> {
         "the pods of a failed scenario to go",
         DEADLINE,
         async || {
-            // Their nodes ended with the scenario, so nothing else would ever report these pods as gone.
+            // Their nodes ended with the scenario, so nothing else would ever report these pods as
+            // gone.
             let mut force = vec!["delete", "pods", "--all", "-n", NAMESPACE];
             force.extend(["--force", "--grace-period=0", "--wait=false"]);
             test_cluster.plane.kubectl(&force).await?;

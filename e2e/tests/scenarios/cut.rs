@@ -1,6 +1,6 @@
-//! Two of five nodes are cut off from the other three and from the operator. The three find the two failed, and the
-//! two's slots get new owners. The two hear three members fall silent, but find nobody failed, because they are the
-//! minority. When the cut heals, all five are members again.
+//! Two of five nodes are cut off from the other three and from the operator. The three find the two
+//! failed, and the two's slots get new owners. The two hear three members fall silent, but find
+//! nobody failed, because they are the minority. When the cut heals, all five are members again.
 
 use std::time::{Duration, Instant};
 

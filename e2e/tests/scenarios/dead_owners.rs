@@ -1,5 +1,6 @@
-//! An owner is dead, and no other agent may take over its slots because the keys are lost: the cluster is not Ready,
-//! and its status says why. A new leading operator still reports the failure that the previous one reported.
+//! An owner is dead, and no other agent may take over its slots because the keys are lost: the
+//! cluster is not Ready, and its status says why. A new leading operator still reports the failure
+//! that the previous one reported.
 
 use std::time::Instant;
 

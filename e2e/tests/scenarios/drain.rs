@@ -1,5 +1,6 @@
-//! Nodes are drained, once by `kubectl drain` and once by an annotation: only the slots on that node move away, and an
-//! event says when the node can go. Afterwards the node gets its share again.
+//! Nodes are drained, once by `kubectl drain` and once by an annotation: only the slots on that
+//! node move away, and an event says when the node can go. Afterwards the node gets its share
+//! again.
 
 use std::time::Instant;
 
@@ -44,7 +45,8 @@ pub async fn run(test_cluster: &mut TestCluster) -> Result<()> {
     fixture.delete(test_cluster).await
 }
 
-/// Waits until a node is drained: an event says so, and its agent is still a member but owns no slots.
+/// Waits until a node is drained: an event says so, and its agent is still a member but owns no
+/// slots.
 async fn goes(
     test_cluster: &TestCluster,
     fixture: &Fixture,
@@ -90,7 +92,8 @@ async fn comes_back(
         .map(drop)
 }
 
-/// Runs a command and waits for its effect; returns the slots that moved, and the seconds that it took.
+/// Runs a command and waits for its effect; returns the slots that moved, and the seconds that it
+/// took.
 async fn after(
     test_cluster: &TestCluster,
     fixture: &Fixture,

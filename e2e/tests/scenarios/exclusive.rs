@@ -1,5 +1,5 @@
-//! At most one pod acts for a slot. Jobs that only one pod at a time may run go on while pods, agents and nodes are frozen,
-//! killed, cut off, drained and replaced, and while nobody decides.
+//! At most one pod acts for a slot. Jobs that only one pod at a time may run go on while pods,
+//! agents and nodes are frozen, killed, cut off, drained and replaced, and while nobody decides.
 
 use std::time::Duration;
 

@@ -28,8 +28,8 @@ pub async fn condition(
     .await
 }
 
-/// Waits until the operator has stopped planning for that reason. The message must name the way out: the command that
-/// makes the operator write the record again.
+/// Waits until the operator has stopped planning for that reason. The message must name the way
+/// out: the command that makes the operator write the record again.
 pub async fn frozen(
     test_cluster: &TestCluster,
     cluster: &str,
@@ -59,7 +59,8 @@ pub async fn events(test_cluster: &TestCluster, cluster: &str) -> Result<Vec<(St
         .collect())
 }
 
-/// Waits for an event about a cluster with that reason and these words in its note; returns the note.
+/// Waits for an event about a cluster with that reason and these words in its note; returns the
+/// note.
 pub async fn event(
     test_cluster: &TestCluster,
     cluster: &str,
@@ -76,8 +77,8 @@ pub async fn event(
     .await
 }
 
-/// Waits for the event that this agent failed by its peers' verdict. The operator alone would remove it too, but later
-/// and for another reason.
+/// Waits for the event that this agent failed by its peers' verdict. The operator alone would
+/// remove it too, but later and for another reason.
 pub async fn found_by_peers(test_cluster: &TestCluster, cluster: &str, agent: &str) -> Result<()> {
     let note = event(test_cluster, cluster, "MembersFailed", agent).await?;
     ensure!(note.contains("by the verdict of their peers"), "{note}");

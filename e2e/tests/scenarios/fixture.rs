@@ -17,8 +17,9 @@ pub struct Fixture {
     pub agents: Vec<Agent>,
 }
 
-/// A spec with heartbeats five times slower than usual, which also stretches every wait of detection and operator. The
-/// same things happen, but a machine that is busy for a moment does not change the outcome.
+/// A spec with heartbeats five times slower than usual, which also stretches every wait of
+/// detection and operator. The same things happen, but a machine that is busy for a moment does not
+/// change the outcome.
 pub fn unhurried() -> Value {
     json!({"health": {"heartbeatIntervalMilliseconds": 1000}})
 }

@@ -1,6 +1,7 @@
-//! An agent is frozen (SIGSTOP) until its slots have new owners, then woken (SIGCONT). At first it still believes in
-//! its old map. It has to find out that this map is no longer in force, mark its answers as stale, and join again with
-//! a higher incarnation under the same pod UID. No other agent is ever reported as failed.
+//! An agent is frozen (SIGSTOP) until its slots have new owners, then woken (SIGCONT). At first it
+//! still believes in its old map. It has to find out that this map is no longer in force, mark its
+//! answers as stale, and join again with a higher incarnation under the same pod UID. No other
+//! agent is ever reported as failed.
 
 use std::time::{Duration, Instant};
 
@@ -13,8 +14,8 @@ use crate::fixture::unhurried;
 use crate::{DEADLINE, Fixture, expect};
 
 const VERDICTS: &str = "slotmesh_agent_verdicts_total";
-/// What an agent logs when a peer shows it the newer map, which no longer lists it. An agent that hears no peer asks
-/// the operator instead, much later.
+/// What an agent logs when a peer shows it the newer map, which no longer lists it. An agent that
+/// hears no peer asks the operator instead, much later.
 const TOLD_BY_PEERS: &str = "the map no longer lists this agent";
 
 /// What happened to a woken agent; times count from SIGCONT.
@@ -51,7 +52,8 @@ pub async fn run(test_cluster: &mut TestCluster) -> Result<()> {
 
     let woken = wake(&fixture, victim, incarnation).await?;
     println!(
-        "  SIGCONT: claims nothing by its old map after {:.2} s, a member again after {:.2} s (incarnation {} -> {}, same pod)",
+        "  SIGCONT: claims nothing by its old map after {:.2} s, a member again after {:.2} s \
+         (incarnation {} -> {}, same pod)",
         woken.claimed_until.as_secs_f64(),
         woken.member_after.as_secs_f64(),
         incarnation,
@@ -108,8 +110,8 @@ async fn wake(fixture: &Fixture, victim: &Agent, old: u64) -> Result<Woken> {
     })
 }
 
-/// Checks the agents' logs, which contain each agent's own reports and verdicts: they may name the frozen agent only. A
-/// survivor that got the new map before it reached a verdict has logged none.
+/// Checks the agents' logs, which contain each agent's own reports and verdicts: they may name the
+/// frozen agent only. A survivor that got the new map before it reached a verdict has logged none.
 async fn nobody_else_was_reported(
     test_cluster: &TestCluster,
     fixture: &Fixture,

@@ -1,5 +1,6 @@
-//! `make test-upgrade`: an earlier commit runs with its own programs, chart, examples and clients. Under work it is upgraded
-//! to this tree, loses an owner, and is installed again as `docs/upgrading.md` says.
+//! `make test-upgrade`: an earlier commit runs with its own programs, chart, examples and clients.
+//! Under work it is upgraded to this tree, loses an owner, and is installed again as
+//! `docs/upgrading.md` says.
 
 mod installation;
 
@@ -55,7 +56,8 @@ pub async fn agents(test_cluster: &mut TestCluster) -> Result<()> {
     installed.remove().await
 }
 
-/// A roll-out that stops halfway: agents of both commits find each other dead, and join the new operator.
+/// A roll-out that stops halfway: agents of both commits find each other dead, and join the new
+/// operator.
 pub async fn mixed(test_cluster: &mut TestCluster) -> Result<()> {
     let name = "mixed";
     let installed = Installation::create(test_cluster, name, 5).await?;
@@ -207,7 +209,8 @@ pub async fn servers(test_cluster: &mut TestCluster) -> Result<()> {
         tokio::try_join!(change, write)?;
         let kept = valkey::kept(&mut client, keys).await?;
         println!(
-            "  a server was replaced; {kept} of {keys} keys are left, the longest write took {longest:.2} s"
+            "  a server was replaced; {kept} of {keys} keys are left, the longest write took \
+             {longest:.2} s"
         );
         ensure!(kept == keys, "keys were lost");
     }

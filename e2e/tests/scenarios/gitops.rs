@@ -1,5 +1,6 @@
-//! The API server stores the chart's objects exactly as the chart writes them. A GitOps tool compares the two: a field
-//! that the API server drops or spells differently would be reported as a difference for ever.
+//! The API server stores the chart's objects exactly as the chart writes them. A GitOps tool
+//! compares the two: a field that the API server drops or spells differently would be reported as a
+//! difference for ever.
 
 use anyhow::{Context, Result, ensure};
 use serde_json::Value;

@@ -1,6 +1,7 @@
-//! A user with all rights edits a record by hand, past the policy that forbids it. The operator notices at once that it
-//! did not write this record, stops planning, and says what to do. Once the user has done so, everything goes on. When
-//! a user deletes a record, the operator writes it again.
+//! A user with all rights edits a record by hand, past the policy that forbids it. The operator
+//! notices at once that it did not write this record, stops planning, and says what to do. Once the
+//! user has done so, everything goes on. When a user deletes a record, the operator writes it
+//! again.
 
 use std::time::Instant;
 
@@ -68,7 +69,8 @@ async fn a_record_is_forged(
     Ok(())
 }
 
-/// The user deletes the record. The operator writes it again with the same content, one epoch higher, and publishes it.
+/// The user deletes the record. The operator writes it again with the same content, one epoch
+/// higher, and publishes it.
 async fn is_written_again(
     test_cluster: &TestCluster,
     fixture: &Fixture,

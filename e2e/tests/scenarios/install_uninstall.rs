@@ -1,6 +1,6 @@
-//! SlotMesh is uninstalled under a running cluster: the cluster's objects stay, and the mesh works on without an
-//! operator. After a new installation the operator takes over the existing objects. A cluster that is deleted then
-//! leaves nothing behind.
+//! SlotMesh is uninstalled under a running cluster: the cluster's objects stay, and the mesh works
+//! on without an operator. After a new installation the operator takes over the existing objects. A
+//! cluster that is deleted then leaves nothing behind.
 
 use std::collections::BTreeMap;
 use std::time::Instant;
@@ -16,7 +16,8 @@ use crate::{DEADLINE, Fixture};
 
 const MEMBERS: u8 = 4;
 const CRDS: [&str; 2] = ["gossipcells.slotmesh.dev", "gossipclusters.slotmesh.dev"];
-/// The objects of a cluster, apart from its pods and the objects that the DaemonSet controller creates for itself.
+/// The objects of a cluster, apart from its pods and the objects that the DaemonSet controller
+/// creates for itself.
 const CHILDREN: [&str; 6] = [
     "daemonset.apps",
     "serviceaccount",
@@ -51,7 +52,8 @@ pub async fn run(test_cluster: &mut TestCluster) -> Result<()> {
     let begun = Instant::now();
     test_cluster.install().await?;
     let installed = seconds(begun);
-    // The status still says Ready from before. Only the admission of the killed agent proves that an operator leads.
+    // The status still says Ready from before. Only the admission of the killed agent proves that
+    // an operator leads.
     let old = incarnations.get(&victim.uid);
     wait::until("the killed agent to be admitted", DEADLINE, async || {
         let now = survivors[0].incarnations().await?;
@@ -63,7 +65,8 @@ pub async fn run(test_cluster: &mut TestCluster) -> Result<()> {
         .wait_ready(fixture.name, MEMBERS.into())
         .await?;
     println!(
-        "  helm install takes over the kept CRDs: {installed:.1} s, the killed agent is admitted after {admitted:.1} s"
+        "  helm install takes over the kept CRDs: {installed:.1} s, the killed agent is admitted \
+         after {admitted:.1} s"
     );
     let tally = look_ups.stop().await?;
     println!("  {tally}");
@@ -145,7 +148,8 @@ async fn verdict_without_operator(
         .change(NAMESPACE, &victim.name, |verbs| verbs.held = false)
 }
 
-/// After the second installation: the same pods, the same processes except the killed one, and higher epochs.
+/// After the second installation: the same pods, the same processes except the killed one, and
+/// higher epochs.
 async fn went_on(
     test_cluster: &TestCluster,
     fixture: &Fixture,
@@ -183,12 +187,14 @@ async fn went_on(
         );
     }
     println!(
-        "  no agent restarted or joined anew but the killed one; epoch {epoch} -> {now}, as a change of the same record"
+        "  no agent restarted or joined anew but the killed one; epoch {epoch} -> {now}, as a \
+         change of the same record"
     );
     Ok(())
 }
 
-/// After a cluster is deleted, its child objects and keys must be gone; looks at every kind that the API serves.
+/// After a cluster is deleted, its child objects and keys must be gone; looks at every kind that
+/// the API serves.
 pub async fn nothing_is_left(test_cluster: &TestCluster, cluster: &str) -> Result<()> {
     let resources = [
         "api-resources",
@@ -246,7 +252,8 @@ pub async fn nothing_is_left(test_cluster: &TestCluster, cluster: &str) -> Resul
     .await
     .context("is something not owned by the cluster?")?;
     println!(
-        "  the cluster is deleted: its keys are gone after {keys:.1} s, all of its {} objects of {} kinds after {:.1} s",
+        "  the cluster is deleted: its keys are gone after {keys:.1} s, all of its {} objects of \
+         {} kinds after {:.1} s",
         before.lines().count(),
         kinds.len(),
         seconds(begun)

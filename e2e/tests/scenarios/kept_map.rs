@@ -1,6 +1,7 @@
-//! An agent's process is killed while no operator runs, and its node starts it again. It cannot join, but it has kept
-//! the last signed map on disk: it goes on answering look-ups from that map, and marks the answers as possibly
-//! outdated. When an operator leads again, the agent becomes a member again.
+//! An agent's process is killed while no operator runs, and its node starts it again. It cannot
+//! join, but it has kept the last signed map on disk: it goes on answering look-ups from that map,
+//! and marks the answers as possibly outdated. When an operator leads again, the agent becomes a
+//! member again.
 
 use std::time::Instant;
 
@@ -46,7 +47,8 @@ pub async fn run(test_cluster: &mut TestCluster) -> Result<()> {
     ensure!(stale, "its map is not called stale");
     ensure!(!other.locate(KEY).await?.stale, "a member's is");
     println!(
-        "  no operator, an agent is killed: it answers again after {after:.1} s, by the map of epoch {}, stale; not ready",
+        "  no operator, an agent is killed: it answers again after {after:.1} s, by the map of \
+         epoch {}, stale; not ready",
         kept.epoch
     );
 

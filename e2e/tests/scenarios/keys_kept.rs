@@ -1,5 +1,6 @@
-//! A user deletes and edits the Secrets with a cluster's keys while operators run. The leading operator writes them
-//! again from memory, and reports it in an event. Their labels show that they belong to the operator alone.
+//! A user deletes and edits the Secrets with a cluster's keys while operators run. The leading
+//! operator writes them again from memory, and reports it in an event. Their labels show that they
+//! belong to the operator alone.
 
 use std::time::Instant;
 
@@ -73,7 +74,8 @@ async fn are_back(
     Ok(begun.elapsed().as_secs_f64())
 }
 
-/// An Argo CD application with the cluster's name would delete every object that carries the label and has no owner.
+/// An Argo CD application with the cluster's name would delete every object that carries the label
+/// and has no owner.
 async fn no_application_claims(test_cluster: &TestCluster, cluster: &str) -> Result<()> {
     let kinds = ["api-resources", "--verbs=list", "-o", "name"];
     let kinds = test_cluster.plane.kubectl(&kinds).await?;

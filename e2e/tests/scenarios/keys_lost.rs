@@ -1,7 +1,7 @@
-//! The keys of a cluster are deleted while no operator runs. An operator that starts then does not create new keys by
-//! itself, but says how to go on; the mesh keeps working. If a user restores the keys from a backup, nothing has
-//! changed. Without a backup a user accepts the loss, and every agent joins again under new keys, in a higher era, with
-//! the same slots as before.
+//! The keys of a cluster are deleted while no operator runs. An operator that starts then does not
+//! create new keys by itself, but says how to go on; the mesh keeps working. If a user restores the
+//! keys from a backup, nothing has changed. Without a backup a user accepts the loss, and every
+//! agent joins again under new keys, in a higher era, with the same slots as before.
 
 use std::time::Instant;
 
@@ -67,8 +67,8 @@ pub async fn run(test_cluster: &mut TestCluster) -> Result<()> {
     fixture.delete(test_cluster).await
 }
 
-/// Deletes the cluster's keys while no operator runs that still has them in memory; returns the message of the next
-/// operator.
+/// Deletes the cluster's keys while no operator runs that still has them in memory; returns the
+/// message of the next operator.
 async fn keys_are_lost(test_cluster: &TestCluster, cluster: &str) -> Result<String> {
     let pods = test_cluster.operator_pods().await?;
     test_cluster.hold_operators(&pods).await?;

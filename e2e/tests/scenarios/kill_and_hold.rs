@@ -1,5 +1,5 @@
-//! An agent is killed and kept down. The survivors find it failed, its slots get new owners with the fewest possible
-//! moves, and then the agent comes back.
+//! An agent is killed and kept down. The survivors find it failed, its slots get new owners with
+//! the fewest possible moves, and then the agent comes back.
 
 use anyhow::Result;
 use slotmesh_e2e::measure::{self, Failure};

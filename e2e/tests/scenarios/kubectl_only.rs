@@ -1,5 +1,5 @@
-//! SlotMesh is installed with kubectl alone, from `deploy/install.yaml`, and runs a sample cluster. Then helm takes
-//! over the installation, and the cluster keeps running.
+//! SlotMesh is installed with kubectl alone, from `deploy/install.yaml`, and runs a sample cluster.
+//! Then helm takes over the installation, and the cluster keeps running.
 
 use std::path::Path;
 use std::time::Instant;
@@ -46,7 +46,8 @@ pub async fn run(test_cluster: &mut TestCluster) -> Result<()> {
     let agents = test_cluster.agents(CLUSTER).await?;
     let look_ups = LookUps::start(&agents);
     let begun = Instant::now();
-    // Where kubectl wrote a field and helm would write another value, only the user can settle the conflict.
+    // Where kubectl wrote a field and helm would write another value, only the user can settle the
+    // conflict.
     let take = ["install", "--take-ownership", "--force-conflicts"];
     test_cluster.release(&take, CHART).await?;
     println!("  helm takes it over: {:.1} s", seconds(begun));

@@ -1,5 +1,5 @@
-//! `kubectl slotmesh` on a real API: kubectl finds it on the PATH, its exit codes tell how a cluster is, it names the
-//! owners that agents name, and it drains a node and ends that.
+//! `kubectl slotmesh` on a real API: kubectl finds it on the PATH, its exit codes tell how a
+//! cluster is, it names the owners that agents name, and it drains a node and ends that.
 
 use std::net::TcpListener;
 use std::path::Path;

@@ -1,7 +1,8 @@
-//! First the leading operator is asked to end while an agent joins, and another one takes over. (`operator_restarted`
-//! kills the leader instead.) Then certificates are valid for only 20 s, and all operators are down for twice as long:
-//! the mesh works on with expired certificates, finds a dead agent failed, and gets new certificates when an operator
-//! leads again. No agent drops a connection because of this.
+//! First the leading operator is asked to end while an agent joins, and another one takes over.
+//! (`operator_restarted` kills the leader instead.) Then certificates are valid for only 20 s, and
+//! all operators are down for twice as long: the mesh works on with expired certificates, finds a
+//! dead agent failed, and gets new certificates when an operator leads again. No agent drops a
+//! connection because of this.
 
 use std::time::{Duration, Instant};
 
@@ -59,7 +60,8 @@ async fn handed_over(test_cluster: &mut TestCluster, fixture: &Fixture) -> Resul
         .wait_ready(fixture.name, i32::from(NODES) + 1)
         .await?;
     println!(
-        "  the leader is asked to end: another one leads after {leads:.1} s, an agent that joined meanwhile is a member after {:.1} s",
+        "  the leader is asked to end: another one leads after {leads:.1} s, an agent that joined \
+         meanwhile is a member after {:.1} s",
         begun.elapsed().as_secs_f64()
     );
     let agents = test_cluster.agents(fixture.name).await?.into_iter();
@@ -155,7 +157,8 @@ async fn operators_are_away(test_cluster: &TestCluster, fixture: &Fixture) -> Re
     fixture.nodes.hold(NAMESPACE, &victim.name)?;
     let verdict = measure::verdict_over(&survivors, victim, at).await?;
     println!(
-        "  with expired certificates: an agent is killed, verdict on the last survivor after {:.2} s",
+        "  with expired certificates: an agent is killed, verdict on the last survivor after {:.2} \
+         s",
         verdict - at
     );
     for pod in &pods {
@@ -177,7 +180,8 @@ async fn operators_are_away(test_cluster: &TestCluster, fixture: &Fixture) -> Re
     let members = i32::try_from(fixture.agents.len())?;
     test_cluster.wait_ready(fixture.name, members).await?;
     println!(
-        "  the operators return: every agent has a valid certificate, and the killed one is a member after {:.1} s",
+        "  the operators return: every agent has a valid certificate, and the killed one is a \
+         member after {:.1} s",
         begun.elapsed().as_secs_f64()
     );
     Ok(())

@@ -1,5 +1,5 @@
-//! Slots are balanced by load: an application tells what they cost, and a few of them leave the agent that has too much
-//! to do. A slot that alone is too much stays, and the cluster says so.
+//! Slots are balanced by load: an application tells what they cost, and a few of them leave the
+//! agent that has too much to do. A slot that alone is too much stays, and the cluster says so.
 
 use std::collections::BTreeMap;
 

@@ -1,5 +1,5 @@
-//! `kubectl logs` of an agent prints the last lines, all lines while the agent writes them, and the lines of the
-//! previous process. A node answers such requests from the API server only.
+//! `kubectl logs` of an agent prints the last lines, all lines while the agent writes them, and the
+//! lines of the previous process. A node answers such requests from the API server only.
 
 use std::time::Duration;
 

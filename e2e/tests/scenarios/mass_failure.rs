@@ -1,7 +1,7 @@
-//! Half of the agents disappear at once, which is more than `balancing.maxUnhealthyPercent` allows: no slot moves, and
-//! the status says why and what to do. The agents come back with the slots that they had. Then the owner of one key is
-//! killed, then its new owner, and so on: the third is not replaced, because that key itself may be what kills its
-//! owners.
+//! Half of the agents disappear at once, which is more than `balancing.maxUnhealthyPercent` allows:
+//! no slot moves, and the status says why and what to do. The agents come back with the slots that
+//! they had. Then the owner of one key is killed, then its new owner, and so on: the third is not
+//! replaced, because that key itself may be what kills its owners.
 
 use std::time::Instant;
 

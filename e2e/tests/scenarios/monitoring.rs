@@ -1,6 +1,6 @@
-//! Dashboards and alerts on a real Prometheus, which scrapes the example workload. At rest no alert holds. Then a
-//! node, a record, pods, operators and a right of theirs are taken away or spoilt, and each time the one alert holds that is meant for it.
-//! By then every panel has shown data.
+//! Dashboards and alerts on a real Prometheus, which scrapes the example workload. At rest no alert
+//! holds. Then a node, a record, pods, operators and a right of theirs are taken away or spoilt,
+//! and each time the one alert holds that is meant for it. By then every panel has shown data.
 
 use std::collections::BTreeSet;
 use std::time::SystemTime;
@@ -174,7 +174,8 @@ async fn labels(test_cluster: &TestCluster, prometheus: &Prometheus) -> Result<(
     Ok(())
 }
 
-/// Waits until the expressions of exactly these alerts hold. (They fire when that lasts some minutes.)
+/// Waits until the expressions of exactly these alerts hold. (They fire when that lasts some
+/// minutes.)
 async fn alerts_hold(prometheus: &Prometheus, wanted: &[&str]) -> Result<()> {
     let what = format!("these alerts to hold: {wanted:?}");
     wait::until(&what, DEADLINE, async || {
@@ -195,8 +196,8 @@ async fn alerts_hold(prometheus: &Prometheus, wanted: &[&str]) -> Result<()> {
     Ok(())
 }
 
-/// Waits until each query of the dashboards has given something. Some look for trouble that does not happen here
-/// (`frozen == 1`, `failures > 0`): these must find series that have another value.
+/// Waits until each query of the dashboards has given something. Some look for trouble that does
+/// not happen here (`frozen == 1`, `failures > 0`): these must find series that have another value.
 async fn data_in_every_panel(prometheus: &Prometheus, begun: SystemTime) -> Result<()> {
     let dashboards = dashboards::read()?;
     let mut left: Vec<(&str, &str)> = dashboards.iter().flat_map(Dashboard::queries).collect();

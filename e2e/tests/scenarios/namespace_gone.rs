@@ -1,5 +1,5 @@
-//! SlotMesh is uninstalled, and then a namespace with a running cluster is deleted. The deletion must finish, because
-//! nothing in the namespace waits for an operator.
+//! SlotMesh is uninstalled, and then a namespace with a running cluster is deleted. The deletion
+//! must finish, because nothing in the namespace waits for an operator.
 
 use std::time::Instant;
 
@@ -38,8 +38,8 @@ pub async fn run(test_cluster: &mut TestCluster) -> Result<()> {
 
     test_cluster.uninstall().await?;
     let begun = Instant::now();
-    // kubectl waits until the namespace is gone. With a finalizer that only an operator removes, that would never
-    // happen.
+    // kubectl waits until the namespace is gone. With a finalizer that only an operator removes,
+    // that would never happen.
     let delete = ["delete", "namespace", TENANT, "--timeout=240s"];
     test_cluster.plane.kubectl(&delete).await?;
     println!(
@@ -51,8 +51,8 @@ pub async fn run(test_cluster: &mut TestCluster) -> Result<()> {
     Ok(())
 }
 
-/// The keys are in the operator's namespace. An operator that starts later deletes them, once it has missed the cluster
-/// twice.
+/// The keys are in the operator's namespace. An operator that starts later deletes them, once it
+/// has missed the cluster twice.
 async fn keys_are_swept(test_cluster: &TestCluster) -> Result<()> {
     let mine = format!("{}={CLUSTER}", names::LABEL_CLUSTER);
     let mut get = vec!["get", "secrets", "-n", OPERATOR_NAMESPACE, "-l", &mine];

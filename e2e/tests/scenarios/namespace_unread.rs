@@ -1,5 +1,6 @@
-//! The operator serves two namespaces by name. One of them is deleted, and all operators restart: they still serve the
-//! other namespace, and the log says which one is missing and how to bring it back.
+//! The operator serves two namespaces by name. One of them is deleted, and all operators restart:
+//! they still serve the other namespace, and the log says which one is missing and how to bring it
+//! back.
 
 use anyhow::{Context, Result, ensure};
 use k8s_openapi::api::apps::v1::DaemonSet;
@@ -18,7 +19,8 @@ pub async fn run(test_cluster: &mut TestCluster) -> Result<()> {
         .kubectl(&["create", "namespace", GONE])
         .await?;
     let both = format!("watchNamespaces={{{NAMESPACE},{GONE}}}");
-    // Fields that kubectl installed once still belong to kubectl, and this upgrade changes one of the rules.
+    // Fields that kubectl installed once still belong to kubectl, and this upgrade changes one of
+    // the rules.
     let upgrade = ["upgrade", "--force-conflicts", "--set", &both];
     test_cluster.release(&upgrade, CHART).await?;
     test_cluster

@@ -1,7 +1,7 @@
-//! Two of three agents are killed at once. The survivor is no majority, so it cannot find them failed, and the status
-//! says so. The operator records them as failed itself, once its own probes have been unanswered for 5 s and their pods
-//! are not ready. Two of three are more than 40 %, so the cluster is Frozen, and no slot moves until a user allows that
-//! many to fail.
+//! Two of three agents are killed at once. The survivor is no majority, so it cannot find them
+//! failed, and the status says so. The operator records them as failed itself, once its own probes
+//! have been unanswered for 5 s and their pods are not ready. Two of three are more than 40 %, so
+//! the cluster is Frozen, and no slot moves until a user allows that many to fail.
 
 use std::time::{Duration, Instant};
 

@@ -1,5 +1,5 @@
-//! Failures that the mesh alone may not act on: too many members at once, a whole cell, or a majority. Their slots move
-//! once Kubernetes has lost the nodes too.
+//! Failures that the mesh alone may not act on: too many members at once, a whole cell, or a
+//! majority. Their slots move once Kubernetes has lost the nodes too.
 
 use std::time::Instant;
 
@@ -49,7 +49,8 @@ async fn four_of_nine(test_cluster: &TestCluster, wide: Wide<'_>, nodes: &Nodes)
     wide.whole().await.map(drop)
 }
 
-/// The members of the cell go on hearing each other, so only a check-in tells them that their cell is gone.
+/// The members of the cell go on hearing each other, so only a check-in tells them that their cell
+/// is gone.
 async fn whole_cell(test_cluster: &TestCluster, wide: Wide<'_>, nodes: &Nodes) -> Result<()> {
     let [off, rest] = wide.split().await?;
     let left = wide.pods_beside(&off).await?;
@@ -108,7 +109,8 @@ pub async fn two_of_three(test_cluster: &mut TestCluster) -> Result<()> {
     fixture.delete(test_cluster).await
 }
 
-/// Writes what the node controller would write 50 s later. The scenario `four_of_nine` on real nodes waits for it.
+/// Writes what the node controller would write 50 s later. The scenario `four_of_nine` on real
+/// nodes waits for it.
 async fn lose(test_cluster: &TestCluster, names: &[String]) -> Result<Instant> {
     let nodes: Api<Node> = Api::all(test_cluster.plane.client());
     let unknown = json!({"type": "Ready", "status": "Unknown", "reason": "NodeStatusUnknown"});

@@ -1,7 +1,7 @@
-//! One of two agents is killed. With an operator, whose own probe is the second witness, the survivor finds the other
-//! failed. Without an operator the survivor comes to no verdict, because it cannot tell the other's death from its own
-//! isolation. (The cluster is paused until the survivor has reached its verdict; otherwise the operator's map could
-//! arrive first.)
+//! One of two agents is killed. With an operator, whose own probe is the second witness, the
+//! survivor finds the other failed. Without an operator the survivor comes to no verdict, because
+//! it cannot tell the other's death from its own isolation. (The cluster is paused until the
+//! survivor has reached its verdict; otherwise the operator's map could arrive first.)
 
 use std::time::{Duration, Instant};
 
@@ -92,7 +92,8 @@ async fn with_the_operator(
         .await?
         .since(&before);
     println!(
-        "  with the operator: the survivor's verdict after {:.2} s; {} slots moved, {} is the minimum",
+        "  with the operator: the survivor's verdict after {:.2} s; {} slots moved, {} is the \
+         minimum",
         verdict - at,
         moves.moved,
         moves.minimum

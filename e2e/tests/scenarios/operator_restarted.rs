@@ -1,7 +1,8 @@
-//! Operators are killed (kill -9) in three ways: the leader, which its node starts again; the leader, kept down until
-//! the other operator has taken over; both at once. The mesh needs none of them: the map does not change, no agent
-//! restarts or joins again, and agents answer look-ups all the time. The agent of a node that is added in that time is
-//! admitted once an operator leads again.
+//! Operators are killed (kill -9) in three ways: the leader, which its node starts again; the
+//! leader, kept down until the other operator has taken over; both at once. The mesh needs none of
+//! them: the map does not change, no agent restarts or joins again, and agents answer look-ups all
+//! the time. The agent of a node that is added in that time is admitted once an operator leads
+//! again.
 
 use std::time::Instant;
 
@@ -101,7 +102,8 @@ impl Act {
             "in its place"
         };
         println!(
-            "  {what}: {} leads {again} after {:.2} s, a new node's agent is admitted after {:.2} s",
+            "  {what}: {} leads {again} after {:.2} s, a new node's agent is admitted after {:.2} \
+             s",
             leader.name,
             leads_after.as_secs_f64(),
             joined_after.as_secs_f64()
@@ -119,7 +121,8 @@ impl Act {
     }
 }
 
-/// The leading operator; None while the one that answers is a process that has yet to notice that it was killed.
+/// The leading operator; None while the one that answers is a process that has yet to notice that
+/// it was killed.
 async fn new_leader(
     test_cluster: &TestCluster,
     victims: &[String],

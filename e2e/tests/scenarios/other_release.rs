@@ -1,6 +1,6 @@
-//! A second release is installed in the same Kubernetes cluster. If it would serve the same namespaces, helm refuses
-//! it. If it is applied without helm, its operators stay passive, and the first release works on. If each release has
-//! namespaces of its own, both work.
+//! A second release is installed in the same Kubernetes cluster. If it would serve the same
+//! namespaces, helm refuses it. If it is applied without helm, its operators stay passive, and the
+//! first release works on. If each release has namespaces of its own, both work.
 
 use std::time::Instant;
 
@@ -57,7 +57,8 @@ pub async fn run(test_cluster: &mut TestCluster) -> Result<()> {
     fixture.delete(test_cluster).await
 }
 
-/// Helm's arguments for the second release; its operators run on the same nodes as those of the first.
+/// Helm's arguments for the second release; its operators run on the same nodes as those of the
+/// first.
 fn second<'a>(verb: &'a str, values: &[&'a str]) -> Vec<&'a str> {
     let mut arguments = vec![verb, OTHER, CHART, "--namespace", TEAM];
     arguments.extend(["--set", "crds.enabled=false,replicaCount=1"]);
@@ -143,7 +144,8 @@ async fn loses_its_slots(
     .await
 }
 
-/// Each release's operator publishes maps for its own cluster, and gives the slots of a dead agent to others.
+/// Each release's operator publishes maps for its own cluster, and gives the slots of a dead agent
+/// to others.
 async fn both_work(test_cluster: &TestCluster, fixture: &Fixture) -> Result<()> {
     let cluster = json!({
         "apiVersion": "slotmesh.dev/v1alpha1",

@@ -1,6 +1,7 @@
-//! The heartbeat of a running cluster is made five times slower, and then fast again. No agent is reported as failed
-//! because of it, and a death is found at the pace in force. (Both paces are slower than usual, so that a machine that
-//! is busy for a moment does not look like a change of pace.)
+//! The heartbeat of a running cluster is made five times slower, and then fast again. No agent is
+//! reported as failed because of it, and a death is found at the pace in force. (Both paces are
+//! slower than usual, so that a machine that is busy for a moment does not look like a change of
+//! pace.)
 
 use anyhow::{Result, ensure};
 use serde_json::{Value, json};
@@ -12,8 +13,8 @@ use crate::{DEADLINE, Fixture};
 
 const SLOW_MS: u32 = 2500;
 const FAST_MS: u32 = 500;
-/// The test waits for this many heartbeats to each peer: an observer that kept the old pace would have reported its
-/// peer after two.
+/// The test waits for this many heartbeats to each peer: an observer that kept the old pace would
+/// have reported its peer after two.
 const BEATS: f64 = 6.0;
 const SENT: &str = "slotmesh_agent_heartbeats_sent_total";
 const SIGNED: &str = "slotmesh_agent_evidence_signed_total";

@@ -1,5 +1,6 @@
-//! A policy of the API server that stops the operator from creating or deleting certain objects. Scenarios use it to
-//! kill the operator between two writes: only milliseconds lie between them, so the operator has to be held up.
+//! A policy of the API server that stops the operator from creating or deleting certain objects.
+//! Scenarios use it to kill the operator between two writes: only milliseconds lie between them, so
+//! the operator has to be held up.
 
 use anyhow::{Result, ensure};
 use serde_json::{Value, json};
@@ -33,8 +34,8 @@ pub async fn keep(
     until_refused(async || test_cluster.plane.kubectl(&delete).await).await
 }
 
-/// Refuses every write that gives a cell other slots, and waits until the refusal is in force. A transfer or a merge then
-/// stops after its first write.
+/// Refuses every write that gives a cell other slots, and waits until the refusal is in force. A
+/// transfer or a merge then stops after its first write.
 pub async fn keep_slots(test_cluster: &TestCluster, cell: &str) -> Result<()> {
     let same = "object.spec.slots == oldObject.spec.slots";
     apply(

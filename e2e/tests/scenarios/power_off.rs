@@ -1,5 +1,5 @@
-//! A node loses its power. The peers of its agent know long before Kubernetes does. When the power returns, the node
-//! starts its pod again, and the agent becomes a member again.
+//! A node loses its power. The peers of its agent know long before Kubernetes does. When the power
+//! returns, the node starts its pod again, and the agent becomes a member again.
 
 use std::time::{Duration, Instant};
 
@@ -12,7 +12,8 @@ use slotmesh_e2e::wait;
 
 use crate::{DEADLINE, Fixture};
 
-/// Kubernetes needs about 50 s; the peers must be at least this much faster to count as "long before".
+/// Kubernetes needs about 50 s; the peers must be at least this much faster to count as "long
+/// before".
 const LEAD: Duration = Duration::from_secs(20);
 
 pub async fn run(test_cluster: &mut TestCluster) -> Result<()> {

@@ -1,6 +1,6 @@
-//! How much the operator does by itself. With Preview it shows which slots it would move to even out the load, and
-//! moves none. With Disabled it does not even out, but gives slots without an owner to a member. While the cluster is
-//! paused it does not even do that.
+//! How much the operator does by itself. With Preview it shows which slots it would move to even
+//! out the load, and moves none. With Disabled it does not even out, but gives slots without an
+//! owner to a member. While the cluster is paused it does not even do that.
 
 use std::time::{Duration, Instant};
 

@@ -1,5 +1,5 @@
-//! The operator loses some of its rights: the status says which one is missing. When it has them again, it finishes its
-//! work, and keeps the child objects up to date as before.
+//! The operator loses some of its rights: the status says which one is missing. When it has them
+//! again, it finishes its work, and keeps the child objects up to date as before.
 
 use std::time::Instant;
 
@@ -38,7 +38,8 @@ pub async fn run(test_cluster: &mut TestCluster) -> Result<()> {
     .await?;
 
     let begun = Instant::now();
-    // With helm: rules that kubectl writes would belong to kubectl, and helm would refuse later upgrades.
+    // With helm: rules that kubectl writes would belong to kubectl, and helm would refuse later
+    // upgrades.
     test_cluster
         .release(&["upgrade", "--force-conflicts"], CHART)
         .await?;
@@ -84,8 +85,8 @@ async fn write(test_cluster: &TestCluster, role: Value) -> Result<()> {
     test_cluster.plane.kubectl(&patch).await.map(drop)
 }
 
-/// Waits until the API server enforces the changed role, which takes some moments: until then the operator could still
-/// finish its work.
+/// Waits until the API server enforces the changed role, which takes some moments: until then the
+/// operator could still finish its work.
 async fn until_forbidden(test_cluster: &TestCluster) -> Result<()> {
     let mut create = vec!["create", "configmap", "probe", "-n", NAMESPACE];
     create.extend(["--dry-run=server", "--as", OPERATOR_USER]);

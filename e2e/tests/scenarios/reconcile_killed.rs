@@ -1,6 +1,7 @@
-//! Both operators are killed (kill -9) at each step in which they create a new cluster: before its keys, between them,
-//! before each of its child objects, and before its first map. The next leader continues from there. In the end the
-//! cluster is like any other, with one set of keys, child objects and record.
+//! Both operators are killed (kill -9) at each step in which they create a new cluster: before its
+//! keys, between them, before each of its child objects, and before its first map. The next leader
+//! continues from there. In the end the cluster is like any other, with one set of keys, child
+//! objects and record.
 
 use std::time::Instant;
 
@@ -16,7 +17,8 @@ use crate::{DEADLINE, expect, fixture, policy};
 const CLUSTER: &str = "built";
 const NODES: u8 = 3;
 
-/// The objects in the order in which the operator creates them: resource, and end of the object's name.
+/// The objects in the order in which the operator creates them: resource, and end of the object's
+/// name.
 const STEPS: [(&str, &str); 9] = [
     ("secrets", "-ca"),
     ("secrets", "-map-key"),
@@ -55,7 +57,8 @@ pub async fn run(test_cluster: &mut TestCluster) -> Result<()> {
             &format!("the operator to get as far as the {resource} {ending}"),
             DEADLINE,
             async || {
-                // Before the operator has created anything, only a status shows that it has seen the cluster.
+                // Before the operator has created anything, only a status shows that it has seen
+                // the cluster.
                 let seen = test_cluster.cluster(CLUSTER).await?.status.is_some();
                 Ok((seen && count(test_cluster).await? >= made).then_some(()))
             },
@@ -90,7 +93,8 @@ fn all_but_the_first(allowed: usize) -> String {
         .skip(allowed)
         .map(|(resource, ending)| {
             format!(
-                "(request.resource.resource == '{resource}' && object.metadata.name.endsWith('{ending}'))"
+                "(request.resource.resource == '{resource}' && \
+                 object.metadata.name.endsWith('{ending}'))"
             )
         })
         .collect();
@@ -101,7 +105,8 @@ fn all_but_the_first(allowed: usize) -> String {
     };
     // The API server generates the name of the record.
     let mine = format!(
-        "(has(object.metadata.name) ? object.metadata.name : object.metadata.generateName).contains('{CLUSTER}')"
+        "(has(object.metadata.name) ? object.metadata.name : \
+         object.metadata.generateName).contains('{CLUSTER}')"
     );
     let refused = refused.replace(" && object.metadata.name.endsWith('')", "");
     format!("!({mine}) || !({refused})")

@@ -49,7 +49,8 @@ struct Seen {
 }
 
 impl Programs {
-    /// Those of the commit of `make test-upgrade`, or else the stored ones. Rust's is not stored: it needs its workspace.
+    /// Those of the commit of `make test-upgrade`, or else the stored ones. Rust's is not stored:
+    /// it needs its workspace.
     pub async fn build() -> Result<Self> {
         let (folder, built) = match released::folder().filter(|it| it.join("clients").is_dir()) {
             Some(folder) => (folder, &PROGRAMS[..]),
@@ -94,7 +95,8 @@ impl Programs {
 }
 
 impl Clients {
-    /// Waits until all name the recorded owners and tokens. Returns how many answers since the last call named no owner.
+    /// Waits until all name the recorded owners and tokens. Returns how many answers since the last
+    /// call named no owner.
     pub async fn agree_with(&mut self, record: &Record, pods: &[Pod]) -> Result<usize> {
         let mut expected = Vec::new();
         for slot in keys().map(|key| slot_of_key(key.as_bytes())) {

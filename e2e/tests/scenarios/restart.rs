@@ -1,7 +1,7 @@
-//! An agent's process ends, and its node starts it again: first at once, and then, like a kubelet that backs off, long
-//! after its peers have found it failed. In the first case the agent may be a member again before or after the operator
-//! reacts to its death; that depends on the machine. The promises hold either way (docs/outages.md, "When an agent
-//! restarts").
+//! An agent's process ends, and its node starts it again: first at once, and then, like a kubelet
+//! that backs off, long after its peers have found it failed. In the first case the agent may be a
+//! member again before or after the operator reacts to its death; that depends on the machine. The
+//! promises hold either way (docs/outages.md, "When an agent restarts").
 
 use std::time::Instant;
 
@@ -58,7 +58,8 @@ pub async fn run(test_cluster: &mut TestCluster) -> Result<()> {
     fixture.delete(test_cluster).await
 }
 
-/// Kills the agent, and checks that the next process names the owner of a key correctly from its first answer on.
+/// Kills the agent, and checks that the next process names the owner of a key correctly from its
+/// first answer on.
 async fn answers_again(
     test_cluster: &TestCluster,
     fixture: &Fixture,
@@ -107,7 +108,8 @@ async fn answers_again(
     Ok(())
 }
 
-/// Waits until the agent is a member with as many slots as the others, and all agents have that map.
+/// Waits until the agent is a member with as many slots as the others, and all agents have that
+/// map.
 async fn is_an_owner_again(
     test_cluster: &TestCluster,
     fixture: &Fixture,
@@ -126,8 +128,9 @@ async fn is_an_owner_again(
         .map(drop)
 }
 
-/// Checks each recorded map: it has one owner for every slot, removes no other member, moves the fewest possible slots,
-/// and gives the reason. Returns whether the agent was missing from one of them.
+/// Checks each recorded map: it has one owner for every slot, removes no other member, moves the
+/// fewest possible slots, and gives the reason. Returns whether the agent was missing from one of
+/// them.
 async fn every_map_is_as_promised(
     test_cluster: &TestCluster,
     fixture: &Fixture,

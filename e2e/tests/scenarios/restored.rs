@@ -1,6 +1,7 @@
-//! etcd is restored from a backup that is older than an agent's death, so the recorded map is older than the one that
-//! the agents have. They show the operator their newer signed map. The operator makes no map from the old record, and
-//! says why. Once the newer record is restored, everything goes on.
+//! etcd is restored from a backup that is older than an agent's death, so the recorded map is older
+//! than the one that the agents have. They show the operator their newer signed map. The operator
+//! makes no map from the old record, and says why. Once the newer record is restored, everything
+//! goes on.
 
 use std::time::Instant;
 
@@ -43,8 +44,8 @@ pub async fn run(test_cluster: &mut TestCluster) -> Result<()> {
         }
         expect::condition(test_cluster, fixture.name, "Frozen", "AsExpected").await?;
         let after = Record::read(test_cluster, fixture.name).await?;
-        // When the operator writes the record again, that is a new map: with the agents' epoch it would conflict with
-        // theirs, so it must be one higher.
+        // When the operator writes the record again, that is a new map: with the agents' epoch it
+        // would conflict with theirs, so it must be one higher.
         let least = before.epoch + i64::from(newer_is_lost);
         ensure!(after.epoch >= least, "epoch {}, not {least}", after.epoch);
         let how = match newer_is_lost {
@@ -76,7 +77,8 @@ async fn restore(
     test_cluster.return_operators(&pods)?;
     let message = expect::frozen(test_cluster, fixture.name, "EpochRegression", cell).await?;
     println!(
-        "  a record from before a death is restored: {:.2} s after the operators are back: {message}",
+        "  a record from before a death is restored: {:.2} s after the operators are back: \
+         {message}",
         begun.elapsed().as_secs_f64()
     );
     Ok(())

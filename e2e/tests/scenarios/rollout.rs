@@ -1,5 +1,6 @@
-//! The pod template changes. New agents are Ready before the old ones leave, so an application always gets an answer
-//! from the agent on its node. Each new agent takes over exactly the slots of the old one on its node.
+//! The pod template changes. New agents are Ready before the old ones leave, so an application
+//! always gets an answer from the agent on its node. Each new agent takes over exactly the slots of
+//! the old one on its node.
 
 use std::time::Instant;
 

@@ -1,5 +1,5 @@
-//! The example workload: pods of a Deployment own the slots. Processes, agents and nodes die, the Deployment is rolled,
-//! and requests are answered all the while.
+//! The example workload: pods of a Deployment own the slots. Processes, agents and nodes die, the
+//! Deployment is rolled, and requests are answered all the while.
 
 mod clients;
 

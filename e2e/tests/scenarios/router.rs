@@ -63,7 +63,8 @@ pub async fn yjs(test_cluster: &mut TestCluster) -> Result<()> {
     plane.resume(Component::ApiServer)?;
     test_cluster.return_operators(&operators)?;
     println!(
-        "  a node was lost without operator, API server and a router's agent: in sync; {} connections were moved",
+        "  a node was lost without operator, API server and a router's agent: in sync; {} \
+         connections were moved",
         lost?.closed("OwnerFailed")
     );
     nodes.return_pod(NAMESPACE, &agent.name)?;
@@ -81,7 +82,8 @@ pub async fn yjs(test_cluster: &mut TestCluster) -> Result<()> {
     Ok(())
 }
 
-/// The client ends at the first unary call that fails, and at the first stream that ends otherwise than as `UNAVAILABLE`.
+/// The client ends at the first unary call that fails, and at the first stream that ends otherwise
+/// than as `UNAVAILABLE`.
 pub async fn grpc(test_cluster: &mut TestCluster) -> Result<()> {
     const WHOAMI: Workload = Workload("whoami");
     let nodes = test_cluster.add_nodes(WHOAMI.0, 9).await?;

@@ -1,4 +1,5 @@
-//! What the operator does for `spec.router`: objects, replicas, status and the plugin. Other scenarios send requests.
+//! What the operator does for `spec.router`: objects, replicas, status and the plugin. Other
+//! scenarios send requests.
 
 use std::collections::BTreeSet;
 
@@ -62,7 +63,8 @@ pub async fn run(test_cluster: &mut TestCluster) -> Result<()> {
 }
 
 async fn start_one_owner(test_cluster: &TestCluster) -> Result<()> {
-    let server = "import os, http.server as h; h.HTTPServer((os.environ['PROCESS_NODE_IP'], 8080), h.BaseHTTPRequestHandler).serve_forever()";
+    let server = "import os, http.server as h; h.HTTPServer((os.environ['PROCESS_NODE_IP'], 8080), \
+        h.BaseHTTPRequestHandler).serve_forever()";
     let run = [
         "run",
         "owner",
@@ -170,7 +172,8 @@ async fn replicas_are_left_to_others(test_cluster: &TestCluster) -> Result<()> {
     Ok(())
 }
 
-/// Waits for so many routers of the newest spec, each on a node of its own, of which one may be evicted.
+/// Waits for so many routers of the newest spec, each on a node of its own, of which one may be
+/// evicted.
 async fn rolled_out(test_cluster: &TestCluster, replicas: usize) -> Result<()> {
     condition(test_cluster, NAME, "Reconciling", "AsExpected").await?;
     let wanted =

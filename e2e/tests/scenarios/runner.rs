@@ -1,13 +1,13 @@
-//! Runs scenarios in several worker processes, each with a test cluster of its own. Scenarios mostly wait, so
-//! two workers take half of the time.
+//! Runs scenarios in several worker processes, each with a test cluster of its own. Scenarios
+//! mostly wait, so two workers take half of the time.
 //!
 //! ```text
 //!   scenarios ──▶ queue: a byte a scenario ──▶ worker 1: a network and a control plane of its own
 //!             ◀── results.1, results.2 ◀────── worker 2: the same
 //! ```
 //!
-//! A worker takes the next scenario when it has run the last, and ends when the queue is empty. It appends each
-//! result to a file, so that finished results count even if the worker breaks off.
+//! A worker takes the next scenario when it has run the last, and ends when the queue is empty. It
+//! appends each result to a file, so that finished results count even if the worker breaks off.
 
 use std::fs::File;
 use std::io::{Read, Write};
@@ -60,7 +60,8 @@ impl Queue {
         Ok(Self(File::from(input)))
     }
 
-    /// Takes one scenario. Reads without a buffer: a buffer would take scenarios away from the other workers.
+    /// Takes one scenario. Reads without a buffer: a buffer would take scenarios away from the
+    /// other workers.
     pub fn take(&mut self) -> Result<Option<Scenario>> {
         let mut place = [0];
         if self.0.read(&mut place).context("cannot read the queue")? == 0 {
@@ -84,8 +85,8 @@ pub fn write_result(file: &Path, scenario: &str, outcome: Outcome) -> Result<()>
     file.write_all(&line).context("cannot write the result")
 }
 
-/// Runs these scenarios on that many workers. Returns whether all passed or were skipped with a reason; None when a
-/// signal ended the run.
+/// Runs these scenarios on that many workers. Returns whether all passed or were skipped with a
+/// reason; None when a signal ended the run.
 pub async fn run(scenarios: &[Scenario], count: usize) -> Result<Option<bool>> {
     let folder = tempfile::tempdir()?;
     let mut workers = start(scenarios, count, folder.path())?;
@@ -113,7 +114,8 @@ pub async fn run(scenarios: &[Scenario], count: usize) -> Result<Option<bool>> {
     Ok(Some(sum_up(scenarios, &results) && all_ended))
 }
 
-/// Prints how many scenarios passed, and repeats the failures: after a long run people read the last lines.
+/// Prints how many scenarios passed, and repeats the failures: after a long run people read the
+/// last lines.
 fn sum_up(scenarios: &[Scenario], results: &[ScenarioResult]) -> bool {
     let (mut passed, mut skipped, mut failed) = (0, 0, 0);
     let mut not_run = Vec::new();

@@ -1,6 +1,6 @@
-//! A node falls silent: all packets from and to it are lost, and no sender gets an error. The other agents find its
-//! agent failed, and no other. The silent agent itself comes to no verdict. When packets get through again, it joins
-//! again and becomes a member.
+//! A node falls silent: all packets from and to it are lost, and no sender gets an error. The other
+//! agents find its agent failed, and no other. The silent agent itself comes to no verdict. When
+//! packets get through again, it joins again and becomes a member.
 
 use anyhow::{Context, Result, ensure};
 use slotmesh_e2e::measure::{self, Failure};
@@ -62,8 +62,8 @@ pub async fn run(test_cluster: &mut TestCluster) -> Result<()> {
     fixture.delete(test_cluster).await
 }
 
-/// Counts the verdicts in the agents' logs; fails when one is about an agent that is no victim. (A victim that is back
-/// may learn from the others' statements that they found it failed.)
+/// Counts the verdicts in the agents' logs; fails when one is about an agent that is no victim. (A
+/// victim that is back may learn from the others' statements that they found it failed.)
 pub async fn verdicts_over_none_but(
     test_cluster: &TestCluster,
     agents: &[Agent],

@@ -1,6 +1,7 @@
-//! A cell of twelve members is larger than `cells.maxMembers` allows, so the operator splits it in two, while an
-//! application looks up keys a hundred times a second on every agent. No slot moves, every agent finds the owner of
-//! every slot within one hop, and later a death concerns only one of the two cells.
+//! A cell of twelve members is larger than `cells.maxMembers` allows, so the operator splits it in
+//! two, while an application looks up keys a hundred times a second on every agent. No slot moves,
+//! every agent finds the owner of every slot within one hop, and later a death concerns only one of
+//! the two cells.
 
 use std::time::{Duration, Instant};
 
@@ -68,8 +69,8 @@ pub async fn run(test_cluster: &mut TestCluster) -> Result<()> {
     fixture.delete(test_cluster).await
 }
 
-/// A member of one cell dies: the other members of its cell find it failed, and its slots move within that cell. The
-/// other cell hears nothing of it.
+/// A member of one cell dies: the other members of its cell find it failed, and its slots move
+/// within that cell. The other cell hears nothing of it.
 async fn one_cells_business(test_cluster: &TestCluster, fixture: &Fixture) -> Result<()> {
     let victim = &fixture.agents[0];
     let cell = victim.cell().await?;
@@ -83,7 +84,8 @@ async fn one_cells_business(test_cluster: &TestCluster, fixture: &Fixture) -> Re
     let victims = std::slice::from_ref(victim);
     let spread = measure::spread(&fixture.nodes, &inside, victims, Failure::Kill).await?;
     println!(
-        "  one of the {} members of {cell} is killed: verdict on the last of the others after {:.2} s, new map {:.2} s later",
+        "  one of the {} members of {cell} is killed: verdict on the last of the others after \
+         {:.2} s, new map {:.2} s later",
         inside.len() + 1,
         spread.verdict,
         spread.epoch_after

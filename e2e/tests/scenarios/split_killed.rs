@@ -1,6 +1,6 @@
-//! Both operators are killed (kill -9) at each step of a split: once the parent's record names its two parts, once the
-//! first part has a record, and once both have one. The next leader continues from there. No slot moves, no agent is
-//! reported as failed, and every look-up is answered.
+//! Both operators are killed (kill -9) at each step of a split: once the parent's record names its
+//! two parts, once the first part has a record, and once both have one. The next leader continues
+//! from there. No slot moves, no agent is reported as failed, and every look-up is answered.
 
 use std::time::Instant;
 
@@ -82,8 +82,9 @@ pub async fn run(test_cluster: &mut TestCluster) -> Result<()> {
     fixture.delete(test_cluster).await
 }
 
-/// Asks for a split and kills the operators at each step of it; returns the steps at which the split stood when they
-/// were dead. Only milliseconds lie between two writes, so a policy holds the operators up at the chosen step.
+/// Asks for a split and kills the operators at each step of it; returns the steps at which the
+/// split stood when they were dead. Only milliseconds lie between two writes, so a policy holds the
+/// operators up at the chosen step.
 async fn split_under_kills(test_cluster: &TestCluster, fixture: &Fixture) -> Result<Vec<Step>> {
     let record = Record::read(test_cluster, fixture.name).await?;
     let parent = record.cells.first().context("no record")?;
@@ -122,7 +123,8 @@ async fn split_under_kills(test_cluster: &TestCluster, fixture: &Fixture) -> Res
     Ok(killed_at)
 }
 
-/// Refuses the creation of records that do not match the expression, and waits until a record of that name is refused.
+/// Refuses the creation of records that do not match the expression, and waits until a record of
+/// that name is refused.
 async fn forbid(
     test_cluster: &TestCluster,
     parent: &str,
@@ -136,7 +138,8 @@ async fn forbid(
     policy::wait_for(test_cluster, &probe).await
 }
 
-/// Waits for a step and kills the operators; returns the step at which the split stood when all were dead.
+/// Waits for a step and kills the operators; returns the step at which the split stood when all
+/// were dead.
 async fn kill_at(
     test_cluster: &TestCluster,
     fixture: &Fixture,

@@ -1,5 +1,6 @@
-//! etcd is restored from a backup while operators run. The objects' resource versions go back, so watches would wait
-//! for versions that may never come. The operator notices this, and serves a cluster that is applied afterwards.
+//! etcd is restored from a backup while operators run. The objects' resource versions go back, so
+//! watches would wait for versions that may never come. The operator notices this, and serves a
+//! cluster that is applied afterwards.
 
 use std::time::Instant;
 
@@ -14,7 +15,8 @@ use slotmesh_e2e::wait;
 
 use crate::DEADLINE;
 
-/// Writes between the backup and its return: far more than anybody makes in the few seconds after it.
+/// Writes between the backup and its return: far more than anybody makes in the few seconds after
+/// it.
 const WRITES: usize = 200;
 
 pub async fn run(test_cluster: &mut TestCluster) -> Result<()> {
@@ -25,7 +27,8 @@ pub async fn run(test_cluster: &mut TestCluster) -> Result<()> {
     let begun = Instant::now();
     served(test_cluster, "remembered").await?;
     println!(
-        "  etcd is restored: a cluster that is applied afterwards has its agents' DaemonSet after {:.1} s",
+        "  etcd is restored: a cluster that is applied afterwards has its agents' DaemonSet after \
+         {:.1} s",
         begun.elapsed().as_secs_f64()
     );
     for cluster in ["remembered", "forgotten"] {

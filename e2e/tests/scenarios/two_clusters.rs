@@ -1,5 +1,5 @@
-//! Two clusters run on the same nodes. One is deleted: nothing of it is left, its keys included, and the other cluster
-//! is not disturbed.
+//! Two clusters run on the same nodes. One is deleted: nothing of it is left, its keys included,
+//! and the other cluster is not disturbed.
 
 use anyhow::{Result, ensure};
 use serde_json::json;

@@ -1,8 +1,8 @@
-//! Two operators both believe that they lead. The leader is stopped (SIGSTOP) before it has recorded an agent's death,
-//! for longer than its Lease lasts. Another operator takes the lead and records the death. Then the first one goes on
-//! where it stopped. Afterwards the test writes to the record a hundred times a second while an agent dies, so that the
-//! leader's writes conflict with others. Each time there must be exactly one change, and every agent must have the same
-//! map.
+//! Two operators both believe that they lead. The leader is stopped (SIGSTOP) before it has
+//! recorded an agent's death, for longer than its Lease lasts. Another operator takes the lead and
+//! records the death. Then the first one goes on where it stopped. Afterwards the test writes to
+//! the record a hundred times a second while an agent dies, so that the leader's writes conflict
+//! with others. Each time there must be exactly one change, and every agent must have the same map.
 
 use std::time::{Duration, Instant};
 
@@ -23,8 +23,8 @@ use crate::{DEADLINE, Fixture, expect};
 const NODES: u8 = 5;
 const LEADS: &str = "slotmesh_operator_leader";
 const CONFLICTS: &str = r#"slotmesh_operator_record_write_failures_total{cause="conflict"}"#;
-/// Heartbeat of this scenario. With slow beats the operator waits longer for reports, here some seconds: that is the
-/// time in which the test can stop it between a verdict and the record.
+/// Heartbeat of this scenario. With slow beats the operator waits longer for reports, here some
+/// seconds: that is the time in which the test can stop it between a verdict and the record.
 const BEAT_MS: u32 = 2000;
 /// How many attempts the test makes to stop the leader before it has recorded a death.
 const TRIES: usize = 5;
@@ -65,7 +65,8 @@ async fn stopped_before_it_wrote(test_cluster: &TestCluster, fixture: &Fixture) 
     .await?;
     ensure!(new.metric(LEADS).await? > 0.5, "{} leads no more", new.name);
     println!(
-        "  the leader is stopped with a death that it has not recorded: another leads after {leads:.1} s and records it; the first goes on, and leads no more"
+        "  the leader is stopped with a death that it has not recorded: another leads after \
+         {leads:.1} s and records it; the first goes on, and leads no more"
     );
     fixture.nodes.return_pod(NAMESPACE, &victim.name)?;
     admitted(test_cluster, fixture, victim).await?;
@@ -80,7 +81,8 @@ async fn stopped_before_it_wrote(test_cluster: &TestCluster, fixture: &Fixture) 
     one_map(fixture, after.epoch).await
 }
 
-/// Kills an agent and stops the leader between the verdict and the record; returns the record from before.
+/// Kills an agent and stops the leader between the verdict and the record; returns the record from
+/// before.
 async fn stop_in_time(
     test_cluster: &TestCluster,
     fixture: &Fixture,
@@ -134,14 +136,16 @@ async fn written_beside(test_cluster: &TestCluster, fixture: &Fixture) -> Result
     done?;
     let conflicts = leader.metric(CONFLICTS).await? - known;
     println!(
-        "  the record is touched all the while: the death is recorded after {:.1} s, once, {conflicts} writes refused",
+        "  the record is touched all the while: the death is recorded after {:.1} s, once, \
+         {conflicts} writes refused",
         begun.elapsed().as_secs_f64()
     );
     fixture.nodes.return_pod(NAMESPACE, &victim.name)?;
     admitted(test_cluster, fixture, victim).await
 }
 
-/// Writes the record as the other operator would, with a different annotation; this write may lose the race too.
+/// Writes the record as the other operator would, with a different annotation; this write may lose
+/// the race too.
 async fn touch(cells: &Api<GossipCell>, cell: &str, count: u64) -> kube::Result<()> {
     let mut record = cells.get(cell).await?;
     let annotations = record.metadata.annotations.get_or_insert_default();

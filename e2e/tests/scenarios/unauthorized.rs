@@ -1,6 +1,6 @@
-//! Intruders try to get into a cluster: with wrong certificates at an agent's mesh port, with wrong tokens at the
-//! operator's join port, and with a complete agent that trusts another cluster. Each is refused with a reason of its
-//! own, and the cluster is not disturbed.
+//! Intruders try to get into a cluster: with wrong certificates at an agent's mesh port, with wrong
+//! tokens at the operator's join port, and with a complete agent that trusts another cluster. Each
+//! is refused with a reason of its own, and the cluster is not disturbed.
 
 mod agents;
 mod certificates;

@@ -1,6 +1,7 @@
-//! SlotMesh was installed with an earlier chart and runs a cluster. It is upgraded to today's chart, then uninstalled,
-//! and installed again. All the time the cluster stays Ready, no agent restarts or joins again, and every look-up is
-//! answered. Agents that join after each step prove that an operator works.
+//! SlotMesh was installed with an earlier chart and runs a cluster. It is upgraded to today's
+//! chart, then uninstalled, and installed again. All the time the cluster stays Ready, no agent
+//! restarts or joins again, and every look-up is answered. Agents that join after each step prove
+//! that an operator works.
 
 use std::time::Instant;
 
@@ -52,7 +53,8 @@ pub async fn run(test_cluster: &mut TestCluster) -> Result<()> {
     Ok(())
 }
 
-/// Today's definitions know each field that earlier releases have stored, and allow the values of the specs.
+/// Today's definitions know each field that earlier releases have stored, and allow the values of
+/// the specs.
 async fn stored_objects_are_valid(test_cluster: &TestCluster) -> Result<()> {
     let stored = concat!(env!("CARGO_MANIFEST_DIR"), "/released/stored");
     let as_operator = ["--as", OPERATOR_USER];

@@ -1,5 +1,5 @@
-//! The sample with Valkey servers, and real clients: the servers are rolled without losing a key, killed, lost with their
-//! node, and all gone at once. The oldest supported server follows too.
+//! The sample with Valkey servers, and real clients: the servers are rolled without losing a key,
+//! killed, lost with their node, and all gone at once. The oldest supported server follows too.
 
 pub mod cells;
 pub mod moves;
@@ -132,7 +132,8 @@ async fn lost(
     Ok(owner)
 }
 
-/// Some slots of one server get all the work. The servers tell themselves what their slots cost, and some of them move.
+/// Some slots of one server get all the work. The servers tell themselves what their slots cost,
+/// and some of them move.
 async fn balanced_by_load(
     test_cluster: &TestCluster,
     client: &mut ClusterConnection,

@@ -1,15 +1,17 @@
-//! What a map contains about other cells: the cells that got its slots after a split or a merge, and a directory of
-//! the rest of the cluster.
+//! What a map contains about other cells: the cells that got its slots after a split or a merge,
+//! and a directory of the rest of the cluster.
 //!
 //! ```text
 //!   parent, epoch e ──▶ e+1 with delegation ──┬─▶ child A, first map at its start epoch
 //!                       (its last map)        └─▶ child B, first map at its start epoch
 //! ```
 //!
-//! A merge is a delegation with one part: a cell that exists already, and whose next map lists the members of both.
+//! A merge is a delegation with one part: a cell that exists already, and whose next map lists the
+//! members of both.
 //!
-//! Together a map and its directory cover all 16384 slots, so any member can find the owner of any slot in one hop. In
-//! a cluster with one cell both are empty, and the map is encoded as if these fields did not exist.
+//! Together a map and its directory cover all 16384 slots, so any member can find the owner of any
+//! slot in one hop. In a cluster with one cell both are empty, and the map is encoded as if these
+//! fields did not exist.
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
@@ -70,8 +72,8 @@ impl Map {
         }
     }
 
-    /// The active members that a merge brought in since `before`. Unlike a member that joins, they were admitted by an
-    /// earlier map, and do not have this one yet.
+    /// The active members that a merge brought in since `before`. Unlike a member that joins, they
+    /// were admitted by an earlier map, and do not have this one yet.
     #[must_use]
     pub fn merged_in(&self, before: &Map) -> Vec<MemberId> {
         if self.protocol.wire_version < WIRE_VERSION_WITH_TRANSFERS {

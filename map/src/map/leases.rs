@@ -13,7 +13,8 @@ use super::{Map, MapError, Mode, inconsistent};
 pub struct Leases {
     /// Time for which an owner may act after it asked.
     pub lease_ms: u32,
-    /// The members that lend slots, sorted. One that is gone stays here until no loan of it can be in force.
+    /// The members that lend slots, sorted. One that is gone stays here until no loan of it can be
+    /// in force.
     #[serde(deserialize_with = "bounded::list::<_, _, { limits::LEASE_VOTERS_MAX }>")]
     pub voters: Vec<MemberId>,
     /// Those of them whose processes provably ended.
@@ -63,8 +64,6 @@ pub(super) fn validate(map: &Map) -> Result<(), MapError> {
 
 #[cfg(test)]
 mod tests {
-    #![allow(clippy::unwrap_used)]
-
     use super::*;
     use crate::fixture;
     use crate::identity::Keypair;

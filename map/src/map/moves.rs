@@ -1,7 +1,8 @@
 //! Why slots last left an owner, and who that was. With it state can follow its keys.
 //!
-//! Moves are advice: they decide nothing. They are signed and sealed, but no part of a map's hash. So an operator or a
-//! CRD that drops them from the record does not make a second map of the same epoch.
+//! Moves are advice: they decide nothing. They are signed and sealed, but no part of a map's hash.
+//! So an operator or a CRD that drops them from the record does not make a second map of the same
+//! epoch.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -15,7 +16,8 @@ use crate::{bounded, limits};
 
 use super::{Map, MapError, Owner, WIRE_VERSION_WITH_TRANSFERS, inconsistent, limit, text};
 
-/// The last move of some slots. For slots that are in a transfer or have no owner, it is not complete yet.
+/// The last move of some slots. For slots that are in a transfer or have no owner, it is not
+/// complete yet.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Move {
     /// The slots.
@@ -26,7 +28,8 @@ pub struct Move {
     pub previous_owner: Option<PreviousOwner>,
 }
 
-/// Why slots move. The wire has the place in this list, so another reason needs a higher wire version.
+/// Why slots move. The wire has the place in this list, so another reason needs a higher wire
+/// version.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum MoveReason {
     /// The owner's node failed, or the agent that was the owner.
@@ -113,7 +116,8 @@ impl Map {
     }
 }
 
-/// A previous owner on the wire. Each difference carries all moves, so an owner that the map lists is not spelt out.
+/// A previous owner on the wire. Each difference carries all moves, so an owner that the map lists
+/// is not spelt out.
 #[derive(Serialize, Deserialize)]
 enum Reference {
     Nobody,

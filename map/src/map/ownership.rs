@@ -1,5 +1,6 @@
-//! What a map says about its owners beyond their slots: since when each holds its slots, and how agents find out whether
-//! the pods are well. Only members that speak wire version 2 can read it, so maps of version 1 do not contain it.
+//! What a map says about its owners beyond their slots: since when each holds its slots, and how
+//! agents find out whether the pods are well. Only members that speak wire version 2 can read it,
+//! so maps of version 1 do not contain it.
 
 use std::collections::BTreeMap;
 
@@ -62,8 +63,8 @@ pub struct HttpProbe {
     pub port: Option<u16>,
 }
 
-/// For each owned slot its token: the epoch of the map that gave it to its present owner. A later owner always has a
-/// higher one, so a store that refuses lower tokens is safe from late writes.
+/// For each owned slot its token: the epoch of the map that gave it to its present owner. A later
+/// owner always has a higher one, so a store that refuses lower tokens is safe from late writes.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Tokens(
     #[serde(deserialize_with = "bounded::list::<_, _, { SLOT_COUNT as usize }>")]
@@ -112,7 +113,8 @@ impl Tokens {
         kept.0.into_iter().chain([moved]).collect()
     }
 
-    /// The tokens of the slots that have another one in `base`, or none. After a merge they can be older than the base.
+    /// The tokens of the slots that have another one in `base`, or none. After a merge they can be
+    /// older than the base.
     pub(crate) fn changed_from(&self, base: &Self) -> Self {
         let base: BTreeMap<Epoch, &SlotSet> = base.iter().collect();
         let changed = self.iter().map(|(token, slots)| match base.get(&token) {

@@ -1,5 +1,3 @@
-#![allow(clippy::unwrap_used, clippy::indexing_slicing)]
-
 use proptest::prelude::*;
 
 use super::*;
@@ -83,8 +81,8 @@ fn a_map_has_one_byte_form() {
     );
 }
 
-/// Records are sealed and maps are signed over these bytes. If this hash changes, a newer operator will believe that
-/// the records of an older one were tampered with.
+/// Records are sealed and maps are signed over these bytes. If this hash changes, a newer operator
+/// will believe that the records of an older one were tampered with.
 #[test]
 fn golden_canonical_form() {
     let mut map = map(3);

@@ -1,6 +1,8 @@
-//! Slots on their way to another cell. Two records cannot be written at once, so a transfer takes three maps:
+//! Slots on their way to another cell. Two records cannot be written at once, so a transfer takes
+//! three maps:
 //!
-//! 1. Give: this cell lists the transfer. The slots keep their owner and token, and get no other owner here.
+//! 1. Give: this cell lists the transfer. The slots keep their owner and token, and get no other
+//!    owner here.
 //! 2. Take: the other cell adds the slots, with a higher token.
 //! 3. Forget: this cell drops the slots and the transfer.
 

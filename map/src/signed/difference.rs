@@ -10,10 +10,10 @@
 //!   leases and sections, whole, only if the new map has them
 //! ```
 //!
-//! Most maps follow a death or a move, after which only slots have other owners, or the death of many members, which
-//! keep their slots. Then the difference contains no UID, key or name (measured for one death of 250: 5.9 KB with
-//! members in full; row P4b of `mesh-sim bench` has the current number). Everything that it leaves out is as in the
-//! base.
+//! Most maps follow a death or a move, after which only slots have other owners, or the death of
+//! many members, which keep their slots. Then the difference contains no UID, key or name (measured
+//! for one death of 250: 5.9 KB with members in full; row P4b of `mesh-sim bench` has the current
+//! number). Everything that it leaves out is as in the base.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -28,8 +28,9 @@ use crate::map::{
 };
 use crate::slot::{SLOT_COUNT, SlotSet};
 
-/// Maximum number of owners that gain or lose slots from one map to the next: for each slot, at most one owner loses it
-/// and one gains it. An entry takes 4 bytes on the wire and 56 in memory, before any signature is checked.
+/// Maximum number of owners that gain or lose slots from one map to the next: for each slot, at
+/// most one owner loses it and one gains it. An entry takes 4 bytes on the wire and 56 in memory,
+/// before any signature is checked.
 const MOVED_MAX: usize = 2 * SLOT_COUNT as usize;
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -125,10 +126,11 @@ impl Difference {
         Ok(difference)
     }
 
-    /// The map to which this leads from `base`, and its unknown sections. Both may be anything until the signature is
-    /// checked.
+    /// The map to which this leads from `base`, and its unknown sections. Both may be anything
+    /// until the signature is checked.
     pub(super) fn apply_to(self, base: &Map) -> Result<(Map, Sections), MapError> {
-        // Each owner may occur only once: so applying a difference costs no more work than the base has owners.
+        // Each owner may occur only once: so applying a difference costs no more work than the base
+        // has owners.
         if !self.moved.is_sorted_by(|a, b| a.place() < b.place()) {
             return Err(MapError::Malformed("moves that do not ascend"));
         }

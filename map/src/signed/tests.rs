@@ -1,5 +1,3 @@
-#![allow(clippy::unwrap_used, clippy::indexing_slicing)]
-
 use proptest::prelude::*;
 
 use super::*;
@@ -94,7 +92,8 @@ fn strangers_maps_are_refused() {
     assert!(SignedMap::decode(&[], cluster, &keys()).is_err());
 }
 
-/// Every peer that can connect can send a map: only one with a valid signature is worth the work of further checks.
+/// Every peer that can connect can send a map: only one with a valid signature is worth the work of
+/// further checks.
 #[test]
 fn the_signature_is_checked_before_the_map() {
     let mut broken = map(3);
@@ -197,8 +196,8 @@ fn golden_wire_forms() {
     ]
     .concat();
     assert_eq!(difference[..96], head);
-    // era 0, epoch 101, slots and protocol as before, removed [1], nobody marked, moved [(0, 0, 8192-16383, none)],
-    // nobody changed, delegation and directory as before
+    // era 0, epoch 101, slots and protocol as before, removed [1], nobody marked, moved [(0, 0,
+    // 8192-16383, none)], nobody changed, delegation and directory as before
     assert_eq!(
         hex(&difference[96..]),
         "00650000010100010000018040ff7f00000000"
@@ -273,7 +272,8 @@ proptest! {
         let old = signed(map(6));
         let new = signed(next(old.map()));
         let plain = decompress(&new.difference_from(&old));
-        // Arbitrary bytes from the start, after a valid head, and in the middle of a valid difference.
+        // Arbitrary bytes from the start, after a valid head, and in the middle of a valid
+        // difference.
         let head = [plain[..96].to_vec(), vec![0, 101]].concat();
         let position = position % plain.len();
         let (before, after) = plain.split_at(position);

@@ -1,6 +1,4 @@
 //! What earlier releases wrote, what wire version 3 adds, and what a later release may add.
-#![allow(clippy::unwrap_used, clippy::indexing_slicing)]
-
 use proptest::prelude::*;
 
 use super::*;
@@ -193,7 +191,8 @@ fn moves_travel_as_a_section_that_names_listed_owners_by_their_place() {
     }
 }
 
-/// After a rollback the operator signs the recorded map anew, without the moves that its members have.
+/// After a rollback the operator signs the recorded map anew, without the moves that its members
+/// have.
 #[test]
 fn moves_are_signed_but_a_map_without_them_is_the_same_map() {
     let [.., base] = at_rest();

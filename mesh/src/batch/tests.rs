@@ -11,11 +11,11 @@ fn a_death_waits_while_more_deaths_are_being_reported() {
     let mut batch = Batch::default();
     batch.hold_for_deaths(at(0), USUAL);
     assert_eq!(batch.ends(), None, "nobody waits yet");
-    batch.hasten(at(100));
+    batch.on_member_gone(at(100));
     assert_eq!(batch.ends(), Some(at(100) + BATCH));
     batch.hold_for_deaths(at(150), USUAL);
     assert_eq!(batch.ends(), Some(at(150) + limits::REPORTS_PATIENCE));
-    batch.hasten(at(200));
+    batch.on_member_gone(at(200));
     assert_eq!(
         batch.ends(),
         Some(at(150) + limits::REPORTS_PATIENCE),
@@ -28,28 +28,29 @@ fn a_death_waits_while_more_deaths_are_being_reported() {
 #[test]
 fn it_waits_no_longer_than_for_a_crowd() {
     let mut batch = Batch::default();
-    batch.hasten(at(0));
+    batch.on_member_gone(at(0));
     for ms in (0..5000).step_by(100) {
         batch.hold_for_deaths(at(ms), USUAL);
     }
-    assert_eq!(batch.ends(), Some(at(0) + CROWD));
+    assert_eq!(batch.ends(), Some(at(0) + WINDOW_MAX));
 }
 
-/// Each waiting time at the usual interval and at one ten times as long; faster heartbeats do not shorten it.
+/// Each waiting time at the usual interval and at one ten times as long; faster heartbeats do not
+/// shorten it.
 #[test]
 fn where_beats_are_slow_a_verdict_waits_longer() {
     assert_eq!(at_pace(BATCH, USUAL / 2), BATCH);
     for (interval, factor) in [(USUAL, 1), (USUAL * 10, 10)] {
         let mut batch = Batch::default();
-        batch.ripen(at(100), interval);
+        batch.on_verdict(at(100), interval);
         assert_eq!(batch.ends(), Some(at(100) + BATCH * factor));
-        batch.ripen(at(200), interval);
+        batch.on_verdict(at(200), interval);
         assert_eq!(
             batch.ends(),
             Some(at(100) + BATCH * factor),
             "the first one's"
         );
-        batch.hasten(at(250));
+        batch.on_member_gone(at(250));
         assert_eq!(
             batch.ends(),
             Some(at(100) + BATCH * factor),
@@ -61,7 +62,7 @@ fn where_beats_are_slow_a_verdict_waits_longer() {
             Some(at(300) + limits::REPORTS_PATIENCE * factor)
         );
         batch.hold_for_deaths(at(100 + 1400 * u64::from(factor)), interval);
-        assert_eq!(batch.ends(), Some(at(100) + CROWD * factor));
+        assert_eq!(batch.ends(), Some(at(100) + WINDOW_MAX * factor));
     }
 }
 
@@ -69,11 +70,11 @@ fn where_beats_are_slow_a_verdict_waits_longer() {
 #[test]
 fn where_beats_are_slow_a_departure_does_not_wait() {
     let mut batch = Batch::default();
-    batch.hasten(at(100));
+    batch.on_member_gone(at(100));
     assert_eq!(batch.ends(), Some(at(100) + BATCH));
-    batch.ripen(at(200), USUAL * 10);
+    batch.on_verdict(at(200), USUAL * 10);
     batch.close();
-    batch.hasten(at(5000));
+    batch.on_member_gone(at(5000));
     assert_eq!(
         batch.ends(),
         Some(at(5000) + BATCH),

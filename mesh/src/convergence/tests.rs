@@ -1,5 +1,3 @@
-#![allow(clippy::indexing_slicing)]
-
 use proptest::prelude::*;
 use slotmesh_map::fixture::map;
 

@@ -6,12 +6,12 @@
 //!   . x . . x x . x x x          "." arrived, "x" missing: 6 of 10, the edge fails
 //! ```
 //!
-//! A deadline adapts to what it measures, so it could get used to a sick edge; this rule cannot. It also finds a mute
-//! subject, which answers probes but sends no beats.
+//! A deadline adapts to what it measures, so it could get used to a sick edge; this rule cannot. It
+//! also finds a mute subject, which answers probes but sends no beats.
 //!
-//! Mistakes: where a share p of the beats is lost, the window reaches "6 of 10" at any one beat with a probability of
-//! `126 p^6 (1-p)^5`. That is once in 45 minutes for each edge at p = 10 %, and once in 50 years at 1 %; a verdict
-//! needs 70 % of ten such edges at once.
+//! Mistakes: where a share p of the beats is lost, the window reaches "6 of 10" at any one beat
+//! with a probability of `126 p^6 (1-p)^5`. That is once in 45 minutes for each edge at p = 10 %,
+//! and once in 50 years at 1 %; a verdict needs 70 % of ten such edges at once.
 
 use std::time::Duration;
 
@@ -23,7 +23,8 @@ const MASK: u16 = (1 << limits::LOSS_WINDOW_BEATS) - 1;
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Window {
     missing: u16,
-    /// How many beats are known, ten at most: a new edge, or one after a pause, has to fill its window first.
+    /// How many beats are known, ten at most: a new edge, or one after a pause, has to fill its
+    /// window first.
     known: u32,
 }
 
@@ -39,13 +40,14 @@ impl Window {
         self.missing &= !1_u16.checked_shl(behind).unwrap_or(0);
     }
 
-    /// Whether the edge is lossy, with so many more beats overdue. Unknown beats count as heard, so that no subject is
-    /// reported because of them.
+    /// Whether the edge is lossy, with so many more beats overdue. Unknown beats count as heard, so
+    /// that no subject is reported because of them.
     pub(super) fn is_lossy(self, overdue: u32) -> bool {
         pushed(self.missing, overdue).count_ones() >= limits::LOSS_BEATS
     }
 
-    /// Whether more beats arrive than a deaf member would hear; None until enough beats are known to decide it.
+    /// Whether more beats arrive than a deaf member would hear; None until enough beats are known
+    /// to decide it.
     pub(super) fn delivers(self, overdue: u32) -> Option<bool> {
         let missing = pushed(self.missing, overdue).count_ones();
         let heard = self.known_with(overdue).saturating_sub(missing);
@@ -67,7 +69,8 @@ impl Window {
     }
 }
 
-/// Number of beats that are overdue after that silence; each is overdue when it is a whole interval late.
+/// Number of beats that are overdue after that silence; each is overdue when it is a whole interval
+/// late.
 pub(super) fn overdue(silence: Duration, interval: Duration) -> u32 {
     let beats = silence.as_micros() / interval.as_micros().max(1);
     u32::try_from(beats).unwrap_or(u32::MAX).saturating_sub(1)

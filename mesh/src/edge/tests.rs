@@ -104,7 +104,8 @@ fn a_new_edge_waits_for_its_connection_and_is_probed() {
     assert!(now >= at(2120));
 }
 
-/// A cell beats every two seconds because its machines are slow, so its members need more time to answer as well.
+/// A cell beats every two seconds because its machines are slow, so its members need more time to
+/// answer as well.
 #[test]
 fn slow_beats_get_more_time() {
     let mut edge = Edge::new(at(0), BEAT * 10);
@@ -175,7 +176,8 @@ fn an_overtaken_beat_is_not_lost() {
     let mut edge = armed();
     for three in 4..40_u32 {
         let now = at(u64::from(three) * 600);
-        // Three beats at a time arrive in the wrong order: if late ones did not count, two of three would be missing.
+        // Three beats at a time arrive in the wrong order: if late ones did not count, two of three
+        // would be missing.
         for beat in [2, 1, 0] {
             assert_eq!(edge.on_beat(now, 3 * three + beat, false), None);
         }

@@ -1,5 +1,3 @@
-#![allow(clippy::indexing_slicing)]
-
 use std::collections::BTreeSet;
 
 use super::*;
@@ -108,7 +106,8 @@ fn golden_rings() {
     assert_eq!(ring(9), [0, 4, 1, 7, 2, 5, 3, 6]);
 }
 
-/// The expected graph: on each ring in turn, the nearest predecessor that does not observe the member yet.
+/// The expected graph: on each ring in turn, the nearest predecessor that does not observe the
+/// member yet.
 #[test]
 fn observers_are_predecessors_walking_on_past_duplicates() {
     for count in [2_u16, 11, 12, 30, 100] {

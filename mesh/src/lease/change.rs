@@ -1,4 +1,5 @@
-//! Which voters the next map may name. The operator decides; these rules keep two majorities from lending the same slot.
+//! Which voters the next map may name. The operator decides; these rules keep two majorities from
+//! lending the same slot.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -17,7 +18,8 @@ pub struct Voters {
 }
 
 impl Voters {
-    /// The voters of a new map. If they are others than before, each has to say again that it applied the change.
+    /// The voters of a new map. If they are others than before, each has to say again that it
+    /// applied the change.
     pub fn named(&mut self, voters: BTreeSet<MemberId>) {
         if self.voters != voters {
             self.ended.retain(|voter, _| voters.contains(voter));
@@ -65,8 +67,8 @@ impl Voters {
         self.voters == *next || is_one && self.is_settled(now, loan)
     }
 
-    /// Whether the voters may change at all. Rule 6: a majority applied the last change a lease ago. Rule 7: who ended then
-    /// counts as one that did.
+    /// Whether the voters may change at all. Rule 6: a majority applied the last change a lease
+    /// ago. Rule 7: who ended then counts as one that did.
     #[must_use]
     pub fn is_settled(&self, now: Instant, loan: Duration) -> bool {
         let long_ago = |at: &Instant| now.saturating_since(*at) >= loan;

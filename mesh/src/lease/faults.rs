@@ -1,12 +1,9 @@
-//! Leases under faults: messages that are lost, late and doubled, clocks that gain or lose a twelfth, processes that pause
-//! and crash, also all at once, and an operator that changes owners and voters all the while, but for times when it is away.
-//! In the end all faults stop, and every slot is served again.
+//! Leases under faults: messages that are lost, late and doubled, clocks that gain or lose a
+//! twelfth, processes that pause and crash, also all at once, and an operator that changes owners
+//! and voters all the while, but for times when it is away. In the end all faults stop, and every
+//! slot is served again.
 
-#![allow(
-    clippy::disallowed_methods,
-    clippy::indexing_slicing,
-    clippy::unwrap_used
-)]
+#![allow(clippy::disallowed_methods)]
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -251,7 +248,8 @@ impl World {
                 free_in,
             } => {
                 if let Some(wait) = free_in {
-                    // A little too early or too late: that is when a margin that is too small shows.
+                    // A little too early or too late: that is when a margin that is too small
+                    // shows.
                     let wait = u64::try_from(wait.as_micros()).unwrap();
                     let at =
                         self.now + wait.saturating_sub(self.random.random_range(0..SECOND / 20));
@@ -332,7 +330,7 @@ impl World {
                 map.tokens[number] = epoch as Epoch + 1;
             }
         }
-        let loan = Terms::loan_for(LEASE);
+        let loan = Terms::grant_duration(LEASE);
         let mut next: BTreeSet<MemberId> = map
             .voters
             .iter()

@@ -1,13 +1,11 @@
-//! Explores everything that three members can do with one slot, and finds what breaks when a rule is left out.
+//! Explores everything that three members can do with one slot, and finds what breaks when a rule
+//! is left out.
 //!
-//! The members run the real code. Time passes in steps of one lease, and a voter lends for exactly as long as an owner
-//! counts, which is the tightest case. What is not acted on at once can happen at any later time, or never.
+//! The members run the real code. Time passes in steps of one lease, and a voter lends for exactly
+//! as long as an owner counts, which is the tightest case. What is not acted on at once can happen
+//! at any later time, or never.
 
-#![allow(
-    clippy::disallowed_methods,
-    clippy::indexing_slicing,
-    clippy::unwrap_used
-)]
+#![allow(clippy::disallowed_methods)]
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::hash::{Hash, Hasher};
@@ -48,7 +46,8 @@ enum Without {
 struct Bounds {
     maps: usize,
     crashes: u8,
-    /// Bits of the nodes that vote at first, and the most voters that a map may name; 0 if they never change.
+    /// Bits of the nodes that vote at first, and the most voters that a map may name; 0 if they
+    /// never change.
     voters: u8,
     voters_max: usize,
     /// Requests take time.
@@ -359,7 +358,8 @@ impl World {
     }
 }
 
-/// Breadth first, so that what it finds is found on a shortest way. Returns how many states there are, and what is wrong.
+/// Breadth first, so that what it finds is found on a shortest way. Returns how many states there
+/// are, and what is wrong.
 fn search(
     bounds: Bounds,
     without: Without,

@@ -48,8 +48,8 @@ impl Owner {
         }
     }
 
-    /// Takes in what a voter lent in a round; returns whether it may act for longer now. `terms` and `grants` are those of
-    /// the newest map.
+    /// Takes in what a voter lent in a round; returns whether it may act for longer now. `terms`
+    /// and `grants` are those of the newest map.
     pub fn lent(
         &mut self,
         now: Instant,
@@ -135,8 +135,8 @@ impl Owner {
         self.permits.iter().filter(move |permit| permit.until > now)
     }
 
-    /// What it still may act for although the newest map gives it to somebody else, or with another token. Rule 4: it stops,
-    /// and then calls [`Self::stopped`].
+    /// What it still may act for although the newest map gives it to somebody else, or with another
+    /// token. Rule 4: it stops, and then calls [`Self::stopped`].
     #[must_use]
     pub fn ending(&self, now: Instant, grants: &[Grant]) -> Vec<Permit> {
         let ending = self.permits(now).map(|permit| {
@@ -150,8 +150,8 @@ impl Owner {
         ending.filter(|permit| !permit.slots.is_empty()).collect()
     }
 
-    /// It no longer acts for these slots, and never will again with this token unless it borrows them anew. Now they can
-    /// be given back.
+    /// It no longer acts for these slots, and never will again with this token unless it borrows
+    /// them anew. Now they can be given back.
     pub fn stopped(&mut self, token: Epoch, slots: &SlotSet) {
         for permits in self.lent.values_mut().chain([&mut self.permits]) {
             for permit in permits.iter_mut().filter(|permit| permit.token == token) {
@@ -201,7 +201,8 @@ impl Owner {
         self.forget(now);
     }
 
-    /// No answer is under way. Rounds are numbered anew, so that equal states of the model are equal.
+    /// No answer is under way. Rounds are numbered anew, so that equal states of the model are
+    /// equal.
     pub(super) fn answered(&mut self) {
         self.sent.clear();
         self.round = 0;

@@ -35,14 +35,16 @@ pub enum Answer {
         /// When it is worth to ask again.
         others_free_in: Option<Duration>,
     },
-    /// The voter has applied this map. Whoever has the older one takes the newer, and the owner asks again at once.
+    /// The voter has applied this map. Whoever has the older one takes the newer, and the owner
+    /// asks again at once.
     OtherMap((u32, Epoch)),
     /// No map that both know makes this member a voter.
     NoVoter,
 }
 
 impl Voter {
-    /// Answers an owner. `terms` are those of the voter's own map, and `grants` what that map gives to the owner.
+    /// Answers an owner. `terms` are those of the voter's own map, and `grants` what that map gives
+    /// to the owner.
     pub fn lend(
         &mut self,
         now: Instant,
@@ -93,7 +95,8 @@ impl Voter {
         }
     }
 
-    /// Lends for longer what it has lent already. That is almost every request, and needs no look at the loans of others.
+    /// Lends for longer what it has lent already. That is almost every request, and needs no look
+    /// at the loans of others.
     fn renew(&mut self, to: MemberId, grants: &[Grant], until: Instant) -> bool {
         let held = self.loans.iter().filter(|loan| loan.to == to);
         let held = held.map(|loan| (loan.token, &loan.slots));
@@ -105,7 +108,8 @@ impl Voter {
         is_same
     }
 
-    /// An owner has stopped and gives slots back. It names the token, so that a late message ends no newer loan.
+    /// An owner has stopped and gives slots back. It names the token, so that a late message ends
+    /// no newer loan.
     pub fn returned(&mut self, from: MemberId, token: Epoch, slots: &SlotSet) {
         self.take_back(|loan| loan.to == from && loan.token == token, slots);
     }

@@ -1,8 +1,9 @@
 //! When a member asks the operator whether it is still listed.
 //!
-//! The operator removes members that are cut off, even a whole cell. When the cut heals they still hear each other, but
-//! nobody dials them, and they may have no peer with a newer map. So a member checks in when the operator has not done
-//! what it should have. One member of each group is enough: once it has joined again, the others find it dead.
+//! The operator removes members that are cut off, even a whole cell. When the cut heals they still
+//! hear each other, but nobody dials them, and they may have no peer with a newer map. So a member
+//! checks in when the operator has not done what it should have. One member of each group is
+//! enough: once it has joined again, the others find it dead.
 //!
 //! A check-in also tells the operator which wire version the member speaks, which no record says.
 
@@ -38,8 +39,8 @@ impl CheckIn {
 }
 
 impl MemberMachine {
-    /// Whether the agent should ask the join endpoint with its present key. It stays true until the reason is gone, or
-    /// until [`MemberMachine::checked_in`].
+    /// Whether the agent should ask the join endpoint with its present key. It stays true until the
+    /// reason is gone, or until [`MemberMachine::checked_in`].
     #[must_use]
     pub fn needs_check_in(&self, now: Instant) -> bool {
         let pause =

@@ -1,5 +1,5 @@
-//! Deafness: a member's beats leave, but nothing arrives. Only the deaf member can notice this, and it says so on its
-//! beats.
+//! Deafness: a member's beats leave, but nothing arrives. Only the deaf member can notice this, and
+//! it says so on its beats.
 //!
 //! ```text
 //!               from no subject do 7 of the last 10 beats arrive
@@ -14,9 +14,10 @@
 //!                                                                └──────┘
 //! ```
 //!
-//! A member that hears one healthy subject or observer is not deaf, however many others died. Where the operator
-//! observes too, a member that hears the operator is not deaf either. Answers to probes count here, but QUIC's acks do
-//! not: QUIC sends lost packets again, so a member that loses many packets still looks healthy to it.
+//! A member that hears one healthy subject or observer is not deaf, however many others died. Where
+//! the operator observes too, a member that hears the operator is not deaf either. Answers to
+//! probes count here, but QUIC's acks do not: QUIC sends lost packets again, so a member that loses
+//! many packets still looks healthy to it.
 
 use std::collections::BTreeMap;
 
@@ -60,13 +61,15 @@ impl MemberMachine {
         self.deafness.deaf
     }
 
-    /// Whether the member may hold silence and loss against others, because it hears a subject or observers answer it.
+    /// Whether the member may hold silence and loss against others, because it hears a subject or
+    /// observers answer it.
     pub(super) fn trusts_its_hearing(&self, now: Instant) -> bool {
         self.hears_somebody(now) || now < self.deafness.hears_until
     }
 
-    /// Whether the member hears a subject. It also counts as hearing while it does not know this of any subject yet.
-    /// Maps that drop the other members bring a deaf member new edges, and these must not count as proof that it hears.
+    /// Whether the member hears a subject. It also counts as hearing while it does not know this of
+    /// any subject yet. Maps that drop the other members bring a deaf member new edges, and these
+    /// must not count as proof that it hears.
     fn hears_somebody(&self, now: Instant) -> bool {
         let mut unknown = true;
         for delivers in self.edges.values().filter_map(|edge| edge.delivers(now)) {
@@ -130,7 +133,8 @@ impl MemberMachine {
         }
     }
 
-    /// Notes an observer's answer to a datagram. Only datagrams of the current trial count, and each counts once.
+    /// Notes an observer's answer to a datagram. Only datagrams of the current trial count, and
+    /// each counts once.
     pub(super) fn note_answer(&mut self, from: Uid, nonce: u32) {
         let (last, observed) = (self.nonce, self.graph.observes(from, self.me.uid));
         let Some(trial) = self.deafness.trial.as_mut().filter(|_| observed) else {

@@ -6,8 +6,9 @@
 //!   deaf ([`super::deafness`]) ───────┘   until it hears ────────────────┘
 //! ```
 //!
-//! While a member hears one peer, the silence of many others is no reason to doubt itself. Source: Dadgar, Phillips and
-//! Currey, "Lifeguard" (2018): most false verdicts come from members that are slow themselves.
+//! While a member hears one peer, the silence of many others is no reason to doubt itself. Source:
+//! Dadgar, Phillips and Currey, "Lifeguard" (2018): most false verdicts come from members that are
+//! slow themselves.
 
 use crate::edge::probe_interval;
 use crate::limits;
@@ -45,7 +46,7 @@ impl MemberMachine {
     pub(super) fn tell_doubt(&mut self, now: Instant) {
         let on = self.doubt.alone || now < self.doubt.until || self.is_deaf();
         if std::mem::replace(&mut self.doubt.said, on) != on {
-            self.event(Event::SelfDoubt { on });
+            self.event(Event::LocallyUnhealthy { on });
         }
     }
 }

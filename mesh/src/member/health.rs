@@ -6,23 +6,24 @@ use std::time::Duration;
 use rand::RngExt;
 
 use crate::edge::{Action, Edge, Gone, State};
-use crate::evidence::Change;
 use crate::identity::{MemberId, Uid};
 use crate::limits;
 use crate::machine::{ConnectionId, Disconnect, Event, Output};
+use crate::statement::Change;
 use crate::time::Instant;
 use crate::wire::{Beat, Datagram, FLAG_DEAF, FLAG_DOUBT, FLAG_HEARS_OPERATOR, FLAG_LEAVING};
 
 use super::MemberMachine;
 use super::peers::Kind;
 
-/// A beat leaves earlier or later by up to this part of the interval (a tenth), so that members do not all beat at the
-/// same moment.
+/// A beat leaves earlier or later by up to this part of the interval (a tenth), so that members do
+/// not all beat at the same moment.
 pub(super) const BEAT_JITTER_PART: u32 = 10;
 
 impl MemberMachine {
-    /// A late timer means that this process was paused, so it must not hold the silence of that time against others. A
-    /// short pause postpones all deadlines by its length; after a long one the edges forget the silence so far.
+    /// A late timer means that this process was paused, so it must not hold the silence of that
+    /// time against others. A short pause postpones all deadlines by its length; after a long one
+    /// the edges forget the silence so far.
     pub(super) fn notice_lateness(&mut self, now: Instant, due: Instant) {
         let lag = now.saturating_since(due);
         self.timer_lag = self.timer_lag.max(lag);
@@ -140,7 +141,8 @@ impl MemberMachine {
     }
 
     fn on_beat(&mut self, now: Instant, connection: ConnectionId, from: MemberId, beat: Beat) {
-        // Two members whose maps differ by an epoch may know each other by different incarnations, but by the same key.
+        // Two members whose maps differ by an epoch may know each other by different incarnations,
+        // but by the same key.
         self.counters.beats_received += 1;
         self.hear_somebody(now);
         let (sequence, deaf) = (beat.sequence, beat.flags & FLAG_DEAF != 0);
@@ -191,8 +193,8 @@ impl MemberMachine {
         }
     }
 
-    /// Subjects that this member has not heard since their edge began. During this grace time their silence does not
-    /// count.
+    /// Subjects that this member has not heard since their edge began. During this grace time their
+    /// silence does not count.
     #[must_use]
     pub fn opening_edges(&self) -> usize {
         let edges = self.edges.values();
@@ -208,7 +210,8 @@ impl MemberMachine {
         self.send_datagram(connection, Datagram::Probe { nonce: self.nonce });
     }
 
-    /// Probes the observers when every subject is silent: an answer shows that this member is not the one at fault.
+    /// Probes the observers when every subject is silent: an answer shows that this member is not
+    /// the one at fault.
     fn probe_observers(&mut self) {
         let mut observers = self.graph.observers(self.me.uid).to_vec();
         observers.retain(|uid| self.edges.get(*uid).is_none());
@@ -249,11 +252,12 @@ impl MemberMachine {
             .is_some_and(|heard| now.saturating_since(heard) <= recent)
     }
 
-    /// Whether this member may announce that these members failed: it must hear three quarters of its other subjects.
+    /// Whether this member may announce that these members failed: it must hear three quarters of
+    /// its other subjects.
     ///
-    /// When several members fall silent together, observers report them one after the other, within a beat or two. In
-    /// between, the members not reported yet would still count as alive, and a zone that is cut off would find the real
-    /// majority failed.
+    /// When several members fall silent together, observers report them one after the other, within
+    /// a beat or two. In between, the members not reported yet would still count as alive, and a
+    /// zone that is cut off would find the real majority failed.
     fn may_speak(&self, now: Instant, failed: &BTreeSet<MemberId>) -> bool {
         let is_found = |uid| {
             let member = self.listed(uid);
@@ -290,8 +294,8 @@ impl MemberMachine {
         let nobody = BTreeSet::new();
         let claimed = if is_withheld { &nobody } else { &judged.failed };
         let may_speak = self.may_speak(now, claimed);
-        // While many members have failed, an input rarely changes these two results, and comparing all members would
-        // cost more than everything else here.
+        // While many members have failed, an input rarely changes these two results, and comparing
+        // all members would cost more than everything else here.
         let was = self.judged_last.replace((is_withheld, may_speak));
         if !is_new && was == self.judged_last {
             return;
@@ -303,7 +307,8 @@ impl MemberMachine {
         if !may_speak {
             self.verdict.withhold();
         }
-        // When others find this member failed, they act on it, and this member learns it from their map.
+        // When others find this member failed, they act on it, and this member learns it from their
+        // map.
         if self.verdict.failed.contains(&self.me) {
             return;
         }
@@ -335,8 +340,8 @@ impl MemberMachine {
 ///   connection closed with "going away" ─────────┘
 /// ```
 ///
-/// A hint only makes this observer's own edge fail: a refusal can be forged or filtered, and a peer may have lost its
-/// connection but still be alive. A member that doubts itself ignores hints.
+/// A hint only makes this observer's own edge fail: a refusal can be forged or filtered, and a peer
+/// may have lost its connection but still be alive. A member that doubts itself ignores hints.
 impl MemberMachine {
     pub(super) fn probe_port(&mut self, uid: Uid) {
         if let Some(address) = self.listed(uid).map(|member| member.address) {
@@ -348,8 +353,8 @@ impl MemberMachine {
         self.on_gone(now, uid, Gone::Refused);
     }
 
-    /// Handles the end of a connection. This gives a hint only if the connection was the one in use for that peer.
-    /// After its end nothing more can be sent on it.
+    /// Handles the end of a connection. This gives a hint only if the connection was the one in use
+    /// for that peer. After its end nothing more can be sent on it.
     pub(super) fn on_end(&mut self, now: Instant, connection: ConnectionId, how: Disconnect) {
         let kind = self.peers.get(connection).map(|peer| peer.kind);
         let in_use = |uid: &Uid| self.peers.of(*uid) == Some(connection);

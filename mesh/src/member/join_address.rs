@@ -1,5 +1,6 @@
-//! The address at which the operator answers joins. A member keeps it, passes it on once when it is new, and sends it
-//! to each peer that connects. The address is only a help, so a lost message is not repeated.
+//! The address at which the operator answers joins. A member keeps it, passes it on once when it is
+//! new, and sends it to each peer that connects. The address is only a help, so a lost message is
+//! not repeated.
 
 use crate::join_address::JoinAddress;
 use crate::machine::{ConnectionId, Event};
@@ -12,7 +13,8 @@ use super::peers::Kind;
 impl MemberMachine {
     pub(super) fn on_join_address(&mut self, now: Instant, from: ConnectionId, told: JoinAddress) {
         if !told.is_newer_than(self.join_address.as_ref()) {
-            // If an operator sends an older address than an earlier operator did, it has to learn the newer one.
+            // If an operator sends an older address than an earlier operator did, it has to learn
+            // the newer one.
             let kind = self.peers.get(from).map(|peer| peer.kind);
             if kind == Some(Kind::Operator) && self.join_address != Some(told) {
                 self.tell_join_address(from);

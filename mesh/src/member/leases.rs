@@ -1,4 +1,5 @@
-//! The leases of a member ([`crate::lease`]): it borrows the slots of the owners on it, and lends slots if it is a voter.
+//! The leases of a member ([`crate::lease`]): it borrows the slots of the owners on it, and lends
+//! slots if it is a voter.
 //!
 //! ```text
 //!   owner ── LeaseRequest ─────────────────────────▶ every voter
@@ -58,8 +59,8 @@ impl Leases {
 }
 
 impl MemberMachine {
-    /// What the owners on this member may act for, and what of that a newer map has taken away: there they have to stop,
-    /// and then the shell says [`crate::machine::Input::LeasesStopped`].
+    /// What the owners on this member may act for, and what of that a newer map has taken away:
+    /// there they have to stop, and then the shell says [`crate::machine::Input::LeasesStopped`].
     #[must_use]
     pub fn permits(&self, now: Instant) -> (Vec<Permit>, Vec<Permit>) {
         let owner = &self.leases.owner;
@@ -116,8 +117,9 @@ impl MemberMachine {
         let request = self.leases.owner.ask(now, &terms);
         let (count, majority) = (terms.voters.len(), terms.majority());
         let lent_all = &mut self.leases.lent_all;
-        // A majority is enough, and a datagram costs less than a frame. If one of them gets lost, all voters are asked the next
-        // time, long before the lease ends. They take turns, so that every connection stays open.
+        // A majority is enough, and a datagram costs less than a frame. If one of them gets lost,
+        // all voters are asked the next time, long before the lease ends. They take turns, so that
+        // every connection stays open.
         let renews = terms.voters.iter().all(|voter| lent_all.contains(voter));
         let asked = if renews { majority } else { count };
         let first = request.round * majority as u64 + u64::from(self.me.uid.as_bytes()[0]);
@@ -151,7 +153,8 @@ impl MemberMachine {
 
     fn lend(&mut self, now: Instant, to: MemberId, request: Request) -> Answer {
         let leases = &mut self.leases;
-        // Rule 7: who is no member any more has no terms, and lends nothing. Who leaves goes on until it is replaced.
+        // Rule 7: who is no member any more has no terms, and lends nothing. Who leaves goes on
+        // until it is replaced.
         let Some(terms) = &leases.terms else {
             return Answer::NoVoter;
         };

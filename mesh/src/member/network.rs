@@ -1,7 +1,5 @@
 //! For tests: members of any cells and one operator's machine, on a network without loss or delay.
 
-#![allow(clippy::unwrap_used, clippy::indexing_slicing)]
-
 use std::collections::BTreeMap;
 use std::ops::Range;
 
@@ -77,7 +75,7 @@ impl Network {
         let config = OperatorConfig {
             keypair: operator(),
             first_sequence: self.ms,
-            take_census: false,
+            poll_loads: false,
         };
         let mut machine = OperatorMachine::new(config, signed(map), at(self.ms));
         machine.answer_joins_at("127.0.0.1:1".parse().unwrap());

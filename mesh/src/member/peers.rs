@@ -1,9 +1,10 @@
 //! Connections: what each peer is, which peers to dial, and when to close a connection.
 //!
-//! Of two members, the one with the smaller UID dials. After a long silence the other one dials too: the first may no
-//! longer list it, and then neither would dial. A peer that has a certificate of the cluster but is not in the map is
-//! an unlisted peer. It may only exchange maps, because their signatures prove them. In this way a member that slept,
-//! or one that has just joined, gets the current map.
+//! Of two members, the one with the smaller UID dials. After a long silence the other one dials
+//! too: the first may no longer list it, and then neither would dial. A peer that has a certificate
+//! of the cluster but is not in the map is an unlisted peer. It may only exchange maps, because
+//! their signatures prove them. In this way a member that slept, or one that has just joined, gets
+//! the current map.
 //!
 //! Each process has limits of its own, however often it connects: see [`allowance`].
 
@@ -40,7 +41,8 @@ pub(super) struct Peer {
     since: Instant,
     /// Version of the peer's map, as far as the peer reported it.
     pub(super) version: Option<(u32, Epoch)>,
-    /// The last map sent to this peer, the last whole map that it got on request, and the last version announced to it.
+    /// The last map sent to this peer, the last whole map that it got on request, and the last
+    /// version announced to it.
     pub(super) sent: LastNotice,
     pub(super) asked: LastNotice,
     pub(super) told: LastNotice,
@@ -125,8 +127,8 @@ impl Peers {
         peer.is_some_and(|peer| peer.allowance.is_forger(now))
     }
 
-    /// The allowance of a process that connects. It comes from the connection that the new one replaces, or from the
-    /// time when the process departed.
+    /// The allowance of a process that connects. It comes from the connection that the new one
+    /// replaces, or from the time when the process departed.
     fn allowance_of(&mut self, now: Instant, identity: PeerIdentity) -> Allowance {
         let mut others = self.connections.values();
         match others.find(|peer| peer.identity == identity) {
@@ -250,8 +252,9 @@ impl MemberMachine {
         }
     }
 
-    /// When a map drops many members at once, all of them become unlisted peers. The newest connections stay: their
-    /// peers are most likely still alive, and will see from the map why they were dropped.
+    /// When a map drops many members at once, all of them become unlisted peers. The newest
+    /// connections stay: their peers are most likely still alive, and will see from the map why
+    /// they were dropped.
     fn close_strangers_beyond_limit(&mut self) {
         let unlisted = self.peers.unlisted_connections();
         let beyond = unlisted.len().saturating_sub(limits::UNLISTED_MAX);
@@ -260,8 +263,8 @@ impl MemberMachine {
         }
     }
 
-    /// Closes connections of unlisted peers after a while, and connections that no edge needs. Dials the peers that are
-    /// needed.
+    /// Closes connections of unlisted peers after a while, and connections that no edge needs.
+    /// Dials the peers that are needed.
     pub(super) fn tend_peers(&mut self, now: Instant) {
         let wanted = self.wanted_peers();
         let mut closing = Vec::new();
@@ -311,8 +314,8 @@ impl MemberMachine {
         }
     }
 
-    /// If the operator told only one of two cells that they merge, a subject of the other does not know that it should
-    /// dial. It has to get the map before the grace of its edge ends.
+    /// If the operator told only one of two cells that they merge, a subject of the other does not
+    /// know that it should dial. It has to get the map before the grace of its edge ends.
     fn may_have_missed_merge(&self, now: Instant, uid: Uid) -> bool {
         let Some((merged_at, edge)) = self.merged_at.zip(self.edges.get(uid)) else {
             return false;
@@ -334,7 +337,8 @@ impl MemberMachine {
         self.outputs.push_back(Output::Close { connection, reason });
     }
 
-    /// Observers and subjects: the members with which this one shares an edge. And those with which it shares leases.
+    /// Observers and subjects: the members with which this one shares an edge. And those with which
+    /// it shares leases.
     fn wanted_peers(&self) -> BTreeSet<Uid> {
         let (old, until) = &self.old_observers;
         let old = old.iter().filter(|_| *until > self.next_beat).copied();
@@ -385,8 +389,8 @@ impl MemberMachine {
         }
     }
 
-    /// Closes a connection that no edge needs any more, to make room for a member that shares an edge. After a map that
-    /// drops a large part of the cell, many such connections are still open.
+    /// Closes a connection that no edge needs any more, to make room for a member that shares an
+    /// edge. After a map that drops a large part of the cell, many such connections are still open.
     fn make_room_for(&mut self, kind: Kind) -> bool {
         let wanted = self.wanted_peers();
         let shares_edge = |kind| matches!(kind, Kind::Member(id) if wanted.contains(&id.uid));

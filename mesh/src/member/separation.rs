@@ -8,21 +8,23 @@
 //!     └─ the delegation: findings about this cell no longer count, no member is reported
 //! ```
 //!
-//! The operator's signature is valid for the part for the same reason as for the parent. The delegation says which
-//! parts there are, at which epoch each begins, and which first map is the right one. A member drops its evidence when
-//! it goes over, because that is about edges of another graph. It keeps the delegation: the operator sends it only to a
-//! few contacts, so a member that missed it can only get it from members that have gone over.
+//! The operator's signature is valid for the part for the same reason as for the parent. The
+//! delegation says which parts there are, at which epoch each begins, and which first map is the
+//! right one. A member drops its evidence when it goes over, because that is about edges of another
+//! graph. It keeps the delegation: the operator sends it only to a few contacts, so a member that
+//! missed it can only get it from members that have gone over.
 //!
-//! From wire version 3 a member does not wait for the delegation. The operator lists a process in one cell at a time, so
-//! a newer map that lists it is proof enough. After a merge no peer may be left that has the delegation.
+//! From wire version 3 a member does not wait for the delegation. The operator lists a process in
+//! one cell at a time, so a newer map that lists it is proof enough. After a merge no peer may be
+//! left that has the delegation.
 
 use std::time::Duration;
 
-use crate::evidence::EvidenceStore;
 use crate::identity::Epoch;
 use crate::machine::{ConnectionId, Event};
 use crate::map::{Map, Member, WIRE_VERSION_WITH_TRANSFERS};
 use crate::signed::SignedMap;
+use crate::statement::StatementStore;
 use crate::time::Instant;
 
 use super::MemberMachine;
@@ -34,7 +36,8 @@ enum Relation {
     Ours,
     /// It is a map of another part, or of another cell of the cluster.
     Others,
-    /// It lists this member and is newer than the current map. Perhaps the delegation is still on its way.
+    /// It lists this member and is newer than the current map. Perhaps the delegation is still on
+    /// its way.
     Early,
     /// None of these.
     Foreign,
@@ -43,8 +46,8 @@ enum Relation {
 }
 
 impl MemberMachine {
-    /// Handles a valid map of a cell to which this member does not belong (yet). `source` is the peer that has just
-    /// sent it, and the age of the map.
+    /// Handles a valid map of a cell to which this member does not belong (yet). `source` is the
+    /// peer that has just sent it, and the age of the map.
     pub(super) fn on_map_of_another_cell(
         &mut self,
         now: Instant,
@@ -70,7 +73,8 @@ impl MemberMachine {
         {
             return Relation::WrongFirstMap;
         }
-        // A process that is listed as failed, or was admitted anew, goes over too, and so learns that it is deposed.
+        // A process that is listed as failed, or was admitted anew, goes over too, and so learns
+        // that it is deposed.
         let is_us = |it: &Member| {
             it.incarnation >= self.me.incarnation && it.key == self.config.keypair.public()
         };
@@ -119,7 +123,7 @@ impl MemberMachine {
         if let Some((from, age)) = source.filter(|_| self.merged_at == Some(now) && !self.deposed) {
             self.report_applied(now, from, age);
         }
-        self.evidence = EvidenceStore::default();
+        self.evidence = StatementStore::default();
         self.statement.repeat_findings();
         self.verdict = crate::verdict::Verdict::default();
         self.caution = crate::verdict::Caution::default();

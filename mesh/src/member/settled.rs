@@ -1,7 +1,5 @@
 //! For tests: creates and connects members, and simulates the peers of a member in a settled cell.
 
-#![allow(clippy::unwrap_used)]
-
 use slotmesh_map::fixture::{keypair, map, uid};
 
 use crate::identity::Keypair;
@@ -96,7 +94,8 @@ impl Subject {
             .extend(std::iter::from_fn(|| self.mesh.poll_output()));
     }
 
-    /// Runs the member's timers. At each whole beat, the members for which `beats` is true send one.
+    /// Runs the member's timers. At each whole beat, the members for which `beats` is true send
+    /// one.
     pub(super) fn pass(&mut self, ms: u64, beats: impl Fn(u16) -> bool) {
         if self.mesh.next_deadline().is_some_and(|due| due <= at(ms)) {
             self.give(at(ms), Input::Timer);
@@ -118,7 +117,7 @@ impl Subject {
             epoch: 100,
             incarnation: 100,
             sequence,
-            digest: self.mesh.evidence_digest(),
+            digest: self.mesh.statements_digest(),
             timer_lag_ms: 0,
             send_drops: 0,
         };
@@ -128,7 +127,7 @@ impl Subject {
     }
 
     pub(super) fn doubts(&self) -> bool {
-        let on = Output::Event(Event::SelfDoubt { on: true });
+        let on = Output::Event(Event::LocallyUnhealthy { on: true });
         self.said.contains(&on)
     }
 

@@ -1,10 +1,11 @@
-//! Sends evidence and maps on streams. When evidence arrives, a member passes it on to two neighbours on the rings, or
-//! drops it if it is known. It announces maps, and peers ask for them (`spread/maps.rs`). Beats carry a digest of the
-//! evidence and the epoch of the map. When a peer's beat shows a difference, the member sends only what is missing.
+//! Sends evidence and maps on streams. When evidence arrives, a member passes it on to two
+//! neighbours on the rings, or drops it if it is known. It announces maps, and peers ask for them
+//! (`spread/maps.rs`). Beats carry a digest of the evidence and the epoch of the map. When a peer's
+//! beat shows a difference, the member sends only what is missing.
 //!
-//! Beats never wait for any of this: they are datagrams, and when a queue is full the newest replaces the oldest. At
-//! most [`limits::FRAMES_QUEUED_MAX`] frames wait for one peer. Further frames are dropped and counted, and the next
-//! beats show the peer what it misses.
+//! Beats never wait for any of this: they are datagrams, and when a queue is full the newest
+//! replaces the oldest. At most [`limits::FRAMES_QUEUED_MAX`] frames wait for one peer. Further
+//! frames are dropped and counted, and the next beats show the peer what it misses.
 
 mod maps;
 pub(super) mod neighbours;
@@ -13,10 +14,10 @@ pub(super) mod reports;
 
 use std::collections::BTreeSet;
 
-use crate::evidence::{Evidence, EvidenceError, Grounds, SignerTag, SummaryEntry};
 use crate::identity::{Epoch, Uid};
 use crate::limits;
 use crate::machine::{CloseReason, ConnectionId, Output};
+use crate::statement::{Grounds, SignerTag, Statement, StatementError, SummaryEntry};
 use crate::time::Instant;
 use crate::wire::Frame;
 
@@ -30,7 +31,7 @@ impl MemberMachine {
         match self.peers.get(connection).map(|peer| peer.kind) {
             Some(Kind::Member(_)) => self.tell_join_address(connection),
             Some(Kind::Operator) => {
-                let all: Vec<Evidence> = self.evidence.iter().cloned().collect();
+                let all: Vec<Statement> = self.evidence.iter().cloned().collect();
                 self.send_evidence(connection, all);
             }
             _ => {}
@@ -81,7 +82,7 @@ impl MemberMachine {
             },
             (Kind::Unlisted, _) => self.counters.refuse("StrangersFrame"),
             (_, Frame::JoinAddress(told)) => self.on_join_address(now, connection, told),
-            (_, Frame::Evidence(evidence)) => self.on_evidence(now, connection, evidence),
+            (_, Frame::Statements(evidence)) => self.on_evidence(now, connection, evidence),
             (Kind::Member(_), Frame::Applied { era, epoch, counts }) => {
                 self.on_applied(now, (era, epoch), counts);
             }
@@ -117,9 +118,9 @@ impl MemberMachine {
         }
     }
 
-    fn on_evidence(&mut self, now: Instant, from: ConnectionId, evidence: Vec<Evidence>) {
+    fn on_evidence(&mut self, now: Instant, from: ConnectionId, evidence: Vec<Statement>) {
         let (mut news, mut changes) = (Vec::new(), Vec::new());
-        self.counters.evidence_copies += evidence.len() as u64;
+        self.counters.statement_copies += evidence.len() as u64;
         for item in evidence {
             let map = self.signed.map();
             let grounds = Grounds {
@@ -140,11 +141,11 @@ impl MemberMachine {
                     news.push(item);
                 }
                 Ok(None) => {}
-                // Most of these errors are normal while members change from one epoch to the next. The digest on the
-                // beats shows what is missing, and it is sent again.
+                // Most of these errors are normal while members change from one epoch to the next.
+                // The digest on the beats shows what is missing, and it is sent again.
                 Err(error) => {
                     self.counters.refuse(error.category());
-                    if error == EvidenceError::BadSignature && self.distrust(now, from, 1) {
+                    if error == StatementError::BadSignature && self.distrust(now, from, 1) {
                         // The statements before this one stay accepted.
                         break;
                     }
@@ -152,7 +153,7 @@ impl MemberMachine {
             }
         }
         for (signer, change) in changes {
-            self.counters.evidence_received += 1;
+            self.counters.statements_received += 1;
             self.announce(signer, &change);
             if change.leaves {
                 self.edges.retain(|uid| uid != signer.uid);
@@ -162,8 +163,8 @@ impl MemberMachine {
         self.spread_evidence(now, &news, Some(from));
     }
 
-    /// Counts an invalid message from a peer, with its weight. Returns whether the member closed the connection for it.
-    /// Honest peers only pass on what they have verified.
+    /// Counts an invalid message from a peer, with its weight. Returns whether the member closed
+    /// the connection for it. Honest peers only pass on what they have verified.
     pub(super) fn distrust(&mut self, now: Instant, from: ConnectionId, weight: u32) -> bool {
         let Some(peer) = self.peers.get_mut(from) else {
             return false;
@@ -183,9 +184,9 @@ impl MemberMachine {
         is_forger
     }
 
-    /// The peers that get new evidence: on each of a few rings, the next member that is connected and seems well. So
-    /// each ring remains a cycle through the living members, however many died. If the member skips a peer by mistake,
-    /// that peer's beats show later what it misses.
+    /// The peers that get new evidence: on each of a few rings, the next member that is connected
+    /// and seems well. So each ring remains a cycle through the living members, however many died.
+    /// If the member skips a peer by mistake, that peer's beats show later what it misses.
     pub(super) fn listeners(&self, now: Instant) -> BTreeSet<ConnectionId> {
         let seems_well = |uid: Uid| {
             let is_reported = self.evidence.tally().reporters_of(&self.graph, uid) > 0;
@@ -201,12 +202,12 @@ impl MemberMachine {
         chosen
     }
 
-    /// Sends new evidence to a few neighbours and to every operator. Operators send no beats, which could show what
-    /// they miss.
+    /// Sends new evidence to a few neighbours and to every operator. Operators send no beats, which
+    /// could show what they miss.
     pub(super) fn spread_evidence(
         &mut self,
         now: Instant,
-        news: &[Evidence],
+        news: &[Statement],
         from: Option<ConnectionId>,
     ) {
         if news.is_empty() {
@@ -217,15 +218,15 @@ impl MemberMachine {
         listeners.extend(self.peers.operators());
         for to in listeners.into_iter().filter(|to| Some(*to) != from) {
             // A statement need not go back to the member that signed it.
-            let is_news = |item: &&Evidence| self.peers.of(item.signer.uid) != Some(to);
+            let is_news = |item: &&Statement| self.peers.of(item.signer.uid) != Some(to);
             let told = news.iter().filter(is_news).cloned().collect();
             self.send_evidence(to, told);
         }
     }
 
-    /// Compares the epoch and the digest on a peer's beat with this member's, and sends what is missing. While new
-    /// evidence spreads, digests differ everywhere. So the member waits for a moment without new evidence before it
-    /// treats a difference as a loss.
+    /// Compares the epoch and the digest on a peer's beat with this member's, and sends what is
+    /// missing. While new evidence spreads, digests differ everywhere. So the member waits for a
+    /// moment without new evidence before it treats a difference as a loss.
     pub(super) fn repair(&mut self, now: Instant, peer: ConnectionId, epoch: Epoch, digest: u64) {
         self.repair_map(now, peer, epoch);
         let differs = epoch == self.map().epoch && digest != self.evidence.digest();
@@ -261,7 +262,7 @@ fn is_to_verify(frame: &Frame) -> bool {
         frame,
         Frame::Map { .. }
             | Frame::MapDifference { .. }
-            | Frame::Evidence(_)
+            | Frame::Statements(_)
             | Frame::JoinAddress(_)
     )
 }
@@ -275,19 +276,19 @@ fn is_to_verify(frame: &Frame) -> bool {
 ///          ── Evidence ──────────────────────────────────────────────▶
 /// ```
 ///
-/// Members of an earlier version offer single statements in the same way (Offer). This member then asks for the new
-/// ones.
+/// Members of an earlier version offer single statements in the same way (Offer). This member then
+/// asks for the new ones.
 impl MemberMachine {
-    pub(super) fn send_evidence(&mut self, to: ConnectionId, mut evidence: Vec<Evidence>) {
+    pub(super) fn send_evidence(&mut self, to: ConnectionId, mut evidence: Vec<Statement>) {
         while !evidence.is_empty() {
-            let more = evidence.split_off(evidence.len().min(limits::EVIDENCE_PER_FRAME_MAX));
-            self.send(to, &Frame::Evidence(evidence));
+            let more = evidence.split_off(evidence.len().min(limits::STATEMENTS_PER_FRAME_MAX));
+            self.send(to, &Frame::Statements(evidence));
             evidence = more;
         }
     }
 
     fn send_wants(&mut self, to: ConnectionId, signers: &[SignerTag]) {
-        for part in signers.chunks(limits::EVIDENCE_PER_FRAME_MAX) {
+        for part in signers.chunks(limits::STATEMENTS_PER_FRAME_MAX) {
             let signers = part.to_vec();
             let reply = false;
             self.send(to, &Frame::Wants { reply, signers });
@@ -314,10 +315,10 @@ impl MemberMachine {
     ) {
         let missing = self.evidence.missing_from(entries);
         self.serve(now, from, missing);
-        // A peer that sends a summary in order to catch up waits for an answer, so it gets one even if nothing is
-        // missing.
+        // A peer that sends a summary in order to catch up waits for an answer, so it gets one even
+        // if nothing is missing.
         let mut signers = self.lacking(entries);
-        let more = signers.split_off(signers.len().min(limits::EVIDENCE_PER_FRAME_MAX));
+        let more = signers.split_off(signers.len().min(limits::STATEMENTS_PER_FRAME_MAX));
         let reply = true;
         self.send(from, &Frame::Wants { reply, signers });
         self.send_wants(from, &more);
@@ -339,12 +340,12 @@ impl MemberMachine {
         let held = signers
             .iter()
             .filter_map(|tag| self.evidence.of_signer(*tag));
-        let held: Vec<Evidence> = held.cloned().collect();
+        let held: Vec<Statement> = held.cloned().collect();
         self.serve(now, from, held);
     }
 
     /// Sends the requested statements, as far as the peer's allowance permits.
-    fn serve(&mut self, now: Instant, to: ConnectionId, mut asked: Vec<Evidence>) {
+    fn serve(&mut self, now: Instant, to: ConnectionId, mut asked: Vec<Statement>) {
         let Some(peer) = self.peers.get_mut(to) else {
             return;
         };

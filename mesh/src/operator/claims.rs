@@ -1,8 +1,8 @@
 //! Maps that members claim to have, and that are not in the record.
 //!
-//! In its Hello a peer may claim to have a newer map, or another map of the same epoch. Either would stop the operator
-//! from making maps, because the record may have been restored from a backup. So the operator asks for a proof, and
-//! only a signed map counts as one.
+//! In its Hello a peer may claim to have a newer map, or another map of the same epoch. Either
+//! would stop the operator from making maps, because the record may have been restored from a
+//! backup. So the operator asks for a proof, and only a signed map counts as one.
 //!
 //! ```text
 //!   (nothing) ── Hello: newer, or other bytes ──▶ claimed ── a map that is signed ──▶ told, if it is so
@@ -98,8 +98,9 @@ impl OperatorMachine {
         }
     }
 
-    /// Whether the record explains why a member has this map of another cell: this cell's last map sent it there, or it
-    /// was admitted here a moment ago and its earlier membership has not ended yet.
+    /// Whether the record explains why a member has this map of another cell: this cell's last map
+    /// sent it there, or it was admitted here a moment ago and its earlier membership has not ended
+    /// yet.
     fn changes_cells(&self, uid: Uid, theirs: &Map) -> bool {
         let is_admitted_anew = self
             .listed(uid)

@@ -1,8 +1,9 @@
-//! The address at which the operator answers joins ([`JoinAddress`]). The operator sends it to every member that it is
-//! connected to.
+//! The address at which the operator answers joins ([`JoinAddress`]). The operator sends it to
+//! every member that it is connected to.
 //!
-//! The highest number wins, and numbers start at the Unix time. If an earlier operator's clock was ahead, members
-//! answer with the address that they have, and the operator sends its own again with a higher number.
+//! The highest number wins, and numbers start at the Unix time. If an earlier operator's clock was
+//! ahead, members answer with the address that they have, and the operator sends its own again with
+//! a higher number.
 
 use std::net::SocketAddr;
 

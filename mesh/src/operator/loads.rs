@@ -1,7 +1,8 @@
 //! The operator's rounds through all members, in which each tells the load of its slots.
 //!
-//! The operator is connected to a few contacts only. So it dials the members one after another, evenly over the round,
-//! asks, and lets go of each that has answered. A member that does not answer is left out until the next round.
+//! The operator is connected to a few contacts only. So it dials the members one after another,
+//! evenly over the round, asks, and lets go of each that has answered. A member that does not
+//! answer is left out until the next round.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;

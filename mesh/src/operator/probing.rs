@@ -1,12 +1,13 @@
-//! The operator as an observer: it sends probes at the rate of beats. In cells of up to three members the answers count
-//! like beats; in larger cells they only show that a contact is still there.
+//! The operator as an observer: it sends probes at the rate of beats. In cells of up to three
+//! members the answers count like beats; in larger cells they only show that a contact is still
+//! there.
 
 use crate::edge::{Action, Edge};
-use crate::evidence::Evidence;
 use crate::identity::{MemberId, Uid};
 use crate::limits;
 use crate::machine::{CloseReason, ConnectionId, Output};
 use crate::map::Member;
+use crate::statement::Statement;
 use crate::time::Instant;
 use crate::wire::{Datagram, Frame};
 
@@ -66,8 +67,9 @@ impl OperatorMachine {
         self.tend_statement(now, ticks);
     }
 
-    /// All contacts may die at once, and then no member is left to report it. So the operator replaces each contact
-    /// that no longer answers. The connection itself would show it only after ten seconds or more.
+    /// All contacts may die at once, and then no member is left to report it. So the operator
+    /// replaces each contact that no longer answers. The connection itself would show it only after
+    /// ten seconds or more.
     fn give_up_silent_reporters(&mut self, now: Instant) {
         if self.graph.operator_may_observe() {
             return;
@@ -141,10 +143,11 @@ impl OperatorMachine {
 
     /// Signs a new statement when the operator's observations have changed.
     ///
-    /// An earlier report about a member stands until this operator's edge knows better, even if an earlier operator
-    /// made it. That operator's clock may have been ahead: then its statement has the larger sequence number, and this
-    /// operator continues with a still larger one. It waits for the next tick to do so, because the other operator may
-    /// still live, and two that answer each other would otherwise do so as fast as the network allows.
+    /// An earlier report about a member stands until this operator's edge knows better, even if an
+    /// earlier operator made it. That operator's clock may have been ahead: then its statement has
+    /// the larger sequence number, and this operator continues with a still larger one. It waits
+    /// for the next tick to do so, because the other operator may still live, and two that answer
+    /// each other would otherwise do so as fast as the network allows.
     fn tend_statement(&mut self, now: Instant, ticks: bool) {
         let said = self.evidence.reported_by(MemberId::OPERATOR);
         let reported = self.edges.to_report(said);
@@ -160,7 +163,7 @@ impl OperatorMachine {
             return;
         }
         self.sequence = self.sequence.max(held).saturating_add(1);
-        let evidence = Evidence::sign(
+        let evidence = Statement::sign(
             self.signed.map(),
             MemberId::OPERATOR,
             &reported,
@@ -168,11 +171,11 @@ impl OperatorMachine {
             self.sequence,
             &self.config.keypair,
         );
-        self.counters.evidence_signed += 1;
+        self.counters.statements_signed += 1;
         if !self.take_in(now, evidence.clone()) {
             return;
         }
-        let bytes = Frame::Evidence(vec![evidence]).encode();
+        let bytes = Frame::Statements(vec![evidence]).encode();
         for peer in self.peers.values() {
             self.outputs.push_back(Output::Frame {
                 connection: peer.connection,

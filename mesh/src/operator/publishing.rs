@@ -1,4 +1,5 @@
-//! To which members the operator sends a map, and what it learns about the map's spreading ([`crate::convergence`]).
+//! To which members the operator sends a map, and what it learns about the map's spreading
+//! ([`crate::convergence`]).
 
 use std::collections::{BTreeSet, VecDeque};
 use std::time::Duration;
@@ -23,8 +24,8 @@ struct Publication {
     told: bool,
 }
 
-/// The maps published last, newest first. When there are too many, the oldest is forgotten, whether its result was
-/// reported or not.
+/// The maps published last, newest first. When there are too many, the oldest is forgotten, whether
+/// its result was reported or not.
 #[derive(Debug, Default)]
 pub(super) struct Publications(VecDeque<Publication>);
 
@@ -57,8 +58,8 @@ impl Publications {
         ways.find(|way| (way.era, way.convergence.epoch) == (era, epoch))
     }
 
-    /// A map that all members applied, or the newest one when the waiting time is over. An older map may never be
-    /// complete: a member that gets the newer map first does not need it.
+    /// A map that all members applied, or the newest one when the waiting time is over. An older
+    /// map may never be complete: a member that gets the newer map first does not need it.
     fn take_due(&mut self, now: Instant) -> Option<Convergence> {
         let late =
             |told: &Convergence| now.saturating_since(told.published) >= limits::CONVERGENCE_WAIT;
@@ -124,11 +125,11 @@ impl OperatorMachine {
         }
     }
 
-    /// The members to be connected to. In a small cell these are all. In a larger one the operator takes one member of
-    /// each zone, the lowest on ring 0 that answers, so that members need not send a map from zone to zone. If there
-    /// are few zones, it adds voters, and then any member that answers. While no contact is connected, it dials as many
-    /// more as did not answer: if half of a cell is dead, all members of a round of three are dead in one case of
-    /// eight.
+    /// The members to be connected to. In a small cell these are all. In a larger one the operator
+    /// takes one member of each zone, the lowest on ring 0 that answers, so that members need not
+    /// send a map from zone to zone. If there are few zones, it adds voters, and then any member
+    /// that answers. While no contact is connected, it dials as many more as did not answer: if
+    /// half of a cell is dead, all members of a round of three are dead in one case of eight.
     pub(super) fn contacts(&self, now: Instant) -> Vec<Uid> {
         if self.graph.operator_may_observe() {
             return self.graph.members().collect();

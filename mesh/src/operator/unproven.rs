@@ -1,5 +1,5 @@
-//! Members whose death the mesh cannot prove, because too few others are left to claim it. The operator checks these
-//! itself.
+//! Members whose death the mesh cannot prove, because too few others are left to claim it. The
+//! operator checks these itself.
 //!
 //! ```text
 //!             found, but the rest is no majority
@@ -8,11 +8,12 @@
 //!       └───── a verdict, a Clear, or a newer map ────┘          └── any answer: silent from now on
 //! ```
 //!
-//! Where very few members survive, their reports find nobody failed. So the operator also checks on members that
-//! Kubernetes finds unready. Those count as unproven once they have had time to answer.
+//! Where very few members survive, their reports find nobody failed. So the operator also checks on
+//! members that Kubernetes finds unready. Those count as unproven once they have had time to
+//! answer.
 //!
-//! This module decides nothing: the operator may remove such a member when its own probes stay unanswered *and* the API
-//! says that its pod or node is not well.
+//! This module decides nothing: the operator may remove such a member when its own probes stay
+//! unanswered *and* the API says that its pod or node is not well.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -33,7 +34,8 @@ pub(super) struct Unproven {
 }
 
 impl Unproven {
-    /// These members are found failed, but it cannot be claimed; the silence of new ones counts from now.
+    /// These members are found failed, but it cannot be claimed; the silence of new ones counts
+    /// from now.
     pub(super) fn set(&mut self, now: Instant, unclaimed: &BTreeSet<MemberId>) {
         self.silent_since.retain(|id, _| unclaimed.contains(id));
         for id in unclaimed {
@@ -52,7 +54,8 @@ impl Unproven {
         self.unready = members.map(check).collect();
     }
 
-    /// The unready members that are being asked and are not found failed, with the time of their silence.
+    /// The unready members that are being asked and are not found failed, with the time of their
+    /// silence.
     pub(super) fn asked(&self, now: Instant) -> impl Iterator<Item = (MemberId, Duration)> {
         let all = self.unready.values();
         let asked =

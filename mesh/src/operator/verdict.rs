@@ -3,22 +3,23 @@
 use std::time::Duration;
 
 use crate::batch::at_pace;
-use crate::evidence::{Evidence, EvidenceError, Grounds};
 use crate::identity::Uid;
 use crate::limits;
 use crate::machine::{CloseReason, Event, Output};
+use crate::statement::{Grounds, Statement, StatementError};
 use crate::time::Instant;
 
 use super::OperatorMachine;
 
 /// Delays a verdict while many deaths are being reported.
 ///
-/// When many members die at once, their reports arrive one after the other. A verdict in between would drop the members
-/// that only a few observers report so far. These would then count as living observers that see nothing wrong, and so
-/// other dead members would be dropped as well. Of hundreds of dead members only a few would be found failed, and the
-/// map without those would change who observes whom, so that all observers had to start again. So the operator waits
-/// while many members are reported but not found failed, and reports are still coming. A few broken links do not delay
-/// any death.
+/// When many members die at once, their reports arrive one after the other. A verdict in between
+/// would drop the members that only a few observers report so far. These would then count as living
+/// observers that see nothing wrong, and so other dead members would be dropped as well. Of
+/// hundreds of dead members only a few would be found failed, and the map without those would
+/// change who observes whom, so that all observers had to start again. So the operator waits while
+/// many members are reported but not found failed, and reports are still coming. A few broken links
+/// do not delay any death.
 #[derive(Debug, Default)]
 pub(super) struct Patience {
     last_report: Instant,
@@ -50,7 +51,7 @@ impl Patience {
 
 impl OperatorMachine {
     /// Handles statements that a peer passes on; returns how many signatures are invalid.
-    pub(super) fn on_evidence(&mut self, now: Instant, evidence: Vec<Evidence>) -> u32 {
+    pub(super) fn on_evidence(&mut self, now: Instant, evidence: Vec<Statement>) -> u32 {
         let keys = self.keys();
         let mut forged = 0;
         for item in evidence {
@@ -68,7 +69,7 @@ impl OperatorMachine {
                 Ok(false) => {}
                 Err(error) => {
                     self.counters.refuse(error.category());
-                    forged += u32::from(error == EvidenceError::BadSignature);
+                    forged += u32::from(error == StatementError::BadSignature);
                     if forged >= limits::FORGED_MAX {
                         break;
                     }
@@ -99,7 +100,7 @@ impl OperatorMachine {
     }
 
     /// Stores a checked statement; returns whether it is new.
-    pub(super) fn take_in(&mut self, now: Instant, item: Evidence) -> bool {
+    pub(super) fn take_in(&mut self, now: Instant, item: Statement) -> bool {
         let observer = item.signer;
         let change = match self.evidence.insert(item, &self.graph) {
             Ok(Some(change)) => change,
@@ -109,7 +110,7 @@ impl OperatorMachine {
                 return false;
             }
         };
-        self.counters.evidence_received += 1;
+        self.counters.statements_received += 1;
         if !change.reported.is_empty() {
             self.patience.last_report = now;
         }
@@ -143,7 +144,8 @@ impl OperatorMachine {
         let (interval, reported) = (self.interval(), self.evidence.reported());
         let waits = self.patience.waits(now, interval, found, reported);
         if waits {
-            // During the delay no member is added to the verdict, but one that is cleared is removed at once.
+            // During the delay no member is added to the verdict, but one that is cleared is
+            // removed at once.
             self.announced.keep_known(&mut verdict.failed);
         }
         let told = self.announced.update(epoch, &verdict.failed);

@@ -1,5 +1,5 @@
-//! Whether an owner is healthy. This is the one answer: the planner moves slots by it, the status repeats it, and agents
-//! choose provisional owners and mark dead ones by it.
+//! Whether an owner is healthy. This is the one answer: the planner moves slots by it, the status
+//! repeats it, and agents choose provisional owners and mark dead ones by it.
 //!
 //! ```text
 //!               answers its probe, or is Ready
@@ -46,7 +46,8 @@ pub enum PodState {
 }
 
 impl OwnerHealth {
-    /// The health of a listed owner. Where the agent of its node is gone, `probe` is what other members find.
+    /// The health of a listed owner. Where the agent of its node is gone, `probe` is what other
+    /// members find.
     #[must_use]
     pub fn of(
         owner: &Owner,

@@ -1,13 +1,12 @@
-#![allow(clippy::unwrap_used, clippy::indexing_slicing)]
-
 use slotmesh_map::fixture::{keypair, map, uid};
 
 use super::*;
-use crate::evidence::Evidence;
 use crate::graph::Graph;
 use crate::map::{OwnerSettings, Ownership, Tokens};
+use crate::statement::Statement;
 
-/// A map of members with three owners each: pods 1000, 1001, 1002 on the first, 1010, 1011, 1012 on the next.
+/// A map of members with three owners each: pods 1000, 1001, 1002 on the first, 1010, 1011, 1012 on
+/// the next.
 fn with_pods(count: u16) -> Map {
     let mut map = map(count);
     for (n, member) in (0..).zip(&mut map.members) {
@@ -37,12 +36,12 @@ fn pod_of(member: u16, pod: u16) -> Uid {
     uid(1000 + 10 * member + pod)
 }
 
-fn store(map: &Map, statements: &[(u16, &[Finding])]) -> EvidenceStore {
-    let mut store = EvidenceStore::default();
+fn store(map: &Map, statements: &[(u16, &[ProbeResult])]) -> StatementStore {
+    let mut store = StatementStore::default();
     for (n, findings) in statements {
         let ids: Vec<MemberId> = findings.iter().map(|finding| finding.id()).collect();
         let signer = map.members[usize::from(*n)].id();
-        let statement = Evidence::sign(map, signer, &ids, false, 1, &keypair(*n));
+        let statement = Statement::sign(map, signer, &ids, false, 1, &keypair(*n));
         store.insert(statement, &Graph::of(map)).unwrap();
     }
     store
@@ -55,8 +54,8 @@ fn any_member_can_ask_to_renew_one_token_of_one_owner() {
     let old = slots.union(&map.members[3].slots());
     let new = map.owned().difference(&old);
     map.ownership.as_mut().unwrap().tokens = Tokens::new(vec![(1, old), (2, new)]);
-    let asked = Finding::OutdatedToken(pod_of(2, 0), 1);
-    let answered = Finding::OutdatedToken(pod_of(1, 0), 1);
+    let asked = ProbeResult::OutdatedToken(pod_of(2, 0), 1);
+    let answered = ProbeResult::OutdatedToken(pod_of(1, 0), 1);
     let store = store(&map, &[(1, &[asked, answered])]);
     assert_eq!(outdated_tokens(&map, &store), slots);
     assert!(owner_states(&map, &store, &BTreeSet::new()).is_empty());
@@ -65,8 +64,8 @@ fn any_member_can_ask_to_renew_one_token_of_one_owner() {
 #[test]
 fn an_agent_speaks_for_the_pods_on_its_node_only() {
     let map = with_pods(5);
-    let refuses = |n, pod| Finding::Owner(OwnerState::Refuses, pod_of(n, pod));
-    let silent = Finding::Owner(OwnerState::Silent, pod_of(1, 2));
+    let refuses = |n, pod| ProbeResult::Owner(OwnerState::Refuses, pod_of(n, pod));
+    let silent = ProbeResult::Owner(OwnerState::Silent, pod_of(1, 2));
     let store = store(
         &map,
         &[(1, &[refuses(1, 0), silent, refuses(2, 0)]), (2, &[])],
@@ -83,9 +82,9 @@ fn an_agent_speaks_for_the_pods_on_its_node_only() {
 fn deputies_speak_for_the_pods_of_a_dead_agent() {
     let map = with_pods(5);
     let dead = map.members[1].id();
-    let silent = Finding::Owner(OwnerState::Silent, pod_of(1, 2));
-    let reached = Finding::AllAnswer(dead.uid);
-    let own = Finding::Owner(OwnerState::Refuses, pod_of(1, 0));
+    let silent = ProbeResult::Owner(OwnerState::Silent, pod_of(1, 2));
+    let reached = ProbeResult::AllAnswer(dead.uid);
+    let own = ProbeResult::Owner(OwnerState::Refuses, pod_of(1, 0));
     let store = store(&map, &[(1, &[own]), (2, &[reached, silent]), (3, &[])]);
     let states = owner_states(&map, &store, &[dead].into());
     let expected = [
@@ -100,14 +99,14 @@ fn deputies_speak_for_the_pods_of_a_dead_agent() {
 fn deputies_are_others_that_nobody_reports() {
     let map = map(6);
     for member in &map.members {
-        let all = deputies(&map, member.uid, |_| false);
+        let all = indirect_probers(&map, member.uid, |_| false);
         assert_eq!(all.len(), 3);
         assert!(!all.contains(&member.uid));
-        let without = deputies(&map, member.uid, |uid| uid == all[0]);
+        let without = indirect_probers(&map, member.uid, |uid| uid == all[0]);
         assert_eq!(without[..2], all[1..]);
         assert!(!without.contains(&all[0]));
     }
-    assert!(deputies(&map, uid(0), |_| true).is_empty());
+    assert!(indirect_probers(&map, uid(0), |_| true).is_empty());
 }
 
 #[test]
@@ -119,9 +118,9 @@ fn the_living_stand_in_evenly_for_the_dead() {
         .map(|owner| owner.uid)
         .collect();
     let lost = map.members[3].slots();
-    let stand_ins = stand_ins(&map, &dead);
+    let provisional_owners = provisional_owners(&map, &dead);
     let mut taken = crate::slot::SlotSet::empty();
-    for (uid, slots) in &stand_ins {
+    for (uid, slots) in &provisional_owners {
         assert!(!dead.contains(uid));
         assert!(
             taken.intersection(slots).is_empty(),
@@ -142,17 +141,17 @@ fn the_living_stand_in_evenly_for_the_dead() {
 fn nobody_stands_in_for_too_many() {
     let map = with_pods(5);
     let uids: Vec<Uid> = map.owners().map(|(_, owner)| owner.uid).collect();
-    assert!(!stand_ins(&map, &uids[..6].iter().copied().collect()).is_empty());
-    assert!(stand_ins(&map, &uids[..7].iter().copied().collect()).is_empty());
+    assert!(!provisional_owners(&map, &uids[..6].iter().copied().collect()).is_empty());
+    assert!(provisional_owners(&map, &uids[..7].iter().copied().collect()).is_empty());
 }
 
 #[test]
 fn a_slot_keeps_its_stand_in_when_another_owner_dies() {
     let map = with_pods(8);
     let mut dead: BTreeSet<Uid> = [pod_of(0, 0)].into();
-    let before = stand_ins(&map, &dead);
+    let before = provisional_owners(&map, &dead);
     dead.insert(pod_of(5, 1));
-    let after = stand_ins(&map, &dead);
+    let after = provisional_owners(&map, &dead);
     for (uid, slots) in &before {
         if !dead.contains(uid) {
             assert!(slots.difference(&after[uid]).is_empty());
@@ -168,7 +167,7 @@ fn a_pod_that_may_be_dead_is_no_provisional_owner() {
         .owners
         .iter_mut()
         .for_each(|owner| owner.slots = crate::slot::SlotSet::empty());
-    let provisional = stand_ins(&map, &[pod_of(0, 0)].into());
+    let provisional = provisional_owners(&map, &[pod_of(0, 0)].into());
     assert_eq!(
         provisional.into_keys().collect::<BTreeSet<_>>(),
         [pod_of(0, 1), pod_of(0, 2)].into()

@@ -1,9 +1,9 @@
 //! Decides which of the reported members have failed.
 //!
-//! Reports can be wrong: a link may lose packets, or an observer may have died itself. So the rule starts with F, the
-//! set of all reported members, and drops those that too small a share of their observers report. Only observers
-//! outside F count. A dropped member counts as an observer again, so the one with the smallest share is dropped first,
-//! and then all shares are computed again.
+//! Reports can be wrong: a link may lose packets, or an observer may have died itself. So the rule
+//! starts with F, the set of all reported members, and drops those that too small a share of their
+//! observers report. Only observers outside F count. A dropped member counts as an observer again,
+//! so the one with the smallest share is dropped first, and then all shares are computed again.
 //!
 //! ```text
 //!   F = all reported members ──▶ drop the members with the smallest share of reports from observers outside F
@@ -14,9 +14,9 @@
 
 use std::cmp::Ordering;
 
-use crate::evidence::{Tally, bit};
 use crate::graph::Graph;
 use crate::limits;
+use crate::statement::{Tally, bit};
 
 /// The state of a member while members are dropped from F.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -41,7 +41,8 @@ impl Share {
         self.reporting * 100 < usize::from(percent) * self.observing
     }
 
-    /// Compares them as fractions: r/o is smaller than s/p when r*p < s*o. A member without observers counts as 0 of 1.
+    /// Compares them as fractions: r/o is smaller than s/p when r*p < s*o. A member without
+    /// observers counts as 0 of 1.
     fn compare(&self, other: &Self) -> Ordering {
         let (one, others) = (self.observing.max(1), other.observing.max(1));
         (self.reporting * others).cmp(&(other.reporting * one))
@@ -107,8 +108,8 @@ impl<'a> Suspects<'a> {
         share
     }
 
-    /// Drops the members with the smallest share from F, until each of the others is reported by that percentage of its
-    /// observers.
+    /// Drops the members with the smallest share from F, until each of the others is reported by
+    /// that percentage of its observers.
     pub(super) fn peel(&mut self, percent: u8) {
         loop {
             let shares = self.suspected().map(|place| (place, self.share_of(place)));
@@ -127,8 +128,8 @@ impl<'a> Suspects<'a> {
         }
     }
 
-    /// How many observers must report the member at a place. It needs two, because one may be wrong; but where no
-    /// member has more than two observers, one is enough.
+    /// How many observers must report the member at a place. It needs two, because one may be
+    /// wrong; but where no member has more than two observers, one is enough.
     fn witnesses(&self, place: usize) -> usize {
         let observers = self.graph.observers_at(place).len() + usize::from(self.operator);
         if observers > 2 { limits::WITNESSES } else { 1 }
@@ -140,9 +141,9 @@ impl<'a> Suspects<'a> {
         is_suspected && self.share_of(place).reporting >= self.witnesses(place)
     }
 
-    /// Whether the members outside F may claim that F has failed. They may not if F could be the majority, from which
-    /// they are cut off. Members that observe some of F and report none of them do not support the claim: they may
-    /// still report them, or revoke earlier reports.
+    /// Whether the members outside F may claim that F has failed. They may not if F could be the
+    /// majority, from which they are cut off. Members that observe some of F and report none of
+    /// them do not support the claim: they may still report them, or revoke earlier reports.
     pub(super) fn claim(&self) -> Claim {
         let is_outside = |place: usize| self.is(place, Mark::Outside);
         if self.are_majority(|place| is_outside(place) && !self.disagrees(place)) {
@@ -164,8 +165,9 @@ impl<'a> Suspects<'a> {
         any && !suspected.any(reports)
     }
 
-    /// Whether these members are a majority of the cell. Leaving members count on neither side. (Otherwise they would
-    /// count on both sides of a cut, and each side might find the other failed.)
+    /// Whether these members are a majority of the cell. Leaving members count on neither side.
+    /// (Otherwise they would count on both sides of a cut, and each side might find the other
+    /// failed.)
     fn are_majority(&self, those: impl Fn(usize) -> bool) -> bool {
         let members = self.graph.len().saturating_sub(self.tally.leaving());
         let places = (0..self.graph.places()).filter(|place| self.graph.takes_part_at(*place));

@@ -1,5 +1,3 @@
-#![allow(clippy::unwrap_used, clippy::indexing_slicing)]
-
 mod book;
 mod leaving;
 mod mass;
@@ -9,8 +7,8 @@ use rand::{RngExt, SeedableRng};
 use rand_pcg::Pcg64Mcg;
 
 use super::*;
-use crate::evidence::Evidence;
 use crate::identity::Uid;
+use crate::statement::Statement;
 use slotmesh_map::fixture::{keypair, map};
 
 fn ids(map: &Map) -> Vec<MemberId> {
@@ -65,10 +63,10 @@ fn the_last_reports_of_a_healed_cut_make_no_verdict() {
 fn a_judge_rests_for_each_report_that_it_judged() {
     let map = map(8);
     let graph = Graph::of(&map);
-    let mut evidence = EvidenceStore::default();
+    let mut evidence = StatementStore::default();
     let mut report = |observer: u16, subject: usize| {
         let (signer, subject) = (ids(&map)[usize::from(observer)], ids(&map)[subject]);
-        let item = Evidence::sign(&map, signer, &[subject], false, 1, &keypair(observer));
+        let item = Statement::sign(&map, signer, &[subject], false, 1, &keypair(observer));
         evidence.insert(item, &graph).unwrap();
         evidence.clone()
     };
@@ -187,9 +185,9 @@ fn a_liar_cannot_remove_anybody() {
     assert!(verdict(&map, &graph, &reports).failed.is_empty());
 }
 
-/// Every cell from two members up, with every set of dead members, with and without the operator: exactly the dead are
-/// found failed, and a majority claims it, or half of the cell with most of the voters, or in a cell of two one member
-/// with the operator.
+/// Every cell from two members up, with every set of dead members, with and without the operator:
+/// exactly the dead are found failed, and a majority claims it, or half of the cell with most of
+/// the voters, or in a cell of two one member with the operator.
 #[test]
 fn every_small_cell_and_every_set_of_dead() {
     for count in 2_u16..=9 {
@@ -264,8 +262,8 @@ fn random_edges(map: &Map, graph: &Graph, operator: bool, rng: &mut Pcg64Mcg) ->
     edges
 }
 
-/// Half of the cell is already listed as failed. Of the other five members three fall silent: the remaining two are no
-/// majority, not even together with those listed as failed.
+/// Half of the cell is already listed as failed. Of the other five members three fall silent: the
+/// remaining two are no majority, not even together with those listed as failed.
 #[test]
 fn members_listed_as_failed_claim_nothing() {
     let mut map = map(10);
@@ -320,7 +318,8 @@ proptest! {
     }
 }
 
-/// Each of these members reports all its subjects, which is the most that it can do; no other member reports any.
+/// Each of these members reports all its subjects, which is the most that it can do; no other
+/// member reports any.
 #[test]
 fn a_tenth_of_the_cell_lying_together_removes_no_member() {
     for (count, liars) in [(10, 1), (30, 3), (100, 10), (250, 25)] {

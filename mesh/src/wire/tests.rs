@@ -1,15 +1,13 @@
-#![allow(clippy::unwrap_used, clippy::indexing_slicing)]
-
 use proptest::prelude::*;
 
 use super::*;
-use crate::load::ServerTrouble;
+use crate::load::ServerProblem;
 use slotmesh_map::fixture::{keypair, map};
 
-fn evidence() -> Evidence {
+fn evidence() -> Statement {
     let map = map(2);
     let (a, b) = (map.members[0].id(), map.members[1].id());
-    Evidence::sign(&map, a, &[b], false, 7, &keypair(0))
+    Statement::sign(&map, a, &[b], false, 7, &keypair(0))
 }
 
 /// One frame of each kind.
@@ -31,7 +29,7 @@ fn samples() -> [Frame; 15] {
             bytes: vec![8; 50],
         },
         Frame::MapRequest,
-        Frame::Evidence(vec![held; 2]),
+        Frame::Statements(vec![held; 2]),
         Frame::Summary(vec![entry; 3]),
         Frame::JoinAddress(join_address()),
         Frame::Applied {
@@ -48,7 +46,7 @@ fn samples() -> [Frame; 15] {
         Frame::Load(LoadReport {
             slots: vec![(300, 1000)],
             owners: vec![(map(2).cluster, 5)],
-            troubles: vec![(map(2).cluster, ServerTrouble::Replica)],
+            problems: vec![(map(2).cluster, ServerProblem::Replica)],
         }),
         Frame::LeaseRequest(Request {
             round: 5,
@@ -91,7 +89,7 @@ fn the_first_byte_is_the_kind() {
 #[test]
 fn golden_evidence_frame() {
     let held = evidence();
-    let bytes = Frame::Evidence(vec![held.clone()]).encode();
+    let bytes = Frame::Statements(vec![held.clone()]).encode();
     let uid = |n: u8| [&[0, n][..], &[9; 14][..]].concat();
     let expected = [
         &[4, 1][..], // kind, one item
@@ -171,7 +169,7 @@ fn golden_frames() {
         "a bucket each, the third holds one"
     );
     assert_eq!(Frame::MapRequest.encode(), [3]);
-    assert_eq!(Frame::Evidence(vec![]).encode(), [4, 0]);
+    assert_eq!(Frame::Statements(vec![]).encode(), [4, 0]);
     let entry = SummaryEntry {
         sequence: 300,
         ..SummaryEntry::of(&evidence())
@@ -203,7 +201,7 @@ fn frames_round_trip() {
             age_us: u64::MAX,
             bytes: vec![1; 1000],
         },
-        Frame::Evidence(vec![evidence(); 3]),
+        Frame::Statements(vec![evidence(); 3]),
         Frame::Summary(vec![entry; 5]),
     ] {
         assert_eq!(Frame::decode(&frame.encode()), Ok(frame));
@@ -212,13 +210,13 @@ fn frames_round_trip() {
 
 #[test]
 fn messages_beyond_a_limit_are_refused() {
-    let many = Frame::Evidence(vec![evidence(); limits::EVIDENCE_PER_FRAME_MAX + 1]);
+    let many = Frame::Statements(vec![evidence(); limits::STATEMENTS_PER_FRAME_MAX + 1]);
     assert_eq!(Frame::decode(&many.encode()), Err(WireError::Length));
     let entry = SummaryEntry::of(&evidence());
     let entries = vec![entry; limits::SUMMARY_ENTRIES_MAX + 1];
     let wants = Frame::Wants {
         reply: true,
-        signers: vec![entry.signer; limits::EVIDENCE_PER_FRAME_MAX + 1],
+        signers: vec![entry.signer; limits::STATEMENTS_PER_FRAME_MAX + 1],
     };
     for many in [
         Frame::Summary(entries.clone()),

@@ -7,12 +7,12 @@ use rand::{RngExt, SeedableRng};
 use rand_pcg::Pcg64Mcg;
 use slotmesh_map::fixture::{keypair, uid};
 use slotmesh_mesh::convergence::Counts;
-use slotmesh_mesh::evidence::{Evidence, SignerTag, SummaryEntry};
 use slotmesh_mesh::identity::{Keypair, MemberId};
 use slotmesh_mesh::join_address::JoinAddress;
 use slotmesh_mesh::machine::{ConnectionId, Disconnect, Event, Input, PeerIdentity, Unread};
 use slotmesh_mesh::map::Map;
 use slotmesh_mesh::signed::SignedMap;
+use slotmesh_mesh::statement::{SignerTag, Statement, SummaryEntry};
 use slotmesh_mesh::wire::{Beat, Datagram, Frame};
 
 /// Number of the key that signs maps.
@@ -186,7 +186,7 @@ impl Actor {
                     signers: entries.map(|entry| entry.signer).collect(),
                 }
             }
-            _ => Frame::Evidence(
+            _ => Frame::Statements(
                 (0..self.rng.random_range(0..40))
                     .map(|_| self.evidence(map))
                     .collect(),
@@ -230,7 +230,8 @@ impl Actor {
             true => keypair(OPERATOR),
             false => keypair(self.rng.random_range(0..PEERS)),
         };
-        // A conflict is an alarm after which no map is accepted: it should happen, but not too early.
+        // A conflict is an alarm after which no map is accepted: it should happen, but not too
+        // early.
         let later = match self.rng.random_ratio(1, 40) {
             true => 0,
             false => self.rng.random_range(1..3),
@@ -244,8 +245,8 @@ impl Actor {
         }
     }
 
-    /// A map in which a member joined, left, failed or moved to another zone; rarely one with another heartbeat
-    /// interval.
+    /// A map in which a member joined, left, failed or moved to another zone; rarely one with
+    /// another heartbeat interval.
     fn changed(&mut self, map: &Map, signer: &Keypair, later: u64) -> Option<SignedMap> {
         let mut next = map.clone();
         next.epoch += later;
@@ -297,7 +298,7 @@ impl Actor {
         (0..count).map(entry).collect()
     }
 
-    fn evidence(&mut self, map: &Map) -> Evidence {
+    fn evidence(&mut self, map: &Map) -> Statement {
         let signer = self.someone(map);
         let reported: Vec<MemberId> = (0..self.rng.random_range(0..4))
             .map(|_| self.someone(map))
@@ -305,7 +306,7 @@ impl Actor {
         let leaves = self.rng.random_ratio(1, 20);
         let sequence = self.rng.random_range(0..30);
         let key = self.key_of(signer);
-        Evidence::sign(map, signer, &reported, leaves, sequence, &key)
+        Statement::sign(map, signer, &reported, leaves, sequence, &key)
     }
 
     /// Mostly the signer's own.

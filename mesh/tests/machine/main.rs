@@ -1,9 +1,9 @@
-//! Tests the state machines with random inputs in random order. Whatever peers, the network and the clock do, a member
-//! and the operator's machine stay within their limits, never return to an older map, send only on open connections,
-//! and finish their work.
+//! Tests the state machines with random inputs in random order. Whatever peers, the network and the
+//! clock do, a member and the operator's machine stay within their limits, never return to an older
+//! map, send only on open connections, and finish their work.
 //!
-//! `SLOTMESH_FUZZ_CASES` sets the number of sequences of each test (the long run: `make soak`). A failed test prints
-//! the seed of its sequence; `SLOTMESH_FUZZ_SEED` repeats exactly that one.
+//! `SLOTMESH_FUZZ_CASES` sets the number of sequences of each test (the long run: `make soak`). A
+//! failed test prints the seed of its sequence; `SLOTMESH_FUZZ_SEED` repeats exactly that one.
 
 #![allow(
     clippy::unwrap_used,
@@ -58,7 +58,7 @@ impl Subject for MemberMachine {
             ("connections", loads.connections, all),
             ("unlisted", loads.unlisted, limits::UNLISTED_MAX),
             ("departed", loads.departed, limits::DEPARTED_PEERS_MAX),
-            ("evidence", loads.evidence, limits::EVIDENCE_MAX),
+            ("evidence", loads.evidence, limits::STATEMENTS_MAX),
             ("edges", loads.edges, limits::OBSERVERS_MAX.into()),
             ("offers of maps", loads.offers, all),
         ]
@@ -227,7 +227,7 @@ fn watch(first: SignedMap, now: Instant) -> OperatorMachine {
     let config = OperatorConfig {
         keypair: keypair(OPERATOR),
         first_sequence: 1,
-        take_census: true,
+        poll_loads: true,
     };
     OperatorMachine::new(config, first, now)
 }

@@ -1,5 +1,5 @@
-//! The operator's own certificate for one cluster, which it shows on its join port and in the mesh. In the middle of
-//! its life it is renewed with the same key.
+//! The operator's own certificate for one cluster, which it shows on its join port and in the mesh.
+//! In the middle of its life it is renewed with the same key.
 
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
@@ -16,7 +16,8 @@ use crate::metrics::Metrics;
 
 /// Pause after a certificate could not be issued.
 const RETRY: Duration = Duration::from_secs(60);
-/// Longest sleep before the clock is read again, because a machine that was suspended wakes up late.
+/// Longest sleep before the clock is read again, because a machine that was suspended wakes up
+/// late.
 const LOOK_MAX: Duration = Duration::from_secs(30);
 
 /// Issues the operator's certificate.
@@ -98,7 +99,8 @@ impl Certificate {
             }
             Err(error) => {
                 self.due = now + RETRY.min(life / 10);
-                tracing::error!(%cluster, error, "the operator's certificate is not renewed; trying again");
+                tracing::error!(%cluster, error, "the operator's certificate is not renewed; \
+                    trying again");
             }
         }
     }
@@ -106,8 +108,6 @@ impl Certificate {
 
 #[cfg(test)]
 mod tests {
-    #![allow(clippy::unwrap_used)]
-
     use super::*;
     use crate::join::Registry;
     use slotmesh_planner::Inventory;

@@ -16,7 +16,8 @@ pub(super) fn summary(convergence: &Convergence) -> MapConvergence {
     }
 }
 
-/// A share of the members that was not reached has no time to observe. A map that not all members applied is counted.
+/// A share of the members that was not reached has no time to observe. A map that not all members
+/// applied is counted.
 pub(super) fn observe(metrics: &Metrics, told: &MapConvergence) {
     let shares = [told.half, told.ninety_nine_percent, told.all];
     for (share, time) in Metrics::SHARES.iter().zip(shares) {

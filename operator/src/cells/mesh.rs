@@ -10,7 +10,7 @@ use slotmesh_mesh::identity::{Keypair, MemberId};
 use slotmesh_mesh::machine::Event;
 use slotmesh_mesh::operator::{OperatorConfig, OperatorMachine};
 use slotmesh_mesh::signed::SignedMap;
-use slotmesh_planner::Evidence;
+use slotmesh_planner::MeshObservation;
 use slotmesh_transport::authority::Authority;
 use slotmesh_transport::clock;
 use slotmesh_transport::driver::{Driver, DriverConfig};
@@ -37,7 +37,7 @@ pub(super) struct MeshSettings {
 pub(super) struct CellMesh {
     settings: MeshSettings,
     /// Whether to find out if every member has a map of this cell.
-    take_census: bool,
+    poll_loads: bool,
     /// The newest published map. The mesh is started with it, and started again if it ends.
     newest: SignedMap,
     /// The driver with its events, or why there is none.
@@ -51,11 +51,11 @@ impl Drop for CellMesh {
 }
 
 impl CellMesh {
-    pub(super) fn start(settings: MeshSettings, newest: SignedMap, take_census: bool) -> Self {
+    pub(super) fn start(settings: MeshSettings, newest: SignedMap, poll_loads: bool) -> Self {
         settings.running.inc();
         let mut mesh = Self {
             settings,
-            take_census,
+            poll_loads,
             newest,
             running: Err(String::new()),
         };
@@ -77,20 +77,24 @@ impl CellMesh {
     }
 
     /// What the mesh finds now.
-    pub(super) async fn look(&mut self, asks_for_load: bool, unready: Vec<MemberId>) -> Evidence {
+    pub(super) async fn look(
+        &mut self,
+        asks_for_load: bool,
+        unready: Vec<MemberId>,
+    ) -> MeshObservation {
         self.show_newest_certificate();
         let evidence = self.with(move |machine| {
             machine.ask_for_load(asks_for_load.then_some(LOAD_ROUND));
             machine.check_on(clock::now(), &unready);
-            Evidence::of(machine, clock::now())
+            MeshObservation::of(machine, clock::now())
         });
         evidence.await.unwrap_or_else(|| {
             let map = self.newest.map();
-            Evidence {
+            MeshObservation {
                 version: map.version(),
                 reachable: map.members.is_empty(),
                 awaited: map.members.len(),
-                ..Evidence::default()
+                ..MeshObservation::default()
             }
         })
     }
@@ -103,7 +107,8 @@ impl CellMesh {
         }
     }
 
-    /// Calls the machine. If it does not run, it is started: without evidence the operator might never make another map.
+    /// Calls the machine. If it does not run, it is started: without evidence the operator might
+    /// never make another map.
     async fn with<T: Send + 'static>(
         &mut self,
         call: impl FnOnce(&mut OperatorMachine) -> T + Send + 'static,
@@ -135,7 +140,7 @@ impl CellMesh {
             let config = OperatorConfig {
                 keypair: self.settings.map_key.clone(),
                 first_sequence: unix_micros(),
-                take_census: self.take_census,
+                poll_loads: self.poll_loads,
             };
             let mut machine = OperatorMachine::new(config, self.newest.clone(), clock::now());
             machine.answer_joins_at(self.settings.join_address);
@@ -166,15 +171,16 @@ impl CellMesh {
         }
     }
 
-    /// The machine dials only members that the map lists, and compares UID and key itself. So an expired certificate is
-    /// as good as a valid one.
+    /// The machine dials only members that the map lists, and compares UID and key itself. So an
+    /// expired certificate is as good as a valid one.
     fn verifier(&self) -> Arc<PeerVerifier> {
         let roots = vec![self.settings.authority.certificate().clone()];
         PeerVerifier::new(self.newest.map().cluster, roots, Arc::new(|_| true))
     }
 }
 
-/// The first sequence number for this operator's statements: higher than those of all its predecessors.
+/// The first sequence number for this operator's statements: higher than those of all its
+/// predecessors.
 fn unix_micros() -> u64 {
     let now = SystemTime::now()
         .duration_since(UNIX_EPOCH)

@@ -1,5 +1,5 @@
-//! Asks the API server about members whose pods the cache no longer shows. The reads run beside the cluster's task, so
-//! that they never delay a fail-over.
+//! Asks the API server about members whose pods the cache no longer shows. The reads run beside the
+//! cluster's task, so that they never delay a fail-over.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;

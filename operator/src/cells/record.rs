@@ -1,7 +1,7 @@
 //! Converts a [`Map`] to its record, a `GossipCell`, and back. The bytes are the same each time.
 //!
-//! The seals are computed over the canonical map, so they are checked after the conversion back. Whatever an editor
-//! changes in the object changes the map or makes it invalid.
+//! The seals are computed over the canonical map, so they are checked after the conversion back.
+//! Whatever an editor changes in the object changes the map or makes it invalid.
 
 mod moves;
 mod ownership;
@@ -27,7 +27,8 @@ use crate::interface::{ClusterKey, RecordFailure, RecordVersion, Recorded};
 /// The object that records `map`.
 ///
 /// # Errors
-/// [`RecordFailure::Invalid`] if the map breaks a rule, or if the record has no field for a part of it.
+/// [`RecordFailure::Invalid`] if the map breaks a rule, or if the record has no field for a part of
+/// it.
 pub fn to_object(
     cluster: &ClusterKey,
     owner: OwnerReference,
@@ -88,7 +89,8 @@ pub fn from_object(
     key: &SealKey,
 ) -> Result<Recorded, RecordFailure> {
     let name = object.metadata.name.clone().unwrap_or_default();
-    // Every record that this operator wrote can be parsed. So if parsing fails, another program wrote this one.
+    // Every record that this operator wrote can be parsed. So if parsing fails, another program
+    // wrote this one.
     let tampered = |reason: String| RecordFailure::Tampered(format!("GossipCell {name}: {reason}"));
     let map = parse(&name, &object.spec).map_err(|failure| tampered(failure.to_string()))?;
     if map.cluster != cluster.uid {
@@ -106,8 +108,8 @@ pub fn from_object(
     })
 }
 
-/// Seals the record of an object anew under a new era, because the key that sealed it is lost. A person has accepted
-/// that nobody can tell whether the record was edited.
+/// Seals the record of an object anew under a new era, because the key that sealed it is lost. A
+/// person has accepted that nobody can tell whether the record was edited.
 ///
 /// # Errors
 /// [`RecordFailure::Tampered`] if the object is no sound record of this cluster.
@@ -127,8 +129,8 @@ pub fn reseal(
     to_object(cluster, owner, Some(&RecordVersion(version)), &map, key)
 }
 
-/// Whether the API server dropped a part of the record, because its CRD is that of an earlier release. Moves do not count:
-/// without them it is the same map.
+/// Whether the API server dropped a part of the record, because its CRD is that of an earlier
+/// release. Moves do not count: without them it is the same map.
 #[must_use]
 pub fn is_shortened(sent: &GossipCell, stored: &GossipCell) -> bool {
     let parts = |cell: &GossipCell| {

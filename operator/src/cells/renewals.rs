@@ -1,6 +1,6 @@
-//! Remembers when members last got a certificate. Every member asks for a new one in the middle of its certificate's
-//! life, and the operator reports members that do not. Nothing stops working when a certificate expires, because it is
-//! the map that revokes members, but a person should know.
+//! Remembers when members last got a certificate. Every member asks for a new one in the middle of
+//! its certificate's life, and the operator reports members that do not. Nothing stops working when
+//! a certificate expires, because it is the map that revokes members, but a person should know.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -32,15 +32,17 @@ impl Certificates {
         self.issued.insert(member, now);
     }
 
-    /// Names of members that got no certificate for three quarters of a certificate's life. If this operator never
-    /// issued one to a member, another operator may have issued one with a longer life.
+    /// Names of members that got no certificate for three quarters of a certificate's life. If this
+    /// operator never issued one to a member, another operator may have issued one with a longer
+    /// life.
     pub(super) fn overdue<'a>(
         &mut self,
         members: impl IntoIterator<Item = &'a Member>,
         now: Instant,
     ) -> Vec<String> {
         let listed: BTreeMap<Uid, &Member> = members.into_iter().map(|it| (it.uid, it)).collect();
-        // If a certificate was issued only now, its member may be missing in this map and be listed in the next one.
+        // If a certificate was issued only now, its member may be missing in this map and be listed
+        // in the next one.
         let new = |at: &Instant| now.saturating_duration_since(*at) < LISTED_WITHIN;
         self.issued
             .retain(|uid, at| new(at) || listed.contains_key(uid));

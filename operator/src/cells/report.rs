@@ -1,11 +1,11 @@
-//! Reports about the cells to the half that speaks with Kubernetes: state through a watch channel, events through a
-//! bounded one.
+//! Reports about the cells to the half that speaks with Kubernetes: state through a watch channel,
+//! events through a bounded one.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use slotmesh_mesh::convergence::Convergence;
 use slotmesh_mesh::identity::Uid;
-use slotmesh_mesh::load::{LoadReport, ServerTrouble};
+use slotmesh_mesh::load::{LoadReport, ServerProblem};
 use slotmesh_mesh::map::Map;
 use slotmesh_planner::{CellReport, Changes, FrozenCause, Inventory, Report, some};
 use slotmesh_transport::clock;
@@ -19,7 +19,8 @@ use crate::metrics::Metrics;
 
 use super::{convergence, events};
 
-/// Number of refusals that are remembered, of pods that have not joined since. Each is reported once.
+/// Number of refusals that are remembered, of pods that have not joined since. Each is reported
+/// once.
 const REFUSED_MAX: usize = 256;
 
 /// Reports state and events.
@@ -39,7 +40,7 @@ pub(super) struct Reporter {
     /// Names of members whose certificates are about to expire.
     overdue: Vec<String>,
     /// Valkey servers that do not follow the map, by cell.
-    server_troubles: BTreeMap<String, BTreeMap<Uid, ServerTrouble>>,
+    server_problems: BTreeMap<String, BTreeMap<Uid, ServerProblem>>,
     /// The operator lacks a permission without which it cannot record maps.
     forbidden: Option<String>,
     /// Why the next map was not recorded.
@@ -64,14 +65,14 @@ impl Reporter {
             convergence: BTreeMap::new(),
             refused: BTreeSet::new(),
             overdue: Vec::new(),
-            server_troubles: BTreeMap::new(),
+            server_problems: BTreeMap::new(),
             forbidden: None,
             unrecorded: None,
         }
     }
 
-    /// The gravest cause for which nothing is planned; its message names the others. Each new cause is reported as an
-    /// event, and so is the end of the last one.
+    /// The gravest cause for which nothing is planned; its message names the others. Each new cause
+    /// is reported as an event, and so is the end of the last one.
     fn frozen(&mut self, mut causes: BTreeMap<FrozenCause, String>) -> Option<Frozen> {
         for (cause, message) in &causes {
             if self.told.insert(*cause) {
@@ -93,8 +94,8 @@ impl Reporter {
         Some(Frozen { cause, message })
     }
 
-    /// The API server refused a record. If the operator lacks a right, the status shows that at once. A conflict is no
-    /// refusal.
+    /// The API server refused a record. If the operator lacks a right, the status shows that at
+    /// once. A conflict is no refusal.
     pub(super) fn refused_by_api(&mut self, failure: &RecordFailure) {
         if matches!(failure, RecordFailure::Forbidden(_)) {
             self.set_forbidden(Some(failure.to_string()));
@@ -205,7 +206,7 @@ impl Reporter {
         let (cell, epoch) = (last.cell.clone(), last.epoch);
         tracing::info!(cluster = %self.cluster, cell, epoch, ?parts, "every member has gone over; the old record is deleted");
         self.convergence.remove(&cell);
-        self.server_troubles.remove(&cell);
+        self.server_problems.remove(&cell);
         match <[_; 1]>::try_from(parts) {
             Ok([(into, members)]) => {
                 self.metrics.cell_merges.inc();
@@ -228,16 +229,16 @@ impl Reporter {
         cell: &str,
         reports: impl Iterator<Item = &'a LoadReport>,
     ) {
-        let troubles = reports.flat_map(|report| report.troubles.iter().cloned());
-        self.server_troubles
-            .insert(cell.to_owned(), troubles.collect());
+        let problems = reports.flat_map(|report| report.problems.iter().cloned());
+        self.server_problems
+            .insert(cell.to_owned(), problems.collect());
     }
 
     /// By the name of the pod.
-    fn troubles_of(&self, map: &Map) -> Vec<(String, ServerTrouble)> {
-        let troubles = self.server_troubles.get(&map.cell);
+    fn troubles_of(&self, map: &Map) -> Vec<(String, ServerProblem)> {
+        let problems = self.server_problems.get(&map.cell);
         let named = map.owners().filter_map(|(_, owner)| {
-            Some((owner.name.clone(), troubles?.get(&owner.uid)?.clone()))
+            Some((owner.name.clone(), problems?.get(&owner.uid)?.clone()))
         });
         named.collect()
     }
@@ -269,14 +270,14 @@ impl Reporter {
             failed: report.failed.len(),
             served_slots: report.served_slots(),
             cells: report.cells.iter().map(brief).collect(),
-            server_troubles: maps().flat_map(|map| self.troubles_of(map)).collect(),
+            server_problems: maps().flat_map(|map| self.troubles_of(map)).collect(),
             phase: self.phase(&report, inventory),
             degraded: self.degraded(&report, unopened),
             frozen: self.frozen(report.frozen),
             dead_nodes: report.dead_nodes,
             dead_owners: report.dead_owners,
-            owner_troubles: report.owners,
-            lease_troubles: report.leases,
+            owner_problems: report.owners,
+            lease_problems: report.leases,
             hot_slot: report.hot_slot.map(|(hot, owner)| HotSlot {
                 slot: hot.slot.number(),
                 owner,
@@ -318,17 +319,21 @@ impl Reporter {
         if let Some(cell) = report.cells.iter().find(|cell| cell.unreachable) {
             let because = match unopened {
                 Some(error) => format!(
-                    "the operator hears nobody, because it cannot open a port of its own ({error}), and tries again each second; look at the operator's pod and its log"
+                    "the operator hears nobody, because it cannot open a port of its own \
+                     ({error}), and tries again each second; look at the operator's pod and its log"
                 ),
                 None => format!(
-                    "no member answers on its mesh port in cell {}; look at NetworkPolicies and the agents' logs",
+                    "no member answers on its mesh port in cell {}; look at NetworkPolicies and \
+                     the agents' logs",
                     cell.map.cell
                 ),
             };
             Some(Degraded::MeshUnreachable { because })
         } else if let Some(first) = report.unproven.first() {
             let because = format!(
-                "{} members look dead ({}) and too few are left to agree; one is removed when it answers no probe for 5 s and its pod or node is not ready; if it is dead all the same, delete its pod: kubectl delete pod {first}",
+                "{} members look dead ({}) and too few are left to agree; one is removed when it \
+                 answers no probe for 5 s and its pod or node is not ready; if it is dead all the \
+                 same, delete its pod: kubectl delete pod {first}",
                 report.unproven.len(),
                 some(&report.unproven),
             );

@@ -83,7 +83,8 @@ impl<K: Kubernetes> Store<K> {
         }
     }
 
-    /// Takes the versions that the watch shows. Returns whether another process has written or deleted a record.
+    /// Takes the versions that the watch shows. Returns whether another process has written or
+    /// deleted a record.
     pub(super) fn was_changed_by_others(&mut self, shown: &BTreeMap<String, String>) -> bool {
         let before = std::mem::replace(&mut self.shown, shown.clone());
         let mut changed = shown

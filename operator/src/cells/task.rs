@@ -154,7 +154,7 @@ impl<K: Kubernetes> Task<K> {
         let overdue = self.renewals.overdue(members, std::time::Instant::now());
         self.reporter.set_overdue(overdue);
         let is_old = matches!(self.listing, Listing::Done(at) if clock::now() >= at + FROZEN_RETRY);
-        if is_old && self.planner.doubts_records() {
+        if is_old && self.planner.has_record_faults() {
             self.list_again(Duration::ZERO);
         }
     }
@@ -175,9 +175,9 @@ impl<K: Kubernetes> Task<K> {
     }
 
     async fn on_mesh_event(&mut self, cell: &str, event: &Event) {
-        let doubted = self.planner.doubts_records();
+        let doubted = self.planner.has_record_faults();
         self.planner.on_event(clock::now(), cell, event);
-        if !doubted && self.planner.doubts_records() {
+        if !doubted && self.planner.has_record_faults() {
             // Most likely another operator leads by now, and has recorded a newer map.
             self.list_again(Duration::ZERO);
         }
@@ -197,7 +197,8 @@ impl<K: Kubernetes> Task<K> {
             }
             Event::OwnersJudged { .. } => {}
             Event::VerdictAwaited { epoch } => {
-                return tracing::info!(%cluster, epoch, "more deaths are reported: the next map waits for them");
+                return tracing::info!(%cluster, epoch, "more deaths are reported: the next map \
+                    waits for them");
             }
             Event::Leaving { member } => {
                 return tracing::info!(%cluster, member = name(member), "member leaves");
@@ -205,7 +206,8 @@ impl<K: Kubernetes> Task<K> {
             Event::Converged(convergence) => return self.reporter.converged(cell, convergence),
             other => return tracing::debug!(%cluster, event = ?other, "mesh"),
         }
-        // The event may be late, and an earlier one lost, so what counts is what the mesh finds now.
+        // The event may be late, and an earlier one lost, so what counts is what the mesh finds
+        // now.
         self.observe(cell).await;
     }
 
@@ -316,7 +318,8 @@ impl<K: Kubernetes> Task<K> {
 
     fn not_written(&mut self, write: &Write, failure: &RecordFailure) {
         tracing::warn!(cluster = %self.cluster, cell = write.cell(), %failure, "the map was not recorded");
-        // The write may have succeeded anyway, so the planner goes on from what the records contain now.
+        // The write may have succeeded anyway, so the planner goes on from what the records contain
+        // now.
         match (failure, write) {
             (RecordFailure::Shortened, Write::Put { map, .. }) => {
                 let kept = if map.transfers.is_empty() {

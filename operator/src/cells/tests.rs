@@ -1,5 +1,3 @@
-#![allow(clippy::unwrap_used, clippy::indexing_slicing)]
-
 use std::collections::BTreeSet;
 use std::net::Ipv4Addr;
 use std::sync::Mutex;
@@ -20,7 +18,8 @@ use crate::interface::{
 
 use super::*;
 
-/// Records with compare-and-swap, and nothing else. After `writes_left` writes the API server no longer answers.
+/// Records with compare-and-swap, and nothing else. After `writes_left` writes the API server no
+/// longer answers.
 #[derive(Default)]
 struct Store {
     records: Mutex<BTreeMap<String, (Map, u64)>>,
@@ -193,8 +192,8 @@ async fn until(what: &str, condition: impl Fn() -> bool) {
     }
 }
 
-/// No agent runs, so no member ever reports that it has a map of its part. All steps before that happen, however often
-/// the operator is killed, and none happens twice.
+/// No agent runs, so no member ever reports that it has a map of its part. All steps before that
+/// happen, however often the operator is killed, and none happens twice.
 #[tokio::test]
 async fn the_next_operator_continues_a_split_after_a_kill_between_two_steps() {
     let whole = map(16, 0, 1, 1024);
@@ -242,8 +241,8 @@ async fn a_cell_within_its_limit_is_not_split() {
     assert_eq!(store.log.lock().unwrap().len(), 0);
 }
 
-/// Two operators both believe that they lead, know the same record and write at the same time. One of them loses, reads
-/// the record again, and finds that nothing is left to do.
+/// Two operators both believe that they lead, know the same record and write at the same time. One
+/// of them loses, reads the record again, and finds that nothing is left to do.
 #[tokio::test]
 async fn two_operators_that_believe_they_lead_do_no_harm() {
     let whole = map(16, 0, 1, 1024);

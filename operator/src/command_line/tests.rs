@@ -1,5 +1,3 @@
-#![allow(clippy::unwrap_used, clippy::indexing_slicing, clippy::panic)]
-
 use super::{Task, command};
 
 fn parse(arguments: &[&str]) -> Result<Task, clap::Error> {

@@ -1,4 +1,5 @@
-//! Applies a child if it is missing, if its wanted content has changed, or if somebody has changed it.
+//! Applies a child if it is missing, if its wanted content has changed, or if somebody has changed
+//! it.
 
 pub mod drift;
 pub mod object;
@@ -64,8 +65,9 @@ impl Managed {
         let mut wanted = build::before_agents(&parent, &trust);
         // Wrong overrides affect only the DaemonSet: the other children are applied anyway.
         let agents = build::agents(&parent).map(|agents| wanted.push(agents));
-        // Teams give an application and its cluster the same name, and the application has a Service of that name. So a
-        // cluster with selected pods gets none of that name, and where it is taken, everything else is applied before.
+        // Teams give an application and its cluster the same name, and the application has a
+        // Service of that name. So a cluster with selected pods gets none of that name, and where
+        // it is taken, everything else is applied before.
         let first = build::first_service(&parent);
         let found = context.views.child(&key.namespace, &first);
         let exists = found.is_some_and(|it| it.is_of(&key.name));

@@ -1,6 +1,6 @@
-//! Makes the objects that a cluster owns. Each is a pure function of the cluster; the reconciler applies them
-//! (server-side apply, with the operator's field manager). The same spec and image always give the same bytes, so an
-//! upgrade of the operator does not restart agents by surprise.
+//! Makes the objects that a cluster owns. Each is a pure function of the cluster; the reconciler
+//! applies them (server-side apply, with the operator's field manager). The same spec and image
+//! always give the same bytes, so an upgrade of the operator does not restart agents by surprise.
 
 mod daemonset;
 pub mod labels;
@@ -28,7 +28,8 @@ const DISRUPTION_BUDGET: Kind = ("policy/v1", "PodDisruptionBudget", "poddisrupt
 
 /// apiVersion, kind and plural of the children that every cluster has, except the DaemonSet.
 pub const KINDS: [Kind; 4] = [SERVICE_ACCOUNT, CONFIG_MAP, SERVICE, NETWORK_POLICY];
-/// The kinds that only routers need. An operator without permissions for them serves all other clusters.
+/// The kinds that only routers need. An operator without permissions for them serves all other
+/// clusters.
 pub const ROUTER_KINDS: [Kind; 2] = [DEPLOYMENT, DISRUPTION_BUDGET];
 
 /// What the children are made from.
@@ -190,18 +191,20 @@ fn trust_map(parent: &Parent<'_>, trust: &Trust<'_>) -> Child {
     child(parent, CONFIG_MAP, names::trust(parent.name), "trust", body)
 }
 
-/// A Service that leads to the agent on the client's own node, and to another agent while that node has none that is
-/// ready: every agent knows the whole map.
+/// A Service that leads to the agent on the client's own node, and to another agent while that node
+/// has none that is ready: every agent knows the whole map.
 fn service(parent: &Parent<'_>, name: String) -> Child {
     let body = json!({"spec": {
         "selector": labels::selector(parent.name, parent.uid),
-        // This is the default, but existing Services have `Local`, which leads to the own node or nowhere.
+        // This is the default, but existing Services have `Local`, which leads to the own node or
+        // nowhere.
         "internalTrafficPolicy": "Cluster",
         "trafficDistribution": "PreferSameNode",
         "ports": [{"name": "http", "port": names::PORT_HTTP, "targetPort": "http", "protocol": "TCP"}],
     }});
     Child {
-        // Kubernetes 1.33 knows nothing nearer than the client's zone, unless a feature gate is set.
+        // Kubernetes 1.33 knows nothing nearer than the client's zone, unless a feature gate is
+        // set.
         for_older: Some(ForOlder {
             place: "/spec/trafficDistribution",
             value: json!("PreferClose"),

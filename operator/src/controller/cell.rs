@@ -1,5 +1,5 @@
-//! Connects the reconciler with a cluster's cell: passes on settings, inventory and policy, and takes the cell's
-//! reports.
+//! Connects the reconciler with a cluster's cell: passes on settings, inventory and policy, and
+//! takes the cell's reports.
 
 use std::sync::Arc;
 
@@ -29,8 +29,8 @@ use super::{Managed, owner_of, transient};
 const DAEMON_SETS: &str = "daemonsets";
 
 impl Managed {
-    /// Collects what the API lists about pods. Returns false while the selected pods are not known; until then, what was
-    /// known before counts.
+    /// Collects what the API lists about pods. Returns false while the selected pods are not known;
+    /// until then, what was known before counts.
     pub(super) fn update_inventory(
         &mut self,
         context: &Context,
@@ -58,7 +58,7 @@ impl Managed {
         if cluster.lease_seconds().is_some() {
             let status = self.cell.as_ref().map(|cell| cell.status.borrow());
             let voters = status
-                .map(|it| it.lease_troubles.voters.clone())
+                .map(|it| it.lease_problems.voters.clone())
                 .unwrap_or_default();
             let mut proven = self.places.ended(cluster, &next.pods, &voters, &nodes);
             proven.extend(context.views.ended.of(&name));
@@ -66,7 +66,8 @@ impl Managed {
             next.ended
                 .extend(proven.into_iter().map(|uid| (uid, Epoch::MAX)));
         }
-        // An agent is ready only once it has a map. A status from before the cluster's creation was restored from a backup.
+        // An agent is ready only once it has a map. A status from before the cluster's creation was
+        // restored from a backup.
         let epoch = cluster
             .status
             .as_ref()
@@ -179,8 +180,8 @@ impl Managed {
         Ok(())
     }
 
-    /// Publishes events of the cell as events of the API. When the cell's state changes, puts the cluster into the
-    /// queue.
+    /// Publishes events of the cell as events of the API. When the cell's state changes, puts the
+    /// cluster into the queue.
     fn listen(
         &mut self,
         context: &Context,

@@ -30,7 +30,8 @@ pub struct Context {
 }
 
 impl Context {
-    /// Addresses at which agents join, one a line: this operator's, then one that stays the same when operators move.
+    /// Addresses at which agents join, one a line: this operator's, then one that stays the same
+    /// when operators move.
     pub(crate) fn join_addresses(&self) -> String {
         let all = [Some(self.join_address), self.views.join_service.address()];
         let lines = all.iter().flatten().map(|address| format!("{address}\n"));

@@ -17,8 +17,8 @@ use crate::kubernetes::RecordContext;
 use super::{Managed, owner_of, transient};
 
 impl Managed {
-    /// Returns the cluster's keys, and creates them for a new cluster. `None` while the cluster is paused and has none
-    /// yet.
+    /// Returns the cluster's keys, and creates them for a new cluster. `None` while the cluster is
+    /// paused and has none yet.
     pub(super) async fn dereference(
         &mut self,
         context: &Context,
@@ -43,8 +43,8 @@ impl Managed {
     }
 }
 
-/// Decides what to do if the keys are missing: for a cluster without a record, create them; for any other, create them
-/// only if its annotation accepts the loss.
+/// Decides what to do if the keys are missing: for a cluster without a record, create them; for any
+/// other, create them only if its annotation accepts the loss.
 async fn when_missing(
     context: &Context,
     cluster: &GossipCluster,
@@ -94,7 +94,9 @@ pub(super) async fn restore_secrets(
     for Restored { secret, was } in restored {
         tracing::warn!(cluster = %key, secret, was, "keys in use were written again");
         let note = format!(
-            "Secret {secret} with keys of this cluster was {was}, and is written again from memory; without an operator that still held them they were lost; next: find out who does that (a GitOps tool that prunes, a script that cleans up?), and keep a backup"
+            "Secret {secret} with keys of this cluster was {was}, and is written again from \
+             memory; without an operator that still held them they were lost; next: find out who \
+             does that (a GitOps tool that prunes, a script that cleans up?), and keep a backup"
         );
         let event = events::warning(conditions::events::KEYS_RESTORED, "Restore", note);
         events::publish(&context.recorder, &event, &cluster.object_ref(&())).await;
@@ -112,7 +114,7 @@ fn stalled(error: KeysError) -> Stalled {
         }
         KeysError::Api(_)
         | KeysError::TimedOut
-        | KeysError::Deposed(_)
+        | KeysError::Evicted(_)
         | KeysError::Generate(_) => "",
     };
     Stalled {

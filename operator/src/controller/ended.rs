@@ -1,6 +1,6 @@
-//! Collects proof that the processes of agents have ended. Only with it may a cluster of mode Exclusive go on after it has
-//! lost most of its voters. A deleted Node is no proof, and neither is a pod that Kubernetes marks as Failed for that
-//! reason: a node that is cut off runs on.
+//! Collects proof that the processes of agents have ended. Only with it may a cluster of mode
+//! Exclusive go on after it has lost most of its voters. A deleted Node is no proof, and neither is
+//! a pod that Kubernetes marks as Failed for that reason: a node that is cut off runs on.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -11,8 +11,8 @@ use slotmesh_planner::PodFacts;
 
 use super::inventory::Nodes;
 
-/// Annotation of a cluster: agents' pods of which a person says that their processes have ended. Each is a UID, or
-/// `UID@INCARNATION`.
+/// Annotation of a cluster: agents' pods of which a person says that their processes have ended.
+/// Each is a UID, or `UID@INCARNATION`.
 pub const ANNOTATION_ENDED: &str = "slotmesh.dev/ended";
 /// Entries of the annotation that are read.
 const ENTRIES_MAX: usize = 1000;
@@ -69,8 +69,9 @@ impl Places {
     }
 }
 
-/// The pods that the annotation names, each with the last incarnation that it is about. A pod can run again, so a UID
-/// alone means the processes up to the epoch at which the operator first saw it. The status remembers that epoch.
+/// The pods that the annotation names, each with the last incarnation that it is about. A pod can
+/// run again, so a UID alone means the processes up to the epoch at which the operator first saw
+/// it. The status remembers that epoch.
 #[must_use]
 pub fn declared(cluster: &GossipCluster) -> BTreeMap<Uid, Epoch> {
     let status = cluster.status.as_ref();

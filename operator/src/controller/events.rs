@@ -44,7 +44,8 @@ pub fn event_of(event: &CellEvent) -> Event {
         }
         CellEvent::MembersFailed { names, epoch } => {
             let note = format!(
-                "{} failed by the verdict of their peers (epoch {epoch}); next: kubectl describe pod {}",
+                "{} failed by the verdict of their peers (epoch {epoch}); next: kubectl describe \
+                 pod {}",
                 list(names),
                 names.first().map_or("", String::as_str)
             );
@@ -52,7 +53,8 @@ pub fn event_of(event: &CellEvent) -> Event {
         }
         CellEvent::MembersPresumedDead { names, epoch } => {
             let note = format!(
-                "{} failed: no peers proved it, but the operator's probes stayed unanswered and pod or node was not ready (epoch {epoch}); next: kubectl describe pod {}",
+                "{} failed: no peers proved it, but the operator's probes stayed unanswered and \
+                 pod or node was not ready (epoch {epoch}); next: kubectl describe pod {}",
                 list(names),
                 names.first().map_or("", String::as_str)
             );
@@ -60,7 +62,8 @@ pub fn event_of(event: &CellEvent) -> Event {
         }
         CellEvent::MembersNotReplaced { names, epoch } => {
             let note = format!(
-                "{} failed: their pods are gone, and the pods on their nodes have not taken over (epoch {epoch}); next: kubectl get pods -o wide",
+                "{} failed: their pods are gone, and the pods on their nodes have not taken over \
+                 (epoch {epoch}); next: kubectl get pods -o wide",
                 list(names)
             );
             warning(events::MEMBERS_FAILED, "Remove", note)
@@ -73,7 +76,8 @@ pub fn event_of(event: &CellEvent) -> Event {
             epoch,
         } => {
             let note = format!(
-                "{slots} slots of {} have new owners (epoch {epoch}): {moves} slots moved, {minimum_moves} is the fewest possible",
+                "{slots} slots of {} have new owners (epoch {epoch}): {moves} slots moved, \
+                 {minimum_moves} is the fewest possible",
                 list(from)
             );
             normal(events::SLOTS_FAILED_OVER, "Rehome", note)
@@ -90,7 +94,8 @@ pub fn event_of(event: &CellEvent) -> Event {
         }
         CellEvent::LoadEvenedOut { moves, gain, epoch } => {
             let note = format!(
-                "{moves} slots moved because of their load (epoch {epoch}): the busiest owner had {} % of its share to do, and has {} %",
+                "{moves} slots moved because of their load (epoch {epoch}): the busiest owner had \
+                 {} % of its share to do, and has {} %",
                 gain.from_percent, gain.to_percent
             );
             normal(events::REBALANCE_COMPLETED, "Rebalance", note)
@@ -106,7 +111,8 @@ pub fn event_of(event: &CellEvent) -> Event {
         }
         CellEvent::CertificateRenewalFailed { names } => {
             let note = format!(
-                "{} got no new certificate for three quarters of its life; the mesh accepts the old one, expired or not; next: kubectl logs {}",
+                "{} got no new certificate for three quarters of its life; the mesh accepts the \
+                 old one, expired or not; next: kubectl logs {}",
                 list(names),
                 names.first().map_or("", String::as_str)
             );
@@ -130,7 +136,8 @@ pub fn event_of(event: &CellEvent) -> Event {
             epoch,
         } => {
             let note = format!(
-                "{cell} was merged into {into}, which now has {members} members (epoch {epoch}); no slot moved"
+                "{cell} was merged into {into}, which now has {members} members (epoch {epoch}); \
+                 no slot moved"
             );
             normal(events::CELLS_MERGED, "Merge", note)
         }
@@ -152,7 +159,8 @@ pub fn event_of(event: &CellEvent) -> Event {
             epoch,
         } => {
             let note = format!(
-                "{slots} slots of {} went to the new pods on the same nodes (epoch {epoch}); {changed_node} slots changed their node",
+                "{slots} slots of {} went to the new pods on the same nodes (epoch {epoch}); \
+                 {changed_node} slots changed their node",
                 list(from)
             );
             normal(events::SLOTS_HANDED_OVER, "HandOver", note)
@@ -186,7 +194,8 @@ fn map_converged(told: &MapConvergence) -> Event {
     );
     if applied < members {
         let note = format!(
-            "{note}; the others did not say so within 15 s; next: kubectl get gossip -o wide, and the agents' metric slotmesh_agent_map_epoch"
+            "{note}; the others did not say so within 15 s; next: kubectl get gossip -o wide, and \
+             the agents' metric slotmesh_agent_map_epoch"
         );
         warning(events::MAP_NOT_APPLIED, "Publish", note)
     } else {
@@ -203,8 +212,8 @@ pub struct Event {
     note: String,
 }
 
-/// Writes events. (kube's own recorder folds events of one reason into a series and keeps the first note, but each of
-/// ours names another epoch.)
+/// Writes events. (kube's own recorder folds events of one reason into a series and keeps the first
+/// note, but each of ours names another epoch.)
 #[derive(Clone)]
 pub struct Recorder {
     client: Client,
@@ -273,7 +282,8 @@ pub fn rollout_completed(agents: i32, slots: SlotTotals) -> Event {
         changed_node,
     } = slots;
     let note = format!(
-        "{agents} agents run the current pod template; {inherited} slots went to the new pod on the same node, {changed_node} slots changed their node"
+        "{agents} agents run the current pod template; {inherited} slots went to the new pod on \
+         the same node, {changed_node} slots changed their node"
     );
     normal(events::ROLLOUT_COMPLETED, "Roll", note)
 }

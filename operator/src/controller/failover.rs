@@ -1,4 +1,5 @@
-//! Keeps the fail-over of a cluster's Services running ([`crate::failover`]), and says what keeps it from working.
+//! Keeps the fail-over of a cluster's Services running ([`crate::failover`]), and says what keeps
+//! it from working.
 
 use kube::core::Selector;
 use slotmesh_api::GossipCluster;
@@ -28,7 +29,8 @@ impl Managed {
         let selector = selector.map_err(|error| Stalled {
             reason: reasons::INVALID_SPEC,
             message: format!(
-                "serviceFailover.selector cannot be read: {error}; correct it: kubectl -n {} edit gossip {}",
+                "serviceFailover.selector cannot be read: {error}; correct it: kubectl -n {} edit \
+                 gossip {}",
                 key.namespace, key.name
             ),
         })?;
@@ -67,7 +69,8 @@ impl Managed {
             .filter(|_| refusal.is_none())
         else {
             return Some(format!(
-                "spec.serviceFailover has no effect: {}; upgrade the chart with --set rbac.serviceFailover=true",
+                "spec.serviceFailover has no effect: {}; upgrade the chart with --set \
+                 rbac.serviceFailover=true",
                 refusal
                     .as_deref()
                     .unwrap_or("the operator has no permission to patch pods/status")
@@ -80,7 +83,9 @@ impl Managed {
             .collect();
         (!nodes.is_empty()).then(|| {
             format!(
-                "spec.serviceFailover has no effect on {}: the operator gets no answer from port 10250 there, so it could not tell a dead node from a dead agent; let the operators reach that port (TCP) in NetworkPolicies and firewalls",
+                "spec.serviceFailover has no effect on {}: the operator gets no answer from port \
+                 10250 there, so it could not tell a dead node from a dead agent; let the \
+                 operators reach that port (TCP) in NetworkPolicies and firewalls",
                 some(&nodes)
             )
         })

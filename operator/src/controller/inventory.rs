@@ -25,8 +25,8 @@ const LABEL_ZONE: &str = "topology.kubernetes.io/zone";
 pub const NO_EXECUTE: &str = "NoExecute";
 /// Characters of an annotation that messages repeat.
 const SHOWN_MAX: usize = 40;
-/// Taints by which Kubernetes marks a node as unhealthy. The mesh judges that itself, and an outage of the API server
-/// can put these taints on every node at once, so they drain no node.
+/// Taints by which Kubernetes marks a node as unhealthy. The mesh judges that itself, and an outage
+/// of the API server can put these taints on every node at once, so they drain no node.
 const TAINTS_OF_HEALTH: [&str; 2] = [
     "node.kubernetes.io/not-ready",
     "node.kubernetes.io/unreachable",
@@ -180,7 +180,8 @@ pub fn pod_facts(pod: &Pod, nodes: &Nodes) -> Option<PodFacts> {
     };
     let node_lost = match nodes.get(&node) {
         Some(node) => !node.ready || node.out_of_service,
-        // The operator may not read nodes. But the node controller takes only Ready from the pods of a node that it loses.
+        // The operator may not read nodes. But the node controller takes only Ready from the pods
+        // of a node that it loses.
         None if nodes.is_empty() => is_true("ContainersReady") && !is_true("Ready"),
         None => !node.is_empty(),
     };
@@ -239,7 +240,9 @@ impl UnclearCapacity {
     #[must_use]
     pub fn tell(&self, node: &str) -> String {
         format!(
-            "{ANNOTATION_CAPACITY}={:?} of node {node} is no whole number from 0 to {CAPACITY_MAX} and counts as {}; 0 drains the node: kubectl annotate node {node} --overwrite {ANNOTATION_CAPACITY}=0",
+            "{ANNOTATION_CAPACITY}={:?} of node {node} is no whole number from 0 to {CAPACITY_MAX} \
+             and counts as {}; 0 drains the node: kubectl annotate node {node} --overwrite \
+             {ANNOTATION_CAPACITY}=0",
             self.text, self.counts_as
         )
     }
@@ -291,8 +294,9 @@ pub fn inventory<'a>(
     inventory
 }
 
-/// How many members there should be: the nodes that the DaemonSet counts, or those on which a pod lives, whichever is
-/// more. The DaemonSet does not count a node that is tainted unreachable, and during a rollout two pods share a node.
+/// How many members there should be: the nodes that the DaemonSet counts, or those on which a pod
+/// lives, whichever is more. The DaemonSet does not count a node that is tainted unreachable, and
+/// during a rollout two pods share a node.
 fn wanted(pods: &BTreeMap<Uid, PodFacts>, daemon_set: Option<&DaemonSet>) -> usize {
     let nodes: BTreeSet<&str> = pods
         .values()

@@ -1,6 +1,7 @@
-//! The keys of a cluster. The operator makes them once, keeps them as Secrets in its own namespace, and deletes them
-//! with the cluster. It never stores them where a tenant can read them. While they are in use, it also holds them in
-//! memory: if somebody deletes or edits the Secrets, it writes them again ([`KeyStore::restore`]).
+//! The keys of a cluster. The operator makes them once, keeps them as Secrets in its own namespace,
+//! and deletes them with the cluster. It never stores them where a tenant can read them. While they
+//! are in use, it also holds them in memory: if somebody deletes or edits the Secrets, it writes
+//! them again ([`KeyStore::restore`]).
 
 mod held;
 #[cfg(test)]
@@ -28,14 +29,14 @@ use thiserror::Error;
 use crate::controller::build::labels;
 use crate::interface::ca::CaKey;
 use crate::interface::{ClusterKey, ClusterKeys};
-use crate::leader::lease::{Deposed, Tenure};
+use crate::leader::lease::{Evicted, Tenure};
 
 use held::Held;
 pub use held::Restored;
 use shown::Shown;
 
-/// Annotation of a Secret whose seal key replaces a lost one. Records of lower eras were sealed with the lost key, and
-/// are sealed anew under this era, once.
+/// Annotation of a Secret whose seal key replaces a lost one. Records of lower eras were sealed
+/// with the lost key, and are sealed anew under this era, once.
 const ANNOTATION_SEALS_FROM_ERA: &str = "slotmesh.dev/seals-from-era";
 const CALL_TIMEOUT: Duration = Duration::from_secs(10);
 const CA_CERTIFICATE: &str = "ca.crt";
@@ -54,7 +55,7 @@ pub enum KeysError {
     TimedOut,
     /// This operator must not write any more.
     #[error(transparent)]
-    Deposed(#[from] Deposed),
+    Evicted(#[from] Evicted),
     /// The cluster has a record, but its keys are missing.
     #[error("Secret {secret} is missing, though the cluster has a record: {}", recovery(.cluster))]
     Lost {
@@ -75,7 +76,8 @@ pub enum KeysError {
     },
     /// Somebody deleted or edited a Secret, and it cannot be written again.
     #[error(
-        "Secret {secret} with keys of this cluster was {was}, and is not written again: {error}; this operator still holds them, the next one will not"
+        "Secret {secret} with keys of this cluster was {was}, and is not written again: {error}; \
+         this operator still holds them, the next one will not"
     )]
     NotRestored {
         /// Name of the Secret.
@@ -98,7 +100,9 @@ fn recovery(cluster: &ClusterKey) -> String {
         uid,
     } = cluster;
     format!(
-        "restore it from a backup; or, if there is none, accept the loss, and every agent joins anew: kubectl -n {namespace} annotate gossipcluster {name} {ANNOTATION_ACCEPT_KEY_LOSS}={uid}"
+        "restore it from a backup; or, if there is none, accept the loss, and every agent joins \
+         anew: kubectl -n {namespace} annotate gossipcluster {name} \
+         {ANNOTATION_ACCEPT_KEY_LOSS}={uid}"
     )
 }
 
@@ -227,8 +231,8 @@ impl KeyStore {
         Ok(read)
     }
 
-    /// Gives a Secret the labels that it should have. This may fail without harm, because the Role of
-    /// an earlier release does not allow it.
+    /// Gives a Secret the labels that it should have. This may fail without harm, because the Role
+    /// of an earlier release does not allow it.
     async fn label(&self, secret: &Secret, cluster: &ClusterKey) {
         let name = secret.name_any();
         let Some(changes) = labels::changes_for_keys(secret.labels(), cluster) else {
@@ -243,7 +247,9 @@ impl KeyStore {
             Ok(_) => tracing::info!(%cluster, secret = name, "labels corrected"),
             Err(error) => tracing::warn!(
                 %cluster, secret = name, %error,
-                "its labels are not as they should be: a GitOps tool may take it for part of an application, and prune it; the operator's Role lacks `patch` on secrets: upgrade it with the chart's"
+                "its labels are not as they should be: a GitOps tool may take it for part of an \
+                 application, and prune it; the operator's Role lacks `patch` on secrets: upgrade \
+                 it with the chart's"
             ),
         }
     }

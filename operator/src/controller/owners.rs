@@ -1,4 +1,5 @@
-//! The pods that a cluster selects to own its slots: pure functions of cached pods, nodes and clusters.
+//! The pods that a cluster selects to own its slots: pure functions of cached pods, nodes and
+//! clusters.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -45,7 +46,8 @@ pub fn selector_of(owners: &OwnersSpec) -> Result<Selector, String> {
     Selector::try_from(owners.selector.clone()).map_err(|error| error.to_string())
 }
 
-/// Chooses among the pods that match the cluster's selector. `others` are all clusters of the namespace.
+/// Chooses among the pods that match the cluster's selector. `others` are all clusters of the
+/// namespace.
 #[must_use]
 pub fn select(
     cluster: &GossipCluster,
@@ -119,8 +121,8 @@ fn probe_of(probe: OwnerProbeSpec) -> Option<OwnerProbe> {
     })
 }
 
-/// Clusters of the namespace that are older than this one and select pods too. Of two clusters that select the same
-/// pod, the older one has it.
+/// Clusters of the namespace that are older than this one and select pods too. Of two clusters that
+/// select the same pod, the older one has it.
 fn older_selectors(
     cluster: &GossipCluster,
     others: &[Arc<GossipCluster>],
@@ -198,8 +200,8 @@ fn facts(
     Some((pod.uid()?.parse().ok()?, facts))
 }
 
-/// What controls the pod, and from which revision of its template the pod was made. Each template of a Deployment has a
-/// ReplicaSet of its own, whose name ends with the template's hash.
+/// What controls the pod, and from which revision of its template the pod was made. Each template
+/// of a Deployment has a ReplicaSet of its own, whose name ends with the template's hash.
 pub(crate) fn made_from(pod: &Pod) -> (String, String) {
     let labels = pod.labels();
     let template = labels.get(LABEL_TEMPLATE).map_or("", String::as_str);
@@ -215,8 +217,8 @@ pub(crate) fn made_from(pod: &Pod) -> (String, String) {
     (workload.unwrap_or_default(), revision.to_owned())
 }
 
-/// A kubelet sets Ready to False when the pod has been initialized, and changes it when the pod becomes ready. So a later
-/// change to False means that the pod was ready before.
+/// A kubelet sets Ready to False when the pod has been initialized, and changes it when the pod
+/// becomes ready. So a later change to False means that the pod was ready before.
 fn readiness(conditions: &[PodCondition]) -> Readiness {
     let find = |kind: &str| conditions.iter().find(|condition| condition.type_ == kind);
     let since = |condition: &PodCondition| condition.last_transition_time.as_ref().map(|at| at.0);

@@ -1,5 +1,5 @@
-//! A set of clusters that the operator has to look at. Adding one twice has no effect, so the set never holds more than
-//! there are clusters.
+//! A set of clusters that the operator has to look at. Adding one twice has no effect, so the set
+//! never holds more than there are clusters.
 
 use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -48,13 +48,6 @@ impl Queue {
 
 #[cfg(test)]
 mod tests {
-    #![allow(
-        clippy::unwrap_used,
-        clippy::expect_used,
-        clippy::indexing_slicing,
-        clippy::panic
-    )]
-
     use super::Queue;
 
     fn name(name: &str) -> super::Name {

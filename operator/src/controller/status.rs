@@ -1,5 +1,5 @@
-//! Status and conditions of a GossipCluster: a pure function of what its cell reports and of what went
-//! wrong with its children.
+//! Status and conditions of a GossipCluster: a pure function of what its cell reports and of what
+//! went wrong with its children.
 
 pub mod absent;
 pub(super) mod by_record;
@@ -83,8 +83,8 @@ pub struct Events {
     pub cause: Option<String>,
 }
 
-/// The owners of the slots by the records alone, and whether their pods are ready. While the records cannot be trusted,
-/// nothing more can be said.
+/// The owners of the slots by the records alone, and whether their pods are ready. While the
+/// records cannot be trusted, nothing more can be said.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ByRecord {
     /// Slots with an owner.
@@ -183,8 +183,8 @@ impl Holds {
         }
     }
 
-    /// The condition as it was last reported. An operator that has just begun to lead knows nothing about the cell yet,
-    /// while the mesh goes on without it.
+    /// The condition as it was last reported. An operator that has just begun to lead knows nothing
+    /// about the cell yet, while the mesh goes on without it.
     fn as_before(cluster: &GossipCluster, kind: &str) -> Option<Self> {
         let said = condition_of(cluster.status.as_ref()?, kind)?;
         Some(Self {
@@ -234,7 +234,7 @@ fn fill(status: &mut GossipClusterStatus, cell: &CellStatus, known: &Known<'_>) 
         return;
     }
     status.epoch = i64::try_from(cell.epoch).ok();
-    status.mode = Some(match cell.lease_troubles.voters.len() {
+    status.mode = Some(match cell.lease_problems.voters.len() {
         0 => CellMode::Affinity,
         _ => CellMode::Exclusive,
     });
@@ -275,7 +275,8 @@ fn reconciling(cluster: &GossipCluster, known: &Known<'_>) -> Holds {
     }
     if !rollout.paused_before.is_empty() {
         let message = format!(
-            "spec.paused is true, and {} waits for it to end: kubectl -n {namespace} patch gossip {name} --type merge -p '{{\"spec\":{{\"paused\":false}}}}'",
+            "spec.paused is true, and {} waits for it to end: kubectl -n {namespace} patch gossip \
+             {name} --type merge -p '{{\"spec\":{{\"paused\":false}}}}'",
             rollout.paused_before.join(", ")
         );
         return Some((reasons::SPEC_NOT_APPLIED, message)).into();
@@ -317,7 +318,8 @@ fn rebalancing(cluster: &GossipCluster, known: &Known<'_>) -> Holds {
     let waits = cell.plan.as_ref().map(|plan| {
         let (namespace, name) = place(cluster);
         let message = format!(
-            "{}: {} slots would change their owner; {} is Preview; to carry it out: kubectl -n {namespace} edit gossip {name} and set it to Automatic",
+            "{}: {} slots would change their owner; {} is Preview; to carry it out: kubectl -n \
+             {namespace} edit gossip {name} and set it to Automatic",
             plan.cause, plan.slots, plan.field
         );
         (reasons::PLAN_AWAITING_APPROVAL, message)

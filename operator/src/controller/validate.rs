@@ -1,5 +1,6 @@
-//! Validates the spec: what it asks for, and which of that is impossible. The schema refuses most mistakes when the
-//! resource is applied; the others show only when children are made from the spec.
+//! Validates the spec: what it asks for, and which of that is impossible. The schema refuses most
+//! mistakes when the resource is applied; the others show only when children are made from the
+//! spec.
 
 use std::time::Duration;
 
@@ -55,7 +56,8 @@ fn load_policy(balancing: &BalancingSpec) -> Option<LoadPolicy> {
     })
 }
 
-/// The problem of overrides that cannot be merged into the pod template of `part`: `agent` or `router`.
+/// The problem of overrides that cannot be merged into the pod template of `part`: `agent` or
+/// `router`.
 pub(super) fn invalid_overrides(
     key: &ClusterKey,
     part: &str,
@@ -64,13 +66,15 @@ pub(super) fn invalid_overrides(
     Stalled {
         reason: reasons::INVALID_POD_OVERRIDES,
         message: format!(
-            "spec.{part}.{error}; the {part}s go on as they are; correct it: kubectl -n {} edit gossip {}",
+            "spec.{part}.{error}; the {part}s go on as they are; correct it: kubectl -n {} edit \
+             gossip {}",
             key.namespace, key.name
         ),
     }
 }
 
-/// What it means for the cluster that a child was not applied. Most of the time the spec is at fault.
+/// What it means for the cluster that a child was not applied. Most of the time the spec is at
+/// fault.
 pub(super) fn refused(
     key: &ClusterKey,
     error: &ApplyError,
@@ -103,8 +107,8 @@ pub(super) fn refused(
     }
 }
 
-/// Whether the overrides may have caused the API server's complaint. The complaint names the field of the pod template,
-/// and other fields of the spec set some of these too.
+/// Whether the overrides may have caused the API server's complaint. The complaint names the field
+/// of the pod template, and other fields of the spec set some of these too.
 fn may_have_set(overrides: &Value, complaint: &str) -> bool {
     let Some((_, field)) = complaint.split_once("spec.template.spec.") else {
         return true;

@@ -1,7 +1,8 @@
-//! The second sign of a node's death: the port of its kubelet, which answered before, is silent. A node's kernel accepts or
-//! refuses a connection however its agent and its kubelet are doing.
+//! The second sign of a node's death: the port of its kubelet, which answered before, is silent. A
+//! node's kernel accepts or refuses a connection however its agent and its kubelet are doing.
 //!
-//! Every operator keeps track of which nodes answer it, so that one that begins to lead knows at once.
+//! Every operator keeps track of which nodes answer it, so that one that begins to lead knows at
+//! once.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::ErrorKind;
@@ -18,7 +19,8 @@ use super::marks::node_of;
 
 /// Kubelets may listen elsewhere: then the refusal is the answer.
 const KUBELET_PORT: u16 = 10250;
-/// A probe makes several attempts, because the kernel repeats a lost first packet only after a second.
+/// A probe makes several attempts, because the kernel repeats a lost first packet only after a
+/// second.
 const ATTEMPTS: u32 = 3;
 const ATTEMPT_PAUSE: Duration = Duration::from_millis(100);
 const PATIENCE: Duration = Duration::from_millis(400);
@@ -29,8 +31,8 @@ const PERIOD_OF_SILENT: Duration = Duration::from_secs(2);
 const ANSWER_LIFETIME: Duration = Duration::from_secs(150);
 /// Nodes that are probed at once.
 const PROBES_MAX: usize = 256;
-/// Other nodes that are probed together with a suspect, and how many of them must answer. One is not enough: a
-/// NetworkPolicy never blocks the operator's own node.
+/// Other nodes that are probed together with a suspect, and how many of them must answer. One is
+/// not enough: a NetworkPolicy never blocks the operator's own node.
 const WITNESSES: usize = 6;
 const WITNESSES_NEEDED: usize = 2;
 
@@ -84,7 +86,8 @@ impl Kubelets {
         *nodes = known.collect();
     }
 
-    /// Those of `asked` that answered before and are silent now, while nodes that are no `suspects` do answer.
+    /// Those of `asked` that answered before and are silent now, while nodes that are no `suspects`
+    /// do answer.
     pub(super) async fn silent(
         &self,
         asked: Vec<String>,
@@ -105,7 +108,8 @@ impl Kubelets {
         witnesses.sort_by_key(|(_, node)| std::cmp::Reverse(node.answered));
         witnesses.truncate(WITNESSES);
         let silent = self.probe(&probed).await;
-        // The witnesses come second: what has kept the first probes out by now keeps theirs out too.
+        // The witnesses come second: what has kept the first probes out by now keeps theirs out
+        // too.
         if silent.is_empty()
             || witnesses.len() - self.probe(&witnesses).await.len() < WITNESSES_NEEDED
         {
@@ -142,7 +146,8 @@ impl Kubelets {
 }
 
 async fn answers(address: SocketAddr) -> bool {
-    // Each attempt has its own time, so that an operator that is short of CPU does not take its delay for silence.
+    // Each attempt has its own time, so that an operator that is short of CPU does not take its
+    // delay for silence.
     let attempt = |number: u32| async move {
         tokio::time::sleep(ATTEMPT_PAUSE * number).await;
         let patience = PATIENCE.saturating_sub(ATTEMPT_PAUSE * number);

@@ -11,7 +11,8 @@ use slotmesh_api::conditions::events::NODE_DEAD;
 
 use crate::controller::owners::made_from;
 
-/// Whether an operator wrote this condition. It then repeats what the mesh found, and is no second opinion.
+/// Whether an operator wrote this condition. It then repeats what the mesh found, and is no second
+/// opinion.
 #[must_use]
 pub fn is_ours(condition: &PodCondition) -> bool {
     condition.reason.as_deref() == Some(NODE_DEAD)
@@ -22,8 +23,9 @@ pub(super) fn node_of(pod: &Pod) -> &str {
     node.unwrap_or_default()
 }
 
-/// The Ready pods on dead nodes, of workloads that have a Ready pod on a node that nobody suspects. A Service without any
-/// endpoint is no better than one with dead ones, and worse if the nodes live after all.
+/// The Ready pods on dead nodes, of workloads that have a Ready pod on a node that nobody suspects.
+/// A Service without any endpoint is no better than one with dead ones, and worse if the nodes live
+/// after all.
 pub(super) fn choose(
     mut pods: Vec<Arc<Pod>>,
     dead: &BTreeSet<String>,

@@ -7,15 +7,17 @@ use slotmesh_planner::Policy;
 
 /// Time between two probes of a node whose agent is dead.
 const PROBE_PAUSE: Duration = Duration::from_secs(1);
-/// A node that is back is not marked again for this time, and for twice as long after each further outage. A kubelet needs
-/// seconds to undo a mark, so a node that flaps would otherwise never get traffic.
+/// A node that is back is not marked again for this time, and for twice as long after each further
+/// outage. A kubelet needs seconds to undo a mark, so a node that flaps would otherwise never get
+/// traffic.
 const BACKOFF: Duration = Duration::from_secs(30);
 /// The longest back-off. When a node has been back for this time, its outages are forgotten.
 const STABLE_AFTER: Duration = Duration::from_secs(600);
 
 #[derive(Debug)]
 struct Node {
-    /// Its pods were marked in this outage. That happens once: if a kubelet undoes it, the kubelet is right.
+    /// Its pods were marked in this outage. That happens once: if a kubelet undoes it, the kubelet
+    /// is right.
     is_marked: bool,
     outages: u32,
     back_at: Instant,

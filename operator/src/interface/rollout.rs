@@ -1,11 +1,12 @@
-//! What shows the progress of a rollout: which agents are being replaced, and where their slots went.
+//! What shows the progress of a rollout: which agents are being replaced, and where their slots
+//! went.
 
 use std::collections::BTreeSet;
 
 use super::CellStatus;
 
-/// Sums over the maps that a cell recorded since it was started. The difference between the end and the beginning of a
-/// rollout shows what the rollout did.
+/// Sums over the maps that a cell recorded since it was started. The difference between the end and
+/// the beginning of a rollout shows what the rollout did.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct SlotTotals {
     /// Number of slots that pods handed to their heirs on the same node.
@@ -15,7 +16,8 @@ pub struct SlotTotals {
 }
 
 impl SlotTotals {
-    /// What was added since `before`; zero if the cell was restarted in between and counts from zero.
+    /// What was added since `before`; zero if the cell was restarted in between and counts from
+    /// zero.
     #[must_use]
     pub fn since(self, before: Self) -> Self {
         Self {

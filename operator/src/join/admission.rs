@@ -161,7 +161,8 @@ fn check_pod(
             "the token names another node than the one that the pod runs on",
         );
     }
-    // Until the operator knows the DaemonSet that controls this cluster's pods, it trusts no label alone.
+    // Until the operator knows the DaemonSet that controls this cluster's pods, it trusts no label
+    // alone.
     if daemon_set.is_none() {
         let reason = "the operator does not know this cluster's DaemonSet yet";
         return Err(later(RETRY_SOON_MS, reason.into()));

@@ -1,5 +1,3 @@
-#![allow(clippy::unwrap_used, clippy::panic)]
-
 use std::net::IpAddr;
 use std::time::SystemTime;
 
@@ -203,7 +201,8 @@ async fn token_pod_and_request_must_agree() {
     assert_eq!(category(&gone, &request(), [127, 0, 0, 1]).await, "PodGone");
 }
 
-/// The creator of a pod chooses its labels. Only the pod's controller proves which cluster it belongs to.
+/// The creator of a pod chooses its labels. Only the pod's controller proves which cluster it
+/// belongs to.
 #[tokio::test]
 async fn a_pod_waits_until_the_daemon_set_is_known() {
     let remote = IpAddr::from([127, 0, 0, 1]);
@@ -409,7 +408,8 @@ async fn joins_under_way_go_to_the_next_leader() {
         agent
     })
     .await;
-    // This operator was deposed: the cell is gone, and the reply with it. The Lease names another leader by now.
+    // This operator was deposed: the cell is gone, and the reply with it. The Lease names another
+    // leader by now.
     let next: SocketAddr = "127.0.0.9:7401".parse().unwrap();
     scene.leader.send(Some(next)).unwrap();
     drop((join_events, scene.registered.take()));

@@ -1,7 +1,8 @@
-//! Detects another release of SlotMesh in this Kubernetes cluster. Two operators that serve one namespace would undo
-//! each other's work, so the second one waits before it writes anything. It recognises the first by its policy: the
-//! policy refuses a record that the second operator writes there as a dry run. An operator that has led before, as its
-//! Lease shows, is no newcomer: it does not wait, and operators that come later wait for it.
+//! Detects another release of SlotMesh in this Kubernetes cluster. Two operators that serve one
+//! namespace would undo each other's work, so the second one waits before it writes anything. It
+//! recognises the first by its policy: the policy refuses a record that the second operator writes
+//! there as a dry run. An operator that has led before, as its Lease shows, is no newcomer: it does
+//! not wait, and operators that come later wait for it.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -48,7 +49,9 @@ pub async fn wait_until_alone(client: &Client, newcomer: Newcomer<'_>) {
                     tracing::error!(
                         namespace,
                         policy = message,
-                        "another release of SlotMesh serves this namespace, so this operator does nothing; uninstall one of the two, or give each namespaces of its own (watchNamespaces); waiting"
+                        "another release of SlotMesh serves this namespace, so this operator does \
+                         nothing; uninstall one of the two, or give each namespaces of its own \
+                         (watchNamespaces); waiting"
                     );
                     told = message;
                 }
@@ -58,7 +61,8 @@ pub async fn wait_until_alone(client: &Client, newcomer: Newcomer<'_>) {
                 if told != reason {
                     tracing::warn!(
                         reason,
-                        "the API server does not say whether another release of SlotMesh is there; trying on"
+                        "the API server does not say whether another release of SlotMesh is there; \
+                         trying on"
                     );
                     told = reason;
                 }
@@ -97,8 +101,9 @@ async fn other(client: &Client, newcomer: Newcomer<'_>) -> Result<Option<Refusal
     Ok(None)
 }
 
-/// The namespaces to try for an operator that serves all of them: its own, and each that has clusters. Another release
-/// may be limited to a few namespaces, and must not lose its clusters there.
+/// The namespaces to try for an operator that serves all of them: its own, and each that has
+/// clusters. Another release may be limited to a few namespaces, and must not lose its clusters
+/// there.
 async fn with_clusters(client: &Client, own_namespace: &str) -> Result<BTreeSet<String>, NoAnswer> {
     let clusters: Api<GossipCluster> = Api::all(client.clone());
     let parameters = ListParams::default();

@@ -1,5 +1,5 @@
-//! Metrics that show the state of each `GossipCluster`. Their labels name the cluster and nothing smaller, so there are
-//! as many series as clusters, however many pods these have.
+//! Metrics that show the state of each `GossipCluster`. Their labels name the cluster and nothing
+//! smaller, so there are as many series as clusters, however many pods these have.
 
 use prometheus::{IntCounterVec, IntGaugeVec, Opts, Registry};
 use slotmesh_api::GossipClusterStatus;
@@ -10,8 +10,8 @@ use crate::interface::ClusterKey;
 /// The label `cluster` often names the Kubernetes cluster already.
 const LABELS: [&str; 2] = ["namespace", "gossipcluster"];
 
-/// What moves slots, as [`Change::cause`](crate::interface::Change) names it, and the move from a pod to the next one on
-/// the same node.
+/// What moves slots, as [`Change::cause`](crate::interface::Change) names it, and the move from a
+/// pod to the next one on the same node.
 const CAUSES: [&str; 8] = [
     "members_failed",
     "owners_failed",
@@ -46,7 +46,8 @@ impl Shown<'_> {
 const GAUGES: [Gauge; 13] = [
     (
         "slotmesh_cluster_ready",
-        "1 while every slot has a live owner and, with spec.router, a router is available (condition Ready).",
+        "1 while every slot has a live owner and, with spec.router, a router is available \
+         (condition Ready).",
         |it| it.holds(types::READY),
     ),
     (
@@ -180,7 +181,8 @@ fn snake_case(name: &str) -> String {
     text
 }
 
-/// The series of one cluster. They go with this value: when the cluster is gone, or this operator leads no longer.
+/// The series of one cluster. They go with this value: when the cluster is gone, or this operator
+/// leads no longer.
 #[derive(Debug)]
 pub(crate) struct Series {
     all: Clusters,

@@ -1,6 +1,5 @@
-//! Checks that `/metrics` follows the rules of Prometheus, and that `docs/metrics.md` lists every metric.
-
-#![allow(clippy::unwrap_used)]
+//! Checks that `/metrics` follows the rules of Prometheus, and that `docs/metrics.md` lists every
+//! metric.
 
 use prometheus::TextEncoder;
 use prometheus::proto::{MetricFamily, MetricType};
@@ -39,7 +38,8 @@ fn kind(family: &MetricFamily) -> &'static str {
     }
 }
 
-/// The label with its values; every metric of a cluster has those that name it, and the page says so once.
+/// The label with its values; every metric of a cluster has those that name it, and the page says
+/// so once.
 fn labels(family: &MetricFamily) -> String {
     let metrics = family.get_metric().iter();
     let labels = metrics.flat_map(|metric| metric.get_label());

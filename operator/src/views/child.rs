@@ -38,7 +38,8 @@ impl Cached {
             .unwrap_or_default()
     }
 
-    /// Whether it belongs to a cluster of that name. The Service `docs-router` may be that of `docs` or of `docs-router`.
+    /// Whether it belongs to a cluster of that name. The Service `docs-router` may be that of
+    /// `docs` or of `docs-router`.
     pub fn is_of(&self, cluster: &str) -> bool {
         cluster_of(self.metadata()).is_some_and(|(_, name)| name == cluster)
     }
@@ -59,8 +60,8 @@ impl Cached {
     }
 }
 
-/// The cluster that a child belongs to. It comes from the controller reference, so it is right even when somebody edits
-/// the labels.
+/// The cluster that a child belongs to. It comes from the controller reference, so it is right even
+/// when somebody edits the labels.
 pub(super) fn cluster_of(metadata: &ObjectMeta) -> Option<Name> {
     let owners = metadata.owner_references.iter().flatten();
     let mut controllers = owners.filter(|owner| owner.controller == Some(true));

@@ -1,5 +1,5 @@
-//! Agents' pods that have finished, also when the API server has deleted them since: that can happen before the operator
-//! looks, and then nothing else proves that a voter's process has ended.
+//! Agents' pods that have finished, also when the API server has deleted them since: that can
+//! happen before the operator looks, and then nothing else proves that a voter's process has ended.
 
 use std::collections::{BTreeSet, VecDeque};
 use std::sync::{Arc, PoisonError, RwLock};
@@ -44,8 +44,9 @@ impl EndedPods {
     }
 }
 
-/// Whether the pod's kubelet has seen all its containers terminate, for good. The phase alone does not tell: the garbage
-/// collector sets it to Failed when the Node is deleted, whatever still runs there.
+/// Whether the pod's kubelet has seen all its containers terminate, for good. The phase alone does
+/// not tell: the garbage collector sets it to Failed when the Node is deleted, whatever still runs
+/// there.
 fn has_ended(pod: &Pod) -> bool {
     let Some((spec, status)) = pod.spec.as_ref().zip(pod.status.as_ref()) else {
         return false;
@@ -60,8 +61,6 @@ fn has_ended(pod: &Pod) -> bool {
 
 #[cfg(test)]
 mod tests {
-    #![allow(clippy::unwrap_used)]
-
     use serde_json::json;
 
     use super::*;

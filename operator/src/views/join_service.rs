@@ -1,6 +1,6 @@
-//! Finds the Service in front of the operators' join port. Its address stays the same when every operator has a new
-//! one, for example after a power cut. Through it agents find a leader whose own address they do not know yet. (A
-//! kubelet shows a changed ConfigMap after a minute or more.)
+//! Finds the Service in front of the operators' join port. Its address stays the same when every
+//! operator has a new one, for example after a power cut. Through it agents find a leader whose own
+//! address they do not know yet. (A kubelet shows a changed ConfigMap after a minute or more.)
 
 use std::net::{IpAddr, SocketAddr};
 use std::sync::{Arc, PoisonError, RwLock};
@@ -36,7 +36,8 @@ impl JoinService {
         *self.0.read().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Reads the Service again and again. When its address has changed, puts every cluster into the queue.
+    /// Reads the Service again and again. When its address has changed, puts every cluster into the
+    /// queue.
     pub(super) async fn follow(
         self,
         client: Client,
@@ -57,7 +58,8 @@ impl JoinService {
                 }
                 Ok(Err(error @ kube::Error::Api(_))) if !told => {
                     told = true;
-                    tracing::warn!(service = service.name, %error, "the Service of the join port cannot be read: agents find a new leader by its own address only");
+                    tracing::warn!(service = service.name, %error, "the Service of the join port \
+                        cannot be read: agents find a new leader by its own address only");
                 }
                 _ => {}
             }

@@ -1,5 +1,5 @@
-//! Whether a namespace could be listed. If a namespace is gone, or the operator's Role in it, the operator cannot serve
-//! that namespace, but serves all others.
+//! Whether a namespace could be listed. If a namespace is gone, or the operator's Role in it, the
+//! operator cannot serve that namespace, but serves all others.
 
 use kube::runtime::watcher;
 use tokio::sync::watch;
@@ -62,19 +62,23 @@ impl Listed {
                 tracing::info!(
                     kind = self.kind,
                     namespace = self.namespace,
-                    "the operator may not read these, so it runs no routers; clusters without spec.router are not affected"
+                    "the operator may not read these, so it runs no routers; clusters without \
+                     spec.router are not affected"
                 )
             }
             Some(namespace) => tracing::warn!(
                 kind = self.kind,
                 namespace,
                 %error,
-                "the namespace, or the operator's Role in it, is gone: its clusters are not served until it is back; if it was made anew, helm upgrade makes the Role again, else take it out of watchNamespaces"
+                "the namespace, or the operator's Role in it, is gone: its clusters are not served \
+                 until it is back; if it was made anew, helm upgrade makes the Role again, else \
+                 take it out of watchNamespaces"
             ),
             None => tracing::warn!(
                 kind = self.kind,
                 %error,
-                "the operator may not read these: no cluster is served; compare its ClusterRole with the chart's, helm upgrade puts it back"
+                "the operator may not read these: no cluster is served; compare its ClusterRole \
+                 with the chart's, helm upgrade puts it back"
             ),
         }
     }

@@ -26,7 +26,8 @@ impl Records {
         all.get(cluster).cloned().unwrap_or_default()
     }
 
-    /// Follows the records of one namespace, or of all, and puts the clusters of changed ones into the queue.
+    /// Follows the records of one namespace, or of all, and puts the clusters of changed ones into
+    /// the queue.
     pub(super) async fn follow(
         self,
         stream: impl Stream<Item = Result<Event, watcher::Error>>,

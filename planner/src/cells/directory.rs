@@ -1,6 +1,7 @@
-//! What each map says about the other cells. Every map that is written anyway gets the newest directory. A record is
-//! written for its directory alone at once if it leads to the wrong members, and after a delay if it only costs look-ups
-//! one more hop: otherwise each transfer would rewrite all records.
+//! What each map says about the other cells. Every map that is written anyway gets the newest
+//! directory. A record is written for its directory alone at once if it leads to the wrong members,
+//! and after a delay if it only costs look-ups one more hop: otherwise each transfer would rewrite
+//! all records.
 
 use std::time::Duration;
 
@@ -22,7 +23,8 @@ pub(crate) struct Directories {
 }
 
 impl Directories {
-    /// Unless `all` are asked for, only those are updated that change anyway or name the wrong cells.
+    /// Unless `all` are asked for, only those are updated that change anyway or name the wrong
+    /// cells.
     pub(crate) fn update(&mut self, facts: &Facts<'_>, drafts: &mut [Draft], all: bool) {
         let mut claimed = SlotSet::empty();
         let cells = facts.records.current().map(|map| {

@@ -43,8 +43,9 @@ pub(super) fn absorb(draft: &mut Draft, old: &Arc<Map>) {
     map.members.sort_by(|a, b| a.name.cmp(&b.name));
 }
 
-/// Puts a cell in force again that no operator can merge any more, because another one has retired its successor at the
-/// same time. Of cells that wait for each other in a circle, only the first by name gives way.
+/// Puts a cell in force again that no operator can merge any more, because another one has retired
+/// its successor at the same time. Of cells that wait for each other in a circle, only the first by
+/// name gives way.
 pub(super) fn call_off(records: &Records, old: &Map) -> Option<Map> {
     let successor = |map: &&Map| match map.delegation.as_slice() {
         [part] if !has_ended(records, &part.cell) => records.get(&part.cell).map(AsRef::as_ref),

@@ -1,4 +1,5 @@
-//! Moves slots from one cell to another. Two records cannot be written at once, so that takes three writes:
+//! Moves slots from one cell to another. Two records cannot be written at once, so that takes three
+//! writes:
 //!
 //! ```text
 //!   give ──────────────────────────▶ take ─────────────────────────────▶ forget
@@ -6,8 +7,8 @@
 //!   they get no new owner there       above all of the giver's
 //! ```
 //!
-//! No new transfer, split or merge begins while one is under way. So the taker has taken the slots exactly if its record
-//! has them, and any operator can go on.
+//! No new transfer, split or merge begins while one is under way. So the taker has taken the slots
+//! exactly if its record has them, and any operator can go on.
 
 use std::collections::BTreeMap;
 
@@ -57,8 +58,9 @@ pub(crate) fn go_on(records: &Records, drafts: &mut [Draft]) {
     }
 }
 
-/// Gives each slot exactly one cell again after a single record was restored from a backup. Of two cells that have a
-/// slot, the one with the higher token keeps it. Returns whether anything was wrong.
+/// Gives each slot exactly one cell again after a single record was restored from a backup. Of two
+/// cells that have a slot, the one with the higher token keeps it. Returns whether anything was
+/// wrong.
 pub(crate) fn repair(records: &Records, drafts: &mut [Draft]) -> bool {
     let unclaimed = records.unclaimed();
     let claimed: usize = records

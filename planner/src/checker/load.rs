@@ -1,5 +1,5 @@
-//! Checks a plan by load. As in the plan by count, the moves are carried out on a table of slots, and what counts is
-//! the table's state before and after.
+//! Checks a plan by load. As in the plan by count, the moves are carried out on a table of slots,
+//! and what counts is the table's state before and after.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -61,7 +61,8 @@ impl State {
     }
 }
 
-/// Checks a plan against the snapshot that it was made from, and returns the least that any plan would have to move.
+/// Checks a plan against the snapshot that it was made from, and returns the least that any plan
+/// would have to move.
 ///
 /// # Errors
 /// Returns the first rule that the plan breaks.

@@ -9,8 +9,8 @@ use slotmesh_mesh::slot::{Slot, SlotSet};
 use super::Loads;
 
 impl Loads {
-    /// The load of each slot. What a member reports as one sum for an owner is divided among the slots of that owner that
-    /// the member does not name.
+    /// The load of each slot. What a member reports as one sum for an owner is divided among the
+    /// slots of that owner that the member does not name.
     #[must_use]
     pub fn reported<'a>(
         maps: impl IntoIterator<Item = &'a Map>,

@@ -1,5 +1,3 @@
-#![allow(clippy::indexing_slicing, clippy::unwrap_used)]
-
 use proptest::prelude::*;
 
 use crate::checker::load::{LoadPlanError, LowerBound, check_load_plan};
@@ -195,15 +193,15 @@ proptest! {
         }
         let (plan, bound, after) = planned(&owners, &loads, &rest);
         prop_assert!(plan.highest_percent.1 <= plan.highest_percent.0);
-        // Fewer moves are only possible where an owner that had too much keeps more than half the tolerance, because
-        // nothing else of it fits anywhere.
+        // Fewer moves are only possible where an owner that had too much keeps more than half the
+        // tolerance, because nothing else of it fits anywhere.
         let left = targets(&after, &loads);
         let mut had_too_much = targets(&owners, &loads);
         had_too_much.retain(|_, target| target.exceeds(10));
         let is_even = had_too_much.keys().all(|uid| !left[uid].exceeds(5));
         prop_assert!(!is_even || usize::from(plan.moved_slots()) >= bound.slots);
-        // What has moved rests, as it does in a cluster. Where single slots were too heavy for anybody, an owner that gave
-        // may have room for one of them now.
+        // What has moved rests, as it does in a cluster. Where single slots were too heavy for
+        // anybody, an owner that gave may have room for one of them now.
         let mut owners = after;
         let mut moved = rest;
         let mut last = plan;

@@ -12,8 +12,8 @@ use crate::Candidate;
 use crate::draft::Draft;
 use crate::facts::Facts;
 
-/// Lists each candidate in the cell that has a member on its node, from which it will take over, or else in the smallest
-/// cell that works.
+/// Lists each candidate in the cell that has a member on its node, from which it will take over, or
+/// else in the smallest cell that works.
 pub(crate) fn admit(facts: &Facts<'_>, drafts: &mut [Draft]) {
     if facts.roster.candidates.is_empty() {
         return;
@@ -47,7 +47,8 @@ pub(crate) fn admit(facts: &Facts<'_>, drafts: &mut [Draft]) {
 }
 
 fn smallest(facts: &Facts<'_>, drafts: &[Draft]) -> Option<usize> {
-    // The agent may be a member that checks in. In another cell it would no longer serve the slots of its own.
+    // The agent may be a member that checks in. In another cell it would no longer serve the slots
+    // of its own.
     if facts.records.have_unknown_members() {
         return None;
     }
@@ -125,8 +126,8 @@ pub(crate) fn set_protocol(facts: &Facts<'_>, draft: &mut Draft) {
     });
 }
 
-/// The newest wire version that all members speak, those of the map before included: they must be able to read the map
-/// that no longer lists them.
+/// The newest wire version that all members speak, those of the map before included: they must be
+/// able to read the map that no longer lists them.
 fn wire_version(facts: &Facts<'_>, draft: &Draft) -> u16 {
     let newest = WIRE_VERSION_WITH_TRANSFERS;
     if !draft.map.transfers.is_empty() {

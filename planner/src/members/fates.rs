@@ -1,4 +1,5 @@
-//! Decides what becomes of each listed member: a pure function of the reports about the member and of its pod.
+//! Decides what becomes of each listed member: a pure function of the reports about the member and
+//! of its pod.
 //!
 //! ```text
 //!   asks to join again, or nothing is wrong ─────────────────────────▶ Stays
@@ -15,9 +16,9 @@
 //!                            └ none does ────────────────────────────▶ Missing
 //! ```
 //!
-//! "The node needs no other pod" means: the DaemonSet is known, it wants no more members than there are nodes with a
-//! living pod, and no pod lives on that node. So a scale-down to any number is no failure. A list that shows too few
-//! pods is one, because it contradicts the DaemonSet.
+//! "The node needs no other pod" means: the DaemonSet is known, it wants no more members than there
+//! are nodes with a living pod, and no pod lives on that node. So a scale-down to any number is no
+//! failure. A list that shows too few pods is one, because it contradicts the DaemonSet.
 
 use std::cell::LazyCell;
 use std::collections::{BTreeMap, BTreeSet};
@@ -30,8 +31,8 @@ use crate::evidence::Found;
 use crate::facts::Facts;
 use crate::{owners, voters};
 
-/// For this time a member does not count as failed after its pod has disappeared without notice: the DaemonSet makes
-/// another pod, which takes over on the same node.
+/// For this time a member does not count as failed after its pod has disappeared without notice:
+/// the DaemonSet makes another pod, which takes over on the same node.
 pub(crate) const REPLACEMENT_WAIT: Duration = Duration::from_secs(60);
 /// Time that a kubelet needs at most to find a new member ready.
 const READINESS_WAIT: Duration = Duration::from_secs(15);
@@ -98,9 +99,9 @@ impl Fates {
     }
 }
 
-/// Whether a member is dead: by the verdict of its peers, or, where too few of them are left for one, because it does not
-/// answer the operator *and* Kubernetes finds it unready. One of the two alone proves nothing: the operator may be cut
-/// off, and a kubelet may be slow.
+/// Whether a member is dead: by the verdict of its peers, or, where too few of them are left for
+/// one, because it does not answer the operator *and* Kubernetes finds it unready. One of the two
+/// alone proves nothing: the operator may be cut off, and a kubelet may be slow.
 pub(crate) fn is_dead(facts: &Facts<'_>, found: &Found, member: &Member) -> bool {
     if found.failed.contains_key(&member.id()) {
         return true;
@@ -114,7 +115,8 @@ pub(crate) fn is_dead(facts: &Facts<'_>, found: &Found, member: &Member) -> bool
         || found.unreachable && is_given_up(facts, member) && kubernetes_is_credible(facts)
 }
 
-/// Whether Kubernetes has lost a member's node, or has found its pod unready for longer than a start takes.
+/// Whether Kubernetes has lost a member's node, or has found its pod unready for longer than a
+/// start takes.
 pub(crate) fn is_given_up(facts: &Facts<'_>, member: &Member) -> bool {
     let since = facts.roster.unready_since(member);
     since

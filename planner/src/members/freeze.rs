@@ -1,7 +1,8 @@
-//! Decides when the operator stops balancing, why, and when it goes on. In the meantime the map marks failed members
-//! (`failed: true`) and leaves the slots in their names; members that return keep their slots; successors on the same
-//! node take over; only slots that have no owner get a new one. A member whose node Kubernetes has lost too is no sign
-//! of a broken mesh, so it never counts here, and its slots move.
+//! Decides when the operator stops balancing, why, and when it goes on. In the meantime the map
+//! marks failed members (`failed: true`) and leaves the slots in their names; members that return
+//! keep their slots; successors on the same node take over; only slots that have no owner get a new
+//! one. A member whose node Kubernetes has lost too is no sign of a broken mesh, so it never counts
+//! here, and its slots move.
 //!
 //! ```text
 //!                    more than the share failed
@@ -19,9 +20,10 @@
 //!   ◀── SEQUENCE_REST is over; the last victim is back or its pod gone ─┘
 //! ```
 //!
-//! "The share" is `maxUnhealthyPercent` of the members of all cells, and more than one. Pods that the DaemonSet is replacing
-//! do not count for `REPLACEMENT_WAIT` (`fates.rs`). So nothing freezes when all pods are deleted at once and made
-//! again, nor when the cluster is scaled to zero. Several causes may hold at the same time.
+//! "The share" is `maxUnhealthyPercent` of the members of all cells, and more than one. Pods that
+//! the DaemonSet is replacing do not count for `REPLACEMENT_WAIT` (`fates.rs`). So nothing freezes
+//! when all pods are deleted at once and made again, nor when the cluster is scaled to zero.
+//! Several causes may hold at the same time.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -36,7 +38,8 @@ use crate::{Policy, some};
 
 use super::fates::{Fate, Fates};
 
-/// After a mass failure, the share of failed members must be within the limit for this time before planning goes on.
+/// After a mass failure, the share of failed members must be within the limit for this time before
+/// planning goes on.
 const MASS_CALM: Duration = Duration::from_secs(30);
 
 #[derive(Clone, Debug)]
@@ -71,9 +74,10 @@ impl Freezes {
         self.limit_raised = true;
     }
 
-    /// Works out the cause from a record that lists members as failed: it was made while nothing was planned, but does
-    /// not contain the cause. Two or more failed members are a mass failure (one that is over if they are within the
-    /// limit, but has not been calm for long). A single one is the last of a sequence.
+    /// Works out the cause from a record that lists members as failed: it was made while nothing
+    /// was planned, but does not contain the cause. Two or more failed members are a mass failure
+    /// (one that is over if they are within the limit, but has not been calm for long). A single
+    /// one is the last of a sequence.
     pub(crate) fn resume(&mut self, now: Instant, members: &[&Member], policy: Policy) {
         let failed = members.iter().filter(|member| member.failed);
         let names: Vec<&str> = failed.map(|member| member.name.as_str()).collect();
@@ -159,18 +163,26 @@ fn mass_message(names: &[&str], total: usize, percent: u8, exceeds: bool) -> Str
     let first = names.first().copied().unwrap_or_default();
     if !exceeds {
         return format!(
-            "{count} of {total} members are failed ({list}), no more than {percent} % again: planning goes on when that has held for {} s",
+            "{count} of {total} members are failed ({list}), no more than {percent} % again: \
+             planning goes on when that has held for {} s",
             MASS_CALM.as_secs()
         );
     }
     format!(
-        "{count} of {total} members failed ({list}), more than {percent} %: an outage around the mesh is likelier than so many deaths, so their slots do not move until Kubernetes finds their nodes NotReady too; planning goes on then, or when they are back or their pods are replaced. Next: kubectl get pods -l slotmesh.dev/cluster -o wide; whoever is lost for good: kubectl delete pod {first}, or raise spec.balancing.maxUnhealthyPercent"
+        "{count} of {total} members failed ({list}), more than {percent} %: an outage around the \
+         mesh is likelier than so many deaths, so their slots do not move until Kubernetes finds \
+         their nodes NotReady too; planning goes on then, or when they are back or their pods are \
+         replaced. Next: kubectl get pods -l slotmesh.dev/cluster -o wide; whoever is lost for \
+         good: kubectl delete pod {first}, or raise spec.balancing.maxUnhealthyPercent"
     )
 }
 
 fn partial_message(names: &[&str], total: usize) -> String {
     format!(
-        "{} of {total} members ({}) have had no pod, nor one that replaces it, for {} s: a view of the API that shows too little is likelier, so no slot moves; planning goes on when the pods are shown again or replaced. Next: kubectl get daemonsets,pods -l slotmesh.dev/cluster; if they are gone for good, raise spec.balancing.maxUnhealthyPercent",
+        "{} of {total} members ({}) have had no pod, nor one that replaces it, for {} s: a view of \
+         the API that shows too little is likelier, so no slot moves; planning goes on when the \
+         pods are shown again or replaced. Next: kubectl get daemonsets,pods -l \
+         slotmesh.dev/cluster; if they are gone for good, raise spec.balancing.maxUnhealthyPercent",
         names.len(),
         some(names),
         super::fates::REPLACEMENT_WAIT.as_secs()
@@ -181,7 +193,10 @@ fn sequence_message(victims: &[String]) -> String {
     let names: Vec<&str> = victims.iter().map(String::as_str).collect();
     let last = names.last().copied().unwrap_or_default();
     format!(
-        "{} died one after another, each within {} s after it took over the same slots: something in them may kill whoever owns them, so they stay in the name of {last}; planning goes on when {last} is a member again or its pod is gone, after {} s at the earliest. Next: kubectl logs {last} --previous, then kubectl delete pod {last}",
+        "{} died one after another, each within {} s after it took over the same slots: something \
+         in them may kill whoever owns them, so they stay in the name of {last}; planning goes on \
+         when {last} is a member again or its pod is gone, after {} s at the earliest. Next: \
+         kubectl logs {last} --previous, then kubectl delete pod {last}",
         some(&names),
         SEQUENCE_WINDOW.as_secs(),
         SEQUENCE_REST.as_secs()

@@ -168,7 +168,8 @@ impl Roster {
         self.lost.retain(|uid| inventory.pods.contains_key(uid));
     }
 
-    /// Notes since when the pods of members are away or unready, and forgets processes that no map lists.
+    /// Notes since when the pods of members are away or unready, and forgets processes that no map
+    /// lists.
     pub(crate) fn refresh(&mut self, now: Instant, records: &Records, inventory: &Inventory) {
         let members = records.current().flat_map(|map| &map.members);
         let listed: BTreeSet<MemberId> = members.map(Member::id).collect();

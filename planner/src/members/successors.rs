@@ -4,10 +4,11 @@
 //!   old alone ──▶ old + successor (no quota) ──▶ old leaves, fails or is gone ──▶ successor takes exactly its slots
 //! ```
 //!
-//! The successor takes over before anything is planned, so a rollout moves no slot between nodes. Which of the two is
-//! the successor must not depend on the order of joins: the old process may restart during the rollout, and then it is
-//! the one that joined last. So the predecessor is the member whose pod is being deleted; otherwise the one that holds
-//! slots; otherwise the one that was admitted first.
+//! The successor takes over before anything is planned, so a rollout moves no slot between nodes.
+//! Which of the two is the successor must not depend on the order of joins: the old process may
+//! restart during the rollout, and then it is the one that joined last. So the predecessor is the
+//! member whose pod is being deleted; otherwise the one that holds slots; otherwise the one that
+//! was admitted first.
 
 use std::collections::BTreeSet;
 

@@ -13,7 +13,8 @@ use crate::{Changes, Readiness};
 
 use super::{JudgedCell, PROBE_WAIT, Role, is_probed};
 
-/// A pod flaps from this failure in a row on. It then waits before it gets slots again, twice as long each time.
+/// A pod flaps from this failure in a row on. It then waits before it gets slots again, twice as
+/// long each time.
 const FLAPS_FROM: u32 = 3;
 const BACKOFF_MIN: Duration = Duration::from_secs(10);
 const BACKOFF_MAX: Duration = Duration::from_secs(300);

@@ -1,4 +1,5 @@
-//! Lists each owner on the member of its node. A new pod is listed without slots, so that the agent there probes it.
+//! Lists each owner on the member of its node. A new pod is listed without slots, so that the agent
+//! there probes it.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
@@ -16,7 +17,8 @@ use crate::{CAPACITY_DEFAULT, PodFacts, SelectedPod, SelectedPods};
 
 use super::history::History;
 
-/// `removed` has the members that each draft has removed. Slots stay with their owner, on whichever member of its cell.
+/// `removed` has the members that each draft has removed. Slots stay with their owner, on whichever
+/// member of its cell.
 pub(crate) fn list(
     facts: &Facts<'_>,
     history: &History,
@@ -47,7 +49,8 @@ pub(crate) fn prune(facts: &Facts<'_>, draft: &mut Draft) {
     }
 }
 
-/// The agent is its own owner. What is left of an earlier selection stays until others have its slots.
+/// The agent is its own owner. What is left of an earlier selection stays until others have its
+/// slots.
 fn list_agent(member: &mut Member) {
     if member.owners.iter().all(|owner| owner.uid != member.uid) {
         member.owners.push(Owner {
@@ -65,8 +68,8 @@ fn list_agent(member: &mut Member) {
     }
 }
 
-/// Each agent has the capacity of its node. If all nodes are drained, the slots have nowhere to go: then each agent
-/// counts as if its node were not.
+/// Each agent has the capacity of its node. If all nodes are drained, the slots have nowhere to go:
+/// then each agent counts as if its node were not.
 fn set_capacities(facts: &Facts<'_>, drafts: &mut [Draft]) {
     let readings: [fn(&PodFacts) -> u16; 3] =
         [|pod| pod.capacity, |pod| pod.weight, |_| CAPACITY_DEFAULT];
@@ -129,7 +132,8 @@ fn capacity_of(pod: &SelectedPod) -> u16 {
     if pod.ending { 0 } else { pod.capacity }
 }
 
-/// Whether a member lists exactly its pods. Nearly all do, and listing them anew would be much of a plan's time.
+/// Whether a member lists exactly its pods. Nearly all do, and listing them anew would be much of a
+/// plan's time.
 fn is_up_to_date(member: &Member, pods: &PodsByMember<'_>) -> bool {
     let pods = pods.get(&member.id()).map_or(&[][..], Vec::as_slice);
     let is_listed = |(uid, pod): &(Uid, &SelectedPod)| {

@@ -1,9 +1,9 @@
-//! Slots that have killed three selected pods in a row ([`crate::sequence`]) stay with the last of them, which gets no
-//! others. While that pod is down they have no owner, because agents would name provisional owners for a dead one.
-//! All other slots are served and balanced as usual.
+//! Slots that have killed three selected pods in a row ([`crate::sequence`]) stay with the last of
+//! them, which gets no others. While that pod is down they have no owner, because agents would name
+//! provisional owners for a dead one. All other slots are served and balanced as usual.
 //!
-//! After a rest the suspects are divided among the other pods. If that kills one more, only its part stays suspect. So
-//! each try narrows them down, until one slot is left.
+//! After a rest the suspects are divided among the other pods. If that kills one more, only its
+//! part stays suspect. So each try narrows them down, until one slot is left.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -80,7 +80,8 @@ impl Quarantine {
         }
     }
 
-    /// Gives the suspects of a cell to their pod while that is healthy, and to nobody while it is not.
+    /// Gives the suspects of a cell to their pod while that is healthy, and to nobody while it is
+    /// not.
     pub(crate) fn place(&self, draft: &mut Draft) {
         for (uid, suspects) in &self.0 {
             let slots = suspects.sequence.slots.intersection(&draft.map.slots);
@@ -105,7 +106,9 @@ impl Quarantine {
             more => format!(" and {more} more"),
         };
         Some(format!(
-            "{} failed one after another, each within {} s after it took over the slots {shown}{more}: a key in them may kill its owner, so for now only {last} gets them; all other slots are served. Next: kubectl -n {namespace} logs {last} --previous",
+            "{} failed one after another, each within {} s after it took over the slots \
+             {shown}{more}: a key in them may kill its owner, so for now only {last} gets them; \
+             all other slots are served. Next: kubectl -n {namespace} logs {last} --previous",
             some(&names),
             SEQUENCE_WINDOW.as_secs(),
         ))

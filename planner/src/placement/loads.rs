@@ -22,7 +22,8 @@ use crate::{Changes, LoadPolicy};
 const WORTH_IT: u64 = 1000;
 /// Rounds in a row in which something must be so before it counts.
 const ROUNDS: u8 = 2;
-/// Keys are spread by a hash. So an owner that should have this many busy slots has none only once in 3000 times.
+/// Keys are spread by a hash. So an owner that should have this many busy slots has none only once
+/// in 3000 times.
 const BUSY_SLOTS_EXPECTED: usize = 8;
 const MINUTE: Duration = Duration::from_secs(60);
 
@@ -37,13 +38,15 @@ pub(crate) struct LoadBalance {
     overloads: Overloads,
     /// Rounds in a row with hardly any load.
     rounds_idle: u8,
-    /// Owners that have load and do not report it, and for how many rounds. They neither give nor take.
+    /// Owners that have load and do not report it, and for how many rounds. They neither give nor
+    /// take.
     unreported: BTreeMap<Uid, u8>,
     /// Slots that moved because of their load.
     moved: Vec<(Instant, SlotSet)>,
     /// Busy slots that the last of those moves left where they were.
     stayed: SlotSet,
-    /// The operator took over the records at this time. Another one may have moved slots just before.
+    /// The operator took over the records at this time. Another one may have moved slots just
+    /// before.
     pub(crate) taken_over: Option<Instant>,
     pub(crate) hot_slot: Option<HotSlot>,
 }
@@ -95,8 +98,9 @@ impl LoadBalance {
         reach != self.reach() || !plan.is_ok_and(|plan| plan.moves.is_empty())
     }
 
-    /// Owners without any load for which that cannot be true: most others have many busy slots, or slots that were busy
-    /// have come to them. An owner that merely has none of a few keys must still get some.
+    /// Owners without any load for which that cannot be true: most others have many busy slots, or
+    /// slots that were busy have come to them. An owner that merely has none of a few keys must
+    /// still get some.
     fn find_unreported(&self, owners: &Owners) -> impl Iterator<Item = Uid> {
         let busy = |it: &Holding| {
             it.slots

@@ -1,9 +1,10 @@
 //! Tells an owner that has too much to do from one that got many requests by chance.
 //!
-//! Reports say nothing about the number of requests behind a load, so its noise is measured: the median change from
-//! round to round, which a real step hardly affects. The mean of n rounds has 1/√n of that noise. An owner is overloaded
-//! when that mean is above the tolerance, and far beyond the noise. So a clear excess counts after two rounds, and a
-//! small one in noisy load after minutes.
+//! Reports say nothing about the number of requests behind a load, so its noise is measured: the
+//! median change from round to round, which a real step hardly affects. The mean of n rounds has
+//! 1/√n of that noise. An owner is overloaded when that mean is above the tolerance, and far beyond
+//! the noise. So a clear excess counts after two rounds, and a small one in noisy load after
+//! minutes.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -13,10 +14,11 @@ use crate::load::Target;
 
 /// Rounds that are remembered: ten minutes.
 const ROUNDS_MAX: usize = 60;
-/// How many times its noise an excess must be. This is high, because every owner is tested in every round, and
-/// successive rounds overlap.
+/// How many times its noise an excess must be. This is high, because every owner is tested in every
+/// round, and successive rounds overlap.
 const SIGNIFICANT: f64 = 7.0;
-/// Few changes can be small by chance. With this many, the noise counts twice, and with fewer even more.
+/// Few changes can be small by chance. With this many, the noise counts twice, and with fewer even
+/// more.
 const CHANGES_FEW: f64 = 8.0;
 
 /// The recent load of each owner.

@@ -4,15 +4,15 @@ use std::collections::BTreeSet;
 
 use slotmesh_mesh::identity::Uid;
 use slotmesh_mesh::map::Map;
-use slotmesh_mesh::owners::{OwnerHealth, PodState, stand_in_after};
+use slotmesh_mesh::owners::{OwnerHealth, PodState, provisional_after};
 use slotmesh_mesh::slot::SlotSet;
 
 use crate::facts::Facts;
 
-/// The owners of a recorded map that agents have replaced by now. An operator that has just begun to lead cannot know
-/// when somebody died before; then they most likely have.
+/// The owners of a recorded map that agents have replaced by now. An operator that has just begun
+/// to lead cannot know when somebody died before; then they most likely have.
 pub(crate) fn replaced(facts: &Facts<'_>, map: &Map) -> BTreeSet<Uid> {
-    let (found, after) = (facts.findings.of(&map.cell), stand_in_after(map));
+    let (found, after) = (facts.findings.of(&map.cell), provisional_after(map));
     if map.leases.is_some() || found.failed.is_empty() && found.owners.is_empty() {
         return BTreeSet::new();
     }
@@ -29,8 +29,8 @@ pub(crate) fn replaced(facts: &Facts<'_>, map: &Map) -> BTreeSet<Uid> {
     dead.map(|(_, owner)| owner.uid).collect()
 }
 
-/// The slots of owners that agents had replaced without the operator's knowledge. Those in transfer get a higher token
-/// from the cell that takes them.
+/// The slots of owners that agents had replaced without the operator's knowledge. Those in transfer
+/// get a higher token from the cell that takes them.
 pub(crate) fn outdated(facts: &Facts<'_>, map: &Map) -> SlotSet {
     let named = &facts.findings.of(&map.cell).outdated_tokens;
     if named.is_empty() || map.leases.is_some() {

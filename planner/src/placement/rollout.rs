@@ -1,6 +1,6 @@
-//! While the pods of a workload are replaced, only the slots of those that terminate move: slots that went to old pods,
-//! or between them, would move again. But a rollout can stay open for good (`partition`, `OnDelete`, paused, stuck), so
-//! that lasts only while it makes progress.
+//! While the pods of a workload are replaced, only the slots of those that terminate move: slots
+//! that went to old pods, or between them, would move again. But a rollout can stay open for good
+//! (`partition`, `OnDelete`, paused, stuck), so that lasts only while it makes progress.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

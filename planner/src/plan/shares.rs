@@ -7,7 +7,8 @@ use slotmesh_mesh::identity::Uid;
 
 use super::{Layout, Snapshot};
 
-/// An owner's claim to one of the slots that are left when all shares are rounded down. The lowest comes first.
+/// An owner's claim to one of the slots that are left when all shares are rounded down. The lowest
+/// comes first.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
 struct Claim {
     remainder: Reverse<u64>,

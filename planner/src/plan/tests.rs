@@ -1,5 +1,3 @@
-#![allow(clippy::unwrap_used, clippy::indexing_slicing)]
-
 use proptest::prelude::*;
 
 use crate::checker::{PlanError, check};
@@ -235,7 +233,8 @@ fn the_checker_refuses_moves_that_the_reach_does_not_allow() {
         check(&snapshot, Reach::Everything, &small),
         Err(PlanError::Unfair { .. })
     ));
-    // The plan gives everything to one of two owners that could share: this receiver ends above its share.
+    // The plan gives everything to one of two owners that could share: this receiver ends above its
+    // share.
     let mut snapshot = self::snapshot(&[100, 100], &[1, 9]);
     let mut greedy = plan(&snapshot, Reach::Ownerless);
     assert_eq!(check(&snapshot, Reach::Ownerless, &greedy), Ok(()));

@@ -1,5 +1,5 @@
-//! Doubts about the record itself. While there is one, its cell gets no new map. The operator reads the
-//! records again from time to time, and each doubt that they settle is dropped.
+//! Doubts about the record itself. While there is one, its cell gets no new map. The operator reads
+//! the records again from time to time, and each doubt that they settle is dropped.
 //!
 //! ```text
 //!   RecordTampered   ── a record whose seal fits ───────────────────────────▶ settled
@@ -55,7 +55,8 @@ impl Doubts {
         self.conflict.take_if(|(seen, _)| version > *seen);
     }
 
-    /// The newest version that the mesh showed and the record does not have. The next map must be newer.
+    /// The newest version that the mesh showed and the record does not have. The next map must be
+    /// newer.
     pub(super) fn newest_seen(&self) -> Option<Version> {
         let newer = self.newer.as_ref().map(|(seen, _)| *seen);
         newer.max(self.conflict.as_ref().map(|(seen, _)| *seen))
@@ -83,14 +84,17 @@ impl Doubts {
 /// Describes a doubt, with the command that shows the record.
 pub(super) fn describe(namespace: &str, cell: &str, what: &str) -> String {
     format!(
-        "{what}; no further map is made. Look at it: kubectl -n {namespace} get gossipcell {cell} -o yaml"
+        "{what}; no further map is made. Look at it: kubectl -n {namespace} get gossipcell {cell} \
+         -o yaml"
     )
 }
 
 /// The same, for a record whose content this operator knows or can go on from.
 pub(super) fn describe_mendable(namespace: &str, cell: &str, what: &str) -> String {
     format!(
-        "{}; deleted, it is written again as this operator last read it, with a newer epoch: kubectl -n {namespace} delete gossipcell {cell} (the chart's recordPolicy refuses that while it is enabled)",
+        "{}; deleted, it is written again as this operator last read it, with a newer epoch: \
+         kubectl -n {namespace} delete gossipcell {cell} (the chart's recordPolicy refuses that \
+         while it is enabled)",
         describe(namespace, cell, what)
     )
 }

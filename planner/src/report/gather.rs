@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use slotmesh_api::Automation;
-use slotmesh_mesh::batch::{CROWD, at_pace};
+use slotmesh_mesh::batch::{WINDOW_MAX, at_pace};
 use slotmesh_mesh::owners::{OwnerHealth, OwnerState};
 use slotmesh_mesh::time::Instant;
 
@@ -18,7 +18,8 @@ use crate::{Readiness, records};
 
 use super::{CellReport, FrozenCause, Isolation, PlanPreview, Report, Restructuring};
 
-/// Time to record the next map. Until then new owners are on their way, and a death is not worth a report.
+/// Time to record the next map. Until then new owners are on their way, and a death is not worth a
+/// report.
 const RECORDING: Duration = Duration::from_secs(1);
 /// A pod that is Ready and fails probes for this time is not merely starting or restarting.
 const FAILING_AFTER: Duration = Duration::from_secs(10);
@@ -33,7 +34,7 @@ impl Report {
             .filter_map(|uid| facts.inventory.pods.get(uid));
         let leases = records
             .current()
-            .find_map(|map| stages.election.troubles(facts, map));
+            .find_map(|map| stages.election.problems(facts, map));
         let mut report = Self {
             waiting: facts.roster.candidates.len(),
             frozen: stages.freezes.told().clone(),
@@ -78,11 +79,12 @@ impl Report {
         report
     }
 
-    /// Returns the number of served slots, and notes dead members whose slots should have gone to others by now.
+    /// Returns the number of served slots, and notes dead members whose slots should have gone to
+    /// others by now.
     fn count_slots(&mut self, facts: &Facts<'_>, cell: &JudgedCell<'_>) -> u16 {
         let found = facts.findings.of(&cell.map.cell);
         let taken = transfers::taken(facts.records, cell.map);
-        let patience = at_pace(CROWD, interval(cell.map)) + RECORDING;
+        let patience = at_pace(WINDOW_MAX, interval(cell.map)) + RECORDING;
         let is_late = |since: Instant| facts.now >= since + patience;
         let mut served = 0;
         for Judged {
@@ -139,21 +141,21 @@ impl Report {
             let probe = it.probe.filter(|_| is_ready && !it.member.failed);
             let lasts = (found.owners.get(&uid))
                 .is_some_and(|(_, since)| facts.now >= *since + FAILING_AFTER);
-            let troubles = &mut self.owners;
+            let problems = &mut self.owners;
             let names = match (probe, it.health) {
                 (_, OwnerHealth::Unhealthy) if it.role == Role::Keeps => {
-                    Some(&mut troubles.unhealthy)
+                    Some(&mut problems.unhealthy)
                 }
-                _ if stages.history.flaps(uid) => Some(&mut troubles.flapping),
-                (Some(OwnerState::Unheard), OwnerHealth::Healthy) => Some(&mut troubles.unheard),
-                (Some(OwnerState::Refuses), _) if lasts => Some(&mut troubles.refusing),
+                _ if stages.history.flaps(uid) => Some(&mut problems.flapping),
+                (Some(OwnerState::Unheard), OwnerHealth::Healthy) => Some(&mut problems.unheard),
+                (Some(OwnerState::Refuses), _) if lasts => Some(&mut problems.refusing),
                 (Some(OwnerState::Silent | OwnerState::Unheard), _) if lasts => {
-                    Some(&mut troubles.failing)
+                    Some(&mut problems.failing)
                 }
                 _ if stages.history.is_never_ready(facts.now, uid) => {
-                    Some(&mut troubles.never_ready)
+                    Some(&mut problems.never_ready)
                 }
-                _ if unreported.contains(&uid) => Some(&mut troubles.without_load),
+                _ if unreported.contains(&uid) => Some(&mut problems.without_load),
                 _ => None,
             };
             if let Some(names) = names {

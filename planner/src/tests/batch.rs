@@ -29,7 +29,8 @@ fn joins_are_batched_and_a_death_does_not_wait_for_them() {
     );
 }
 
-/// At a tenth of the usual pace, a verdict waits ten times as long for others; a departure does not wait longer.
+/// At a tenth of the usual pace, a verdict waits ten times as long for others; a departure does not
+/// wait longer.
 #[test]
 fn slow_beats_delay_a_verdict_but_no_departure() {
     let mut planner = Harness::new(
@@ -71,7 +72,8 @@ fn reading_the_same_record_again_does_not_extend_the_batch() {
     assert_eq!(step(&mut planner, 2601).map, proposal.map);
 }
 
-/// The mesh found three of ten members failed, and says that more are reported: one map covers all of them.
+/// The mesh found three of ten members failed, and says that more are reported: one map covers all
+/// of them.
 #[test]
 fn members_found_failed_wait_for_those_that_are_only_reported() {
     let mut planner = running(10);

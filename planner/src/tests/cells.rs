@@ -55,10 +55,10 @@ impl Cluster {
             for map in self.records.values() {
                 let is_up = |it: &Member| !self.inventory.pods[&it.uid].node_lost;
                 let reachable = map.members.iter().all(is_up);
-                let evidence = Evidence {
+                let evidence = MeshObservation {
                     version: map.version(),
                     reachable,
-                    ..Evidence::default()
+                    ..MeshObservation::default()
                 };
                 self.planner.observe(now, &map.cell, evidence);
             }

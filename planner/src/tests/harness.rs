@@ -24,7 +24,7 @@ impl Deref for Proposal {
 
 pub(super) struct Harness {
     planner: Planner,
-    evidence: Evidence,
+    evidence: MeshObservation,
 }
 
 impl Deref for Harness {
@@ -45,9 +45,9 @@ impl Harness {
     pub(super) fn new(settings: Settings, map: Option<Map>, now: Instant) -> Self {
         let mut harness = Self {
             planner: Planner::new(settings),
-            evidence: Evidence {
+            evidence: MeshObservation {
                 reachable: true,
-                ..Evidence::default()
+                ..MeshObservation::default()
             },
         };
         harness.reload(map, now);
@@ -70,7 +70,7 @@ impl Harness {
     }
 
     /// Changes what the mesh shows.
-    pub(super) fn show(&mut self, now: Instant, change: impl FnOnce(&mut Evidence)) {
+    pub(super) fn show(&mut self, now: Instant, change: impl FnOnce(&mut MeshObservation)) {
         let Some(map) = self.maps().next().cloned() else {
             return;
         };

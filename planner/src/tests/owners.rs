@@ -22,7 +22,8 @@ pub(super) fn pod(n: u8, node: u8) -> SelectedPod {
     }
 }
 
-/// A cell of four members, on whose nodes pods run: pod 101 on node 1, 102 on node 2 and so on in turn.
+/// A cell of four members, on whose nodes pods run: pod 101 on node 1, 102 on node 2 and so on in
+/// turn.
 struct Cell {
     planner: Harness,
     inventory: Inventory,
@@ -116,7 +117,7 @@ fn an_owner_that_agents_had_replaced_gets_a_token_above_all_provisional_ones() {
     });
     let next = step(&mut cell.planner, cell.now + 1000).map;
     assert_eq!(cell.slots(), slots);
-    assert!(next.epoch > before.epoch + slotmesh_mesh::owners::STAND_IN_TOKENS);
+    assert!(next.epoch > before.epoch + slotmesh_mesh::owners::PROVISIONAL_TOKENS);
     let tokens = next.ownership.as_ref().unwrap().tokens.iter();
     let new: Vec<_> = tokens.filter(|(token, _)| *token > before.epoch).collect();
     assert_eq!(new, [(next.epoch, &slots["rooms-101"])]);
@@ -158,8 +159,8 @@ fn a_ready_pod_that_no_probe_reaches_owns_slots_all_the_same() {
         cell.counts(),
         named(&[("rooms-101", 8192), ("rooms-102", 8192)])
     );
-    let troubles = cell.planner.report(at(cell.now)).owners;
-    assert_eq!(troubles.unheard, ["rooms-101"]);
+    let problems = cell.planner.report(at(cell.now)).owners;
+    assert_eq!(problems.unheard, ["rooms-101"]);
 }
 
 #[test]
@@ -268,7 +269,8 @@ fn pods_of_a_dead_agent_lose_their_slots_when_they_stop_answering() {
     assert!(cell.planner.map().unwrap().member(uid(2)).is_none());
 }
 
-/// Replaces pods 101 to 112 by others of a new revision, `surge` at a time, as a Deployment does with `maxUnavailable: 0`.
+/// Replaces pods 101 to 112 by others of a new revision, `surge` at a time, as a Deployment does
+/// with `maxUnavailable: 0`.
 #[test]
 fn in_a_rollout_each_slot_moves_once() {
     let mut cell = Cell::new(12);
@@ -400,7 +402,7 @@ fn what_a_stand_in_holds_stays_with_it() {
     let next = cell.planner.propose(at(cell.now)).unwrap().unwrap();
     assert_eq!((next.moves, next.failed_over), (4096, 4096));
     let (mut stayed, mut went_on) = (0, 0);
-    for (uid, slots) in slotmesh_mesh::owners::stand_ins(&before, &dead) {
+    for (uid, slots) in slotmesh_mesh::owners::provisional_owners(&before, &dead) {
         let owner = next
             .map
             .owners()
@@ -452,16 +454,17 @@ fn a_new_agent_that_does_not_hear_an_unhealthy_pod_gives_it_no_slots() {
     for state in [OwnerState::Silent, OwnerState::Unheard] {
         cell.states.insert(uid(101), state);
         cell.run();
-        let troubles = cell.planner.report(at(cell.now)).owners;
+        let problems = cell.planner.report(at(cell.now)).owners;
         assert_eq!(
-            (cell.slots()["rooms-101"].len(), troubles.unheard.len()),
+            (cell.slots()["rooms-101"].len(), problems.unheard.len()),
             (0, 0)
         );
-        assert_eq!(troubles.failing, ["rooms-101"]);
+        assert_eq!(problems.failing, ["rooms-101"]);
     }
 }
 
-/// Lets seconds pass in which each pod whose slots are `too_much` fails. Returns the number of maps.
+/// Lets seconds pass in which each pod whose slots are `too_much` fails. Returns the number of
+/// maps.
 fn struggle(cell: &mut Cell, seconds: u64, too_much: fn(&str, &SlotSet) -> bool) -> usize {
     let mut maps = 0;
     for _ in 0..seconds {

@@ -53,7 +53,8 @@ fn a_map_that_removes_no_failed_member_has_no_verdict_time() {
     );
 }
 
-/// The time is reported once, when the members are marked, and not again when they are removed later.
+/// The time is reported once, when the members are marked, and not again when they are removed
+/// later.
 #[test]
 fn a_map_that_marks_failed_members_has_a_verdict_time() {
     let mut planner = running(10);

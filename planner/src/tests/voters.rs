@@ -7,15 +7,16 @@ fn voters(planner: &Harness) -> Vec<MemberId> {
     leases.unwrap().voters.clone()
 }
 
-/// Lets seconds pass, in which the living voters say that they have the newest map. Returns the maps of that time.
+/// Lets seconds pass, in which the living voters say that they have the newest map. Returns the
+/// maps of that time.
 fn pass(planner: &mut Harness, seconds: std::ops::Range<u64>, silent: &[MemberId]) -> Vec<Map> {
     let mut maps = Vec::new();
     for second in seconds {
         let settled = voters(planner);
         let settled = settled.into_iter().filter(|it| !silent.contains(it));
-        let word = LendersWord {
+        let word = VoterStatus {
             settled: settled.collect(),
-            ..LendersWord::default()
+            ..VoterStatus::default()
         };
         for part in 0..10 {
             let now = at(second * 1000 + part * 100);

@@ -1,6 +1,4 @@
 //! Machines in words, and rows that say where they come from.
-#![allow(clippy::unwrap_used, clippy::indexing_slicing)]
-
 use super::*;
 
 #[test]

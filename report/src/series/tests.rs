@@ -1,6 +1,4 @@
 //! Files of series: they survive, and broken ones are told clearly.
-#![allow(clippy::unwrap_used, clippy::indexing_slicing)]
-
 use super::*;
 
 fn series() -> Series {

@@ -10,9 +10,10 @@ use crate::wire::{self, Wire, Writer, assert_has, soon};
 async fn headers_of_one_hop_and_forged_ones_are_dropped() {
     let ((pod, address), (_port, previous)) = (pod().await, closed_port());
     let rig = Rig::start(after_move(previous, address), "").await;
-    let request = "GET /k?q=%20 HTTP/1.1\nHost: app.example\nConnection: close, X-Hop, Upgrade, Slotmesh-Token\nX-Hop: 1\n\
-        Upgrade: h2c\nKeep-Alive: 1\nTE: gzip, trailers\nSlotmesh-Token: forged\nSlotmesh_Previous_Owner: forged\n\
-        X-Forwarded-For: 192.0.2.1\nX-Forwarded-For: 192.0.2.2\nX-Kept: 1\n\n";
+    let request = "GET /k?q=%20 HTTP/1.1\nHost: app.example\nConnection: close, X-Hop, Upgrade, \
+        Slotmesh-Token\nX-Hop: 1\nUpgrade: h2c\nKeep-Alive: 1\nTE: gzip, trailers\nSlotmesh-Token: \
+        forged\nSlotmesh_Previous_Owner: forged\nX-Forwarded-For: 192.0.2.1\nX-Forwarded-For: \
+        192.0.2.2\nX-Kept: 1\n\n";
     let client = Wire::to(rig.address, request).await;
     let (mut owner, head) = Wire::at(&pod).await;
     assert_has(
@@ -34,7 +35,12 @@ async fn headers_of_one_hop_and_forged_ones_are_dropped() {
             "no keep-alive",
         ],
     );
-    owner.send("HTTP/1.0 418 Tea\nConnection: x-hop\nX-Hop: 1\nSet-Cookie: a\nSet-Cookie: b\n\nto the end").await;
+    owner
+        .send(
+            "HTTP/1.0 418 Tea\nConnection: x-hop\nX-Hop: 1\nSet-Cookie: a\nSet-Cookie: b\n\nto the \
+             end",
+        )
+        .await;
     drop(owner);
     assert_has(
         &client.rest().await,

@@ -119,7 +119,8 @@ impl Rig {
         let (listener, agent) = pod().await;
         let port = agent.port();
         let usual = format!(
-            "--url=http://{agent} --agent-port={port} --port=0 --metrics-port=0 --key=pathSegment:1 --log-format=json"
+            "--url=http://{agent} --agent-port={port} --port=0 --metrics-port=0 \
+             --key=pathSegment:1 --log-format=json"
         );
         let mut process = Command::new(env!("CARGO_BIN_EXE_slotmesh-router"))
             .env_clear()

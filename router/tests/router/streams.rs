@@ -78,7 +78,12 @@ async fn event_streams_end_without_an_error_and_those_of_a_post_finish() {
     let open = async |request| {
         let mut client = rig.ask(request).await;
         let (mut owner, _) = Wire::at(&old).await;
-        owner.send("HTTP/1.1 200 OK\ncontent-type: text/event-stream; charset=utf-8\ntransfer-encoding: chunked\n\n").await;
+        owner
+            .send(
+                "HTTP/1.1 200 OK\ncontent-type: text/event-stream; \
+                 charset=utf-8\ntransfer-encoding: chunked\n\n",
+            )
+            .await;
         client.head().await;
         (client, owner)
     };

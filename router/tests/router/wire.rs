@@ -1,4 +1,5 @@
-//! Both ends of HTTP: version 1.1 byte by byte, so that no library mends what the router gets wrong; version 2 by hyper.
+//! Both ends of HTTP: version 1.1 byte by byte, so that no library mends what the router gets
+//! wrong; version 2 by hyper.
 
 use std::convert::Infallible;
 use std::net::SocketAddr;

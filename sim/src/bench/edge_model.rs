@@ -1,4 +1,5 @@
-//! The edge model computes how often packet loss alone removes a healthy member. Row P2 compares it with the simulator.
+//! The edge model computes how often packet loss alone removes a healthy member. Row P2 compares it
+//! with the simulator.
 //!
 //! ```text
 //!            6 of 10 lost, or 3 running and no answer to 3 probes
@@ -8,26 +9,28 @@
 //!            10 beats running with at most one lost
 //! ```
 //!
-//! Time is counted in beats. Each beat is lost with the same probability, independent of earlier losses (RFC 3357 calls
-//! that a Bernoulli loss pattern). The model is used in two ways. For low loss, where removals are too rare to
-//! simulate, the equilibrium of the chain is computed by iteration; it shows how often 7 of 10 independent edges are
-//! failed at once. For high loss, the model is run on the real graph with the real verdict, and removals are counted.
+//! Time is counted in beats. Each beat is lost with the same probability, independent of earlier
+//! losses (RFC 3357 calls that a Bernoulli loss pattern). The model is used in two ways. For low
+//! loss, where removals are too rare to simulate, the equilibrium of the chain is computed by
+//! iteration; it shows how often 7 of 10 independent edges are failed at once. For high loss, the
+//! model is run on the real graph with the real verdict, and removals are counted.
 
 use std::collections::BTreeMap;
 
 use rand::{Rng, RngExt, SeedableRng};
 use rand_pcg::Pcg64Mcg;
-use slotmesh_mesh::evidence::Edge as Link;
 use slotmesh_mesh::graph::Graph;
 use slotmesh_mesh::identity::{MemberId, Uid};
 use slotmesh_mesh::limits;
 use slotmesh_mesh::map::Map;
+use slotmesh_mesh::statement::Edge as Link;
 use slotmesh_mesh::verdict::{Reports, verdict};
 
 const WINDOW: usize = 1 << limits::LOSS_WINDOW_BEATS;
 /// Failed states: the number of beats heard since the failure, and whether one was lost since.
 const CLEARING: usize = limits::CLEAR_BEATS as usize * 2;
-/// Iterations until the equilibrium no longer changes: at 40 % loss a failed edge lasts some hundred beats.
+/// Iterations until the equilibrium no longer changes: at 40 % loss a failed edge lasts some
+/// hundred beats.
 const ROUNDS: usize = 20_000;
 
 /// The state of an edge, once per beat.
@@ -147,16 +150,17 @@ fn balance(loss: f64) -> Balance {
     }
 }
 
-/// How often per beat 7 of a member's 10 edges come to be failed at once: 6 are failed, and one of the other four
-/// fails. This is more often than members are removed, because observers that are reported themselves do not count.
+/// How often per beat 7 of a member's 10 edges come to be failed at once: 6 are failed, and one of
+/// the other four fails. This is more often than members are removed, because observers that are
+/// reported themselves do not count.
 pub(super) fn removals_per_beat_at_most(loss: f64) -> f64 {
     let Balance { failed, fails } = balance(loss);
     // C(10, 6) = 210.
     210.0 * failed.powi(6) * (1.0 - failed).powi(4) * 4.0 * fails
 }
 
-/// Runs a whole cell for so many beats; returns how many members the verdict removes. Each removed member returns at
-/// once, with edges that have heard every beat.
+/// Runs a whole cell for so many beats; returns how many members the verdict removes. Each removed
+/// member returns at once, with edges that have heard every beat.
 pub(super) fn removals(map: &Map, loss: f64, beats: u64, seed: u64) -> usize {
     let graph = Graph::of(map);
     let ids: BTreeMap<Uid, MemberId> = map.members.iter().map(|m| (m.uid, m.id())).collect();

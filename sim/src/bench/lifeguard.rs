@@ -1,17 +1,19 @@
-//! The Lifeguard grid: some members are blocked again and again, and the test counts which others are found failed
-//! meanwhile.
+//! The Lifeguard grid: some members are blocked again and again, and the test counts which others
+//! are found failed meanwhile.
 //!
-//! It follows the evaluation of Dadgar, Phillips and Currey, "Lifeguard: Local Health Awareness for More Accurate
-//! Failure Detection" (DSN 2018, arXiv 1707.00788): of 128 members C are blocked at the same time for a time D, then
-//! run for a time I, again and again for two minutes. The values of C, D and I are ours. The paper blocks only what a
-//! member sends and receives; here the whole process is stopped, as by SIGSTOP, including its timers.
+//! It follows the evaluation of Dadgar, Phillips and Currey, "Lifeguard: Local Health Awareness for
+//! More Accurate Failure Detection" (DSN 2018, arXiv 1707.00788): of 128 members C are blocked at
+//! the same time for a time D, then run for a time I, again and again for two minutes. The values
+//! of C, D and I are ours. The paper blocks only what a member sends and receives; here the whole
+//! process is stopped, as by SIGSTOP, including its timers.
 //!
-//! The test counts false positives: pairs of an observer and a member that was never blocked and that this observer
-//! found dead. "FP" counts all observers, "FP-" only those that were never blocked themselves. When a SlotMesh map
-//! removes a member, that counts as if all members had found it dead.
+//! The test counts false positives: pairs of an observer and a member that was never blocked and
+//! that this observer found dead. "FP" counts all observers, "FP-" only those that were never
+//! blocked themselves. When a SlotMesh map removes a member, that counts as if all members had
+//! found it dead.
 //!
-//! A member that goes on handles either the messages at its socket first, or its timers. Runtimes differ, so every
-//! point is simulated in both orders, the same for both protocols.
+//! A member that goes on handles either the messages at its socket first, or its timers. Runtimes
+//! differ, so every point is simulated in both orders, the same for both protocols.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -63,7 +65,8 @@ struct Counted {
     theirs: Pairs,
 }
 
-/// P2g: every point of the grid, for both protocols with the same seed and the same blocked members.
+/// P2g: every point of the grid, for both protocols with the same seed and the same blocked
+/// members.
 pub(super) fn grid(bench: &mut Bench) -> Result<()> {
     let all = points();
     let points: Vec<Point> = if bench.quick {
@@ -106,7 +109,8 @@ fn points() -> Vec<Point> {
 
 fn rows(bench: &mut Bench, counted: &[Counted]) {
     let note = format!(
-        "{} points: C of {BLOCKED:?}, D of {BLOCKED_MS:?} ms, I of {BETWEEN_MS:?} ms, both orders; one seed each",
+        "{} points: C of {BLOCKED:?}, D of {BLOCKED_MS:?} ms, I of {BETWEEN_MS:?} ms, both orders; \
+         one seed each",
         counted.len()
     );
     let table = &mut bench.table;
@@ -125,7 +129,8 @@ fn rows(bench: &mut Bench, counted: &[Counted]) {
     let (ours, theirs) = (sum(|it| it.ours.by_anybody), sum(|it| it.theirs.by_anybody));
     let case = "P2g FP, ours over memberlist's, summed over the grid";
     if theirs < FEW {
-        // A ratio to nearly zero means nothing; then SlotMesh must have no false positives, as at single points.
+        // A ratio to nearly zero means nothing; then SlotMesh must have no false positives, as at
+        // single points.
         table.plain(case, ours as f64 / theirs.max(1) as f64, "");
         table.note(format!(
             "{theirs} of memberlist's are too few to compare with"

@@ -78,7 +78,8 @@ fn kib(bytes: usize) -> f64 {
     bytes as f64 / 1024.0
 }
 
-/// The work of a joining member, without the waiting times: it sends its request, and receives the whole map.
+/// The work of a joining member, without the waiting times: it sends its request, and receives the
+/// whole map.
 fn fetches(bench: &mut Bench, whole: Vec<u8>, members: usize) -> Result<()> {
     let settings = scenario(&format!("title P4b\nnodes 2\n{FAR}\nrun 1s\n"))?.settings;
     let fetch = Fetch {
@@ -107,8 +108,9 @@ fn fetches(bench: &mut Bench, whole: Vec<u8>, members: usize) -> Result<()> {
         FETCH_MS_MAX,
     );
     table.note(format!(
-        "{seeds} seeds, p50 {:.1} ms; from its request (QUIC is up) to the whole map in force, with slow start and 1 % \
-         loss; not counted: review of the token and the operator's window for joins",
+        "{seeds} seeds, p50 {:.1} ms; from its request (QUIC is up) to the whole map in force, \
+         with slow start and 1 % loss; not counted: review of the token and the operator's window \
+         for joins",
         ms(&asked, 50)
     ));
     table.plain(
@@ -140,8 +142,8 @@ fn request_bytes() -> usize {
 ///   operator                              (reviews, waits: not here) ── whole map, in 3 flights or more ─▶
 /// ```
 ///
-/// As in a real join, the operator sends the map on the stream of the request, so in the other direction there are only
-/// acknowledgements of its packets.
+/// As in a real join, the operator sends the map on the stream of the request, so in the other
+/// direction there are only acknowledgements of its packets.
 struct Fetch {
     request: usize,
     answer: usize,

@@ -36,8 +36,8 @@ pub(super) fn model(bench: &mut Bench) -> Result<()> {
     Ok(())
 }
 
-/// The real memberlist's time from a silent death until the last survivor has declared it: measured in this clone, or
-/// else from the record.
+/// The real memberlist's time from a silent death until the last survivor has declared it: measured
+/// in this clone, or else from the record.
 fn real_median(n: u16) -> Result<f64> {
     let case = format!("P1r {n} memberlists, silent death: last survivor, median");
     let docs = slotmesh_report::clone_folder().join("docs");
@@ -45,7 +45,10 @@ fn real_median(n: u16) -> Result<f64> {
     let mut rows = tables.iter().flat_map(|table| &table.rows);
     let row = rows.find(|row| row.case == case);
     let row = row.with_context(|| {
-        format!("no row {case:?} is recorded: `make bench-mesh ARGS=\"--only memberlist --only memberlist-30\"` measures it")
+        format!(
+            "no row {case:?} is recorded: `make bench-mesh ARGS=\"--only memberlist --only \
+             memberlist-30\"` measures it"
+        )
     })?;
     Ok(row.value)
 }
@@ -165,7 +168,8 @@ fn deaths(
     let never = times.iter().filter(|time| **time == NEVER).count();
     let wrong: usize = deaths.iter().map(|death| death.false_deaths).sum();
     let note = format!(
-        "{seeds} seeds, the last survivor of each; {never} runs in which not all declared it within 90 s, {wrong} of {} healthy declared dead",
+        "{seeds} seeds, the last survivor of each; {never} runs in which not all declared it \
+         within 90 s, {wrong} of {} healthy declared dead",
         seeds * u64::from(n - 1)
     );
     Ok((times, note))

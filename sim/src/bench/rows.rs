@@ -58,8 +58,8 @@ pub(super) fn crash(bench: &mut Bench) -> Result<()> {
     Ok(())
 }
 
-/// For each run the time at which the last survivor agreed, sorted, and the number of runs in which that never
-/// happened.
+/// For each run the time at which the last survivor agreed, sorted, and the number of runs in which
+/// that never happened.
 pub(super) fn agreement(outcomes: &[Outcome]) -> (Vec<Duration>, usize) {
     let last = |outcome: &Outcome| {
         let last = outcome.agreed_after.last();
@@ -80,11 +80,13 @@ fn healthy_removed(outcomes: &[Outcome]) -> usize {
 const LOSSY_CELL: (u32, u32) = (30, 30);
 const BEATS_A_DAY: f64 = 24.0 * 3600.0 * 5.0;
 
-/// Runs the cell with that loss in percent; returns how many members are removed, and in how many node-days.
+/// Runs the cell with that loss in percent; returns how many members are removed, and in how many
+/// node-days.
 fn lossy(bench: &Bench, share: u32, seeds: u64) -> Result<(usize, f64)> {
     let (n, minutes) = LOSSY_CELL;
     let text = format!(
-        "title P2, {share} % loss\nnodes {n}\nnetwork latency 200us jitter 100us loss {share}%\nrun {minutes}m\n"
+        "title P2, {share} % loss\nnodes {n}\nnetwork latency 200us jitter 100us loss \
+         {share}%\nrun {minutes}m\n"
     );
     let outcomes = bench.outcomes(&text, seeds)?;
     let removed = outcomes.iter().map(|outcome| outcome.removals.len()).sum();
@@ -108,15 +110,16 @@ pub(super) fn loss(bench: &mut Bench) -> Result<()> {
     Ok(())
 }
 
-/// P2: the simulator and the edge model remove the same number of members, for losses where that number is large
-/// enough.
+/// P2: the simulator and the edge model remove the same number of members, for losses where that
+/// number is large enough.
 pub(super) fn loss_model(bench: &mut Bench) -> Result<()> {
     let (n, minutes) = LOSSY_CELL;
     let cell = format!("title a cell\nnodes {n}\n{NETWORK}settle 0s\nrun 0s\n");
     let (_, cell) = scenario::run(&scenario(&cell)?, 1)?;
-    // Number of runs of the simulator, and of the model. At 30 % loss some ninety members are removed in each run, at
-    // 40 % about one: half of those in the first minute, before so many edges have failed that no majority is left to
-    // claim a verdict. So both start again every half hour.
+    // Number of runs of the simulator, and of the model. At 30 % loss some ninety members are
+    // removed in each run, at 40 % about one: half of those in the first minute, before so many
+    // edges have failed that no majority is left to claim a verdict. So both start again every half
+    // hour.
     for (share, seeds, model_seeds) in [(30, 2, 20), (35, 2, 20), (40, 32, 240)] {
         let seeds = bench.seeds(seeds, 1);
         let (removed, days) = lossy(bench, share, seeds)?;
@@ -133,7 +136,8 @@ pub(super) fn loss_model(bench: &mut Bench) -> Result<()> {
             "",
         );
         table.note(format!(
-            "{days:.1} node-days, {seeds} seeds: {counted:.2} a node-day, the edge model {modelled:.2}"
+            "{days:.1} node-days, {seeds} seeds: {counted:.2} a node-day, the edge model \
+             {modelled:.2}"
         ));
         let apart = (counted / modelled).max(modelled / counted);
         table.at_most(
@@ -217,7 +221,8 @@ fn rapid(bench: &mut Bench, name: &str, fault: &str) -> Result<()> {
     let case = format!("P3 runs not as promised, {name}");
     bench.table.at_most(case, wrong as f64, "", 0.0);
     bench.table.note(format!(
-        "{seeds} seeds of 10 min, n = {n}; {missing} faulty never removed, {healthy} healthy removed"
+        "{seeds} seeds of 10 min, n = {n}; {missing} faulty never removed, {healthy} healthy \
+         removed"
     ));
     Ok(())
 }
@@ -279,7 +284,8 @@ pub(super) fn zones(bench: &mut Bench) -> Result<()> {
 /// Number of rings on which a simple flood passes a map on.
 const FLOOD_RINGS: usize = 4;
 
-/// Copies that are sent from one zone to another when each member passes a map to its successors on a few rings.
+/// Copies that are sent from one zone to another when each member passes a map to its successors on
+/// a few rings.
 fn zone_blind_flood(map: &Map) -> usize {
     let graph = Graph::of(map);
     let zone = |uid: Uid| graph.member(map, uid).map(|member| &member.zone);
@@ -297,11 +303,12 @@ fn zone_blind_flood(map: &Map) -> usize {
     graph.members().map(crossing).sum()
 }
 
-/// A member leaves. Returns when the map without it is in force at each other member, how many copies a member
-/// received, and how many copies were sent from one zone to another.
+/// A member leaves. Returns when the map without it is in force at each other member, how many
+/// copies a member received, and how many copies were sent from one zone to another.
 fn changes(n: u16, share: u32, seeds: u64) -> Result<(Vec<Duration>, usize, f64, f64)> {
     let text = format!(
-        "title map change\nnodes {n}\nnetwork latency 200us jitter 100us loss {share}%\nrun 4s\nat 0s leave some 1\n"
+        "title map change\nnodes {n}\nnetwork latency 200us jitter 100us loss {share}%\nrun 4s\nat \
+         0s leave some 1\n"
     );
     let scenario = scenario(&text)?;
     let (mut times, mut missing, mut copies, mut between) = (Vec::new(), 0, 0, 0);

@@ -63,8 +63,6 @@ fn series(line: Line) -> Series {
 
 #[cfg(test)]
 mod tests {
-    #![allow(clippy::unwrap_used)]
-
     use super::*;
 
     #[test]

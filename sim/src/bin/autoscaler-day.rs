@@ -1,5 +1,6 @@
-//! `autoscaler-day`: measures the planner in a simulated day, and prints rows of `make bench-balance` as JSON. It is a
-//! program of its own because it counts its allocations, which would slow the parallel runs of `mesh-sim`.
+//! `autoscaler-day`: measures the planner in a simulated day, and prints rows of `make
+//! bench-balance` as JSON. It is a program of its own because it counts its allocations, which
+//! would slow the parallel runs of `mesh-sim`.
 
 use std::time::Duration;
 

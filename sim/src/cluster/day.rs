@@ -1,4 +1,5 @@
-//! A day of an autoscaler: the cluster shrinks to a fifth of its size at night and grows back, with two pods a node.
+//! A day of an autoscaler: the cluster shrinks to a fifth of its size at night and grows back, with
+//! two pods a node.
 
 use std::f64::consts::TAU;
 use std::time::Duration;
@@ -30,7 +31,8 @@ pub struct Meters {
 pub struct Day {
     /// Time of each round of planning.
     pub plan_times: Vec<Duration>,
-    /// Bytes of the planner with its maps and inventory at the end, when the cluster has its full size again.
+    /// Bytes of the planner with its maps and inventory at the end, when the cluster has its full
+    /// size again.
     pub planner_bytes: usize,
     pub counts: Counts,
     pub moves: u64,

@@ -9,7 +9,7 @@ use slotmesh_mesh::machine::Event;
 use slotmesh_mesh::map::Map;
 use slotmesh_mesh::slot::SlotSet;
 use slotmesh_mesh::time::Instant;
-use slotmesh_planner::Evidence;
+use slotmesh_planner::MeshObservation;
 
 use super::kubernetes::Kubernetes;
 
@@ -22,7 +22,7 @@ pub(super) enum Notice {
     /// An event of an operator's machine for a cell.
     Event(OperatorId, String, Event),
     /// The agent is no member any more.
-    Deposed(Uid),
+    Evicted(Uid),
     /// The agent hears nobody, and asks to join while it stays a member.
     Alone(Uid),
     /// It hears others again.
@@ -53,7 +53,7 @@ pub(super) trait Gossip: Debug {
         cell: &str,
         unready: &[MemberId],
         kubernetes: &Kubernetes,
-    ) -> Option<Evidence>;
+    ) -> Option<MeshObservation>;
     /// Something has happened to nodes or pods.
     fn disturb(&mut self, _now: Instant) {}
     /// Whether the agent has applied this map.

@@ -14,7 +14,8 @@ pub(super) use ledger::Ledger;
 /// What must hold.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Rule {
-    /// Always: the planner's checker accepts each plan, and each map is valid and newer than the last.
+    /// Always: the planner's checker accepts each plan, and each map is valid and newer than the
+    /// last.
     PlansAreValid,
     /// Always: one record decides about a slot, and another one gets it only from that.
     OneOwner,
@@ -24,15 +25,18 @@ pub enum Rule {
     OneActs,
     /// Always: a merge moves no slot from a living pod.
     MergesMoveNothing,
-    /// Always: the map that moves a slot says why, and names no other pod than its last owner. At rest: that pod lives.
+    /// Always: the map that moves a slot says why, and names no other pod than its last owner. At
+    /// rest: that pod lives.
     MovesAreTruthful,
-    /// While the operator is unhindered: the slots on a dead node move within 5 s after Kubernetes has lost it.
+    /// While the operator is unhindered: the slots on a dead node move within 5 s after Kubernetes
+    /// has lost it.
     RecoversInTime,
     /// At rest: while one healthy pod exists, each slot has a live owner that may act.
     AllServed,
     /// At rest: shares are even over the cluster, within one slot or the tolerance of load.
     SharesAreEven,
-    /// At rest: cells have a proper size and know each other, and each agent is in one and has its newest map.
+    /// At rest: cells have a proper size and know each other, and each agent is in one and has its
+    /// newest map.
     CellsAreInOrder,
     /// At rest: `Ready` is true exactly if all slots are served.
     ReadyIsTruthful,

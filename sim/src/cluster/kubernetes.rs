@@ -1,5 +1,6 @@
-//! A model of Kubernetes: what really runs on the nodes, and what the API server says about it. The two differ for as
-//! long as they do in a real cluster, for example for 40 to 50 s after a node has lost power.
+//! A model of Kubernetes: what really runs on the nodes, and what the API server says about it. The
+//! two differ for as long as they do in a real cluster, for example for 40 to 50 s after a node has
+//! lost power.
 
 mod controllers;
 mod inventory;

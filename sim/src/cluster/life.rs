@@ -218,9 +218,11 @@ impl Cluster {
                 Incident::LagWatches(time),
                 Some(Incident::LagWatches(Duration::ZERO)),
             ),
-            // Nothing can help if an operator restores a record of which it has missed the last version.
+            // Nothing can help if an operator restores a record of which it has missed the last
+            // version.
             (7, Some(cell)) if self.operators.know(&self.records) => {
-                // Nor can the next operator tell a lost part of a split from one that was never written.
+                // Nor can the next operator tell a lost part of a split from one that was never
+                // written.
                 if self.rng.random() && self.report().restructuring.is_none() {
                     self.inflict(handover(0, Handover::Dies(time)));
                 }

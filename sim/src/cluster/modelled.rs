@@ -1,5 +1,5 @@
-//! A mesh without packets. Maps reach every agent that the operator can reach, and observers report a member soon
-//! after it falls silent. The verdict on these reports is the real one.
+//! A mesh without packets. Maps reach every agent that the operator can reach, and observers report
+//! a member soon after it falls silent. The verdict on these reports is the real one.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -10,11 +10,11 @@ use slotmesh_mesh::identity::{MemberId, PublicKey, Uid};
 use slotmesh_mesh::limits;
 use slotmesh_mesh::machine::Event;
 use slotmesh_mesh::map::{Map, Member, WIRE_VERSION};
-use slotmesh_mesh::operator::LendersWord;
+use slotmesh_mesh::operator::VoterStatus;
 use slotmesh_mesh::owners::OwnerState;
 use slotmesh_mesh::time::Instant;
 use slotmesh_mesh::verdict::{Announced, Reports, Verdict, verdict};
-use slotmesh_planner::Evidence;
+use slotmesh_planner::MeshObservation;
 
 use super::gossip::{Gossip, Notice, OperatorId};
 use super::kubernetes::Kubernetes;
@@ -48,7 +48,7 @@ struct Watch {
     /// Since when the operator checks on members itself.
     asked: BTreeMap<MemberId, Instant>,
     owners: BTreeMap<Uid, OwnerState>,
-    voters: LendersWord,
+    voters: VoterStatus,
     reachable: bool,
     awaited: usize,
     loads_at: Instant,
@@ -63,7 +63,8 @@ pub(super) struct Modelled {
     published: BTreeMap<String, Arc<Map>>,
     /// Agents that a map has dropped. They find out when they can be reached.
     dropped: BTreeSet<Uid>,
-    /// When agents check in: to tell a new operator their wire version, or because none attends to their cell.
+    /// When agents check in: to tell a new operator their wire version, or because none attends to
+    /// their cell.
     check_ins: BTreeMap<Uid, Instant>,
     looks: BTreeSet<Instant>,
     keys_made: u64,
@@ -115,7 +116,7 @@ impl Modelled {
             let mut members = self.published.values().flat_map(|map| map.active());
             if !members.any(|member| member.uid == uid && Some(member.key) == key) {
                 self.agents.remove(&uid);
-                notices.push(Notice::Deposed(uid));
+                notices.push(Notice::Evicted(uid));
             }
         }
         for (uid, _) in self.check_ins.extract_if(.., |_, at| *at <= now) {
@@ -157,7 +158,7 @@ impl Watch {
             unclaimed: BTreeSet::new(),
             asked: BTreeMap::new(),
             owners: BTreeMap::new(),
-            voters: LendersWord::default(),
+            voters: VoterStatus::default(),
             reachable: false,
             awaited: map.active().count(),
             loads_at: now + load::ROUND,
@@ -275,7 +276,8 @@ impl Watch {
         verdict(&self.map, graph, &reports)
     }
 
-    /// What agents say about the pods on their nodes, and deputies about those on members that are gone.
+    /// What agents say about the pods on their nodes, and deputies about those on members that are
+    /// gone.
     fn probe(&self, kubernetes: &Kubernetes) -> BTreeMap<Uid, OwnerState> {
         let mut states = BTreeMap::new();
         for member in &self.map.members {
@@ -376,7 +378,7 @@ impl Gossip for Modelled {
         cell: &str,
         unready: &[MemberId],
         kubernetes: &Kubernetes,
-    ) -> Option<Evidence> {
+    ) -> Option<MeshObservation> {
         let watch = self.watches.get_mut(&operator)?.get_mut(cell)?;
         let loads = (self.by_load && now >= watch.loads_at).then(|| {
             watch.loads_at = now + load::ROUND;
@@ -405,7 +407,7 @@ impl Gossip for Modelled {
                 unproven.entry(*id).or_insert(now.saturating_since(*since));
             }
         }
-        Some(Evidence {
+        Some(MeshObservation {
             version: watch.map.version(),
             failed: watch.announced.failed().clone(),
             owners: watch.owners.clone(),

@@ -1,5 +1,6 @@
-//! The shell around the planner. It decides nothing: it passes news on, carries writes out one by one in any order, and
-//! lists the records again when one has failed. Any number of operators can believe that they lead.
+//! The shell around the planner. It decides nothing: it passes news on, carries writes out one by
+//! one in any order, and lists the records again when one has failed. Any number of operators can
+//! believe that they lead.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -316,7 +317,7 @@ impl Cluster {
             Message::Tick => {
                 let is_watched = self.operators.watch_lag.is_zero();
                 operator.must_list |= is_watched && operator.known != self.records.versions;
-                operator.must_list |= operator.planner.doubts_records();
+                operator.must_list |= operator.planner.has_record_faults();
                 for map in operator.planner.maps().cloned().collect::<Vec<_>>() {
                     self.observe(operator, &map.cell);
                 }

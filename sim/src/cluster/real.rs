@@ -19,7 +19,7 @@ use slotmesh_mesh::member::{MemberConfig, MemberMachine};
 use slotmesh_mesh::operator::{OperatorConfig, OperatorMachine};
 use slotmesh_mesh::signed::SignedMap;
 use slotmesh_mesh::time::Instant;
-use slotmesh_planner::Evidence;
+use slotmesh_planner::MeshObservation;
 
 use super::gossip::{Gossip, Notice, OperatorId};
 use super::kubernetes::Kubernetes;
@@ -191,12 +191,12 @@ impl Real {
         now: Instant,
         operator: OperatorId,
         map: &Map,
-        take_census: bool,
+        poll_loads: bool,
     ) -> Option<HostId> {
         let config = OperatorConfig {
             keypair: self.map_key.clone(),
             first_sequence: now.as_micros() + 1,
-            take_census,
+            poll_loads,
         };
         let mut machine = OperatorMachine::new(config, self.sign(map)?, now);
         machine.answer_joins_at(SocketAddr::from((operator.to_be_bytes(), 7401)));
@@ -239,7 +239,7 @@ impl Gossip for Real {
             interner: Some(self.interner.clone()),
         };
         let Ok(machine) = MemberMachine::new(config, map, now) else {
-            return self.notices.push(Notice::Deposed(uid));
+            return self.notices.push(Notice::Evicted(uid));
         };
         let id = self.start(now, Role::Agent(Box::new(Agent::new(machine, node, key))));
         self.agents.insert(uid, id);
@@ -295,11 +295,11 @@ impl Gossip for Real {
         cell: &str,
         unready: &[MemberId],
         _: &Kubernetes,
-    ) -> Option<Evidence> {
+    ) -> Option<MeshObservation> {
         let id = *self.operators.get(&operator)?.get(cell)?;
         let machine = self.operator(id)?;
         machine.check_on(now, unready);
-        Some(Evidence::of(machine, now))
+        Some(MeshObservation::of(machine, now))
     }
 
     fn has_applied(&self, uid: Uid, map: &Map) -> bool {

@@ -27,7 +27,8 @@ pub struct Setup {
     pub pods: Option<usize>,
     /// A cell with more members is split.
     pub max_members: usize,
-    /// Whether agents and operator run the real machines of the mesh, or only their verdicts are modelled.
+    /// Whether agents and operator run the real machines of the mesh, or only their verdicts are
+    /// modelled.
     pub real_mesh: bool,
     pub exclusive: bool,
     pub mixed_capacities: bool,
@@ -72,7 +73,8 @@ impl Setup {
         }
     }
 
-    /// The cluster of a seed. Most are small: faults meet each other there, and a trace can be read.
+    /// The cluster of a seed. Most are small: faults meet each other there, and a trace can be
+    /// read.
     #[must_use]
     pub fn random(seed: u64) -> Self {
         let mut rng = Pcg64Mcg::seed_from_u64(seed.rotate_left(32));

@@ -25,7 +25,8 @@ impl Clock {
         self.gains_per_million = i64::from(gains_per_million).clamp(-MILLION / 2, MILLION);
     }
 
-    /// The clock jumps ahead, as after the sleep of a virtual machine. (A monotonic clock never jumps back.)
+    /// The clock jumps ahead, as after the sleep of a virtual machine. (A monotonic clock never
+    /// jumps back.)
     pub(super) fn step(&mut self, by: Duration) {
         let by = i64::try_from(by.as_micros()).unwrap_or(i64::MAX);
         self.ahead_micros = self.ahead_micros.saturating_add(by);

@@ -1,6 +1,6 @@
-//! Connections with the properties of QUIC: datagrams may be lost, while messages arrive even if their packets are lost
-//! several times. Closing a connection sends a packet, a process that does not know a connection answers with a reset,
-//! and long silence ends it.
+//! Connections with the properties of QUIC: datagrams may be lost, while messages arrive even if
+//! their packets are lost several times. Closing a connection sends a packet, a process that does
+//! not know a connection answers with a reset, and long silence ends it.
 
 mod ending;
 
@@ -16,18 +16,20 @@ use slotmesh_mesh::time::Instant;
 
 /// After this time a lost part of a message is sent again; the pause doubles.
 const RESEND_PAUSE: Duration = Duration::from_millis(30);
-/// The longest such pause while the peer is heard: its acknowledgement of a beat shows that packets sent before the
-/// beat are lost.
+/// The longest such pause while the peer is heard: its acknowledgement of a beat shows that packets
+/// sent before the beat are lost.
 const RESEND_PAUSE_MAX: Duration = Duration::from_millis(200);
 /// Messages that may be on their way at once on one connection, in one direction.
 const STREAMS: usize = limits::STREAMS as usize;
-/// Bytes of one message that may be on their way before the receiver has read some: a message of 1 MiB takes 16 turns.
+/// Bytes of one message that may be on their way before the receiver has read some: a message of 1
+/// MiB takes 16 turns.
 pub(super) const STREAM_WINDOW: usize = limits::STREAM_WINDOW_BYTES as usize;
 /// The same for all messages of one connection together.
 const WINDOW: usize = limits::CONNECTION_WINDOW_BYTES as usize;
 /// Inputs that wait for a frozen process; its socket cannot hold more.
 pub const FROZEN_INPUTS_MAX: usize = 4096;
-/// When something waits for a frozen process, the simulator checks after this time whether the process goes on.
+/// When something waits for a frozen process, the simulator checks after this time whether the
+/// process goes on.
 const FROZEN_PAUSE: Duration = Duration::from_millis(50);
 
 /// One end of a connection.
@@ -280,7 +282,8 @@ impl Simulation {
         self.transmit_again(message);
     }
 
-    /// Sends it again after a pause that doubles. A peer that is heard has acknowledged everything that is not lost.
+    /// Sends it again after a pause that doubles. A peer that is heard has acknowledged everything
+    /// that is not lost.
     fn transmit_again(&mut self, mut message: Message) {
         let pause = resend_pause(message.attempts);
         let heard = self.end(message.from).map(|end| end.last_heard);
@@ -361,8 +364,8 @@ impl Simulation {
 
     // Arriving.
 
-    /// Whether a packet reaches the process that the connection belongs to. Another process answers with a reset, and
-    /// without a process there is no answer.
+    /// Whether a packet reaches the process that the connection belongs to. Another process answers
+    /// with a reset, and without a process there is no answer.
     fn reaches_process(&mut self, goal: EndId) -> bool {
         let Some(end) = self.end(goal) else {
             return false;
@@ -401,7 +404,8 @@ impl Simulation {
         };
         let frozen = self.is_frozen(process.node);
         if frozen || self.is_busy(process.node) {
-            // Without room the packet is lost, even a close; then the other end learns of it by the silence.
+            // Without room the packet is lost, even a close; then the other end learns of it by the
+            // silence.
             let _ = self.wait(process.node, frozen, Happening::Arrival { end, what });
             return;
         }

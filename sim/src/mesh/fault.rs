@@ -28,7 +28,8 @@ pub enum Fault {
     CutOneWay(NodeId, NodeId),
     /// No packet gets from one of the two nodes to the other.
     Cut(NodeId, NodeId),
-    /// No packet gets from these nodes to all others or back; the operator is one of the others unless it is named.
+    /// No packet gets from these nodes to all others or back; the operator is one of the others
+    /// unless it is named.
     Partition(BTreeSet<NodeId>),
     /// Every link works again.
     HealLinks,
@@ -36,7 +37,8 @@ pub enum Fault {
     LineLoss(NodeId, u32, u32),
     /// The node's processor needs that many percent of the usual time.
     SlowProcessor(NodeId, u32),
-    /// The node's clock gains so many microseconds per second; a negative number means that it loses them.
+    /// The node's clock gains so many microseconds per second; a negative number means that it
+    /// loses them.
     ClockRate(NodeId, i32),
     /// The node's clock jumps ahead.
     ClockStep(NodeId, Duration),
@@ -44,8 +46,8 @@ pub enum Fault {
     Replace(NodeId),
     /// The member becomes hostile.
     Turn(NodeId, Hostility),
-    /// Of a thousand edges, so many are reported although their subjects are healthy, because no datagram gets through
-    /// on them.
+    /// Of a thousand edges, so many are reported although their subjects are healthy, because no
+    /// datagram gets through on them.
     FalseReports(u32),
     /// The operator ends without an announcement; its record stays.
     OperatorDown,
@@ -130,8 +132,8 @@ impl Simulation {
         }
     }
 
-    /// A member that can exchange packets with no more than half of the cell, including itself, counts as disturbed
-    /// from now on.
+    /// A member that can exchange packets with no more than half of the cell, including itself,
+    /// counts as disturbed from now on.
     fn disturb_minorities(&mut self) {
         let cell = self.operator.record.map().active().count();
         let lives = |node: &NodeId| self.accepts(*node);
@@ -160,8 +162,8 @@ const RANDOM_FAULTS_MAX: usize = 8;
 /// Start of the first fault: by then the cell has settled.
 const RANDOM_FAULTS_BEGIN: Duration = Duration::from_secs(3);
 
-/// Random faults that begin and end within [`RANDOM_FAULTS_TIME`], in the order of time. At its end every process that
-/// did not leave runs, every link works, and the operator runs.
+/// Random faults that begin and end within [`RANDOM_FAULTS_TIME`], in the order of time. At its end
+/// every process that did not leave runs, every link works, and the operator runs.
 #[must_use]
 pub fn random_faults(seed: u64, members: u16) -> Vec<(Instant, Fault)> {
     let mut rng = Pcg64Mcg::seed_from_u64(seed);
@@ -253,8 +255,9 @@ fn clock_step(rng: &mut Pcg64Mcg) -> Duration {
     Duration::from_micros(rng.random_range(0..1_u64 << exponent))
 }
 
-/// The largest group that may be cut off: half of a cell in which every member observes all others, and the largest
-/// minority of a larger cell. In 300 seeds, 90 of them with 12 to 30 members, no such cut broke a rule.
+/// The largest group that may be cut off: half of a cell in which every member observes all others,
+/// and the largest minority of a larger cell. In 300 seeds, 90 of them with 12 to 30 members, no
+/// such cut broke a rule.
 fn cut_off_max(members: u16) -> u16 {
     if usize::from(members) <= limits::RINGS + 1 {
         members.div_ceil(2)

@@ -1,5 +1,5 @@
-//! How many packets of a message are on their way at once, and what a loss costs: QUIC's loss recovery in turns (RFC
-//! 9002).
+//! How many packets of a message are on their way at once, and what a loss costs: QUIC's loss
+//! recovery in turns (RFC 9002).
 //!
 //! ```text
 //!              nothing lost: twice as many          some lost: half
@@ -9,16 +9,19 @@
 //!            probe
 //! ```
 //!
-//! When later packets of a turn are acknowledged, the sender knows which earlier ones are lost, and sends them again at
-//! once. After the last packets of a turn there are no later ones, so their loss shows only when a timer ends.
+//! When later packets of a turn are acknowledged, the sender knows which earlier ones are lost, and
+//! sends them again at once. After the last packets of a turn there are no later ones, so their
+//! loss shows only when a timer ends.
 
 use super::NodeId;
 use super::network::Network;
 use slotmesh_mesh::time::Instant;
 
-/// Packets on their way before the first acknowledgement: the initial window, 12,000 bytes in quinn (7.2).
+/// Packets on their way before the first acknowledgement: the initial window, 12,000 bytes in quinn
+/// (7.2).
 const FIRST: usize = 10;
-/// The smallest window after a loss (7.2), and the number of packets sent to a peer that acknowledges nothing (6.2.4).
+/// The smallest window after a loss (7.2), and the number of packets sent to a peer that
+/// acknowledges nothing (6.2.4).
 const LEAST: usize = 2;
 /// A packet counts as lost when this many later ones are acknowledged (6.1.1).
 const SEEN_BY: usize = 3;

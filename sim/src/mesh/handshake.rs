@@ -1,5 +1,5 @@
-//! Handshakes: the dialer repeats its first packet until it times out, and the process that answers must have the
-//! expected key.
+//! Handshakes: the dialer repeats its first packet until it times out, and the process that answers
+//! must have the expected key.
 
 use std::net::SocketAddr;
 use std::time::Duration;

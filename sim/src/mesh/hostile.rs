@@ -1,5 +1,5 @@
-//! Hostile members with a valid certificate. They send well-formed messages where that does the most harm, signed with
-//! their own key; they cannot sign for others.
+//! Hostile members with a valid certificate. They send well-formed messages where that does the
+//! most harm, signed with their own key; they cannot sign for others.
 
 use std::collections::{BTreeSet, VecDeque};
 use std::time::Duration;
@@ -7,7 +7,6 @@ use std::time::Duration;
 use super::connection::EndId;
 use super::{Happening, NodeId, ProcessId, Simulation};
 use slotmesh_mesh::convergence::Counts;
-use slotmesh_mesh::evidence::{Evidence, SignerTag, SummaryEntry};
 use slotmesh_mesh::graph::Graph;
 use slotmesh_mesh::identity::{Epoch, MemberId};
 use slotmesh_mesh::join_address::JoinAddress;
@@ -15,6 +14,7 @@ use slotmesh_mesh::limits;
 use slotmesh_mesh::machine::ConnectionId;
 use slotmesh_mesh::map::Member;
 use slotmesh_mesh::signed::SignedMap;
+use slotmesh_mesh::statement::{SignerTag, Statement, SummaryEntry};
 use slotmesh_mesh::wire::{Datagram, Frame};
 
 /// Time between two attacks.
@@ -39,10 +39,11 @@ pub enum Hostility {
     HugeFrames,
     /// Sends frames that it has received, with one bit changed.
     CorruptedFrames,
-    /// Offers statements of all members that are newer than the real ones. A peer that asks for them gets the real ones
-    /// that the hostile member has, or nothing.
+    /// Offers statements of all members that are newer than the real ones. A peer that asks for
+    /// them gets the real ones that the hostile member has, or nothing.
     FalseOffers,
-    /// Claims to have the newest possible map, a map of a much later era, and another map of this epoch.
+    /// Claims to have the newest possible map, a map of a much later era, and another map of this
+    /// epoch.
     FalseHellos,
     /// Claims that all members have applied the map, and then more members than there are.
     FalseCounts,
@@ -145,8 +146,8 @@ impl Simulation {
             .map_or_else(VecDeque::new, |place| place.heard.clone())
     }
 
-    /// An invented statement: it reports all members that this one observes and one that it does not, with incarnations
-    /// that differ by so much.
+    /// An invented statement: it reports all members that this one observes and one that it does
+    /// not, with incarnations that differ by so much.
     fn accusation(&self, node: NodeId, incarnations: i64) -> Option<Vec<u8>> {
         let (mesh, place) = (self.mesh(node)?, self.node(node)?);
         let map = mesh.signed_map().map();
@@ -164,8 +165,8 @@ impl Simulation {
         let second = u64::from(incarnations > 0);
         let sequence = INVENTED_SEQUENCE + self.now.as_micros() + second;
         let key = place.keypair.as_ref()?;
-        let evidence = Evidence::sign(map, mesh.id(), &accused, false, sequence, key);
-        Some(Frame::Evidence(vec![evidence]).encode())
+        let evidence = Statement::sign(map, mesh.id(), &accused, false, sequence, key);
+        Some(Frame::Statements(vec![evidence]).encode())
     }
 
     fn false_offers(&self, node: NodeId) -> Option<Vec<u8>> {
@@ -197,7 +198,7 @@ impl Simulation {
         let members = mesh.signed_map().map().members.iter();
         let signers = members.map(|member| SignerTag::of(member.id()));
         let reply = false;
-        let signers = signers.take(limits::EVIDENCE_PER_FRAME_MAX).collect();
+        let signers = signers.take(limits::STATEMENTS_PER_FRAME_MAX).collect();
         vec![Frame::Wants { reply, signers }.encode(); limits::FRAMES_QUEUED_MAX]
     }
 
@@ -235,8 +236,8 @@ impl Simulation {
         Some(Frame::JoinAddress(told).encode())
     }
 
-    /// On so many of a thousand edges the observer gets no more datagrams of its subject, and so reports it although it
-    /// is healthy.
+    /// On so many of a thousand edges the observer gets no more datagrams of its subject, and so
+    /// reports it although it is healthy.
     pub(super) fn report_falsely(&mut self, per_mille: u32) {
         let Some(graph) = self
             .node_ids()

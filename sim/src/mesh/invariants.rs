@@ -46,7 +46,8 @@ impl Invariants {
         &self.violations
     }
 
-    /// Keeps the result of a check. Only the first violation of each rule is kept, because it explains the most.
+    /// Keeps the result of a check. Only the first violation of each rule is kept, because it
+    /// explains the most.
     pub fn keep(&mut self, at: Instant, rule: &'static str, found: Result<(), String>) {
         if let Err(what) = found
             && self.violations.iter().all(|kept| kept.rule != rule)

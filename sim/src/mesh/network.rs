@@ -1,5 +1,6 @@
-//! What the network does to packets: delay, jitter (which also changes their order), loss, copies, and cut links. Each
-//! node also has a line of its own, which takes time for every byte and has a queue of limited size.
+//! What the network does to packets: delay, jitter (which also changes their order), loss, copies,
+//! and cut links. Each node also has a line of its own, which takes time for every byte and has a
+//! queue of limited size.
 //!
 //! ```text
 //!   from ──▶ line out ──▶ loss, cuts ──▶ delay ──▶ line in ──▶ to
@@ -19,7 +20,8 @@ use slotmesh_mesh::time::Instant;
 /// Bytes around a datagram: IPv4 and UDP 28; QUIC short header with 8-byte connection ID and 2-byte
 /// packet number 11, DATAGRAM frame 2 (RFC 9221), AEAD tag 16 (RFC 9001).
 pub const PACKET_OVERHEAD: usize = 57;
-/// Bytes of a packet that contains only an acknowledgement: as above, with an ACK frame of 6 instead of the datagram.
+/// Bytes of a packet that contains only an acknowledgement: as above, with an ACK frame of 6
+/// instead of the datagram.
 pub const ACK_BYTES: usize = 61;
 /// Payload of a full packet (QUIC's first datagram budget, RFC 9000 section 14.1).
 pub const PACKET_PAYLOAD: usize = 1162;
@@ -215,8 +217,8 @@ impl Network {
         per_mille > 0 && self.rng.random_range(0..1000) < per_mille
     }
 
-    /// When the request or the answer of a join arrives, if it does. It uses QUIC, so a lost packet is sent again after
-    /// a pause that doubles.
+    /// When the request or the answer of a join arrives, if it does. It uses QUIC, so a lost packet
+    /// is sent again after a pause that doubles.
     pub(super) fn carry_of_join(
         &mut self,
         from: NodeId,
@@ -273,8 +275,8 @@ impl Network {
         (first, again)
     }
 
-    /// Sends the packets of a message that have not arrived yet; returns how many are still missing, and when the last
-    /// of the others arrives.
+    /// Sends the packets of a message that have not arrived yet; returns how many are still
+    /// missing, and when the last of the others arrives.
     pub(super) fn carry_packets(
         &mut self,
         now: Instant,
@@ -284,7 +286,8 @@ impl Network {
         missing: usize,
     ) -> (usize, Instant) {
         let (mut lost, mut last) = (0, now);
-        // All packets of a message get the same size; in reality only the last one is shorter, and the sum is the same.
+        // All packets of a message get the same size; in reality only the last one is shorter, and
+        // the sum is the same.
         let size = bytes.div_ceil(packets_of(bytes)) + PACKET_OVERHEAD;
         for _ in 0..missing {
             let arrived = match self.leave(now, from, size) {
@@ -302,7 +305,8 @@ impl Network {
         (lost, last)
     }
 
-    /// An acknowledgement is a packet too: members ask each other to acknowledge every packet at once.
+    /// An acknowledgement is a packet too: members ask each other to acknowledge every packet at
+    /// once.
     pub(super) fn count_ack(&mut self, from: NodeId, packets: usize) {
         if let Some(line) = self.line_mut(from) {
             line.traffic.packets += packets as u64;
@@ -369,7 +373,8 @@ fn line_nanos(settings: NetworkSettings, bytes: u64) -> u64 {
     bytes * 8000 / u64::from(settings.line_mbit.max(1))
 }
 
-/// Sends a packet on a line that is busy until `busy`; returns when it has passed, if the queue has room for it.
+/// Sends a packet on a line that is busy until `busy`; returns when it has passed, if the queue has
+/// room for it.
 fn pass(busy: &mut u64, now: Instant, takes: u64, queue: u64) -> Option<Instant> {
     let nanos = now.as_micros() * 1000;
     let begins = (*busy).max(nanos);

@@ -1,5 +1,6 @@
-//! A node with its process: a member, or one that wants to join. This module does what an agent's shell does around its
-//! machine: it joins, joins again when it was removed or hears no other member, and leaves.
+//! A node with its process: a member, or one that wants to join. This module does what an agent's
+//! shell does around its machine: it joins, joins again when it was removed or hears no other
+//! member, and leaves.
 
 use std::collections::VecDeque;
 use std::net::{Ipv4Addr, SocketAddr};
@@ -219,8 +220,8 @@ impl Simulation {
         place.key = Some(key);
         place.keypair = Some(keypair);
         place.joining = None;
-        // The answer may have waited for long, and the process may have been removed since. And a process that joins
-        // over a bad line does not count as healthy.
+        // The answer may have waited for long, and the process may have been removed since. And a
+        // process that joins over a bad line does not count as healthy.
         if self.operator.record.map().lists(id) && !self.network.has_bad_line(node) {
             self.invariants.healthy.admit(id);
         }
@@ -296,7 +297,7 @@ impl Simulation {
     pub(super) fn on_agent_event(&mut self, node: NodeId, event: &Event) {
         match event {
             Event::Verdict { failed, .. } => self.check_verdict(node, failed),
-            Event::Deposed { .. } => {
+            Event::Evicted { .. } => {
                 if let Some(place) = self.node_mut(node) {
                     place.lost_its_place = true;
                 }
@@ -409,7 +410,8 @@ impl Simulation {
         }
     }
 
-    /// The process goes on, with the messages that waited at its socket and with its timers, in either order.
+    /// The process goes on, with the messages that waited at its socket and with its timers, in
+    /// either order.
     pub(super) fn resume(&mut self, node: NodeId) {
         let timers_first = self.settings.timers_first;
         let Some(place) = self.node_mut(node).filter(|place| place.frozen) else {

@@ -1,5 +1,6 @@
-//! The operator of one cell: the real [`Planner`] and the real [`OperatorMachine`]. Its record survives it, as in the API
-//! server; everything else is lost when it goes down. Kubernetes finds all pods ready here, so only the mesh finds deaths.
+//! The operator of one cell: the real [`Planner`] and the real [`OperatorMachine`]. Its record
+//! survives it, as in the API server; everything else is lost when it goes down. Kubernetes finds
+//! all pods ready here, so only the mesh finds deaths.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -14,8 +15,8 @@ use slotmesh_mesh::operator::{OperatorConfig, OperatorMachine};
 use slotmesh_mesh::signed::SignedMap;
 use slotmesh_mesh::time::Instant;
 use slotmesh_planner::{
-    CAPACITY_DEFAULT, Candidate, Evidence, Inventory, Joining, Planner, PodFacts, Policy, Record,
-    Write,
+    CAPACITY_DEFAULT, Candidate, Inventory, Joining, MeshObservation, Planner, PodFacts, Policy,
+    Record, Write,
 };
 
 use super::connection::resend_pause;
@@ -86,7 +87,7 @@ impl Simulation {
         let config = OperatorConfig {
             keypair: self.operator.key.clone(),
             first_sequence: self.now.as_micros() + 1,
-            take_census: false,
+            poll_loads: false,
         };
         let record = self.operator.record.clone();
         let mut planner = planner(self.now, &self.settings, self.cluster, &self.nodes);
@@ -133,7 +134,11 @@ impl Simulation {
         else {
             return;
         };
-        planner.observe(self.now, &record.map().cell, Evidence::of(watch, self.now));
+        planner.observe(
+            self.now,
+            &record.map().cell,
+            MeshObservation::of(watch, self.now),
+        );
         for (uid, _) in planner.missing_pods() {
             planner.pod_gone(self.now, uid);
         }

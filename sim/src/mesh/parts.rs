@@ -1,5 +1,5 @@
-//! The simulator's network and schedule, for simulations of other protocols. These are compared with SlotMesh, so they
-//! get the same delays, losses and cuts from the same seeds.
+//! The simulator's network and schedule, for simulations of other protocols. These are compared
+//! with SlotMesh, so they get the same delays, losses and cuts from the same seeds.
 //!
 //! Only the functions that such a simulation needs are public here.
 
@@ -38,8 +38,8 @@ impl Wire {
         Self { network }
     }
 
-    /// Sends a UDP datagram of so many bytes; returns when it arrives, if it does, and when its copy arrives, if there
-    /// is one.
+    /// Sends a UDP datagram of so many bytes; returns when it arrives, if it does, and when its
+    /// copy arrives, if there is one.
     pub fn datagram(
         &mut self,
         now: Instant,
@@ -51,7 +51,8 @@ impl Wire {
             .carry_packet(now, from, to, bytes + UDP_OVERHEAD)
     }
 
-    /// Opens a stream; returns when the answer of the other side's kernel is back, if neither packet was lost.
+    /// Opens a stream; returns when the answer of the other side's kernel is back, if neither
+    /// packet was lost.
     pub fn handshake(&mut self, now: Instant, from: NodeId, to: NodeId) -> Option<Instant> {
         let there = self.network.passes(from, to);
         let back = self.network.passes(to, from);
@@ -59,7 +60,8 @@ impl Wire {
         (there && back).then_some(now + takes)
     }
 
-    /// Sends packets of a stream; returns how many are still missing, and when the last of the others arrives.
+    /// Sends packets of a stream; returns how many are still missing, and when the last of the
+    /// others arrives.
     pub fn packets(
         &mut self,
         now: Instant,
@@ -71,7 +73,8 @@ impl Wire {
             .carry_packets(now, from, to, PACKET_PAYLOAD, missing)
     }
 
-    /// Connects as members do, with new attempts after lost packets; returns when the connection is open at the dialer.
+    /// Connects as members do, with new attempts after lost packets; returns when the connection is
+    /// open at the dialer.
     pub fn dial(&mut self, now: Instant, from: NodeId, to: NodeId) -> Option<Instant> {
         let (mut at, mut pause) = (now, HANDSHAKE_PAUSE);
         while at.saturating_since(now) < limits::HANDSHAKE_TIMEOUT {
@@ -84,8 +87,8 @@ impl Wire {
         None
     }
 
-    /// Sends the first long message of a connection, in turns as members do (`flight.rs`); returns when all of it has
-    /// arrived.
+    /// Sends the first long message of a connection, in turns as members do (`flight.rs`); returns
+    /// when all of it has arrived.
     pub fn first_message(
         &mut self,
         now: Instant,
@@ -117,7 +120,8 @@ impl Wire {
         None
     }
 
-    /// Causes or ends a fault of a link or a line; false for a fault that does not concern the network.
+    /// Causes or ends a fault of a link or a line; false for a fault that does not concern the
+    /// network.
     pub fn inflict(&mut self, fault: &Fault) -> bool {
         match fault {
             Fault::CutOneWay(from, to) => self.network.cut(*from, *to),
@@ -147,8 +151,8 @@ impl Wire {
     }
 }
 
-/// Chooses so many different nodes of 1 to n. The choice depends on the seed only, so that the same nodes fail in all
-/// protocols that are compared.
+/// Chooses so many different nodes of 1 to n. The choice depends on the seed only, so that the same
+/// nodes fail in all protocols that are compared.
 #[must_use]
 pub fn choose(seed: u64, nodes: u16, count: usize) -> BTreeSet<NodeId> {
     let mut rng = Pcg64Mcg::seed_from_u64(seed);
@@ -160,7 +164,8 @@ pub fn choose(seed: u64, nodes: u16, count: usize) -> BTreeSet<NodeId> {
     chosen
 }
 
-/// Scheduled items in the order of time; items for the same instant stay in the order in which they were added.
+/// Scheduled items in the order of time; items for the same instant stay in the order in which they
+/// were added.
 #[derive(Debug)]
 pub struct Agenda<T> {
     schedule: Schedule<T>,

@@ -1,5 +1,5 @@
-//! Port probes: if a process has ended and its address still exists, the port refuses them. Otherwise there is no
-//! answer.
+//! Port probes: if a process has ended and its address still exists, the port refuses them.
+//! Otherwise there is no answer.
 
 use super::{Happening, NodeId, Simulation};
 use slotmesh_mesh::identity::Uid;

@@ -1,5 +1,5 @@
-//! The time that a node's processor needs for its work. While it works on one item the next ones wait, so storms of
-//! messages have a price.
+//! The time that a node's processor needs for its work. While it works on one item the next ones
+//! wait, so storms of messages have a price.
 //!
 //! ```text
 //!   arrives ──▶ idle? ── yes ──▶ worked on, busy for its cost
@@ -18,15 +18,17 @@ use slotmesh_mesh::machine::Input;
 use slotmesh_mesh::member::MemberMachine;
 use slotmesh_mesh::time::Instant;
 
-/// A datagram in or out, with its share of acknowledgements and of the runtime. Real agents needed 0.51 to 0.68 % of a
-/// core for 50 beats in and 50 out a second, which is some 60 us for each.
+/// A datagram in or out, with its share of acknowledgements and of the runtime. Real agents needed
+/// 0.51 to 0.68 % of a core for 50 beats in and 50 out a second, which is some 60 us for each.
 pub const DATAGRAM_MICROS: u64 = 60;
-/// A message on a stream, in or out: to open, read and close a stream takes as long as two datagrams.
+/// A message on a stream, in or out: to open, read and close a stream takes as long as two
+/// datagrams.
 pub const FRAME_MICROS: u64 = 120;
-/// Each KiB of a message, in or out: two AEAD packets, copies and decoding. `mesh-sim costs` measures the decoding.
+/// Each KiB of a message, in or out: two AEAD packets, copies and decoding. `mesh-sim costs`
+/// measures the decoding.
 pub const KIB_MICROS: u64 = 20;
-/// Verifying a signature (Ed25519), valid or not: `mesh-sim costs`. The signatures of valid maps are part of
-/// [`MAP_MEMBER_MICROS`].
+/// Verifying a signature (Ed25519), valid or not: `mesh-sim costs`. The signatures of valid maps
+/// are part of [`MAP_MEMBER_MICROS`].
 pub const VERIFY_MICROS: u64 = 50;
 /// Signing a statement (Ed25519): `mesh-sim costs`.
 pub const SIGN_MICROS: u64 = 20;
@@ -84,8 +86,8 @@ impl Done {
         let refused = |cause: &&str| counters.refused.get(cause).copied().unwrap_or_default();
         let forged: u64 = FORGED.iter().map(refused).sum();
         Self {
-            signed: counters.evidence_signed,
-            verified: counters.evidence_received + forged,
+            signed: counters.statements_signed,
+            verified: counters.statements_received + forged,
             maps: counters.maps_applied,
         }
     }

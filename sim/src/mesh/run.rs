@@ -1,5 +1,5 @@
-//! The main loop: it handles the next event, gives inputs to the machines, carries out their outputs, and checks the
-//! rules.
+//! The main loop: it handles the next event, gives inputs to the machines, carries out their
+//! outputs, and checks the rules.
 
 use std::time::Duration;
 
@@ -124,7 +124,8 @@ impl Simulation {
         }
         let remembered = match event {
             Event::Refused { .. } => false,
-            // In a large cell a report is remembered only for the member that made it, not for all that learn of it.
+            // In a large cell a report is remembered only for the member that made it, not for all
+            // that learn of it.
             Event::Suspected { observer, .. } | Event::Cleared { observer, .. } => {
                 self.settings.members <= HEARD_REPORTS_MEMBERS_MAX
                     || self.by_uid.get(&observer.uid) == Some(&node)
@@ -169,8 +170,8 @@ impl Simulation {
         self.node_mut(node).map(|node| &mut node.wake)
     }
 
-    /// Deadlines move with every beat. So one timer waits for the nearest known deadline, and checks again when it
-    /// ends.
+    /// Deadlines move with every beat. So one timer waits for the nearest known deadline, and
+    /// checks again when it ends.
     pub(super) fn set_timer(&mut self, node: NodeId) {
         let deadline = self.machine_mut(node).and_then(|m| m.next_deadline());
         self.set_timer_to(node, deadline);

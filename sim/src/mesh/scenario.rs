@@ -1,7 +1,8 @@
-//! A scenario describes, as readable text, the faults that hit a cell, and what must hold meanwhile.
+//! A scenario describes, as readable text, the faults that hit a cell, and what must hold
+//! meanwhile.
 //!
-//! Each line has one statement; `#` begins a comment. The time of a fault counts from the moment at which
-//! the cell has settled.
+//! Each line has one statement; `#` begins a comment. The time of a fault counts from the moment at
+//! which the cell has settled.
 //!
 //! ```text
 //! title    one of a hundred crashes
@@ -18,8 +19,8 @@
 //! reach    suspected
 //! ```
 //!
-//! The rules of [`crate::mesh::invariants`] hold in every scenario; `hold` adds the promises of this one
-//! ([`Promise`]). `reach` names states that a sweep must reach at least once ([`State`]).
+//! The rules of [`crate::mesh::invariants`] hold in every scenario; `hold` adds the promises of
+//! this one ([`Promise`]). `reach` names states that a sweep must reach at least once ([`State`]).
 
 mod parse;
 mod promise;
@@ -75,7 +76,8 @@ pub struct Planned {
 /// What goes wrong.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Trouble {
-    /// `crash`: the process ends without an announcement; with `for`, a new one starts after that time.
+    /// `crash`: the process ends without an announcement; with `for`, a new one starts after that
+    /// time.
     Crash,
     /// `return`: a process starts again.
     Return,
@@ -95,8 +97,8 @@ pub enum Trouble {
     LoseOut(u32),
     /// `lose-both 10%`: both.
     LoseBoth(u32),
-    /// `cut-off`: no packet gets from these nodes to all others or back, the operator included. When it ends, all cuts
-    /// and all losses of lines end.
+    /// `cut-off`: no packet gets from these nodes to all others or back, the operator included.
+    /// When it ends, all cuts and all losses of lines end.
     CutOff,
     /// `slow 500%`: work takes this share of the usual time.
     Slow(u32),
@@ -104,8 +106,9 @@ pub enum Trouble {
     ClockRate(i32),
     /// `clock-step 500ms`: the clock jumps ahead.
     ClockStep(Duration),
-    /// `accuse`, `replay`, `old-incarnations`, `huge-frames`, `corrupted-frames`, `false-offers`, `false-hellos`,
-    /// `false-counts`, `forged-maps`, `forged-addresses`, `asks`, `probes`: the member becomes hostile in this way.
+    /// `accuse`, `replay`, `old-incarnations`, `huge-frames`, `corrupted-frames`, `false-offers`,
+    /// `false-hellos`, `false-counts`, `forged-maps`, `forged-addresses`, `asks`, `probes`: the
+    /// member becomes hostile in this way.
     Turn(Hostility),
     /// `false-reports 2%`: this share of all edges; names no nodes.
     FalseReports(u32),

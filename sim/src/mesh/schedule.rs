@@ -1,8 +1,9 @@
-//! The scheduled events in the order of time. Events for the same instant happen in the order in which they
-//! were scheduled, so that runs repeat bit by bit.
+//! The scheduled events in the order of time. Events for the same instant happen in the order in
+//! which they were scheduled, so that runs repeat bit by bit.
 //!
-//! It is a calendar wheel: nearly every event is due within a second, and adding one costs the same however
-//! many are scheduled. In a heap each would cost a number of cache misses that grows with the logarithm.
+//! It is a calendar wheel: nearly every event is due within a second, and adding one costs the same
+//! however many are scheduled. In a heap each would cost a number of cache misses that grows with
+//! the logarithm.
 //!
 //! ```text
 //!    open          wheel: 4096 slots of 256 us                    far (by slot)
@@ -17,7 +18,8 @@ use std::collections::BTreeMap;
 
 use slotmesh_mesh::time::Instant;
 
-/// Number of scheduled items: a thousand members have some ten thousand datagrams and timers under way.
+/// Number of scheduled items: a thousand members have some ten thousand datagrams and timers under
+/// way.
 pub const SCHEDULE_MAX: usize = 1 << 22;
 /// Slots of the wheel.
 const SLOTS: u64 = 4096;

@@ -1,12 +1,5 @@
 //! Simulations of a cell in various situations.
 
-#![allow(
-    clippy::unwrap_used,
-    clippy::indexing_slicing,
-    clippy::panic,
-    clippy::expect_used
-)]
-
 mod crashes;
 mod cuts;
 mod departures;

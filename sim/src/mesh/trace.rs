@@ -1,5 +1,6 @@
-//! A digest of all inputs and events of all machines, so that two runs can be compared bit by bit. The outputs that
-//! machines send are not hashed themselves: they become inputs of the machines that they reach.
+//! A digest of all inputs and events of all machines, so that two runs can be compared bit by bit.
+//! The outputs that machines send are not hashed themselves: they become inputs of the machines
+//! that they reach.
 
 use std::hash::{Hash, Hasher};
 

@@ -1,8 +1,9 @@
-//! The unchanged crate `foca` (SWIM with the terms and times of memberlist, but without Lifeguard), with its
-//! `Config::new_lan`. This module adds identities, timers, and the conversion of its messages.
+//! The unchanged crate `foca` (SWIM with the terms and times of memberlist, but without Lifeguard),
+//! with its `Config::new_lan`. This module adds identities, timers, and the conversion of its
+//! messages.
 //!
-//! All members know each other from the start. They start at different times within a second, so that their rounds
-//! differ.
+//! All members know each other from the start. They start at different times within a second, so
+//! that their rounds differ.
 
 use std::collections::BTreeMap;
 use std::num::NonZeroU32;

@@ -7,17 +7,19 @@
 //!              alive, score - 1     alive, score - 1                            alive
 //! ```
 //!
-//! Written from its sources (state.go, suspicion.go, awareness.go, queue.go, net.go, util.go of v0.7.0) and from the
-//! paper on Lifeguard (arXiv 1707.00788). It includes: probing in a shuffled order; indirect probes with nacks, and a
-//! TCP ping beside them; the local health score, which makes probes longer; suspicions whose timeout gets shorter with
-//! each confirmation; a ping that informs a suspected member of the suspicion; refutation by incarnation; gossip to
-//! three members every 200 ms and in the packets of every probe, also to dead members for 30 s; and push-pull.
+//! Written from its sources (state.go, suspicion.go, awareness.go, queue.go, net.go, util.go of
+//! v0.7.0) and from the paper on Lifeguard (arXiv 1707.00788). It includes: probing in a shuffled
+//! order; indirect probes with nacks, and a TCP ping beside them; the local health score, which
+//! makes probes longer; suspicions whose timeout gets shorter with each confirmation; a ping that
+//! informs a suspected member of the suspicion; refutation by incarnation; gossip to three members
+//! every 200 ms and in the packets of every probe, also to dead members for 30 s; and push-pull.
 //!
-//! Some parts are left out, because they do not change when a member is declared dead, unless a member is overloaded:
-//! joining and leaving (all members know each other from the start), metadata, encryption, labels, compression
-//! (memberlist's packet limit counts uncompressed bytes too), the queue between sockets and handlers with its order,
-//! and Go's scheduling: a member's processor takes no time. Messages are plain data; their sizes are those of msgpack,
-//! for names of ten letters.
+//! Some parts are left out, because they do not change when a member is declared dead, unless a
+//! member is overloaded: joining and leaving (all members know each other from the start),
+//! metadata, encryption, labels, compression (memberlist's packet limit counts uncompressed bytes
+//! too), the queue between sockets and handlers with its order, and Go's scheduling: a member's
+//! processor takes no time. Messages are plain data; their sizes are those of msgpack, for names of
+//! ten letters.
 
 pub mod awareness;
 mod belief;
@@ -58,7 +60,8 @@ pub struct Memberlist {
     sequence: u32,
     rng: Pcg64Mcg,
     probe: Option<Probe>,
-    /// Pings that other members asked of it, by the sequence number of its own ping; the oldest first.
+    /// Pings that other members asked of it, by the sequence number of its own ping; the oldest
+    /// first.
     relays: BTreeMap<u32, Relay>,
     probe_ticks: Ticker,
     gossip_ticks: Ticker,

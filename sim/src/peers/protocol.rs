@@ -1,4 +1,5 @@
-//! The interface between a protocol and the simulated world: inputs with the time go in, outputs are returned as data.
+//! The interface between a protocol and the simulated world: inputs with the time go in, outputs
+//! are returned as data.
 
 use std::fmt::Debug;
 use std::hash::Hash;

@@ -1,5 +1,5 @@
-//! A ticker with a fixed interval, like Go's: while the receiver is busy, one tick waits for it, and further ones are
-//! lost.
+//! A ticker with a fixed interval, like Go's: while the receiver is busy, one tick waits for it,
+//! and further ones are lost.
 
 use std::time::Duration;
 
@@ -23,7 +23,8 @@ impl Ticker {
         self.next
     }
 
-    /// Whether it has ticked since the last call; a late caller gets only one tick, however many there were.
+    /// Whether it has ticked since the last call; a late caller gets only one tick, however many
+    /// there were.
     pub fn take(&mut self, now: Instant) -> bool {
         if self.next > now {
             return false;

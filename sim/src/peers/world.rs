@@ -1,12 +1,12 @@
 //! Members of one protocol under virtual time, on the simulator's network.
 //!
-//! A paused member handles nothing. Messages wait for it, up to a limit, and its kernel still accepts streams. When it
-//! goes on, it handles its messages first, and then the timers that it missed. That is the better order for a member
-//! that was away; [`World::timers_first`] reverses it. A silent member is gone for good: neither it nor its kernel
-//! answers.
+//! A paused member handles nothing. Messages wait for it, up to a limit, and its kernel still
+//! accepts streams. When it goes on, it handles its messages first, and then the timers that it
+//! missed. That is the better order for a member that was away; [`World::timers_first`] reverses
+//! it. A silent member is gone for good: neither it nor its kernel answers.
 //!
-//! Streams take as long as in TCP: opening one takes a round trip, and lost packets are sent again after a time that
-//! doubles (RFC 6298). Windows, closing and resets are not modelled.
+//! Streams take as long as in TCP: opening one takes a round trip, and lost packets are sent again
+//! after a time that doubles (RFC 6298). Windows, closing and resets are not modelled.
 
 use std::collections::{BTreeSet, VecDeque};
 use std::hash::{Hash, Hasher};
@@ -85,7 +85,8 @@ pub struct World<P: Protocol> {
 }
 
 impl<P: Protocol> World<P> {
-    /// Makes so many members, each with its number and a random generator of its own, which start at time zero.
+    /// Makes so many members, each with its number and a random generator of its own, which start
+    /// at time zero.
     pub fn new(
         settings: NetworkSettings,
         seed: u64,
@@ -119,7 +120,8 @@ impl<P: Protocol> World<P> {
         world
     }
 
-    /// From now on members that were paused handle their missed timers first, and then their messages.
+    /// From now on members that were paused handle their missed timers first, and then their
+    /// messages.
     pub fn timers_first(&mut self) {
         self.timers_first = true;
     }
@@ -155,8 +157,8 @@ impl<P: Protocol> World<P> {
         &self.events
     }
 
-    /// Number of dropped messages and events, without those that a paused member's inbox refused: if it is not zero,
-    /// the run proves nothing.
+    /// Number of dropped messages and events, without those that a paused member's inbox refused:
+    /// if it is not zero, the run proves nothing.
     pub fn dropped(&self) -> u64 {
         self.dropped + self.agenda.refused()
     }

@@ -1,6 +1,4 @@
 //! Tests the whole way from a folder of reports to the committed table and plots.
-#![allow(clippy::unwrap_used, clippy::indexing_slicing)]
-
 use super::*;
 use slotmesh_report::series::Line;
 use tempfile::TempDir;

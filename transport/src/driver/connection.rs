@@ -1,4 +1,5 @@
-//! The tasks of one connection: one reads and one writes, and each has a bounded queue to or from the driver.
+//! The tasks of one connection: one reads and one writes, and each has a bounded queue to or from
+//! the driver.
 
 use std::sync::Arc;
 
@@ -78,8 +79,8 @@ pub(super) fn start(
     Frames { queue }
 }
 
-/// Sends several messages at the same time, as many as the peer reads at once, so that a long one does not delay those
-/// behind it.
+/// Sends several messages at the same time, as many as the peer reads at once, so that a long one
+/// does not delay those behind it.
 async fn write(connection: Connection, mut waiting: mpsc::Receiver<Vec<u8>>) {
     let writers = Arc::new(Semaphore::new(limits::STREAMS as usize));
     while let Some(bytes) = waiting.recv().await {
@@ -91,8 +92,8 @@ async fn write(connection: Connection, mut waiting: mpsc::Receiver<Vec<u8>>) {
         };
         tokio::spawn(async move {
             if stream.write_all(&bytes).await.is_err() || stream.finish().is_err() {
-                // The peer stopped the stream, or the connection ended. In the second case the reader reports the
-                // cause.
+                // The peer stopped the stream, or the connection ended. In the second case the
+                // reader reports the cause.
                 tracing::trace!("a message was not taken");
             }
             drop(permit);
@@ -141,7 +142,8 @@ async fn read_frame(
             return;
         }
         Ok(Err(ReadToEndError::TooLong)) => Unread::TooLong,
-        // The peer gave up the message, or the connection ended, which the reader of datagrams reports.
+        // The peer gave up the message, or the connection ended, which the reader of datagrams
+        // reports.
         Ok(Err(ReadToEndError::Read(error))) => {
             return tracing::debug!(%error, "a message was not read");
         }

@@ -1,4 +1,5 @@
-//! Handshakes in both directions. A successful one becomes a happening; a failed one is counted by its cause.
+//! Handshakes in both directions. A successful one becomes a happening; a failed one is counted by
+//! its cause.
 
 use std::net::SocketAddr;
 use std::sync::Arc;

@@ -1,12 +1,5 @@
 //! Tests the driver with a machine that gives the outputs that a test sets, and records its inputs.
 
-#![allow(
-    clippy::unwrap_used,
-    clippy::expect_used,
-    clippy::indexing_slicing,
-    clippy::panic
-)]
-
 use std::collections::VecDeque;
 use std::net::SocketAddr;
 
@@ -230,7 +223,8 @@ async fn a_full_queue_is_reported_for_each_lost_message() {
         connection: at_one,
         bytes: vec![7],
     };
-    // The driver carries out all outputs without a pause, so the writer takes none from the queue meanwhile.
+    // The driver carries out all outputs without a pause, so the writer takes none from the queue
+    // meanwhile.
     one.wants(vec![frame; FRAMES_QUEUED_MAX + more]).await;
     let told = one.count(|input| matches!(input, Input::SendDropped { .. }));
     assert_eq!(told.await, more);

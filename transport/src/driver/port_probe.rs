@@ -1,10 +1,10 @@
-//! Probes the port of a peer whose beat is late. The probe is one byte from a connected socket of its own. If the
-//! process is gone but its network still exists (as after a container was killed), the kernel there refuses the byte,
-//! and this socket reports the refusal in less than a millisecond. If the process is alive, QUIC drops the single byte
-//! without reading it.
+//! Probes the port of a peer whose beat is late. The probe is one byte from a connected socket of
+//! its own. If the process is gone but its network still exists (as after a container was killed),
+//! the kernel there refuses the byte, and this socket reports the refusal in less than a
+//! millisecond. If the process is alive, QUIC drops the single byte without reading it.
 //!
-//! The probe does not use `IP_RECVERR` on QUIC's own socket, because then errors of one peer would cost packets of
-//! others.
+//! The probe does not use `IP_RECVERR` on QUIC's own socket, because then errors of one peer would
+//! cost packets of others.
 
 use std::io::ErrorKind;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};

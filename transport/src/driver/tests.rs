@@ -1,12 +1,6 @@
-//! Real members with a static map over real QUIC on loopback. Each has a thread of its own, as agents have. One of them
-//! freezes: its socket stays open but is not read, as after SIGSTOP or on a dead node.
-
-#![allow(
-    clippy::unwrap_used,
-    clippy::expect_used,
-    clippy::indexing_slicing,
-    clippy::panic
-)]
+//! Real members with a static map over real QUIC on loopback. Each has a thread of its own, as
+//! agents have. One of them freezes: its socket stays open but is not read, as after SIGSTOP or on
+//! a dead node.
 
 use std::time::SystemTime;
 
@@ -72,7 +66,8 @@ fn cell(count: u8) -> Cell {
     }
     let protocol = Protocol {
         mode: Mode::Affinity,
-        // Slower than the default, so that no member looks dead while the machine is busy for a moment.
+        // Slower than the default, so that no member looks dead while the machine is busy for a
+        // moment.
         heartbeat_interval_ms: 500,
         ..Protocol::default()
     };
@@ -219,7 +214,7 @@ async fn the_operator_reaches_the_same_verdict_and_its_map_spreads() {
     let config = OperatorConfig {
         keypair: keypair(250),
         first_sequence: 1,
-        take_census: false,
+        poll_loads: false,
     };
     let watch = OperatorMachine::new(config, signed, clock::now());
     let (watch, mut events) = Driver::start(

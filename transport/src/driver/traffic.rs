@@ -6,7 +6,8 @@ use std::sync::{Mutex, PoisonError};
 use quinn::{Connection, VarInt};
 use slotmesh_mesh::machine::ConnectionId;
 
-/// Bytes include the headers of QUIC, but not those of IP and UDP. These can be added with the number of datagrams.
+/// Bytes include the headers of QUIC, but not those of IP and UDP. These can be added with the
+/// number of datagrams.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Sums {
     /// Bytes sent.

@@ -1,6 +1,5 @@
-//! A second connection needs a whole handshake, even if the other side would prefer to resume the first one.
-
-#![allow(clippy::unwrap_used)]
+//! A second connection needs a whole handshake, even if the other side would prefer to resume the
+//! first one.
 
 use std::sync::atomic::{AtomicUsize, Ordering};
 
@@ -14,7 +13,8 @@ use crate::authority::Authority;
 use crate::identity::server_name;
 use crate::testing::{ANY, DEADLINE, authority, cluster, credentials, verifier};
 
-/// Counts whole handshakes: when a connection resumes an earlier one, the server shows no certificate.
+/// Counts whole handshakes: when a connection resumes an earlier one, the server shows no
+/// certificate.
 #[derive(Debug)]
 struct Counting {
     verifier: Arc<PeerVerifier>,
@@ -61,8 +61,8 @@ impl ServerCertVerifier for Counting {
 /// Number of connections that are made one after the other with the same configuration.
 const CONNECTIONS: usize = 3;
 
-/// Number of whole handshakes among these connections. A side that is "ours" has the settings of every endpoint; the
-/// other side would resume.
+/// Number of whole handshakes among these connections. A side that is "ours" has the settings of
+/// every endpoint; the other side would resume.
 async fn whole_handshakes(server_is_ours: bool, client_is_ours: bool) -> usize {
     let authority: Authority = authority();
     let (server, client) = (credentials(&authority, 1), credentials(&authority, 2));

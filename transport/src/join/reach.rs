@@ -17,12 +17,12 @@ use crate::leader_redirect::Reader;
 use crate::settings;
 use crate::verifier::{PeerVerifier, provider};
 
-/// Time between the first tries of two addresses. A dead address gives no answer for the whole time of a handshake, and
-/// does not delay the next one by more than this.
+/// Time between the first tries of two addresses. A dead address gives no answer for the whole time
+/// of a handshake, and does not delay the next one by more than this.
 const HEAD_START: Duration = Duration::from_millis(250);
 
-/// Connects to the first operator that proves that it leads. The search ends early if an operator points to a leader
-/// whose address is not in the list.
+/// Connects to the first operator that proves that it leads. The search ends early if an operator
+/// points to a leader whose address is not in the list.
 pub(super) async fn first_of(
     endpoint: &Endpoint,
     operators: &[SocketAddr],
@@ -59,7 +59,8 @@ pub(super) async fn first_of(
     Err(failure.unwrap_or_else(|| JoinError::BrokenOff("no address of an operator".into())))
 }
 
-/// Whether an error helps a person more than another one. Of several errors, the most helpful one is returned.
+/// Whether an error helps a person more than another one. Of several errors, the most helpful one
+/// is returned.
 fn says_more(error: &JoinError, than: &JoinError) -> bool {
     let weight = |error: &JoinError| match error {
         JoinError::NotTrusted { .. } => 2,

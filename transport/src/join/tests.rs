@@ -1,5 +1,3 @@
-#![allow(clippy::unwrap_used, clippy::panic)]
-
 use std::net::Ipv4Addr;
 use std::time::SystemTime;
 
@@ -169,7 +167,8 @@ async fn an_agent_that_waits_for_its_first_map_stays_connected() {
         .await
         .unwrap();
     let asked = listener.next().await.unwrap();
-    // Without these pings the connection would end after 10 s of silence, and a first map may take that long.
+    // Without these pings the connection would end after 10 s of silence, and a first map may take
+    // that long.
     let kept_alive = async {
         while joining.connection.stats().frame_tx.ping == 0 {
             assert_eq!(joining.connection.close_reason(), None);
@@ -190,8 +189,8 @@ async fn a_request_that_gets_no_answer_is_disconnected() {
     let joining = Joining::start(LOCAL, listener.address(), roots, &request(1))
         .await
         .unwrap();
-    // The operator drops this request without an answer. The agent's side stays open, and would otherwise keep its
-    // place.
+    // The operator drops this request without an answer. The agent's side stays open, and would
+    // otherwise keep its place.
     drop(listener.next().await.unwrap());
     let closed = tokio::time::timeout(DEADLINE, joining.connection.closed()).await;
     assert!(
@@ -216,7 +215,8 @@ async fn an_operator_that_does_not_lead_points_to_the_one_that_does() {
         matches!(found, JoinError::NotLeader { leader: named, .. } if named == leader),
         "{found}"
     );
-    // The agent never sent its token, because a redirect does not prove that its sender is the operator.
+    // The agent never sent its token, because a redirect does not prove that its sender is the
+    // operator.
     assert!(listener.requests.try_recv().is_err());
 
     certificates.point_to(None).unwrap();

@@ -1,5 +1,3 @@
-#![allow(clippy::unwrap_used, clippy::panic)]
-
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -10,7 +8,8 @@ use super::{Fingerprint, Gone, LeaderCertificate, watch_leader};
 use crate::join::{Certificates, Listener};
 use crate::testing::{ANY, DEADLINE};
 
-/// Silence is noticed well within this time. A watch that should continue is observed for the same time.
+/// Silence is noticed well within this time. A watch that should continue is observed for the same
+/// time.
 const A_WHILE: Duration = Duration::from_secs(3);
 
 fn leader(key: u8) -> (Listener, Fingerprint) {

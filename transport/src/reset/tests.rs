@@ -1,7 +1,5 @@
 //! A process is killed, and another one starts at its address, with or without the pod's secret.
 
-#![allow(clippy::unwrap_used)]
-
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
@@ -44,7 +42,8 @@ fn process(authority: &Authority, at: SocketAddr, secret: u8) -> Process {
 }
 
 impl Process {
-    /// Ends the process without closing its connections: its tasks are dropped where they are, then its socket closes.
+    /// Ends the process without closing its connections: its tasks are dropped where they are, then
+    /// its socket closes.
     fn kill(self, connection: Connection) -> SocketAddr {
         let address = self.endpoint.local_addr().unwrap();
         drop(self.runtime);
@@ -72,8 +71,9 @@ enum Dialer {
     Process,
 }
 
-/// Kills the process and starts another one at its address, with the same or another secret. The peer then sends a beat
-/// every 10 ms, for `most` at the longest. Returns how the peer's connection ended, and after which time.
+/// Kills the process and starts another one at its address, with the same or another secret. The
+/// peer then sends a beat every 10 ms, for `most` at the longest. Returns how the peer's connection
+/// ended, and after which time.
 fn ending(dialer: &Dialer, secret: u8, most: Duration) -> Option<(ConnectionError, Duration)> {
     let authority = authority();
     let here = Builder::new_current_thread().enable_all().build().unwrap();

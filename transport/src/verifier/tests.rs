@@ -1,6 +1,5 @@
-//! Real handshakes between parties that should be able to connect, and between parties that should not.
-
-#![allow(clippy::unwrap_used, clippy::indexing_slicing)]
+//! Real handshakes between parties that should be able to connect, and between parties that should
+//! not.
 
 use std::time::SystemTime;
 
@@ -27,8 +26,8 @@ async fn shake(listening: Endpoint, dialing: Endpoint, config: ClientConfig) -> 
     let address = listening.local_addr().unwrap();
     let accepting = async {
         let connection = listening.accept().await.unwrap().await?;
-        // In TLS 1.3 the dialing side finishes first. Only when data arrives does it know that the other side accepted
-        // it.
+        // In TLS 1.3 the dialing side finishes first. Only when data arrives does it know that the
+        // other side accepted it.
         let mut stream = connection.open_uni().await?;
         let _ = stream.finish();
         connection.closed().await;

@@ -1,5 +1,3 @@
-#![allow(clippy::unwrap_used, clippy::indexing_slicing)]
-
 use axum::body::to_bytes;
 use sha2::{Digest, Sha256};
 
@@ -30,7 +28,8 @@ async fn the_policy_allows_what_the_document_holds() {
     }
 }
 
-/// The page works offline and below the path of a proxy, and has no way by which a name could become markup.
+/// The page works offline and below the path of a proxy, and has no way by which a name could
+/// become markup.
 #[test]
 fn the_page_is_whole_and_its_addresses_are_relative() {
     for text in [HTML, STYLE, SCRIPT] {

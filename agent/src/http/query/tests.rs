@@ -1,5 +1,3 @@
-#![allow(clippy::unwrap_used)]
-
 use proptest::prelude::*;
 
 use super::{KEY_BYTES_MAX, KeyError, flag, key, number};

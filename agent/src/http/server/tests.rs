@@ -1,10 +1,3 @@
-#![allow(
-    clippy::unwrap_used,
-    clippy::expect_used,
-    clippy::indexing_slicing,
-    clippy::panic
-)]
-
 use axum::routing::get;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
@@ -94,7 +87,8 @@ async fn clients_beyond_the_limit_wait_until_a_connection_ends() {
     };
     let address = server(limits).await;
     let first = occupy(address).await;
-    // The first client's request is still running, so the second gets no answer until the first disconnects.
+    // The first client's request is still running, so the second gets no answer until the first
+    // disconnects.
     let mut second = tokio::spawn(ask(address));
     let early = tokio::time::timeout(Duration::from_millis(200), &mut second).await;
     assert!(early.is_err(), "the second was served beside the first");

@@ -1,5 +1,3 @@
-#![allow(clippy::unwrap_used, clippy::indexing_slicing)]
-
 use super::*;
 
 fn uid(n: u8) -> Uid {
@@ -33,12 +31,12 @@ fn a_frozen_owner_is_silent_although_it_answers_and_also_without_slots() {
     for waits in [false, true] {
         assert_eq!(
             look(waits, &[uid(1)]),
-            [Finding::Owner(OwnerState::Silent, uid(1))]
+            [ProbeResult::Owner(OwnerState::Silent, uid(1))]
         );
     }
     assert_eq!(
         look(true, &[]),
-        [Finding::Owner(OwnerState::Answers, uid(1))]
+        [ProbeResult::Owner(OwnerState::Answers, uid(1))]
     );
 }
 
@@ -61,7 +59,7 @@ fn an_owner_is_silent_after_three_misses_and_refuses_at_once() {
     );
     assert_eq!(
         records.findings(&targets),
-        [Finding::Owner(OwnerState::Refuses, uid(2))]
+        [ProbeResult::Owner(OwnerState::Refuses, uid(2))]
     );
     note(
         &mut records,
@@ -70,7 +68,7 @@ fn an_owner_is_silent_after_three_misses_and_refuses_at_once() {
     note(&mut records, &[(1, Outcome::Nothing)]);
     assert_eq!(
         records.findings(&targets),
-        [Finding::Owner(OwnerState::Silent, uid(1))]
+        [ProbeResult::Owner(OwnerState::Silent, uid(1))]
     );
     note(&mut records, &[(1, Outcome::Answered)]);
     assert!(records.findings(&targets).is_empty());
@@ -85,8 +83,8 @@ fn an_owner_that_waits_is_told_when_it_answers() {
         &[(1, Outcome::Answered), (2, Outcome::Nothing)],
     );
     let expected = [
-        Finding::Owner(OwnerState::Answers, uid(1)),
-        Finding::Owner(OwnerState::Unheard, uid(2)),
+        ProbeResult::Owner(OwnerState::Answers, uid(1)),
+        ProbeResult::Owner(OwnerState::Unheard, uid(2)),
     ];
     assert_eq!(records.findings(&targets), expected);
 }
@@ -108,8 +106,8 @@ fn of_the_owners_on_another_node_only_exceptions_are_told() {
         ],
     );
     let expected = [
-        Finding::AllAnswer(uid(9)),
-        Finding::Owner(OwnerState::Silent, uid(2)),
+        ProbeResult::AllAnswer(uid(9)),
+        ProbeResult::Owner(OwnerState::Silent, uid(2)),
     ];
     assert_eq!(
         records.findings(&targets),
@@ -131,6 +129,6 @@ fn a_bad_answer_is_an_answer() {
     );
     assert_eq!(
         records.findings(&[target(1, None, true), target(2, None, false)]),
-        [Finding::Owner(OwnerState::Silent, uid(1))]
+        [ProbeResult::Owner(OwnerState::Silent, uid(1))]
     );
 }

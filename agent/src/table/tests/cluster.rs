@@ -8,7 +8,7 @@ use slotmesh_mesh::map::{
     DirectoryEntry, Map, Member, Move, MoveReason, OwnerSettings, Ownership, PreviousOwner, Tokens,
     Transfer, WIRE_VERSION_WITH_TRANSFERS,
 };
-use slotmesh_mesh::owners::STAND_IN_TOKENS;
+use slotmesh_mesh::owners::PROVISIONAL_TOKENS;
 use slotmesh_mesh::slot::{Slot, SlotSet};
 
 use crate::snapshot::Snapshot;
@@ -96,7 +96,8 @@ impl Cluster {
             settings: OwnerSettings::default(),
             tokens: Tokens::following(&before, &map),
         });
-        // Each slot has a move whose previous owner is called as the slot's token, so a line shows whether both belong together.
+        // Each slot has a move whose previous owner is called as the slot's token, so a line shows
+        // whether both belong together.
         let tokens = map.ownership.iter().flat_map(|it| it.tokens.iter());
         let moves = tokens.map(|(token, slots)| Move {
             slots: slots.clone(),
@@ -144,7 +145,7 @@ impl Cluster {
 
     pub(crate) fn take(&mut self, giver: &str) {
         let Transfer { cell, owner, slots } = self.map(giver).transfers[0].clone();
-        let above = self.map(giver).epoch + STAND_IN_TOKENS + 1;
+        let above = self.map(giver).epoch + PROVISIONAL_TOKENS + 1;
         self.write(&cell, 1, |map| {
             map.epoch = map.epoch.max(above);
             map.slots = map.slots.union(&slots);

@@ -1,4 +1,5 @@
-//! Operators that take turns, are away, or lost their keys; and certificates that are renewed, or not.
+//! Operators that take turns, are away, or lost their keys; and certificates that are renewed, or
+//! not.
 
 use std::sync::Arc;
 use std::time::SystemTime;

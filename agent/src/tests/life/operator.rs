@@ -1,4 +1,5 @@
-//! An operator without Kubernetes. It admits every agent, and removes the members that a test names.
+//! An operator without Kubernetes. It admits every agent, and removes the members that a test
+//! names.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::net::{Ipv4Addr, SocketAddr};
@@ -23,8 +24,9 @@ use slotmesh_transport::verifier::PeerVerifier;
 use tempfile::TempDir;
 use tokio::task::JoinHandle;
 
-/// Deaths and departures within this time make one epoch. It is longer than the real operator's 300 ms: even on a busy
-/// machine, a member's own announcement must reach the others before the map that results from it.
+/// Deaths and departures within this time make one epoch. It is longer than the real operator's 300
+/// ms: even on a busy machine, a member's own announcement must reach the others before the map
+/// that results from it.
 const BATCH: std::time::Duration = std::time::Duration::from_secs(1);
 /// Slower than the default, so that no member looks dead while the machine is busy for a moment.
 const BEAT_MS: u32 = 500;
@@ -316,7 +318,8 @@ impl State {
         self.publish();
     }
 
-    /// Makes the next epoch: distributes the slots evenly, signs the map, and publishes it to the members.
+    /// Makes the next epoch: distributes the slots evenly, signs the map, and publishes it to the
+    /// members.
     fn publish(&mut self) -> SignedMap {
         self.map.epoch += 1;
         let (mut left, mut members) = (SlotSet::full(), self.map.members.len());
@@ -346,7 +349,7 @@ impl State {
         let config = OperatorConfig {
             keypair: self.map_key.clone(),
             first_sequence: self.map.epoch,
-            take_census: false,
+            poll_loads: false,
         };
         let config_of_driver = DriverConfig {
             endpoint,
@@ -359,8 +362,8 @@ impl State {
         tokio::spawn(async move {
             while let Some(event) = events.recv().await {
                 if let Event::Leaving { member } = event {
-                    // Waits as the real operator does. Otherwise the map could overtake the announcement that caused
-                    // it.
+                    // Waits as the real operator does. Otherwise the map could overtake the
+                    // announcement that caused it.
                     tokio::time::sleep(BATCH).await;
                     let mut state = state.lock().unwrap();
                     if state.lets_go {

@@ -1,5 +1,3 @@
-#![allow(clippy::unwrap_used, clippy::indexing_slicing)]
-
 use super::*;
 use crate::table::tests::{Cluster, address, table_of, uid};
 
@@ -304,7 +302,7 @@ fn a_server_of_another_cache_is_neither_met_nor_led() {
     }
     let foreign = topology("", vec![node(9, FIRST)]);
     let steps = case.patience.steps(case.start, &case.wanted, &foreign, OLD);
-    assert_eq!(steps, Err(ServerTrouble::OfAnotherCluster));
+    assert_eq!(steps, Err(ServerProblem::OfAnotherCluster));
     // A server that the map has dropped is no stranger.
     case.steps(0, &seen, OLD);
     case.wanted.peers.clear();

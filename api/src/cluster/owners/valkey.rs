@@ -7,13 +7,14 @@ use serde::{Deserialize, Serialize};
 #[derive(KubeSchema, Serialize, Deserialize, Clone, Debug, Default, PartialEq)]
 #[serde(rename_all = "camelCase")]
 pub struct ValkeySpec {
-    /// User to log in as. Unset is the server's default user. The documentation lists the commands that
-    /// the user needs.
+    /// User to log in as. Unset is the server's default user. The documentation lists the commands
+    /// that the user needs.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(min = 1, max = 253))]
     pub username: Option<String>,
 
-    /// The user's password, in a Secret of the cluster's namespace. Unset: the server asks for none.
+    /// The user's password, in a Secret of the cluster's namespace. Unset: the server asks for
+    /// none.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub password_secret_ref: Option<SecretKeyRef>,
 
@@ -26,8 +27,8 @@ pub struct ValkeySpec {
 #[derive(KubeSchema, Serialize, Deserialize, Clone, Debug, PartialEq)]
 #[serde(rename_all = "camelCase")]
 pub struct ValkeyTlsSpec {
-    /// Certificate of the authority that signed those of the servers (PEM), in a Secret of the cluster's
-    /// namespace.
+    /// Certificate of the authority that signed those of the servers (PEM), in a Secret of the
+    /// cluster's namespace.
     pub ca_secret_ref: SecretKeyRef,
 }
 

@@ -55,7 +55,8 @@ fn uncreated(facts: &Facts, cluster: &GossipCluster) -> Option<Finding> {
     );
     if wanted == 0 {
         let what = format!(
-            "{}: no node may run an agent: each has a taint that spec.agent.tolerations does not cover, or lacks the labels of spec.agent.nodeSelector",
+            "{}: no node may run an agent: each has a taint that spec.agent.tolerations does not \
+             cover, or lacks the labels of spec.agent.nodeSelector",
             place(cluster)
         );
         return Some(Finding::wrong(what, next));

@@ -51,7 +51,8 @@ pub(super) fn all(facts: &Facts) -> Vec<Check> {
     };
     if found.is_empty() {
         let why = format!(
-            "there is no GossipCluster{place}; to create one: kubectl apply -f deploy/samples/minimal.yaml"
+            "there is no GossipCluster{place}; to create one: kubectl apply -f \
+             deploy/samples/minimal.yaml"
         );
         return left_out(&why);
     }
@@ -194,7 +195,8 @@ fn unheard(facts: &Facts, cluster: &GossipCluster) -> Option<Finding> {
         told.epoch
     );
     let next = format!(
-        "let the nodes reach each other on port {}/UDP: firewalls, security groups, NetworkPolicies",
+        "let the nodes reach each other on port {}/UDP: firewalls, security groups, \
+         NetworkPolicies",
         slotmesh_api::names::PORT_MESH
     );
     Some(Finding::wrong(what, next))

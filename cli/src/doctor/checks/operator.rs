@@ -9,7 +9,8 @@ use crate::doctor::report::{Check, Finding};
 use crate::doctor::rights;
 
 /// The first step of somebody who has no operator.
-pub(super) const INSTALL: &str = "helm install slotmesh charts/slotmesh -n slotmesh-system --create-namespace --set global.imageRegistry=YOUR_REGISTRY";
+pub(super) const INSTALL: &str = "helm install slotmesh charts/slotmesh -n slotmesh-system \
+    --create-namespace --set global.imageRegistry=YOUR_REGISTRY";
 
 /// Why checks are left out while no operator is found.
 const UNKNOWN: &str = "no operator is known";
@@ -123,7 +124,8 @@ fn overlap(releases: &[Release]) -> Option<Finding> {
             other.place(),
             some(&shared)
         );
-        let next = "uninstall one of them, or give each namespaces of its own: --set 'watchNamespaces={team-a}'";
+        let next = "uninstall one of them, or give each namespaces of its own: --set \
+                    'watchNamespaces={team-a}'";
         (!shared.is_empty()).then(|| Finding::wrong(what, next))
     })
 }

@@ -1,5 +1,6 @@
-//! What NetworkPolicies allow between two pods of one namespace. A rule that may allow a connection counts as allowing
-//! it: the labels of namespaces are not read, and what an `ipBlock` means for pods depends on the CNI.
+//! What NetworkPolicies allow between two pods of one namespace. A rule that may allow a connection
+//! counts as allowing it: the labels of namespaces are not read, and what an `ipBlock` means for
+//! pods depends on the CNI.
 
 use std::collections::BTreeMap;
 

@@ -56,10 +56,17 @@ fn unready(facts: &Facts, routed: &Routed) -> Option<Finding> {
         return Some(Finding::early(what));
     }
     let policies = facts.policies.as_deref().unwrap_or_default();
-    let cause = trouble.cause.unwrap_or_else(|| match isolating(policies, pod, Direction::Egress).first() {
-Some(policy) => format!("it may get no map: the NetworkPolicy {} must let it reach DNS, and the agents on port {}/TCP", policy.name_any(), names::PORT_HTTP),
-None => "it has no map from an agent, or its node is down".to_owned(),
-});
+    let cause = trouble.cause.unwrap_or_else(|| {
+        match isolating(policies, pod, Direction::Egress).first() {
+            Some(policy) => format!(
+                "it may get no map: the NetworkPolicy {} must let it reach DNS, and the agents on \
+                 port {}/TCP",
+                policy.name_any(),
+                names::PORT_HTTP
+            ),
+            None => "it has no map from an agent, or its node is down".to_owned(),
+        }
+    });
     Some(Finding::wrong(format!("{what}: {cause}"), trouble.next))
 }
 
@@ -67,17 +74,29 @@ fn blocked(facts: &Facts, routed: &Routed) -> Option<Finding> {
     let (cluster, from) = (&routed.cluster, routed.routers.first()?);
     let policies = facts.policies.as_deref().ok()?;
     routed.owners.iter().find_map(|to| {
-let port = port_number(to, &cluster.spec.owners.as_ref()?.port)?;
-let connection = Connection { from, to, port };
-let mut ends = [(Direction::Ingress, "in"), (Direction::Egress, "out")].into_iter();
-let (policy, way) = ends.find_map(|(end, way)| Some((connection.blocked_by(policies, end)?.name_any(), way)))?;
-let what = format!("{}: the NetworkPolicy {policy} keeps routers from port {port} of {}", place(cluster), to.name_any());
-let next = format!("kubectl -n {} edit networkpolicy {policy}, and let pods with the label {}={} {way} to {port}/TCP", cluster.namespace()?, names::LABEL_ROUTER, cluster.name_any());
-Some(Finding::wrong(what, next))
-})
+        let port = port_number(to, &cluster.spec.owners.as_ref()?.port)?;
+        let connection = Connection { from, to, port };
+        let mut ends = [(Direction::Ingress, "in"), (Direction::Egress, "out")].into_iter();
+        let (policy, way) = ends
+            .find_map(|(end, way)| Some((connection.blocked_by(policies, end)?.name_any(), way)))?;
+        let what = format!(
+            "{}: the NetworkPolicy {policy} keeps routers from port {port} of {}",
+            place(cluster),
+            to.name_any()
+        );
+        let next = format!(
+            "kubectl -n {} edit networkpolicy {policy}, and let pods with the label {}={} {way} to \
+             {port}/TCP",
+            cluster.namespace()?,
+            names::LABEL_ROUTER,
+            cluster.name_any()
+        );
+        Some(Finding::wrong(what, next))
+    })
 }
 
-/// One router, or one node, is the user's choice. Agents show that there are other nodes, to users who may not list them.
+/// One router, or one node, is the user's choice. Agents show that there are other nodes, to users
+/// who may not list them.
 fn on_one_node(facts: &Facts, routed: &Routed) -> Option<Finding> {
     let nodes = routed
         .routers

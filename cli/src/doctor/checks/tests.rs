@@ -1,7 +1,5 @@
 //! One test for each finding: a healthy installation, and what is different where it fails.
 
-#![allow(clippy::unwrap_used, clippy::indexing_slicing, clippy::panic)]
-
 mod fixture;
 mod routers;
 
@@ -421,7 +419,8 @@ fn pods_of_agents_are_not_created() {
 #[test]
 fn a_node_without_an_agent_is_named_with_its_taint() {
     let mut facts = facts();
-    let node = "{metadata: {name: gpu-1}, spec: {taints: [{key: dedicated, value: gpu, effect: NoSchedule}]}, status: {conditions: [{type: Ready, status: 'True'}]}}";
+    let node = "{metadata: {name: gpu-1}, spec: {taints: [{key: dedicated, value: gpu, effect: \
+                NoSchedule}]}, status: {conditions: [{type: Ready, status: 'True'}]}}";
     let node: k8s_openapi::api::core::v1::Node = from_yaml(node);
     facts.nodes.as_mut().unwrap().push(Lodging::from(node));
     let Outcome::Well(text) = result(&facts, "agents") else {
@@ -437,7 +436,8 @@ fn a_node_without_an_agent_is_named_with_its_taint() {
 fn an_agent_was_refused() {
     let mut facts = facts();
     facts.agents = Ok(vec![agent("phase: Running")]);
-    let message = "sessions-agent-a may not join (WrongNode): the token names another node; next: kubectl logs sessions-agent-a";
+    let message = "sessions-agent-a may not join (WrongNode): the token names another node; next: \
+        kubectl logs sessions-agent-a";
     facts.refusals = Ok(vec![event(message)]);
     let (what, next) = finding(&facts, "joins");
     assert!(what.ends_with("the token names another node"), "{what}");
@@ -453,7 +453,8 @@ fn a_policy_keeps_agents_from_joining() {
     facts.agents = Ok(vec![agent("phase: Running")]);
     let policy = |egress: &str| {
         let policy = format!(
-            "{{metadata: {{name: deny, namespace: default}}, spec: {{podSelector: {{}}, policyTypes: [Egress], egress: {egress}}}}}"
+            "{{metadata: {{name: deny, namespace: default}}, spec: {{podSelector: {{}}, \
+             policyTypes: [Egress], egress: {egress}}}}}"
         );
         Ok(vec![from_yaml(&policy)])
     };
@@ -478,7 +479,8 @@ fn members_do_not_get_the_newest_map() {
     let mut facts = facts();
     let status = facts.clusters.as_mut().unwrap()[0].status.as_mut().unwrap();
     status.cells = from_yaml(
-        "[{name: sessions-bcdfg, epoch: 9, members: 3, slots: 16384, convergence: {epoch: 9, members: 3, appliedMembers: 2}}]",
+        "[{name: sessions-bcdfg, epoch: 9, members: 3, slots: 16384, convergence: {epoch: 9, \
+         members: 3, appliedMembers: 2}}]",
     );
     let (what, next) = finding(&facts, "mesh");
     assert!(
@@ -490,6 +492,7 @@ fn members_do_not_get_the_newest_map() {
 
 #[test]
 fn a_pod_that_is_being_deleted_is_no_agent() {
-    let pod = "{metadata: {name: a, labels: {slotmesh.dev/cluster: sessions}, deletionTimestamp: '2026-01-01T12:00:00Z'}}";
+    let pod = "{metadata: {name: a, labels: {slotmesh.dev/cluster: sessions}, deletionTimestamp: \
+               '2026-01-01T12:00:00Z'}}";
     assert!(Agent::of(from_yaml(pod)).is_none());
 }

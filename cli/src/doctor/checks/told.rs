@@ -1,5 +1,5 @@
-//! What the operator says itself, in the conditions of the clusters. It has examined them far better than anybody could
-//! from outside, so its messages are shown as they are.
+//! What the operator says itself, in the conditions of the clusters. It has examined them far
+//! better than anybody could from outside, so its messages are shown as they are.
 
 use jiff::Timestamp;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Condition;
@@ -64,8 +64,8 @@ pub(super) fn told(cluster: &GossipCluster, about: Subject, now: Timestamp) -> V
         .collect()
 }
 
-/// Whether somebody should look. Slots that are moved by choice, and a spec that is just being carried out, are no
-/// problem.
+/// Whether somebody should look. Slots that are moved by choice, and a spec that is just being
+/// carried out, are no problem.
 fn is_wrong(condition: &Condition, now: Timestamp) -> bool {
     match condition.type_.as_str() {
         types::READY => condition.status != "True",

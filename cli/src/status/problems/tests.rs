@@ -1,10 +1,3 @@
-#![allow(
-    clippy::unwrap_used,
-    clippy::expect_used,
-    clippy::indexing_slicing,
-    clippy::panic
-)]
-
 use slotmesh_api::GossipClusterStatus;
 
 use super::*;
@@ -105,7 +98,8 @@ fn a_command_that_destroys_stays_with_its_condition() {
     for message in [
         "if it is dead all the same, delete its pod: kubectl delete pod a",
         "if they do not run: kubectl -n chat annotate gossip rooms slotmesh.dev/ended=a,b",
-        "if there is none, accept the loss: kubectl -n chat annotate gossipcluster rooms slotmesh.dev/accept-key-loss=1",
+        "if there is none, accept the loss: kubectl -n chat annotate gossipcluster rooms \
+         slotmesh.dev/accept-key-loss=1",
     ] {
         assert_eq!(split(message, "chat"), (message.to_owned(), None));
     }

@@ -1,9 +1,12 @@
-//! Writes KEY again and again through redis-rs, and prints a line for each try: `slotmesh-e2e-redis-rs SEEDS KEY`.
+//! Writes KEY again and again through redis-rs, and prints a line for each try:
+//! `slotmesh-e2e-redis-rs SEEDS KEY`.
 //!
-//! - `set_user_timeout`: a lost node sends no reset, so only this ends the connection to it (after 16 minutes by default).
-//!   `response_timeout` alone would not help: it keeps the connection, and the next command waits as well.
+//! - `set_user_timeout`: a lost node sends no reset, so only this ends the connection to it (after
+//!   16 minutes by default). `response_timeout` alone would not help: it keeps the connection, and
+//!   the next command waits as well.
 //! - `response_timeout`: the longest wait for an answer (for ever by default).
-//! - The connection is asynchronous. The other kind never looks for a new owner while the old one refuses connections.
+//! - The connection is asynchronous. The other kind never looks for a new owner while the old one
+//!   refuses connections.
 
 use std::time::Duration;
 

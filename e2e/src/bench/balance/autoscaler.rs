@@ -1,4 +1,5 @@
-//! A simulated day of an autoscaler. The crate `sim` measures it, in a program that counts its own memory.
+//! A simulated day of an autoscaler. The crate `sim` measures it, in a program that counts its own
+//! memory.
 
 use std::process::Command;
 

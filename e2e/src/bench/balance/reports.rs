@@ -1,4 +1,5 @@
-//! What it costs to tell the operator the load of the slots: the same cluster without it and with it.
+//! What it costs to tell the operator the load of the slots: the same cluster without it and with
+//! it.
 
 use std::time::Duration;
 

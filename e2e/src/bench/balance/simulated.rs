@@ -1,4 +1,5 @@
-//! The operator's `Planner` with simulated time and load: a round each ten seconds, as in a real cluster.
+//! The operator's `Planner` with simulated time and load: a round each ten seconds, as in a real
+//! cluster.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -11,7 +12,7 @@ use slotmesh_mesh::slot::{SLOT_COUNT, Slot, SlotSet};
 use slotmesh_mesh::time::Instant;
 use slotmesh_planner::load::Loads;
 use slotmesh_planner::{
-    Balancing, Candidate, Evidence, LoadPolicy, Planner, Policy, Settings, Write,
+    Balancing, Candidate, LoadPolicy, MeshObservation, Planner, Policy, Settings, Write,
 };
 use slotmesh_report::Report;
 
@@ -93,11 +94,11 @@ impl Cluster {
                 .collect(),
             ..Default::default()
         };
-        let evidence = Evidence {
+        let evidence = MeshObservation {
             version: map.version(),
             reachable: true,
             loads: Some([(Uid::NIL, report)].into()),
-            ..Evidence::default()
+            ..MeshObservation::default()
         };
         let cell = map.cell.clone();
         self.planner.observe(self.now, &cell, evidence);

@@ -1,4 +1,5 @@
-//! Real agents: the unchanged release binary with QUIC and mutual TLS. A stand-in for the operator admits them.
+//! Real agents: the unchanged release binary with QUIC and mutual TLS. A stand-in for the operator
+//! admits them.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -195,8 +196,6 @@ fn read(line: &str) -> Option<Line> {
 
 #[cfg(test)]
 mod tests {
-    #![allow(clippy::unwrap_used)]
-
     use super::*;
 
     #[test]

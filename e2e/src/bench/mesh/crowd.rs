@@ -1,5 +1,6 @@
-//! Many processes of one kind on loopback, each with an address of its own, and what each of them logs about the
-//! others. All kinds are timed in the same way: by the time stamps in their own logs.
+//! Many processes of one kind on loopback, each with an address of its own, and what each of them
+//! logs about the others. All kinds are timed in the same way: by the time stamps in their own
+//! logs.
 
 use std::collections::BTreeSet;
 use std::fs::File;
@@ -47,7 +48,8 @@ pub(super) trait Kind {
     const STARTS_ALONE: bool;
     /// Short, for names of processes.
     const NAME: &'static str;
-    /// A part of the addresses that differs for each kind, so that the kinds never reach each other.
+    /// A part of the addresses that differs for each kind, so that the kinds never reach each
+    /// other.
     const NETWORK: u8;
 
     /// What one member runs.
@@ -60,7 +62,8 @@ pub(super) trait Kind {
     async fn is_settled(&self) -> Result<bool>;
 }
 
-/// Address of a member. The third byte is different for each benchmark that runs on this machine at the same time.
+/// Address of a member. The third byte is different for each benchmark that runs on this machine at
+/// the same time.
 pub(super) fn address<K: Kind>(index: usize) -> Ipv4Addr {
     let bench = u8::try_from(std::process::id() % 250).unwrap_or(0);
     let member = u8::try_from(index + 1).unwrap_or(u8::MAX);
@@ -140,8 +143,8 @@ impl<K: Kind> Crowd<K> {
         Ok(heard)
     }
 
-    /// Waits until every member has found every other member alive for the time `rest`; returns what was logged
-    /// meanwhile.
+    /// Waits until every member has found every other member alive for the time `rest`; returns
+    /// what was logged meanwhile.
     ///
     /// # Errors
     /// When that does not happen in time.

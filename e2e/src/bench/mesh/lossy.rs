@@ -1,14 +1,15 @@
-//! P2l: real agents in a network that loses a tenth of all packets, on a machine without spare CPU time. Every agent is
-//! healthy, so no agent may be found failed.
+//! P2l: real agents in a network that loses a tenth of all packets, on a machine without spare CPU
+//! time. Every agent is healthy, so no agent may be found failed.
 //!
 //! ```text
 //!   30 agents, each in a namespace ── router, drops 10 % of what it forwards ── stand-in of the operator
 //!   settled without loss ─▶ loss and four busy threads ─▶ 10 min ─▶ one SIGSTOP, to see that they watch
 //! ```
 //!
-//! Every packet crosses the router once, whatever its direction: a heartbeat is lost with a probability of 10 %, and so
-//! are a probe and its answer, with 10 % each ("10 % loss each way"). Packets to and from the operator are lost as
-//! often. The rule and all namespaces end with this process.
+//! Every packet crosses the router once, whatever its direction: a heartbeat is lost with a
+//! probability of 10 %, and so are a probe and its answer, with 10 % each ("10 % loss each way").
+//! Packets to and from the operator are lost as often. The rule and all namespaces end with this
+//! process.
 
 use std::time::Duration;
 
@@ -60,7 +61,10 @@ pub(super) async fn measure(report: &mut Report, minutes: Option<u32>) -> Result
         let mut crowd = agents::start_at(Homes::apart(&fabric, AGENTS)?, Protocol::default(), run)?;
         // While a crowd forms, members may find each other failed; such verdicts do not count.
         crowd.settle(REST).await?;
-        println!("  {AGENTS} agents are members; now {LOSS_PERCENT} % loss and {BUSY_THREADS} busy threads");
+        println!(
+            "  {AGENTS} agents are members; now {LOSS_PERCENT} % loss and {BUSY_THREADS} busy \
+             threads"
+        );
         fabric.lose(LOSS_PERCENT)?;
         let _busy = Load::start(BUSY_THREADS)?;
         let watched = watch(&mut crowd, &fabric, minutes).await?;
@@ -68,16 +72,15 @@ pub(super) async fn measure(report: &mut Report, minutes: Option<u32>) -> Result
         if minutes < USUAL_MINUTES {
             report.shorten(&format!("{minutes} minutes instead of {USUAL_MINUTES}"));
         }
-        // Without any false verdict the agents could also have stopped watching: they must still find a stopped agent
-        // failed.
+        // Without any false verdict the agents could also have stopped watching: they must still
+        // find a stopped agent failed.
         let plan = plan(Fault::Stop, Heal::Continue, crowd.len(), 1);
         let death = trials::run(&mut crowd, &plan).await?;
-        report.plain(
-            case("one silent death then"),
-            largest(&death.last),
-            "s",
+        report.plain(case("one silent death then"), largest(&death.last), "s");
+        report.note(
+            "until the last survivor found it, under the same loss and load: they did watch each \
+             other",
         );
-        report.note("until the last survivor found it, under the same loss and load: they did watch each other");
         Ok(())
     })
     .await

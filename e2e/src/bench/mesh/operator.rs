@@ -1,5 +1,6 @@
-//! A stand-in for the operator, without Kubernetes. It admits every agent that sends the right token to the real join
-//! service, and publishes maps that never remove a member. So the members can learn of a failure only from each other.
+//! A stand-in for the operator, without Kubernetes. It admits every agent that sends the right
+//! token to the real join service, and publishes maps that never remove a member. So the members
+//! can learn of a failure only from each other.
 //!
 //! ```text
 //!   join ─▶ token, place ─▶ certificate ─▶ pending ─ all are there, or 300 ms ─▶ one signed map
@@ -83,8 +84,9 @@ struct Desk {
 }
 
 impl Operator {
-    /// Writes the trust files of the agents into `folder`, and starts to listen, at an address that they reach, for the
-    /// agents at `places`. The first map is published when all of them have asked to join.
+    /// Writes the trust files of the agents into `folder`, and starts to listen, at an address that
+    /// they reach, for the agents at `places`. The first map is published when all of them have
+    /// asked to join.
     ///
     /// # Errors
     /// When keys, files or the port cannot be made.
@@ -237,7 +239,8 @@ impl Desk {
         };
         let (handle, map) = (watch.handle(), signed.clone());
         tokio::spawn(async move {
-            // If the watch has stopped, the agents keep the older map, and the benchmark shows that.
+            // If the watch has stopped, the agents keep the older map, and the benchmark shows
+            // that.
             let _ = handle
                 .with(move |watch: &mut OperatorMachine| watch.publish(clock::now(), map))
                 .await;
@@ -245,7 +248,8 @@ impl Desk {
         Ok(())
     }
 
-    /// Starts the operator's own observer. It sends maps to the members; what it observes changes no map here.
+    /// Starts the operator's own observer. It sends maps to the members; what it observes changes
+    /// no map here.
     fn start_watch(&self, signed: SignedMap) -> Result<Driver<OperatorMachine>> {
         let cluster = self.map.cluster;
         let roots = vec![self.authority.certificate().clone()];
@@ -256,7 +260,7 @@ impl Desk {
         let config = OperatorConfig {
             keypair: self.map_key.clone(),
             first_sequence: self.map.epoch,
-            take_census: false,
+            poll_loads: false,
         };
         let mut watch = OperatorMachine::new(config, signed, clock::now());
         watch.answer_joins_at(self.join_address);
@@ -271,7 +275,8 @@ impl Desk {
     }
 }
 
-/// Checks a request and issues a certificate; None when the request is refused or the sender is gone.
+/// Checks a request and issues a certificate; None when the request is refused or the sender is
+/// gone.
 async fn certify(
     asked: Request,
     authority: &Authority,

@@ -44,8 +44,6 @@ fn find<'a>(table: &'a Report, case: &str) -> Option<&'a Row> {
 
 #[cfg(test)]
 mod tests {
-    #![allow(clippy::unwrap_used)]
-
     use super::*;
 
     fn table(ours: f64, theirs: f64) -> Report {

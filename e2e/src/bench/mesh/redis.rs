@@ -1,10 +1,11 @@
-//! Compares Redis Cluster's own bus with the same number of agents. Measured on real servers are the time from SIGSTOP
-//! of a node until all others mark it as FAIL, the bytes per second, and the CPU.
+//! Compares Redis Cluster's own bus with the same number of agents. Measured on real servers are
+//! the time from SIGSTOP of a node until all others mark it as FAIL, the bytes per second, and the
+//! CPU.
 //!
-//! The bus starts from configuration files that name all nodes, because the test measures how it detects failures, not
-//! how nodes meet. Only the last few nodes own no slots, and those are the victims: Redis clears a node without slots
-//! as soon as it answers again, but one with slots only after twice the timeout. Whether a node has slots does not
-//! influence how Redis finds it failed.
+//! The bus starts from configuration files that name all nodes, because the test measures how it
+//! detects failures, not how nodes meet. Only the last few nodes own no slots, and those are the
+//! victims: Redis clears a node without slots as soon as it answers again, but one with slots only
+//! after twice the timeout. Whether a node has slots does not influence how Redis finds it failed.
 
 mod bytes;
 mod rebalance;
@@ -53,7 +54,8 @@ const QUIET: Duration = Duration::from_secs(120);
 const AT_REST: Duration = Duration::from_secs(30);
 /// The shortest heartbeat that a GossipCluster may ask for.
 const FASTEST_HEARTBEAT_MS: u32 = HEARTBEAT_INTERVAL_MS_MIN;
-/// Longest time for a bus to form; with a timeout at which it takes longer, its nodes find each other failed.
+/// Longest time for a bus to form; with a timeout at which it takes longer, its nodes find each
+/// other failed.
 const FORM_DEADLINE: Duration = Duration::from_secs(60);
 const TRIALS: u32 = 10;
 /// At the default timeout one trial takes about 25 s.
@@ -104,7 +106,8 @@ pub(super) async fn measure(report: &mut Report, trials: Option<u32>) -> Result<
     Ok(())
 }
 
-/// Measures agents with such a heartbeat; whether one is found failed while nothing happens gets a row of its own.
+/// Measures agents with such a heartbeat; whether one is found failed while nothing happens gets a
+/// row of its own.
 async fn ours(
     report: &mut Report,
     count: usize,
@@ -172,7 +175,8 @@ async fn at_default(
     Ok(add_rows(report, &case, &note, &outcome, cost))
 }
 
-/// Finds the lowest timeout at which no node is found failed while nothing happens, and runs trials at it.
+/// Finds the lowest timeout at which no node is found failed while nothing happens, and runs trials
+/// at it.
 async fn at_fastest(
     report: &mut Report,
     server: &Server,
@@ -442,7 +446,8 @@ impl Kind for Redis {
     }
 }
 
-/// `PID:M 25 Nov 2026 04:00:00.123 * Marking node ID as failing (quorum reached).`, or that another node has done so.
+/// `PID:M 25 Nov 2026 04:00:00.123 * Marking node ID as failing (quorum reached).`, or that another
+/// node has done so.
 fn read(line: &str) -> Option<Line> {
     let (_, rest) = line.split_once(":M ")?;
     let (time, said) = rest.split_once(" * ")?;

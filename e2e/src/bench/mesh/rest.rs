@@ -1,4 +1,5 @@
-//! What agents at rest cost without Kubernetes; with Kubernetes the same values are measured for 30 agents.
+//! What agents at rest cost without Kubernetes; with Kubernetes the same values are measured for 30
+//! agents.
 
 use std::time::Duration;
 

@@ -1,4 +1,5 @@
-//! Members of a crowd fail one after another; measured is when each survivor finds the victim failed.
+//! Members of a crowd fail one after another; measured is when each survivor finds the victim
+//! failed.
 //!
 //! ```text
 //!   settled, at rest ─▶ SIGSTOP or kill -9 ─▶ every survivor's own verdict ─▶ healed ─▶ settled ...
@@ -17,8 +18,8 @@ use super::machine::Load;
 use crate::bench::figures::{count, largest, median, sorted};
 use slotmesh_report::Report;
 
-/// Step from one victim to the next: it has no common factor with the size of any crowd here, so every member gets its
-/// turn.
+/// Step from one victim to the next: it has no common factor with the size of any crowd here, so
+/// every member gets its turn.
 const STRIDE: usize = 37;
 
 /// How a member falls silent.
@@ -182,7 +183,8 @@ fn unix_seconds() -> f64 {
 }
 
 impl Outcome {
-    /// Adds the rows: the last survivor with its aim if there is one, the median and the first one, and false verdicts.
+    /// Adds the rows: the last survivor with its aim if there is one, the median and the first one,
+    /// and false verdicts.
     pub(super) fn add_to(&self, report: &mut Report, case: &str, aim: Option<f64>, note: &str) {
         let last = sorted(self.last.clone());
         let name = format!("{case}: last survivor, median");
@@ -215,8 +217,6 @@ impl Outcome {
 
 #[cfg(test)]
 mod tests {
-    #![allow(clippy::unwrap_used)]
-
     use super::*;
 
     fn failed(speaker: usize, whom: &[usize]) -> (usize, Line) {

@@ -1,4 +1,5 @@
-//! How long a plain Service sends new connections to a dead node, with and without `spec.serviceFailover`.
+//! How long a plain Service sends new connections to a dead node, with and without
+//! `spec.serviceFailover`.
 
 use std::time::{Duration, Instant};
 
@@ -48,8 +49,8 @@ pub(super) async fn measure(report: &mut Report, fixture: &mut Fixture, rounds: 
             with = median(&seconds);
         }
     }
-    // This comes last: conntrack remembers its many failed connections for two minutes, and sends a new one that reuses
-    // such a source port to the same dead address.
+    // This comes last: conntrack remembers its many failed connections for two minutes, and sends a
+    // new one that reuses such a source port to the same dead address.
     let node = fixture.node_without_leader().await?;
     let without = fixture.power_cut_under_connections(&node).await?;
     report.plain(
@@ -73,8 +74,8 @@ pub(super) async fn measure(report: &mut Report, fixture: &mut Fixture, rounds: 
     full_node(report, fixture).await
 }
 
-/// So many containers would be too much for one machine. So the pods are put on the node when it is off already, while a
-/// pause holds the operator back.
+/// So many containers would be too much for one machine. So the pods are put on the node when it is
+/// off already, while a pause holds the operator back.
 async fn full_node(report: &mut Report, fixture: &mut Fixture) -> Result<()> {
     let spec = |paused| json!({"paused": paused, "serviceFailover": {"selector": {"matchLabels": {"app": "full"}}}});
     let (dead, alive) = (

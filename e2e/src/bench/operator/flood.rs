@@ -1,5 +1,5 @@
-//! A flood of requests to join, a thousand from one address and two hundred with forged tokens, comes within ten
-//! seconds, while three real agents join.
+//! A flood of requests to join, a thousand from one address and two hundred with forged tokens,
+//! comes within ten seconds, while three real agents join.
 
 use std::net::{IpAddr, Ipv4Addr};
 use std::sync::Arc;

@@ -1,4 +1,5 @@
-//! What an idle operator costs: memory and CPU of the leader, and what it writes to the API beside its Lease.
+//! What an idle operator costs: memory and CPU of the leader, and what it writes to the API beside
+//! its Lease.
 
 use std::time::{Duration, Instant};
 
@@ -154,7 +155,8 @@ fn add_rows(report: &mut Report, what: &str, rest: &Rest) -> Result<()> {
     let (leases, others) = writes::ours(rest.writes.clone());
     ensure!(
         !leases.is_empty(),
-        "the audit log shows no renewal of the Lease, so it shows nothing at all: does an operator lead?"
+        "the audit log shows no renewal of the Lease, so it shows nothing at all: does an operator \
+         lead?"
     );
     report.plain(
         format!("operator idle, {what}: resident memory"),

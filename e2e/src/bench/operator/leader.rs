@@ -1,5 +1,5 @@
-//! The leading operator ends, and an agent dies at the same moment: measured is the time until the next leader has
-//! recorded the map without that agent.
+//! The leading operator ends, and an agent dies at the same moment: measured is the time until the
+//! next leader has recorded the map without that agent.
 
 use std::time::{Duration, Instant};
 
@@ -43,7 +43,8 @@ pub(super) async fn measure(report: &mut Report) -> Result<()> {
         PROMISE,
     );
     report.note(format!(
-        "{} times, median {:.3} s; an agent dies with it, and the new leader records the map without it",
+        "{} times, median {:.3} s; an agent dies with it, and the new leader records the map \
+         without it",
         killed.len(),
         median(&killed)
     ));

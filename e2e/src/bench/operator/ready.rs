@@ -1,5 +1,5 @@
-//! The time from the apply of a GossipCluster until it is Ready, and the part of it that SlotMesh itself needs: from
-//! the start of the last agent's process.
+//! The time from the apply of a GossipCluster until it is Ready, and the part of it that SlotMesh
+//! itself needs: from the start of the last agent's process.
 
 use std::time::{Duration, Instant};
 
@@ -28,7 +28,8 @@ pub(super) async fn measure(report: &mut Report, count: u32, whole: u32) -> Resu
     let result = with_test_cluster(Options::default(), async |test_cluster| {
         let nodes = test_cluster.add_nodes("worker", NODES).await?;
         for number in 1..=count {
-            // A new name each time: the keys and child objects of the previous cluster may still be being deleted.
+            // A new name each time: the keys and child objects of the previous cluster may still be
+            // being deleted.
             let name = format!("ready-{number}");
             let round = form(test_cluster, &nodes, &name).await;
             let round = round.with_context(|| format!("cluster {number} of {count}"))?;

@@ -1,5 +1,5 @@
-//! The pod template of eight agents changes, and each agent is replaced, while an application on every node asks the
-//! agent that serves the node at that moment.
+//! The pod template of eight agents changes, and each agent is replaced, while an application on
+//! every node asks the agent that serves the node at that moment.
 
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
@@ -44,7 +44,8 @@ pub(super) async fn measure(report: &mut Report) -> Result<()> {
         "slots",
     );
     report.note(format!(
-        "counted at every epoch; {} changed hands on their node; {} epochs, {} restarts of containers",
+        "counted at every epoch; {} changed hands on their node; {} epochs, {} restarts of \
+         containers",
         result.rehomed.on_same_node, result.epochs, result.restarts
     ));
     let tally = &result.tally;

@@ -1,4 +1,5 @@
-//! A cell of twelve members becomes two while applications look up keys; then a member of one of the two dies.
+//! A cell of twelve members becomes two while applications look up keys; then a member of one of
+//! the two dies.
 
 use std::time::{Duration, Instant};
 
@@ -73,7 +74,8 @@ pub(super) async fn measure(report: &mut Report) -> Result<()> {
         0.0,
     );
     report.note(format!(
-        "last named {:.3} s after its death; verdict in its cell after {verdict:.3} s, new map {recorded:.3} s later",
+        "last named {:.3} s after its death; verdict in its cell after {verdict:.3} s, new map \
+         {recorded:.3} s later",
         tally.longest_dead.as_secs_f64()
     ));
     report.plain(

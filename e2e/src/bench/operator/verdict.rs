@@ -1,5 +1,5 @@
-//! Agents fail in turn: measured is the time from the operator's verdict until the record contains the map without the
-//! agent.
+//! Agents fail in turn: measured is the time from the operator's verdict until the record contains
+//! the map without the agent.
 
 use anyhow::{Context, Result};
 use slotmesh_mesh::batch::BATCH;
@@ -64,8 +64,8 @@ impl Seen {
         })
     }
 
-    /// The only observation between two readings: its value is exact, whatever the buckets. None when there was not
-    /// exactly one.
+    /// The only observation between two readings: its value is exact, whatever the buckets. None
+    /// when there was not exactly one.
     fn one_more_than(self, before: Self) -> Option<f64> {
         let is_one = (self.count - before.count - 1.0).abs() < 0.5;
         is_one.then_some(self.sum - before.sum)
@@ -91,7 +91,9 @@ fn add_rows(report: &mut Report, failures: &[Option<f64>]) {
         0.3,
     );
     report.note(format!(
-        "{} of {} failures, each recorded by one epoch; by the operator's own clock, from its verdict to the answer of the API server; with the batching: median {:.3} s, slowest {:.3} s",
+        "{} of {} failures, each recorded by one epoch; by the operator's own clock, from its \
+         verdict to the answer of the API server; with the batching: median {:.3} s, slowest {:.3} \
+         s",
         seconds.len(),
         failures.len(),
         median(&seconds),
@@ -106,8 +108,6 @@ fn add_rows(report: &mut Report, failures: &[Option<f64>]) {
 
 #[cfg(test)]
 mod tests {
-    #![allow(clippy::unwrap_used)]
-
     use super::*;
 
     #[test]

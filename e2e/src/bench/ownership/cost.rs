@@ -1,4 +1,5 @@
-//! What leases cost an agent that borrows, and one that lends: the same agents in a cluster without leases and with them.
+//! What leases cost an agent that borrows, and one that lends: the same agents in a cluster without
+//! leases and with them.
 
 use std::time::Duration;
 

@@ -1,4 +1,5 @@
-//! The same death where each shard has a Lease of Kubernetes, as the leader election of its own components.
+//! The same death where each shard has a Lease of Kubernetes, as the leader election of its own
+//! components.
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -33,7 +34,8 @@ pub(super) async fn measure(report: &mut Report) -> Result<()> {
         deaths(test_cluster, &binary).await
     });
     let times = times.await?;
-    let case = "process dies, a Kubernetes Lease for each shard (client-go, defaults): until another leads";
+    let case = "process dies, a Kubernetes Lease for each shard (client-go, defaults): until \
+                another leads";
     report.plain(
         format!("{case}: median"),
         median(&sorted(times.iter().copied())),

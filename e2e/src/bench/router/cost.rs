@@ -1,4 +1,5 @@
-//! CPU a request and added latency. The proxies take turns in short rounds, so that noise hits all alike.
+//! CPU a request and added latency. The proxies take turns in short rounds, so that noise hits all
+//! alike.
 
 use std::path::Path;
 

@@ -1,5 +1,5 @@
-//! `examples/yjs` behind all three proxies at once, so that they meet the very same faults. nginx and HAProxy are
-//! reloaded whenever the Ready pods change, as an Ingress controller would do.
+//! `examples/yjs` behind all three proxies at once, so that they meet the very same faults. nginx
+//! and HAProxy are reloaded whenever the Ready pods change, as an Ingress controller would do.
 
 use std::net::SocketAddr;
 use std::sync::Arc;

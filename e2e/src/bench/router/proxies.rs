@@ -21,18 +21,20 @@ use crate::stock_clients::StockClient;
 use crate::test_cluster::binary;
 use crate::wait;
 
-/// Unpacked with the libraries that this machine lacks, so that nothing is installed and no service starts.
+/// Unpacked with the libraries that this machine lacks, so that nothing is installed and no service
+/// starts.
 pub(super) const PACKAGES: StockClient = StockClient {
     name: "proxies",
     needs: "Debian's apt-get, with current lists of packages",
     sources: &[(
         "run",
-        "#!/bin/sh\nusr=${0%/*}/usr\nPATH=$usr/sbin:$usr/bin LD_LIBRARY_PATH=$(echo \"$usr\"/lib/*-linux-gnu)\n\
-         export LD_LIBRARY_PATH\nexec \"$@\"\n",
+        "#!/bin/sh\nusr=${0%/*}/usr\nPATH=$usr/sbin:$usr/bin LD_LIBRARY_PATH=$(echo \
+         \"$usr\"/lib/*-linux-gnu)\nexport LD_LIBRARY_PATH\nexec \"$@\"\n",
     )],
-    build: "mkdir partial && apt-get -qq --yes -o Dir::Cache::archives=\"$PWD\" -o Debug::NoLocking=1 install \
-        --download-only --reinstall --no-install-recommends nginx haproxy wrk \
-        && for package in *.deb; do dpkg-deb -x $package . || exit; done && chmod +x run",
+    build: "mkdir partial && apt-get -qq --yes -o Dir::Cache::archives=\"$PWD\" -o \
+            Debug::NoLocking=1 install --download-only --reinstall --no-install-recommends nginx \
+            haproxy wrk && for package in *.deb; do dpkg-deb -x $package . || exit; done && chmod \
+            +x run",
     start: "./run",
 };
 
@@ -226,7 +228,8 @@ impl Proxy {
     }
 }
 
-/// An agent whose map never changes. A control plane on the same cores would be noise in the measurement.
+/// An agent whose map never changes. A control plane on the same cores would be noise in the
+/// measurement.
 async fn serve_map(listener: TcpListener, pods: Vec<SocketAddr>) -> Result<()> {
     let first = |index: usize| index * usize::from(SLOT_COUNT) / pods.len();
     let owners = pods.iter().enumerate().map(|(index, pod)| {

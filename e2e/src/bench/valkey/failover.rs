@@ -16,7 +16,8 @@ use crate::stock_clients::{StockClient, Writers};
 use crate::valkey::programs;
 use crate::wait;
 
-/// Time-outs of a node, in milliseconds: the usual one, and one that reacts about as fast as is advised anywhere.
+/// Time-outs of a node, in milliseconds: the usual one, and one that reacts about as fast as is
+/// advised anywhere.
 const TIMEOUTS: [u32; 2] = [15_000, 2000];
 const ROUNDS: u32 = 2;
 const PRIMARIES: u16 = 3;
@@ -32,7 +33,8 @@ pub(super) async fn measure(report: &mut Report, clients: &[&'static StockClient
             times.extend(round(clients, &programs, timeout, &run).await?);
         }
         let case = format!(
-            "without SlotMesh, replica takes over, cluster-node-timeout {} s: until clients can write: median",
+            "without SlotMesh, replica takes over, cluster-node-timeout {} s: until clients can \
+             write: median",
             timeout / 1000
         );
         report.plain(case, median(&sorted(times.iter().copied())), "s");
@@ -121,7 +123,8 @@ fn server(programs: &std::path::Path, port: u16, timeout: u32, run: &RunFolder) 
     let _ = std::fs::remove_dir_all(&folder);
     std::fs::create_dir_all(&folder)?;
     let settings = format!(
-        "--port {port} --bind 127.0.0.1 --save  --cluster-enabled yes --cluster-node-timeout {timeout} --dir"
+        "--port {port} --bind 127.0.0.1 --save  --cluster-enabled yes --cluster-node-timeout \
+         {timeout} --dir"
     );
     let mut arguments: Vec<_> = settings.split(' ').map(Into::into).collect();
     arguments.push(folder.into());

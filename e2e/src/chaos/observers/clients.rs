@@ -1,5 +1,5 @@
-//! The clients of the routers and of Valkey. They are outside the nodes, and choose among the Ready pods as a load
-//! balancer does.
+//! The clients of the routers and of Valkey. They are outside the nodes, and choose among the Ready
+//! pods as a load balancer does.
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
@@ -88,7 +88,8 @@ pub async fn routed(shared: Shared, router: usize, key: usize, name: String) {
     }
 }
 
-/// Counts in one key, and begins at another server each time. If two servers have the key, the count goes wrong.
+/// Counts in one key, and begins at another server each time. If two servers have the key, the
+/// count goes wrong.
 pub async fn valkey(shared: Shared, key: usize, name: String) {
     sleep(PERIOD.mul_f64(key as f64 / KEYS as f64)).await;
     let mut connections = BTreeMap::new();

@@ -94,7 +94,8 @@ impl Filled<'_> {
                     points.map(|(at, value)| format!("{:.0},{:.1}", plot.x(at), plot.y(value)));
                 let points = points.collect::<Vec<_>>().join(" ");
                 svg += &format!(
-                    "<polyline points=\"{points}\" fill=\"none\" stroke=\"{color}\" stroke-width=\"1.5\"/>\n"
+                    "<polyline points=\"{points}\" fill=\"none\" stroke=\"{color}\" \
+                     stroke-width=\"1.5\"/>\n"
                 );
             }
         }

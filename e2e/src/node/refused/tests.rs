@@ -1,6 +1,4 @@
 //! Every missing feature is refused, and everything that the project's own pods use is accepted.
-#![allow(clippy::unwrap_used)]
-
 use serde_json::{Value, json};
 
 use super::*;

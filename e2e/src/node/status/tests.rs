@@ -1,6 +1,4 @@
 //! When a status is written again, and what it contains.
-#![allow(clippy::unwrap_used)]
-
 use k8s_openapi::api::core::v1::PodStatus;
 
 use super::*;
@@ -49,7 +47,8 @@ fn an_unchanged_status_is_not_written_again() {
 fn a_changed_status_is_written_again() {
     let wanted = status("True", &running());
     assert!(differs(&wanted, &Pod::default()));
-    // The node controller does this to the pods of a silent node: it does not change the container's status.
+    // The node controller does this to the pods of a silent node: it does not change the
+    // container's status.
     let mut silent = after_writing(&wanted);
     for condition in silent.status.iter_mut().flat_map(|s| &mut s.conditions) {
         for condition in condition {

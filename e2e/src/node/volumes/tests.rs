@@ -1,6 +1,4 @@
 //! Which volumes a process node supports, and how long they exist.
-#![allow(clippy::unwrap_used)]
-
 use k8s_openapi::api::core::v1::{
     Container, EmptyDirVolumeSource, HostPathVolumeSource, PodSpec, VolumeMount,
 };

@@ -1,6 +1,6 @@
-//! Tries every bound in the schemas against the real API server: the last allowed value must be accepted, and the next
-//! one refused. The bounds are read from the generated schemas themselves, so none can be forgotten. A kind of rule
-//! that this file does not know fails the test.
+//! Tries every bound in the schemas against the real API server: the last allowed value must be
+//! accepted, and the next one refused. The bounds are read from the generated schemas themselves,
+//! so none can be forgotten. A kind of rule that this file does not know fails the test.
 
 use std::collections::BTreeSet;
 
@@ -164,8 +164,8 @@ struct Attempt {
     accepted: bool,
 }
 
-/// Tries the bounds of both kinds, and returns how many objects were accepted and refused. The valid cluster has the
-/// name of an existing one, because its status is tried too.
+/// Tries the bounds of both kinds, and returns how many objects were accepted and refused. The
+/// valid cluster has the name of an existing one, because its status is tried too.
 pub async fn try_all(
     test_cluster: &TestCluster,
     cluster: &Value,
@@ -254,8 +254,9 @@ async fn try_one(api: &Api<DynamicObject>, kind: &str, attempt: Attempt) -> Resu
     }
 }
 
-/// Tries a status on the existing object. It replaces the status instead of patching it: a patch would keep the fields
-/// that the tried status leaves out, and the operator may change those in the meantime.
+/// Tries a status on the existing object. It replaces the status instead of patching it: a patch
+/// would keep the fields that the tried status leaves out, and the operator may change those in the
+/// meantime.
 async fn replace_status(
     api: &Api<DynamicObject>,
     tried: &Value,
@@ -439,8 +440,8 @@ fn size(schema: &Value, name: &str) -> Option<usize> {
     schema[name].as_u64().and_then(|n| usize::try_from(n).ok())
 }
 
-/// The valid object with another value, or none, in one place. Fails when the valid object does not have that place:
-/// the bound of a missing field would never be tried.
+/// The valid object with another value, or none, in one place. Fails when the valid object does not
+/// have that place: the bound of a missing field would never be tried.
 fn with(sound: &Value, at: &str, value: Option<Value>) -> Result<Value> {
     let mut object = sound.clone();
     let place = object

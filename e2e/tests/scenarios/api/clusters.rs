@@ -1,5 +1,5 @@
-//! Specs of a GossipCluster with the answer that the API server must give: accepted, or refused with words that name
-//! the reason.
+//! Specs of a GossipCluster with the answer that the API server must give: accepted, or refused
+//! with words that name the reason.
 
 use serde_json::{Value, json};
 
@@ -25,14 +25,16 @@ pub fn cases() -> Vec<Case> {
             "an interval of 99",
             json!({"health": {"heartbeatIntervalMilliseconds": 99}}),
             Some(
-                "spec.health.heartbeatIntervalMilliseconds in body should be greater than or equal to 100",
+                "spec.health.heartbeatIntervalMilliseconds in body should be greater than or equal \
+                 to 100",
             ),
         ),
         (
             "an interval of 5001",
             json!({"health": {"heartbeatIntervalMilliseconds": 5001}}),
             Some(
-                "spec.health.heartbeatIntervalMilliseconds in body should be less than or equal to 5000",
+                "spec.health.heartbeatIntervalMilliseconds in body should be less than or equal to \
+                 5000",
             ),
         ),
         (
@@ -290,7 +292,8 @@ fn routers() -> Vec<Case> {
     ]
 }
 
-/// Some fields exclude others. If the one at that place does, this puts it into the cluster in their stead.
+/// Some fields exclude others. If the one at that place does, this puts it into the cluster in
+/// their stead.
 pub fn make_room_for(cluster: &mut Value, at: &str) {
     let spec = &mut cluster["spec"];
     if at == "/spec/router" {

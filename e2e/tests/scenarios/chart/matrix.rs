@@ -157,8 +157,8 @@ async fn try_file(test_cluster: &TestCluster, file: Option<PathBuf>) -> Result<u
     let again = render(test_cluster, file.as_deref(), &[], &[]).await?;
     ensure!(manifest == again, "it is rendered another way each time");
     only_the_test_is_a_hook(&manifest)?;
-    // Without the tests: the API server refuses a pod whose ServiceAccount does not exist, and `helm test` really runs
-    // later.
+    // Without the tests: the API server refuses a pod whose ServiceAccount does not exist, and
+    // `helm test` really runs later.
     let installed = render(test_cluster, file.as_deref(), &[], &["--skip-tests"]).await?;
     Ok(accepted(test_cluster, &installed).await?.len())
 }

@@ -1,5 +1,5 @@
-//! The policy for records: not even an administrator can write a GossipCell or a status. The operator can, and the
-//! garbage collector and the namespace controller can delete records.
+//! The policy for records: not even an administrator can write a GossipCell or a status. The
+//! operator can, and the garbage collector and the namespace controller can delete records.
 
 use anyhow::{Result, bail, ensure};
 use serde_json::{Value, json};
@@ -41,7 +41,8 @@ pub async fn run(test_cluster: &TestCluster) -> Result<()> {
         "change its GossipCluster",
     )
     .await?;
-    // After `kubectl delete --cascade=orphan` of a cluster, the garbage collector removes the owner reference.
+    // After `kubectl delete --cascade=orphan` of a cluster, the garbage collector removes the owner
+    // reference.
     let mut orphan = cell(|_| {});
     orphan["metadata"]["labels"] = json!({"taken": "off"});
     written(test_cluster, GARBAGE_COLLECTOR, "replace", &orphan).await?;
@@ -78,8 +79,8 @@ pub async fn run(test_cluster: &TestCluster) -> Result<()> {
     Ok(())
 }
 
-/// The API server refuses a cluster's status from a person. The cluster has no nodes, so the operator soon stops
-/// writing it.
+/// The API server refuses a cluster's status from a person. The cluster has no nodes, so the
+/// operator soon stops writing it.
 async fn statuses(test_cluster: &TestCluster) -> Result<()> {
     test_cluster
         .apply_cluster("judged", &json!({"paused": true}))
@@ -120,7 +121,8 @@ async fn denied(
     Ok(())
 }
 
-/// Waits until the write succeeds: a policy and a right take a moment to be in force after their installation.
+/// Waits until the write succeeds: a policy and a right take a moment to be in force after their
+/// installation.
 async fn written(test_cluster: &TestCluster, user: &str, verb: &str, object: &Value) -> Result<()> {
     wait::until("a write of the record", DEADLINE, async || {
         attempt(test_cluster, Some(user), verb, object)

@@ -1,5 +1,5 @@
-//! The operator has exactly the agreed rights, both cluster-wide and when limited to namespaces. Users get their rights
-//! by aggregation, and no user gets the right to write a record or a status.
+//! The operator has exactly the agreed rights, both cluster-wide and when limited to namespaces.
+//! Users get their rights by aggregation, and no user gets the right to write a record or a status.
 
 use std::collections::BTreeSet;
 
@@ -210,7 +210,8 @@ async fn users(test_cluster: &TestCluster) -> Result<()> {
         test_cluster.plane.kubectl(&unbind).await?;
     }
     println!(
-        "  view reads both kinds, edit and admin write GossipClusters, none writes a record or a status"
+        "  view reads both kinds, edit and admin write GossipClusters, none writes a record or a \
+         status"
     );
     Ok(())
 }

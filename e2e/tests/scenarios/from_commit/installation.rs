@@ -1,4 +1,5 @@
-//! An earlier commit, installed with one cluster, and what must hold for every kind of cluster when it is replaced.
+//! An earlier commit, installed with one cluster, and what must hold for every kind of cluster when
+//! it is replaced.
 
 use std::path::PathBuf;
 use std::time::Instant;
@@ -37,7 +38,8 @@ pub struct Installation<'a> {
 }
 
 impl<'a> Installation<'a> {
-    /// Installs the earlier commit in place of this tree, and adds nodes for a cluster of that name.
+    /// Installs the earlier commit in place of this tree, and adds nodes for a cluster of that
+    /// name.
     pub async fn create(
         test_cluster: &'a mut TestCluster,
         cluster: &'static str,
@@ -185,13 +187,15 @@ impl<'a> Installation<'a> {
         let moved = after.rehomed_since(&before).on_other_node;
         let seconds = begun.elapsed().as_secs_f64();
         println!(
-            "  {direction:?} in {seconds:.0} s, wire version {wire_before} to {wire}; {moved} slots changed their node"
+            "  {direction:?} in {seconds:.0} s, wire version {wire_before} to {wire}; {moved} \
+             slots changed their node"
         );
         println!("  {tally}");
         if wire_before > 1 {
             tally.ensure_served()?;
         } else {
-            // Those agents exit as soon as they are deleted, and look-ups that are on their way to them fail.
+            // Those agents exit as soon as they are deleted, and look-ups that are on their way to
+            // them fail.
             ensure!(tally.errors < tally.answers / 100, "{tally}");
         }
         ensure!(moved == 0, "{moved} slots changed their node");
@@ -213,8 +217,8 @@ impl<'a> Installation<'a> {
         Ok(agents)
     }
 
-    /// Definitions without tokens make the API server prune them. An operator of this tree that begins to lead then reads
-    /// another map than the agents have, and freezes.
+    /// Definitions without tokens make the API server prune them. An operator of this tree that
+    /// begins to lead then reads another map than the agents have, and freezes.
     async fn stop_operators_if_tokens_are_pruned(&self) -> Result<()> {
         let definition = self.folder.join("crds/slotmesh.dev_gossipcells.yaml");
         if std::fs::read_to_string(definition)?.contains("tokens") {
@@ -268,7 +272,8 @@ impl<'a> Installation<'a> {
         self.settled().await.map(drop)
     }
 
-    /// Writes what the earlier commit has stored into its folder, in the form of the fixtures in `e2e/released/`.
+    /// Writes what the earlier commit has stored into its folder, in the form of the fixtures in
+    /// `e2e/released/`.
     pub async fn store(&self) -> Result<()> {
         let (test_cluster, cluster) = (self.test_cluster, self.cluster);
         let agent = &self.settled().await?[0];

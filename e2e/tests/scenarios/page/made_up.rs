@@ -1,5 +1,5 @@
-//! Agents that are made up, for what a cluster of three nodes does not show. Each is behind a proxy that serves it
-//! below a path, which the browser opens without the last slash.
+//! Agents that are made up, for what a cluster of three nodes does not show. Each is behind a proxy
+//! that serves it below a path, which the browser opens without the last slash.
 
 use anyhow::Result;
 use serde_json::{Value, json};
@@ -9,7 +9,8 @@ use slotmesh_e2e::test_cluster::Agent;
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
 use tokio::net::{TcpListener, TcpStream};
 
-/// A name that no Kubernetes would allow. The page comes without its policy, which alone would keep the script from running.
+/// A name that no Kubernetes would allow. The page comes without its policy, which alone would keep
+/// the script from running.
 const NAME: &str = r#"<img src=x onerror="document.title='markup'"><b>&amp;'"#;
 const VERDICT: &str = "#headline, #notes li, #served";
 
@@ -82,7 +83,8 @@ fn map(cell: &str, epoch: u64, members: &[(&str, &str)]) -> Value {
     json!({"type": "MODIFIED", "object": map})
 }
 
-/// Opens the page of an agent whose watch has these lines, and waits until the selected elements have these texts.
+/// Opens the page of an agent whose watch has these lines, and waits until the selected elements
+/// have these texts.
 async fn show(
     browser: &mut Browser,
     page: &str,

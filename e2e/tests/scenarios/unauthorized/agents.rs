@@ -1,5 +1,5 @@
-//! Complete agents (the real binary) that got the files of another cluster. Each logs once what is wrong and what to
-//! do, and goes on trying, because the files may change.
+//! Complete agents (the real binary) that got the files of another cluster. Each logs once what is
+//! wrong and what to do, and goes on trying, because the files may change.
 
 use std::net::{IpAddr, Ipv4Addr};
 

@@ -1,5 +1,6 @@
-//! Wrong certificates at an agent's mesh port. TLS refuses all but the last one, and the agent counts each refusal by
-//! its cause. The last certificate is valid, but the map does not list its owner, so the agent refuses it for that.
+//! Wrong certificates at an agent's mesh port. TLS refuses all but the last one, and the agent
+//! counts each refusal by its cause. The last certificate is valid, but the map does not list its
+//! owner, so the agent refuses it for that.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -147,7 +148,8 @@ async fn end_of_connection(
     let connecting = endpoint.connect_with(client, address, &server_name(cluster.uid))?;
     let ended = async {
         match connecting.await {
-            // In TLS 1.3 the client finishes its handshake first; the server's refusal then closes the connection.
+            // In TLS 1.3 the client finishes its handshake first; the server's refusal then closes
+            // the connection.
             Ok(connection) => connection.closed().await,
             Err(error) => error,
         }

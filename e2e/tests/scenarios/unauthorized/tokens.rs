@@ -36,8 +36,8 @@ pub async fn try_all(test_cluster: &TestCluster, honest: &Cluster, other: &Clust
     let mut told = BTreeSet::new();
     let mut asked = 0.0;
     let mut cases = token_cases(test_cluster, honest, other, &impostors).await?;
-    // The last case is sent again after its pod is deleted: the API server still has the review of its token in its
-    // cache.
+    // The last case is sent again after its pod is deleted: the API server still has the review of
+    // its token in its cache.
     let gone = cases.last().cloned().context("no cases")?;
     for case in cases.drain(..) {
         told.insert(case.refused(honest).await?);
@@ -68,13 +68,15 @@ pub async fn try_all(test_cluster: &TestCluster, honest: &Cluster, other: &Clust
     Ok(())
 }
 
-/// Some seconds after the pod is deleted the API server drops its cached review, and then refuses the token itself.
+/// Some seconds after the pod is deleted the API server drops its cached review, and then refuses
+/// the token itself.
 async fn gone_for_long(honest: &Cluster, case: Case, asked: &mut f64) -> Result<(String, String)> {
     let case = Case {
         what: "the same token once the API server has forgotten that it was good",
         category: "TokenRefused",
         says: "not valid for this cluster",
-        // The token no longer proves anything: the operator only knows the name that the request gives.
+        // The token no longer proves anything: the operator only knows the name that the request
+        // gives.
         pod: case.request.pod_uid.to_string(),
         ..case
     };
@@ -130,8 +132,9 @@ async fn all_told(
     Ok(())
 }
 
-/// The same client with a pod's own token and address is admitted, which proves that the client was not the reason for
-/// the refusals. The operator then deposes the pod's real agent, which joins again.
+/// The same client with a pod's own token and address is admitted, which proves that the client was
+/// not the reason for the refusals. The operator then deposes the pod's real agent, which joins
+/// again.
 pub async fn the_honest_one_is_admitted(
     test_cluster: &TestCluster,
     cluster: &Cluster,
@@ -159,7 +162,8 @@ pub async fn the_honest_one_is_admitted(
     })
     .await?;
     println!(
-        "  the same client with a pod's own token and address is admitted; the pod's agent, deposed by it, joins again"
+        "  the same client with a pod's own token and address is admitted; the pod's agent, \
+         deposed by it, joins again"
     );
     Ok(())
 }

@@ -1,5 +1,5 @@
-//! The sample in two cells. All slots of one cell go to servers of the other one and back, then the cells merge, and no
-//! key is lost. Meanwhile a client that follows the maps always knows an owner.
+//! The sample in two cells. All slots of one cell go to servers of the other one and back, then the
+//! cells merge, and no key is lost. Meanwhile a client that follows the maps always knows an owner.
 
 use std::time::Duration;
 

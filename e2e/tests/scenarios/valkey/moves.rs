@@ -1,5 +1,6 @@
-//! Servers that let nobody in without TLS and a password, set up as docs/valkey.md says. Their keys move when a pod
-//! ends, a dead server is replaced while a move is under way, and a move that is too large costs its target no key.
+//! Servers that let nobody in without TLS and a password, set up as docs/valkey.md says. Their keys
+//! move when a pod ends, a dead server is replaced while a move is under way, and a move that is
+//! too large costs its target no key.
 
 use std::process::Stdio;
 use std::time::Instant;

@@ -6,21 +6,24 @@ use slotmesh_e2e::test_cluster::{NAMESPACE, TestCluster};
 const SECRET: &str = "cache-protected";
 const PASSWORD: &str = "AGENT_PASSWORD";
 /// As in docs/valkey.md.
-const RIGHTS: &str = "-@all +info +multi +exec +cluster|nodes +cluster|info +cluster|meet +cluster|forget \
-    +cluster|addslotsrange +cluster|delslotsrange +cluster|setslot +cluster|bumpepoch";
+const RIGHTS: &str = "-@all +info +multi +exec +cluster|nodes +cluster|info +cluster|meet \
+    +cluster|forget +cluster|addslotsrange +cluster|delslotsrange +cluster|setslot \
+    +cluster|bumpepoch";
 const PAGE: &str = include_str!("../../../../docs/valkey.md");
 
-/// For the oldest server. The agents use a second port; the test's own clients need no password on the first.
+/// For the oldest server. The agents use a second port; the test's own clients need no password on
+/// the first.
 pub async fn on_a_second_port(test_cluster: &TestCluster, sample: &str) -> Result<String> {
     ensure!(PAGE.contains(RIGHTS), "docs/valkey.md lists other rights");
     let settings = format!(
-        "--tls-port 6380 --tls-auth-clients no --tls-cert-file /tls/tls.crt --tls-key-file /tls/tls.key \
-         --tls-ca-cert-file /tls/ca.crt --user slotmesh on >{PASSWORD} {RIGHTS}"
+        "--tls-port 6380 --tls-auth-clients no --tls-cert-file /tls/tls.crt --tls-key-file \
+         /tls/tls.key --tls-ca-cert-file /tls/ca.crt --user slotmesh on >{PASSWORD} {RIGHTS}"
     );
     protect(test_cluster, sample, &settings, 6380).await
 }
 
-/// With each line of `valkey.conf` that docs/valkey.md shows: nobody gets in without TLS and a password.
+/// With each line of `valkey.conf` that docs/valkey.md shows: nobody gets in without TLS and a
+/// password.
 pub async fn as_documented(test_cluster: &TestCluster, sample: &str) -> Result<String> {
     let blocks = PAGE.split("```conf\n").skip(1);
     let lines = blocks.flat_map(|block| block.lines().take_while(|line| *line != "```"));
@@ -54,11 +57,13 @@ async fn protect(
         arguments += &format!("\n            - \"{word}\"");
     }
     let valkey = format!(
-        "port: {port}\n    valkey:\n      username: slotmesh\n      passwordSecretRef: {{name: {SECRET}, key: password}}\n      \
-         tls:\n        caSecretRef: {{name: {SECRET}, key: ca.crt}}"
+        "port: {port}\n    valkey:\n      username: slotmesh\n      passwordSecretRef: {{name: \
+         {SECRET}, key: password}}\n      tls:\n        caSecretRef: {{name: {SECRET}, key: \
+         ca.crt}}"
     );
     let volume = format!(
-        "volumes:\n        - name: tls\n          secret: {{secretName: {SECRET}}}\n      containers:"
+        "volumes:\n        - name: tls\n          secret: {{secretName: {SECRET}}}\n      \
+         containers:"
     );
     let mount = "volumeMounts:\n            - {name: tls, mountPath: /tls}\n          resources:";
     let mut sample = sample.to_owned();

@@ -1,5 +1,3 @@
-#![allow(clippy::unwrap_used, clippy::indexing_slicing)]
-
 use proptest::prelude::*;
 
 use super::*;
@@ -114,7 +112,8 @@ fn change(map: &mut Map, (kind, place, slot): (u8, usize, u16)) {
 }
 
 proptest! {
-    /// For any two maps, the difference leads from one to the other, also after encoding and decoding it.
+    /// For any two maps, the difference leads from one to the other, also after encoding and
+    /// decoding it.
     #[test]
     fn any_difference_leads_there(
         changes in prop::collection::vec((0_u8..8, 0_usize..60, 0_u16..16384), 0..20),

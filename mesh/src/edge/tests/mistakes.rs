@@ -1,5 +1,6 @@
-//! How often an observer probes or reports a healthy subject without need: the rates in the docs of the edge, counted
-//! on one edge under virtual time. The seed is fixed, so that each run gives the same result.
+//! How often an observer probes or reports a healthy subject without need: the rates in the docs of
+//! the edge, counted on one edge under virtual time. The seed is fixed, so that each run gives the
+//! same result.
 
 use rand::{RngExt, SeedableRng};
 use rand_pcg::Pcg64Mcg;
@@ -12,7 +13,8 @@ struct Counted {
     reports: u32,
 }
 
-/// Watches a subject that beats for so many hours, while each datagram is lost with that probability.
+/// Watches a subject that beats for so many hours, while each datagram is lost with that
+/// probability.
 fn watch(hours: u64, lost_per_mille: u32) -> Counted {
     let mut rng = Pcg64Mcg::seed_from_u64(5);
     let mut counted = Counted::default();

@@ -1,5 +1,3 @@
-#![allow(clippy::unwrap_used, clippy::indexing_slicing)]
-
 use crate::machine::Input;
 use crate::member::network::{Network, cell, merging};
 use crate::member::settled::at;
@@ -73,12 +71,12 @@ fn each_operator_is_told_once_that_members_speak_more_than_the_map() {
 
 #[test]
 fn a_new_incarnation_with_the_same_key_is_another_member() {
-    for (name, incarnation, is_deposed) in [("a", 200, true), ("b", 200, true), ("b", 99, false)] {
+    for (name, incarnation, is_evicted) in [("a", 200, true), ("b", 200, true), ("b", 99, false)] {
         let mut network = Network::of(&[&cell("a", 100, 0..2)]);
         let mut map = cell(name, 200, 0..2);
         map.members[0].incarnation = incarnation;
         network.hand(0, &map);
-        assert_eq!(network.members[&0].map().epoch == 200, is_deposed);
-        assert_eq!(network.members[&0].is_deposed(), is_deposed);
+        assert_eq!(network.members[&0].map().epoch == 200, is_evicted);
+        assert_eq!(network.members[&0].is_evicted(), is_evicted);
     }
 }

@@ -1,13 +1,12 @@
 //! A member that hears no subject asks its observers, and some of the answers arrive.
 
-#![allow(clippy::unwrap_used, clippy::indexing_slicing)]
-
 use crate::limits;
 use crate::machine::Input;
 use crate::member::settled::{SETTLED_MS, Subject, at, connection};
 use crate::wire::Datagram;
 
-/// Whether the member believes that it is deaf when each of these observers answers this many rounds of ten.
+/// Whether the member believes that it is deaf when each of these observers answers this many
+/// rounds of ten.
 fn is_deaf_when_answered(answers: &[(u16, usize)]) -> bool {
     let mut subject = Subject::settled();
     let (mut ms, mut rounds) = (SETTLED_MS, 0);

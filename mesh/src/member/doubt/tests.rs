@@ -1,13 +1,11 @@
 //! A member that has a reason to doubt itself.
 
-#![allow(clippy::unwrap_used)]
-
 use slotmesh_map::fixture::{keypair, map, uid};
 
-use crate::evidence::Evidence;
 use crate::machine::{Event, Input, Output};
 use crate::member::settled::{BEAT_MS, MEMBERS, SETTLED_MS, Subject, at, connection, operator};
 use crate::signed::SignedMap;
+use crate::statement::Statement;
 use crate::wire::{FLAG_DEAF, FLAG_DOUBT, Frame};
 
 /// The member sends the flag to every observer, for as long as it doubts itself.
@@ -35,8 +33,8 @@ fn a_member_that_doubts_itself_says_so_on_its_beats() {
     assert!(flags.len() > 8 * observers);
 }
 
-/// A member that hears no other, and gets no answer from its observers, finds that it is deaf. When it hears again,
-/// both flags go.
+/// A member that hears no other, and gets no answer from its observers, finds that it is deaf. When
+/// it hears again, both flags go.
 #[test]
 fn a_member_that_hears_no_other_says_so_until_it_hears_again() {
     let mut subject = Subject::settled();
@@ -53,14 +51,15 @@ fn a_member_that_hears_no_other_says_so_until_it_hears_again() {
     assert_eq!(subject.beats().last().unwrap().flags, 0);
 }
 
-/// The process slept, so it must not hold the silence of that time against others, and it need not probe them.
+/// The process slept, so it must not hold the silence of that time against others, and it need not
+/// probe them.
 #[test]
 fn after_a_pause_silence_counts_from_its_end() {
     let mut subject = Subject::settled();
     let woken = SETTLED_MS + 5000;
     subject.give(at(woken), Input::Timer);
     assert_eq!(subject.mesh.counters().pauses, 1);
-    assert!(subject.mesh.doubts_itself() || subject.doubts());
+    assert!(subject.mesh.is_locally_unhealthy() || subject.doubts());
     for ms in (woken + 20..woken + 500).step_by(20) {
         subject.pass(ms, |_| false);
     }
@@ -68,9 +67,9 @@ fn after_a_pause_silence_counts_from_its_end() {
     assert_eq!(subject.mesh.opening_edges(), 0, "all were heard before");
 }
 
-/// One beat in five arrives from each subject, and at any time one of them is heard. After a second, too few beats have
-/// arrived from every subject, and the member knows that it may be deaf itself. Before that it cannot know this, and
-/// reports a few edges.
+/// One beat in five arrives from each subject, and at any time one of them is heard. After a
+/// second, too few beats have arrived from every subject, and the member knows that it may be deaf
+/// itself. Before that it cannot know this, and reports a few edges.
 #[test]
 fn a_member_that_hears_little_from_all_reports_none() {
     let mut subject = Subject::settled();
@@ -82,7 +81,7 @@ fn a_member_that_hears_little_from_all_reports_none() {
             subject.said.clear();
         }
     }
-    assert!(subject.mesh.doubts_itself());
+    assert!(subject.mesh.is_locally_unhealthy());
 }
 
 /// The member hears little from one subject only, so it reports that one.
@@ -93,11 +92,11 @@ fn a_member_that_hears_little_from_one_reports_it() {
         subject.pass(ms, |other| other != 1 || (ms / BEAT_MS).is_multiple_of(5));
     }
     assert!(subject.accuses());
-    assert!(!subject.mesh.doubts_itself());
+    assert!(!subject.mesh.is_locally_unhealthy());
 }
 
-/// When others find this member failed, they act on it. The member announces no verdict, neither about itself nor about
-/// others.
+/// When others find this member failed, they act on it. The member announces no verdict, neither
+/// about itself nor about others.
 #[test]
 fn a_member_does_not_announce_a_verdict_about_itself() {
     let mut subject = Subject::settled();
@@ -105,8 +104,8 @@ fn a_member_does_not_announce_a_verdict_about_itself() {
     let me = subject.mesh.id();
     for other in 1..MEMBERS {
         let observer = whole.map().member(uid(other)).unwrap().id();
-        let report = Evidence::sign(whole.map(), observer, &[me], false, 1, &keypair(other));
-        let frame = Frame::Evidence(vec![report]).encode();
+        let report = Statement::sign(whole.map(), observer, &[me], false, 1, &keypair(other));
+        let frame = Frame::Statements(vec![report]).encode();
         let input = Input::Frame {
             connection: connection(other),
             bytes: frame,

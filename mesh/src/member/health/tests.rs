@@ -1,6 +1,5 @@
-//! A map that changes the heartbeat interval, and a member's verdict while others fall silent together.
-
-#![allow(clippy::unwrap_used)]
+//! A map that changes the heartbeat interval, and a member's verdict while others fall silent
+//! together.
 
 mod gone;
 
@@ -8,13 +7,13 @@ use std::time::Duration;
 
 use slotmesh_map::fixture::{keypair, map};
 
-use crate::evidence::Evidence;
 use crate::identity::MemberId;
 use crate::machine::{ConnectionId, Event, Input, Machine, Output, PeerIdentity};
 use crate::member::settled::{
     BEAT_MS, MEMBERS, SETTLED_MS, Subject, at, beats_until, connected, connection, operator,
 };
 use crate::signed::SignedMap;
+use crate::statement::Statement;
 use crate::wire::{Datagram, FLAG_HEARS_OPERATOR, FLAG_LEAVING, Frame};
 
 const LONG_MS: u64 = 2000;
@@ -72,19 +71,19 @@ fn a_shorter_interval_applies_at_once() {
     assert!(subject.accuses());
 }
 
-fn hear(subject: &mut Subject, ms: u64, evidence: Vec<Evidence>) {
-    let (connection, bytes) = (connection(1), Frame::Evidence(evidence).encode());
+fn hear(subject: &mut Subject, ms: u64, evidence: Vec<Statement>) {
+    let (connection, bytes) = (connection(1), Frame::Statements(evidence).encode());
     subject.give(at(ms), Input::Frame { connection, bytes });
 }
 
-/// Of six members two fall silent, and all others report them. The sixth member beats only as long as `sixth_beats`
-/// allows, and no observer reports it. There may be further members, which leave. Returns the member under test, and
-/// the current time.
+/// Of six members two fall silent, and all others report them. The sixth member beats only as long
+/// as `sixth_beats` allows, and no observer reports it. There may be further members, which leave.
+/// Returns the member under test, and the current time.
 fn two_fall_silent(sixth_beats: fn(u64) -> bool, leaving: u16) -> (Subject, u64) {
     let mut subject = Subject::settled_of(6 + leaving);
     let cell = map(6 + leaving);
     let id = |n: u16| cell.members.get(usize::from(n)).unwrap().id();
-    let leaves = |n| Evidence::sign(&cell, id(n), &[], true, 1, &keypair(n));
+    let leaves = |n| Statement::sign(&cell, id(n), &[], true, 1, &keypair(n));
     hear(
         &mut subject,
         SETTLED_MS,
@@ -105,7 +104,7 @@ fn two_fall_silent(sixth_beats: fn(u64) -> bool, leaving: u16) -> (Subject, u64)
         ms += 20;
         assert!(ms < SETTLED_MS + 10 * BEAT_MS);
     }
-    let said = |n| Evidence::sign(&cell, id(n), &silent, false, 1, &keypair(n));
+    let said = |n| Statement::sign(&cell, id(n), &silent, false, 1, &keypair(n));
     hear(&mut subject, ms, [1, 2, 5].map(said).to_vec());
     for ms in [ms, ms + 20, ms + 40] {
         subject.pass(ms, beats(ms));
@@ -119,8 +118,8 @@ fn finds_somebody_failed(subject: &Subject) -> bool {
     subject.said.iter().any(is_verdict)
 }
 
-/// Four members would be left, and all of them report. But the fourth has been silent since, so only half of the cell
-/// is certainly alive.
+/// Four members would be left, and all of them report. But the fourth has been silent since, so
+/// only half of the cell is certainly alive.
 #[test]
 fn a_silent_member_not_reported_yet_does_not_count_for_the_majority() {
     for leaving in [0, 1, 3] {
@@ -172,13 +171,13 @@ fn a_beat_describes_the_state_of_its_sender() {
     assert!(*lags.last().unwrap() < 20, "it is of one beat: {lags:?}");
 }
 
-/// One subject is silent, and its deadline passes while this process is paused for a moment, which another timer shows.
-/// The subject's beats may still be waiting in the socket.
+/// One subject is silent, and its deadline passes while this process is paused for a moment, which
+/// another timer shows. The subject's beats may still be waiting in the socket.
 #[test]
 fn a_short_pause_moves_all_deadlines_by_its_length() {
     let mut subject = Subject::settled();
-    // The member last heard subject 1 at 3800 ms, and its deadline is 4400 ms. It probes the port of subject 2 before
-    // that.
+    // The member last heard subject 1 at 3800 ms, and its deadline is 4400 ms. It probes the port
+    // of subject 2 before that.
     for ms in (SETTLED_MS..SETTLED_MS + 360).step_by(20) {
         subject.pass(ms, |other| other > 2);
         if ms == SETTLED_MS + 100 {

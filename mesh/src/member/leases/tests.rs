@@ -1,5 +1,3 @@
-#![allow(clippy::unwrap_used, clippy::indexing_slicing)]
-
 use super::*;
 use crate::machine::{Input, Machine, Output};
 use crate::map::{Map, Mode, OwnerSettings, Ownership, Tokens, WIRE_VERSION_WITH_OWNERSHIP};
@@ -43,8 +41,8 @@ fn after_a_move(before: &Map, slot: &SlotSet) -> Map {
     map
 }
 
-/// Members that are all connected, whose messages arrive at once. The connection of a member to another has the other's
-/// number.
+/// Members that are all connected, whose messages arrive at once. The connection of a member to
+/// another has the other's number.
 struct Cell {
     members: Vec<MemberMachine>,
     /// One that is cut off: it hears nothing, and nobody hears it.
@@ -175,10 +173,12 @@ fn what_was_lent_is_renewed_by_datagrams_and_by_frames_when_these_get_lost() {
         }
         cell.sent
     };
-    // Each of four members asks two of three voters, and does not send anything to itself: twelve messages a round.
+    // Each of four members asks two of three voters, and does not send anything to itself: twelve
+    // messages a round.
     assert_eq!(everybody_acts(&mut cell, 50, 5_550), (120, 0));
     cell.loses_renewals = true;
-    // After each time that six renewals got lost, all voters are asked: nine requests and nine answers.
+    // After each time that six renewals got lost, all voters are asked: nine requests and nine
+    // answers.
     assert_eq!(everybody_acts(&mut cell, 5_550, 11_050), (30, 90));
 }
 

@@ -1,8 +1,10 @@
-//! Limits what one process can cost this one, by recording how much of each resource it used recently.
+//! Limits what one process can cost this one, by recording how much of each resource it used
+//! recently.
 //!
-//! An allowance belongs to the process at the other end, not to the connection. A process that disconnects and connects
-//! again continues with what it had used up, less what has been given back meanwhile. For a process that is not
-//! connected, the allowance is kept until all of it has been given back.
+//! An allowance belongs to the process at the other end, not to the connection. A process that
+//! disconnects and connects again continues with what it had used up, less what has been given back
+//! meanwhile. For a process that is not connected, the allowance is kept until all of it has been
+//! given back.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -112,8 +114,8 @@ impl Allowance {
 pub(super) struct DepartedPeer(VecDeque<(PeerIdentity, Allowance)>);
 
 impl DepartedPeer {
-    /// Remembers a process that is no longer connected. Operators are not remembered, because all of them have the same
-    /// identity.
+    /// Remembers a process that is no longer connected. Operators are not remembered, because all
+    /// of them have the same identity.
     pub(super) fn remember(&mut self, identity: PeerIdentity, allowance: Allowance) {
         if identity == PeerIdentity::Operator {
             return;

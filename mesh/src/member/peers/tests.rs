@@ -1,5 +1,3 @@
-#![allow(clippy::unwrap_used)]
-
 use super::*;
 use crate::machine::{Input, Machine};
 use crate::map::Map;
@@ -43,8 +41,8 @@ fn connect(mesh: &mut MemberMachine, number: u16) {
     mesh.handle(Instant::ZERO, connected);
 }
 
-/// Runs the member's timers until this time. Returns the times and reasons of closed connections, and the members that
-/// it dialed.
+/// Runs the member's timers until this time. Returns the times and reasons of closed connections,
+/// and the members that it dialed.
 fn pass(mesh: &mut MemberMachine, until: Instant) -> (Vec<(Instant, CloseReason)>, Vec<Uid>) {
     let (mut closed, mut dialed) = (Vec::new(), Vec::new());
     while let Some(due) = mesh.next_deadline().filter(|due| *due <= until) {
@@ -102,7 +100,8 @@ fn a_lost_peer_is_dialed_again() {
     assert_eq!(dialed, [lost]);
 }
 
-/// Connections that are no longer needed stay for a while, but must not keep out a peer that is needed.
+/// Connections that are no longer needed stay for a while, but must not keep out a peer that is
+/// needed.
 #[test]
 fn a_needed_peer_replaces_one_that_is_no_longer_needed() {
     let mut mesh = connected_of(200);
@@ -160,8 +159,8 @@ fn an_unlisted_process_has_one_connection() {
     assert_eq!(mesh.loads().unlisted, 2);
 }
 
-/// Old observers get beats until the new observers have edges to this member. Otherwise the old ones would report it
-/// when its beats stop.
+/// Old observers get beats until the new observers have edges to this member. Otherwise the old
+/// ones would report it when its beats stop.
 #[test]
 fn observers_of_the_last_map_get_beats_for_a_while() {
     let mut mesh = connected();

@@ -1,17 +1,15 @@
-#![allow(clippy::unwrap_used, clippy::indexing_slicing)]
-
 use slotmesh_map::fixture::uid;
 
 use crate::machine::{Event, Input};
 use crate::map::Map;
 use crate::member::network::{Network, cell, merging};
-use crate::owners::{Finding, OwnerState};
+use crate::owners::{OwnerState, ProbeResult};
 
 fn assert_merged_quietly(network: &mut Network, merged: &Map) {
     network.run(8);
     for member in network.members.values() {
         assert_eq!(**member.map(), *merged);
-        assert!(!member.is_deposed());
+        assert!(!member.is_evicted());
     }
     let is_alarm = |event: &&Event| {
         matches!(
@@ -57,7 +55,7 @@ fn members_that_go_over_alarm_no_operator_and_repeat_their_findings() {
     let mut network = Network::of(&[&a, &b]);
     network.give(
         4,
-        Input::Owners(vec![Finding::Owner(OwnerState::Refuses, uid(4))]),
+        Input::Owners(vec![ProbeResult::Owner(OwnerState::Refuses, uid(4))]),
     );
     network.start_operator(&merging(&b, "a"));
     let merged = cell("a", 102, 0..6);
@@ -77,5 +75,5 @@ fn a_member_ignores_an_older_map_and_is_deposed_by_one_that_lists_it_as_failed()
     let mut merged = cell("a", 112, 0..4);
     merged.members[0].failed = true;
     network.hand(0, &merged);
-    assert!(network.members[&0].is_deposed());
+    assert!(network.members[&0].is_evicted());
 }

@@ -1,5 +1,3 @@
-#![allow(clippy::unwrap_used, clippy::indexing_slicing)]
-
 use super::*;
 use crate::machine::{ConnectionId, Input, Machine, Output, PeerIdentity};
 use crate::map::Delegation;
@@ -92,7 +90,7 @@ fn a_member_goes_over_to_the_part_that_lists_it() {
     assert_eq!(hand(&mut mesh, &signed(part("b", 4..8))), []);
     assert!(hand(&mut mesh, &signed(part("a", 0..4))).contains(&separated()));
     assert_eq!(mesh.signed_map().map().cell, "a");
-    assert!(!mesh.is_delegated() && !mesh.is_deposed());
+    assert!(!mesh.is_delegated() && !mesh.is_evicted());
     assert_eq!(mesh.id(), map(8).members[2].id(), "the same incarnation");
     assert_eq!(mesh.loads().edges, 3);
     assert_eq!(mesh.opening_edges(), 3, "nobody was heard yet");
@@ -137,8 +135,8 @@ fn a_map_that_contradicts_the_delegation_is_refused() {
     assert_eq!(mesh.signed_map().map().cell, "sessions-bcdfg");
 }
 
-/// The operator sends the split only to a few members. A member that missed it gets it from one that has already gone
-/// over.
+/// The operator sends the split only to a few members. A member that missed it gets it from one
+/// that has already gone over.
 #[test]
 fn a_member_that_missed_the_split_gets_it_from_one_that_went_over() {
     let part_a = signed(part("a", 0..4));
@@ -160,7 +158,8 @@ fn a_member_that_missed_the_split_gets_it_from_one_that_went_over() {
     assert!(behind.counters().refused.is_empty());
 }
 
-/// Carries frames on this connection from one member to the other, and collects the sender's events.
+/// Carries frames on this connection from one member to the other, and collects the sender's
+/// events.
 fn carry(
     from: &mut MemberMachine,
     to: &mut MemberMachine,
@@ -209,9 +208,9 @@ fn a_member_listed_as_failed_is_removed_and_joins_again() {
     let mut mesh = member();
     let events = hand(&mut mesh, &next);
     assert!(
-        events.contains(&Event::Deposed { epoch: 101 }),
+        events.contains(&Event::Evicted { epoch: 101 }),
         "{events:?}"
     );
-    assert!(mesh.is_deposed());
+    assert!(mesh.is_evicted());
     assert!(MemberMachine::new(config(2), next, Instant::from_micros(1)).is_err());
 }

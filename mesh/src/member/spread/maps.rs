@@ -1,6 +1,6 @@
-//! Maps: a member announces a new map to neighbours in its zone, and each of them asks for it once ([`super::pull`]).
-//! The epoch on the beats shows which peers missed it. Where a peer's map is known, the member sends only the
-//! difference to it.
+//! Maps: a member announces a new map to neighbours in its zone, and each of them asks for it once
+//! ([`super::pull`]). The epoch on the beats shows which peers missed it. Where a peer's map is
+//! known, the member sends only the difference to it.
 
 use std::time::Duration;
 
@@ -66,8 +66,8 @@ impl MemberMachine {
             return;
         }
         match self.config.apply(&self.signed, bytes) {
-            // The difference is based on another map, or this version cannot read its format. The whole map solves
-            // both.
+            // The difference is based on another map, or this version cannot read its format. The
+            // whole map solves both.
             Err(error @ (MapError::WrongBase | MapError::Malformed(_))) => {
                 self.counters.refuse(error.category());
                 // An honest peer may now and then send a format that this version cannot read.
@@ -146,7 +146,8 @@ impl MemberMachine {
         self.neighbours = Neighbours::of(self.signed.map(), &self.graph, self.me.uid);
         self.pull.settle(self.signed.map().version());
         self.counters.maps_applied += 1;
-        // Another incarnation with the same key comes from a check-in, and is a new member with a machine of its own.
+        // Another incarnation with the same key comes from a check-in, and is a new member with a
+        // machine of its own.
         self.deposed |= Self::find(self.signed.map(), &self.config) != Some(self.me);
         if !self.map().merged_in(older.map()).is_empty() {
             self.merged_at = Some(now);
@@ -175,7 +176,7 @@ impl MemberMachine {
         let epoch = self.map().epoch;
         self.event(Event::MapApplied { epoch });
         if self.deposed {
-            self.event(Event::Deposed { epoch });
+            self.event(Event::Evicted { epoch });
         }
         self.announce_map(now);
         // Operators count which members have applied which map.
@@ -185,8 +186,8 @@ impl MemberMachine {
         self.dial_wanted(now);
     }
 
-    /// Announces a new map to a few neighbours, and sends it to peers that it no longer lists, because they may have no
-    /// other peer to ask.
+    /// Announces a new map to a few neighbours, and sends it to peers that it no longer lists,
+    /// because they may have no other peer to ask.
     fn announce_map(&mut self, now: Instant) {
         let version = self.map().version();
         let neighbours = self.neighbours.to_tell();
@@ -200,7 +201,8 @@ impl MemberMachine {
         }
     }
 
-    /// Announces the version of the current map, unless the peer has it or heard of it a moment ago.
+    /// Announces the version of the current map, unless the peer has it or heard of it a moment
+    /// ago.
     fn tell_version(&mut self, now: Instant, to: ConnectionId, version: (u32, Epoch)) {
         let Some(peer) = self.peers.get_mut(to) else {
             return;
@@ -211,8 +213,8 @@ impl MemberMachine {
         }
     }
 
-    /// Notes that a peer has a newer map, to ask for it. If the peer is in another zone, the member waits a little
-    /// first.
+    /// Notes that a peer has a newer map, to ask for it. If the peer is in another zone, the member
+    /// waits a little first.
     pub(in crate::member) fn take_offer(
         &mut self,
         now: Instant,
@@ -220,7 +222,8 @@ impl MemberMachine {
         version: (u32, Epoch),
     ) {
         let Some(Kind::Member(id)) = self.peers.get(from).map(|peer| peer.kind) else {
-            // Operators and unlisted peers send their map as soon as they have read this member's greeting.
+            // Operators and unlisted peers send their map as soon as they have read this member's
+            // greeting.
             return;
         };
         if self.conflict {
@@ -230,8 +233,8 @@ impl MemberMachine {
             now
         } else {
             let most = u64::try_from(limits::FAR_PATIENCE_SPREAD.as_micros()).unwrap_or(1);
-            // The time is random, so that the first member of a zone that asks outside can announce the map to the
-            // others in time.
+            // The time is random, so that the first member of a zone that asks outside can announce
+            // the map to the others in time.
             let spread = Duration::from_micros(self.rng.random_range(0..most.max(1)));
             now + limits::FAR_PATIENCE + spread
         };
@@ -265,7 +268,8 @@ impl MemberMachine {
         }
     }
 
-    /// Whether to read a map from this peer. Reading takes milliseconds, whether the map turns out to be valid or not.
+    /// Whether to read a map from this peer. Reading takes milliseconds, whether the map turns out
+    /// to be valid or not.
     fn reads_map_of(&mut self, now: Instant, from: ConnectionId) -> bool {
         self.count_received(from);
         let peer = self.peers.get_mut(from);
@@ -286,7 +290,8 @@ impl MemberMachine {
         }
     }
 
-    /// Sends a peer the map that it lacks: as a difference if this member knows the peer's map, otherwise whole.
+    /// Sends a peer the map that it lacks: as a difference if this member knows the peer's map,
+    /// otherwise whole.
     fn send_map(&mut self, now: Instant, to: ConnectionId) {
         let version = self.map().version();
         let Some(theirs) = self.peers.get(to).map(|peer| peer.version) else {
@@ -369,9 +374,10 @@ impl MemberMachine {
     }
 }
 
-/// Whether a map with this error cannot come from the operator through honest peers. The check for inconsistent content
-/// comes after the signature was found valid, so such a map does come from the operator. Two honest peers with
-/// different current maps can cause the errors that a map is not newer, or that its difference has another base.
+/// Whether a map with this error cannot come from the operator through honest peers. The check for
+/// inconsistent content comes after the signature was found valid, so such a map does come from the
+/// operator. Two honest peers with different current maps can cause the errors that a map is not
+/// newer, or that its difference has another base.
 fn proves_nothing(error: &MapError) -> bool {
     match error {
         MapError::Malformed(_)

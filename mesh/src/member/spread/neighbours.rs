@@ -1,9 +1,10 @@
-//! Finds which of a member's neighbours in the graph are in its own zone. Traffic between zones is slow and costs
-//! money, so members announce maps within their zone.
+//! Finds which of a member's neighbours in the graph are in its own zone. Traffic between zones is
+//! slow and costs money, so members announce maps within their zone.
 //!
-//! A member with few neighbours in its zone might get no announcement there. So members of other zones also announce
-//! maps to it, and it waits a little before it asks one of them. A member without neighbours in its zone asks at once.
-//! Where zones are unknown, all members count as being in the same one.
+//! A member with few neighbours in its zone might get no announcement there. So members of other
+//! zones also announce maps to it, and it waits a little before it asks one of them. A member
+//! without neighbours in its zone asks at once. Where zones are unknown, all members count as being
+//! in the same one.
 
 use std::collections::BTreeSet;
 

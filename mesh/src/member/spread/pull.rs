@@ -1,5 +1,5 @@
-//! Members announce a newer map in a few bytes, and each member asks one peer for it. So the map itself arrives only
-//! once.
+//! Members announce a newer map in a few bytes, and each member asks one peer for it. So the map
+//! itself arrives only once.
 //!
 //! ```text
 //!                  a newer version is heard of
@@ -9,12 +9,14 @@
 //!        └────────────────────────────────────── asked ── no map within the pause ───┘
 //! ```
 //!
-//! Offers from another zone are due later than offers from the member's own zone. By then the map has usually come from
-//! a neighbour. (This works like the lazy push of Plumtree, Leitão, Pereira, Rodrigues, "Epidemic Broadcast Trees",
-//! SRDS 2007, but without its eager links: single milliseconds never matter for a map.)
+//! Offers from another zone are due later than offers from the member's own zone. By then the map
+//! has usually come from a neighbour. (This works like the lazy push of Plumtree, Leitão, Pereira,
+//! Rodrigues, "Epidemic Broadcast Trees", SRDS 2007, but without its eager links: single
+//! milliseconds never matter for a map.)
 //!
-//! Limits: a member keeps one offer for each connection. When there are too many, it drops the newest, and later beats
-//! show it again. It asks one peer at a time, and the pause before the next one doubles.
+//! Limits: a member keeps one offer for each connection. When there are too many, it drops the
+//! newest, and later beats show it again. It asks one peer at a time, and the pause before the next
+//! one doubles.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -44,8 +46,8 @@ pub(crate) struct Pull {
 }
 
 impl Pull {
-    /// Notes that a peer claims to have this version, which is newer than the current map. The member may ask for it
-    /// from `due` on; only the answer shows whether the claim is true.
+    /// Notes that a peer claims to have this version, which is newer than the current map. The
+    /// member may ask for it from `due` on; only the answer shows whether the claim is true.
     pub(crate) fn offer(&mut self, version: Version, from: ConnectionId, due: Instant) {
         if let Some(known) = self.offers.iter_mut().find(|offer| offer.from == from) {
             known.version = known.version.max(version);

@@ -1,9 +1,10 @@
-//! A member reports to the peer that sent it a map: that it applied the map, and what it heard from the peers to which
-//! it passed the map on ([`crate::convergence`]).
+//! A member reports to the peer that sent it a map: that it applied the map, and what it heard from
+//! the peers to which it passed the map on ([`crate::convergence`]).
 //!
-//! The member collects counts for a moment, so that many become one message. It remembers the last few maps; when there
-//! are more, it sends the counts of the oldest one early. If the connection to the receiver is gone, the counts are
-//! lost. The member counts this loss, and the operator's figure stays incomplete until the next map.
+//! The member collects counts for a moment, so that many become one message. It remembers the last
+//! few maps; when there are more, it sends the counts of the oldest one early. If the connection to
+//! the receiver is gone, the counts are lost. The member counts this loss, and the operator's
+//! figure stays incomplete until the next map.
 
 use std::collections::VecDeque;
 use std::time::Duration;

@@ -1,7 +1,5 @@
 //! Checks each message that a member sends about maps.
 
-#![allow(clippy::unwrap_used, clippy::indexing_slicing)]
-
 mod missing;
 
 use std::time::Duration;
@@ -39,7 +37,8 @@ pub(super) fn member() -> MemberMachine {
     member_of(8)
 }
 
-/// Member 2 of a cell of this size at epoch 100. It is connected to the members 1 and 3, which have the same map.
+/// Member 2 of a cell of this size at epoch 100. It is connected to the members 1 and 3, which have
+/// the same map.
 pub(super) fn member_of(members: u16) -> MemberMachine {
     let mut mesh = MemberMachine::new(config(2), of(members, 100), at(0)).unwrap();
     for (connection, n) in [(ONE, 1), (THREE, 3)] {
@@ -72,7 +71,7 @@ pub(super) fn frames(mesh: &mut MemberMachine) -> Vec<(ConnectionId, Frame)> {
 
 /// Only the frames about maps.
 pub(super) fn said(mesh: &mut MemberMachine) -> Vec<(ConnectionId, Frame)> {
-    let of_evidence = |frame: &Frame| matches!(frame, Frame::Summary(_) | Frame::Evidence(_));
+    let of_evidence = |frame: &Frame| matches!(frame, Frame::Summary(_) | Frame::Statements(_));
     let all = frames(mesh).into_iter();
     all.filter(|(_, frame)| !of_evidence(frame)).collect()
 }
@@ -216,13 +215,13 @@ fn a_peer_that_keeps_asking_for_a_map_gets_it_once_in_a_while() {
 fn a_peer_that_passes_on_forged_statements_is_disconnected() {
     let mut mesh = member();
     let by = map(8).members[4].id();
-    let forged = |sequence| Evidence::sign(&map(8), by, &[], false, sequence, &keypair(5));
+    let forged = |sequence| Statement::sign(&map(8), by, &[], false, sequence, &keypair(5));
     let most = u64::from(limits::FORGED_MAX);
-    let forged: Vec<Evidence> = (1..=2 * most).map(forged).collect();
+    let forged: Vec<Statement> = (1..=2 * most).map(forged).collect();
     let (few, many) = forged.split_at(limits::FORGED_MAX as usize - 1);
-    hear(&mut mesh, at(10), ONE, &Frame::Evidence(few.to_vec()));
+    hear(&mut mesh, at(10), ONE, &Frame::Statements(few.to_vec()));
     assert!(mesh.peers.get(ONE).is_some());
-    hear(&mut mesh, at(11), ONE, &Frame::Evidence(many.to_vec()));
+    hear(&mut mesh, at(11), ONE, &Frame::Statements(many.to_vec()));
     assert!(mesh.peers.get(ONE).is_none() && mesh.peers.get(THREE).is_some());
     let refused = mesh.counters().refused["EvidenceBadSignature"];
     assert_eq!(refused, most, "nothing after that was looked at");

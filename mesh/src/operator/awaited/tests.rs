@@ -1,5 +1,3 @@
-#![allow(clippy::unwrap_used)]
-
 use super::*;
 use slotmesh_map::fixture::{map, uid};
 

@@ -1,5 +1,3 @@
-#![allow(clippy::unwrap_used, clippy::indexing_slicing)]
-
 use slotmesh_map::fixture::{keypair, map, uid};
 
 use super::*;
@@ -22,7 +20,7 @@ fn watch() -> OperatorMachine {
     let config = OperatorConfig {
         keypair: operator(),
         first_sequence: 1,
-        take_census: false,
+        poll_loads: false,
     };
     let mut watch = OperatorMachine::new(config, signed(0, &operator()), at(0));
     let peer = PeerIdentity::Agent {

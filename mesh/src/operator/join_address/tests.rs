@@ -1,5 +1,3 @@
-#![allow(clippy::unwrap_used, clippy::indexing_slicing)]
-
 use slotmesh_map::fixture::{keypair, map, uid};
 
 use super::*;
@@ -46,7 +44,7 @@ fn watch() -> OperatorMachine {
     let config = OperatorConfig {
         keypair: key.clone(),
         first_sequence: 100,
-        take_census: false,
+        poll_loads: false,
     };
     let first = SignedMap::sign(map(3), &key).unwrap();
     let mut watch = OperatorMachine::new(config, first, Instant::ZERO);

@@ -1,5 +1,3 @@
-#![allow(clippy::unwrap_used, clippy::indexing_slicing)]
-
 use slotmesh_map::fixture::{keypair, map};
 
 use super::*;
@@ -27,7 +25,7 @@ fn watch_over(map: &Map) -> OperatorMachine {
     let config = OperatorConfig {
         keypair: keypair(500),
         first_sequence: 1000,
-        take_census: false,
+        poll_loads: false,
     };
     let signed = SignedMap::sign(map.clone(), &keypair(500)).unwrap();
     OperatorMachine::new(config, signed, at(0))
@@ -56,13 +54,14 @@ fn answer(watch: &mut OperatorMachine, ms: u64) {
     watch.handle(at(ms), Input::Datagram { connection, bytes });
 }
 
-/// An earlier operator reported a member. The next operator keeps that report until the member answers.
+/// An earlier operator reported a member. The next operator keeps that report until the member
+/// answers.
 #[test]
 fn an_earlier_operators_report_stands_until_the_member_answers() {
     let (map, operator) = (map(3), keypair(500));
     let id = map.members[1].id();
     let mut watch = watch_over(&map);
-    let said = Evidence::sign(&map, MemberId::OPERATOR, &[id], false, 7, &operator);
+    let said = Statement::sign(&map, MemberId::OPERATOR, &[id], false, 7, &operator);
     watch.on_evidence(at(0), vec![said]);
     for ms in (0..1000).step_by(100) {
         watch.handle(at(ms), Input::Timer);
@@ -77,15 +76,15 @@ fn an_earlier_operators_report_stands_until_the_member_answers() {
     assert!(stated.sequence > 1000 && stated.reported.is_empty());
 }
 
-/// The previous operator's clock was ahead, so its statement has a larger sequence number, and members would ignore
-/// statements with lower ones.
+/// The previous operator's clock was ahead, so its statement has a larger sequence number, and
+/// members would ignore statements with lower ones.
 #[test]
 fn statements_get_higher_numbers_than_those_of_an_operator_whose_clock_was_ahead() {
     let (map, operator) = (map(3), keypair(500));
     let ids: Vec<MemberId> = map.members.iter().map(Member::id).collect();
     let mut watch = watch_over(&map);
     let ahead = 30_000_000;
-    let said = Evidence::sign(&map, MemberId::OPERATOR, &[ids[1]], false, ahead, &operator);
+    let said = Statement::sign(&map, MemberId::OPERATOR, &[ids[1]], false, ahead, &operator);
     watch.on_evidence(at(0), vec![said]);
     connect(&mut watch, 10, &map.members[1]);
     // The reported member answers, so it lives, contrary to the report. The others never answer.
@@ -102,12 +101,15 @@ fn statements_get_higher_numbers_than_those_of_an_operator_whose_clock_was_ahead
     assert_eq!(reported, [ids[0], ids[2]]);
     assert!(stated.sequence > ahead);
     // It signs each statement once, and not again for each input.
-    assert_eq!(watch.counters().evidence_signed as usize, signed.len() - 1);
+    assert_eq!(
+        watch.counters().statements_signed as usize,
+        signed.len() - 1
+    );
     assert!(signed.len() <= 4, "{signed:?}");
 }
 
-/// Another operator that still lives may observe something else: the two must not answer each other as fast as the
-/// network allows.
+/// Another operator that still lives may observe something else: the two must not answer each other
+/// as fast as the network allows.
 #[test]
 fn another_operators_statement_is_answered_at_the_next_tick() {
     let (map, operator) = (map(3), keypair(500));
@@ -119,13 +121,13 @@ fn another_operators_statement_is_answered_at_the_next_tick() {
         let before = watch.tick;
         let held = watch.evidence.get(MemberId::OPERATOR);
         let sequence = held.map_or(5000, |held| held.sequence + 1);
-        let said = Evidence::sign(&map, MemberId::OPERATOR, &[id], false, sequence, &operator);
+        let said = Statement::sign(&map, MemberId::OPERATOR, &[id], false, sequence, &operator);
         answer(&mut watch, ms);
-        let (connection, bytes) = (CONNECTION, Frame::Evidence(vec![said]).encode());
+        let (connection, bytes) = (CONNECTION, Frame::Statements(vec![said]).encode());
         watch.handle(at(ms), Input::Frame { connection, bytes });
         ticks += u64::from(watch.tick != before);
     }
-    let signed = watch.counters().evidence_signed;
+    let signed = watch.counters().statements_signed;
     assert!(signed > 0 && signed <= ticks, "{signed} in {ticks} ticks");
 }
 

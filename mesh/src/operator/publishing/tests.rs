@@ -1,12 +1,10 @@
-#![allow(clippy::unwrap_used, clippy::indexing_slicing)]
-
 use slotmesh_map::fixture::{keypair, map, uid};
 
 use super::*;
-use crate::evidence::Evidence;
 use crate::machine::{CloseReason, ConnectionId, Input, Machine, Output, PeerIdentity};
 use crate::operator::OperatorConfig;
 use crate::signed::SignedMap;
+use crate::statement::Statement;
 
 /// A machine for a cell of 24 members, distributed over so many zones.
 fn watch(zones: usize) -> OperatorMachine {
@@ -17,7 +15,7 @@ fn watch(zones: usize) -> OperatorMachine {
     let config = OperatorConfig {
         keypair: keypair(500),
         first_sequence: 1,
-        take_census: false,
+        poll_loads: false,
     };
     let signed = SignedMap::sign(map, &keypair(500)).unwrap();
     OperatorMachine::new(config, signed, at(0))
@@ -49,7 +47,8 @@ fn a_silent_contact_is_replaced_by_another_member_of_its_zone() {
     assert_eq!(zones_of(&watch, &chosen).len(), 5);
 }
 
-/// All contacts may have died: the operator must dial others long before the first dials have timed out.
+/// All contacts may have died: the operator must dial others long before the first dials have timed
+/// out.
 #[test]
 fn others_are_dialed_beside_those_that_do_not_answer_at_once() {
     let mut watch = watch(1);
@@ -89,7 +88,8 @@ fn outputs(watch: &mut OperatorMachine) -> Vec<Output> {
     std::iter::from_fn(|| watch.poll_output()).collect()
 }
 
-/// A member's container restarts, and the map lists it with a new key before its old connection has timed out.
+/// A member's container restarts, and the map lists it with a new key before its old connection has
+/// timed out.
 #[test]
 fn a_connection_to_a_process_that_was_replaced_is_let_go_of() {
     let mut watch = watch(1);
@@ -140,9 +140,9 @@ fn the_operator_hangs_up_on_a_peer_that_passes_on_forged_statements() {
     connect(&mut watch, 7, one.unwrap());
     outputs(&mut watch);
     let by = map(24).members[4].id();
-    let forged = |sequence| Evidence::sign(&map(24), by, &[], false, sequence, &keypair(5));
-    let forged: Vec<Evidence> = (1..=100).map(forged).collect();
-    let bytes = Frame::Evidence(forged).encode();
+    let forged = |sequence| Statement::sign(&map(24), by, &[], false, sequence, &keypair(5));
+    let forged: Vec<Statement> = (1..=100).map(forged).collect();
+    let bytes = Frame::Statements(forged).encode();
     let connection = ConnectionId(7);
     watch.handle(at(1), Input::Frame { connection, bytes });
     let closed = Output::Close {

@@ -1,5 +1,3 @@
-#![allow(clippy::unwrap_used, clippy::indexing_slicing)]
-
 use slotmesh_map::fixture::{keypair, map};
 
 use super::*;
@@ -73,8 +71,8 @@ fn where_beats_are_slow_it_waits_longer() {
     assert!(!patience.waits(at(last), slow, 3, 7));
 }
 
-/// The verdict events since the last call: how many members it found failed, 0 when it withdrew the verdict, None when
-/// it waits for more.
+/// The verdict events since the last call: how many members it found failed, 0 when it withdrew the
+/// verdict, None when it waits for more.
 fn said(watch: &mut OperatorMachine) -> Vec<Option<usize>> {
     let outputs = std::iter::from_fn(|| watch.poll_output());
     let verdicts = outputs.filter_map(|output| match output {
@@ -86,8 +84,8 @@ fn said(watch: &mut OperatorMachine) -> Vec<Option<usize>> {
     verdicts.collect()
 }
 
-/// The operator has found one member failed. Then single reports about many others arrive, and the first member is
-/// cleared: the operator must say that at once.
+/// The operator has found one member failed. Then single reports about many others arrive, and the
+/// first member is cleared: the operator must say that at once.
 #[test]
 fn a_cleared_member_is_announced_while_reports_are_coming() {
     let map = map(24);
@@ -95,7 +93,7 @@ fn a_cleared_member_is_announced_while_reports_are_coming() {
     let config = OperatorConfig {
         keypair: keypair(500),
         first_sequence: 1,
-        take_census: false,
+        poll_loads: false,
     };
     let signed = SignedMap::sign(map.clone(), &keypair(500)).unwrap();
     let mut watch = OperatorMachine::new(config, signed, at(0));
@@ -106,7 +104,7 @@ fn a_cleared_member_is_announced_while_reports_are_coming() {
         sequence += 1;
         let key = keypair(u16::try_from(observer).unwrap());
         let subjects: Vec<MemberId> = subjects.iter().map(|n| ids[*n]).collect();
-        Evidence::sign(&map, ids[observer], &subjects, false, sequence, &key)
+        Statement::sign(&map, ids[observer], &subjects, false, sequence, &key)
     };
     let observers: Vec<usize> = graph
         .observers(ids[0].uid)
@@ -114,7 +112,7 @@ fn a_cleared_member_is_announced_while_reports_are_coming() {
         .map(|uid| number(*uid))
         .collect();
     let reports = observers.iter().map(|observer| state(*observer, &[0]));
-    let reports: Vec<Evidence> = reports.collect();
+    let reports: Vec<Statement> = reports.collect();
     watch.on_evidence(at(10), reports);
     assert_eq!(said(&mut watch), [Some(1)]);
     let others: Vec<usize> = (1..24).filter(|n| !observers.contains(n)).take(6).collect();
@@ -124,11 +122,11 @@ fn a_cleared_member_is_announced_while_reports_are_coming() {
         let subjects: Vec<usize> = also_the_first.into_iter().chain([*subject]).collect();
         state(observer, &subjects)
     });
-    let single: Vec<Evidence> = single.collect();
+    let single: Vec<Statement> = single.collect();
     watch.on_evidence(at(20), single);
     assert_eq!(said(&mut watch), [None]);
     let clears = observers.iter().map(|observer| state(*observer, &[]));
-    let clears: Vec<Evidence> = clears.collect();
+    let clears: Vec<Statement> = clears.collect();
     watch.on_evidence(at(30), clears);
     assert_eq!(said(&mut watch), [Some(0), None], "it still waits");
 }

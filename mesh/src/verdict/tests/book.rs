@@ -1,4 +1,5 @@
-//! A second, longer and simpler implementation of the rule, to compare with [`super::super::suspects`].
+//! A second, longer and simpler implementation of the rule, to compare with
+//! [`super::super::suspects`].
 
 use super::*;
 
@@ -24,7 +25,8 @@ impl Book<'_> {
         self.edges.iter().any(is)
     }
 
-    /// Of the observers that are not suspected: how many report the subject, and how many there are.
+    /// Of the observers that are not suspected: how many report the subject, and how many there
+    /// are.
     fn count(&self, subject: Uid) -> (u64, u64) {
         let mut outside = self.observers(subject);
         outside.retain(|observer| !self.suspected.contains(observer));
@@ -49,7 +51,8 @@ impl Book<'_> {
         loop {
             let mut weak: Vec<Uid> = self.suspected.iter().copied().collect();
             weak.retain(|uid| self.is_weak(*uid));
-            // Shares are multiples of 1 / (least common multiple of 1 to 17), so that each is a whole number.
+            // Shares are multiples of 1 / (least common multiple of 1 to 17), so that each is a
+            // whole number.
             let share = |subject: &Uid| {
                 let (reporting, all) = self.count(*subject);
                 (reporting * 12_252_240).checked_div(all).unwrap_or(0)

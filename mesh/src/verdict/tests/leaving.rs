@@ -9,8 +9,8 @@ fn numbers(ids: &[MemberId], found: &BTreeSet<MemberId>) -> Vec<usize> {
         .collect()
 }
 
-/// All other members report the absent ones, except for the leaving members, which report none and are not reported
-/// either.
+/// All other members report the absent ones, except for the leaving members, which report none and
+/// are not reported either.
 fn reports_while(map: &Map, graph: &Graph, away: &[usize], leaving: &[usize]) -> Reports {
     let mut reports = reports_of(map, graph, away, false);
     let ids = ids(map);
@@ -22,8 +22,9 @@ fn reports_while(map: &Map, graph: &Graph, away: &[usize], leaving: &[usize]) ->
     reports
 }
 
-/// Three members have announced that they leave, and are gone, but the operator has not made a map without them; then
-/// three others die. The members that left report none: the verdict must not wait for them.
+/// Three members have announced that they leave, and are gone, but the operator has not made a map
+/// without them; then three others die. The members that left report none: the verdict must not
+/// wait for them.
 #[test]
 fn the_silence_of_leaving_members_proves_nothing() {
     let map = map(10);
@@ -35,7 +36,8 @@ fn the_silence_of_leaving_members_proves_nothing() {
     }
 }
 
-/// Each member is on one side, on the other side, or leaving; both sides know which ones are leaving.
+/// Each member is on one side, on the other side, or leaving; both sides know which ones are
+/// leaving.
 #[test]
 fn at_most_one_side_of_a_cut_claims_a_verdict_while_members_leave() {
     let mut spoke = 0;

@@ -32,8 +32,8 @@ pub(super) fn third_dead(map: &Map, rng: &mut Pcg64Mcg) -> Vec<Edge> {
     reports_of_all(map, &Graph::of(map), &dead)
 }
 
-/// A dead member with one living observer, or none, is left to the next map, and does not prevent the verdict on the
-/// others.
+/// A dead member with one living observer, or none, is left to the next map, and does not prevent
+/// the verdict on the others.
 #[test]
 fn a_third_dead_are_found_in_two_maps_at_most() {
     for (count, seed) in [10, 30, 100]
@@ -77,7 +77,8 @@ fn a_single_report_among_many_observers_fails_no_member() {
     }
 }
 
-/// These members are cut off from 51 of 100, and some of the 51 have too few observers on this side to be found failed.
+/// These members are cut off from 51 of 100, and some of the 51 have too few observers on this side
+/// to be found failed.
 #[test]
 fn a_minority_claims_nothing_though_it_cannot_find_all_of_the_others() {
     let map = map(100);

@@ -1,10 +1,3 @@
-#![allow(
-    clippy::unwrap_used,
-    clippy::expect_used,
-    clippy::indexing_slicing,
-    clippy::panic
-)]
-
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::OwnerReference;
 use slotmesh_api::GossipCell;
 use slotmesh_map::fixture::released;

@@ -58,7 +58,8 @@ fn a_member_that_does_not_renew_its_certificate_is_late() {
         certificates.overdue(&map(&[2, 3, 4]).members, at(16)),
         ["m2"]
     );
-    // Another operator may have issued a certificate for a whole day to the member that this one does not know.
+    // Another operator may have issued a certificate for a whole day to the member that this one
+    // does not know.
     let day = at(CERTIFICATE_LIFETIME.as_secs() / 4 * 3 + 1);
     assert_eq!(certificates.overdue(&map(&[4]).members, day), ["m4"]);
     assert!(

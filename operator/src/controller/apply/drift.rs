@@ -1,7 +1,8 @@
-//! Finds out whether a child is still as the operator made it. After each apply the operator remembers its own part of
-//! the object as the API server stored it, with defaults and spellings. It compares what the watch shows later with
-//! that. So fields that others own (a status, an annotation, a label of their own) never make the operator write, and
-//! its own fields are always restored.
+//! Finds out whether a child is still as the operator made it. After each apply the operator
+//! remembers its own part of the object as the API server stored it, with defaults and spellings.
+//! It compares what the watch shows later with that. So fields that others own (a status, an
+//! annotation, a label of their own) never make the operator write, and its own fields are always
+//! restored.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -10,15 +11,16 @@ use serde_json::Value;
 
 use crate::controller::build::Child;
 
-/// Time between a correction of a child and the next one. It doubles with each correction, so that a program that keeps
-/// changing the child back, for example another controller, costs less and less.
+/// Time between a correction of a child and the next one. It doubles with each correction, so that
+/// a program that keeps changing the child back, for example another controller, costs less and
+/// less.
 const CORRECTION_INTERVAL: Duration = Duration::from_secs(5);
 /// How often the time doubles: up to 320 s.
 const DOUBLINGS_MAX: u32 = 6;
 /// Corrections that are older than this are forgotten.
 const CORRECTIONS_FORGOTTEN: Duration = Duration::from_secs(900);
-/// If an API server was too old for a child, the operator offers it the child again after this time: the server may
-/// have been upgraded, and no watch shows that.
+/// If an API server was too old for a child, the operator offers it the child again after this
+/// time: the server may have been upgraded, and no watch shows that.
 const OFFER_INTERVAL: Duration = Duration::from_secs(1800);
 
 type Key = (&'static str, String);
@@ -63,7 +65,8 @@ pub enum Judgement {
     Sound,
     /// The child was never applied, or the operator now wants something else.
     Apply,
-    /// The cache shows something else than was applied. It can be late, so read the child from the API server.
+    /// The cache shows something else than was applied. It can be late, so read the child from the
+    /// API server.
     Suspect {
         /// What differs.
         difference: String,
@@ -73,7 +76,8 @@ pub enum Judgement {
 }
 
 impl Memory {
-    /// Judges a child by what the cache shows: its resourceVersion and, only if that is a new one, the object itself.
+    /// Judges a child by what the cache shows: its resourceVersion and, only if that is a new one,
+    /// the object itself.
     pub fn judge<O: FnOnce() -> Value>(
         &mut self,
         wanted: &Child,
@@ -188,7 +192,8 @@ impl Corrected {
     }
 }
 
-/// The part of a stored object that the operator owns: the fields of `wanted`, with lists as a whole.
+/// The part of a stored object that the operator owns: the fields of `wanted`, with lists as a
+/// whole.
 fn part(wanted: &Value, stored: &Value) -> Value {
     match (wanted, stored) {
         (Value::Object(wanted), Value::Object(stored)) => wanted

@@ -22,7 +22,8 @@ const CALL_TIMEOUT: Duration = Duration::from_secs(10);
 pub enum ApplyError {
     /// An object of that name belongs to somebody else.
     #[error(
-        "{kind} {name} exists and is not this cluster's; give the cluster another name, or delete that object: kubectl -n {namespace} delete {plural} {name}"
+        "{kind} {name} exists and is not this cluster's; give the cluster another name, or delete \
+         that object: kubectl -n {namespace} delete {plural} {name}"
     )]
     Conflict {
         /// Kind.
@@ -54,7 +55,8 @@ pub enum ApplyError {
     },
     /// The operator lacks a right.
     #[error(
-        "the operator may not write {kind} {name}: {message}; compare its ClusterRole with the chart's"
+        "the operator may not write {kind} {name}: {message}; compare its ClusterRole with the \
+         chart's"
     )]
     Forbidden {
         /// Kind.
@@ -76,8 +78,8 @@ pub enum ApplyError {
     },
 }
 
-/// Applies one child of a cluster, and returns it as the API server stored it. If somebody has changed the child,
-/// `ours` is the operator's part of it as it was stored before.
+/// Applies one child of a cluster, and returns it as the API server stored it. If somebody has
+/// changed the child, `ours` is the operator's part of it as it was stored before.
 ///
 /// # Errors
 /// If the name is taken, a right is missing, or a call to the API server fails.
@@ -96,8 +98,8 @@ pub async fn apply(
             remove(client, cluster, child, found).await?;
             live = None;
         } else if let Some(ours) = ours {
-            // Server-side apply never removes what another manager has added to a list, and a port whose number was
-            // changed is such an addition.
+            // Server-side apply never removes what another manager has added to a list, and a port
+            // whose number was changed is such an addition.
             let patch = Patch::Merge(ours);
             live = Some(in_time(child, api.patch(&child.name, &parameters, &patch)).await?);
         }
@@ -120,8 +122,9 @@ pub async fn apply(
     value_of(child, stored)
 }
 
-/// A Deployment that leaves its replicas to others, with the number that it has now: without the field it could fall back
-/// to one. The resourceVersion makes the write fail if somebody has scaled it meanwhile.
+/// A Deployment that leaves its replicas to others, with the number that it has now: without the
+/// field it could fall back to one. The resourceVersion makes the write fail if somebody has scaled
+/// it meanwhile.
 fn with_live_replicas(child: &Child, live: Option<&DynamicObject>) -> Option<Value> {
     const REPLICAS: &str = "/spec/replicas";
     if !child.is_deployment() || child.object.pointer(REPLICAS).is_some() {
@@ -164,8 +167,8 @@ pub async fn delete(
     in_time(child, call).await
 }
 
-/// A patch that removes the operator's merge from the managed fields. Otherwise a field would be owned twice, and would
-/// stay when the operator no longer applies it.
+/// A patch that removes the operator's merge from the managed fields. Otherwise a field would be
+/// owned twice, and would stay when the operator no longer applies it.
 fn without_update(stored: &DynamicObject) -> Option<Value> {
     let entries = stored.metadata.managed_fields.as_ref()?;
     let merged = |entry: &&ManagedFieldsEntry| {
@@ -224,9 +227,9 @@ enum Standing {
     Remains,
 }
 
-/// The operator touches only objects that this cluster controls, and objects that have no owner any more: a backup tool
-/// restores objects without their owners, and the cluster with another UID. Then the labels say which cluster an object
-/// belonged to.
+/// The operator touches only objects that this cluster controls, and objects that have no owner any
+/// more: a backup tool restores objects without their owners, and the cluster with another UID.
+/// Then the labels say which cluster an object belonged to.
 fn standing(
     cluster: &ClusterKey,
     child: &Child,
@@ -247,8 +250,8 @@ fn standing(
             Err(leftover)
         }
         (None, Some(label)) if owners.is_empty() && label == uid => Ok(Standing::Ours),
-        // The backup tool may have restored the DaemonSet's pods too. They are deleted together with it, but only once
-        // its controller has adopted them.
+        // The backup tool may have restored the DaemonSet's pods too. They are deleted together
+        // with it, but only once its controller has adopted them.
         (None, Some(_)) if owners.is_empty() && child.is_daemon_set() && !is_observed(found) => {
             Err(leftover)
         }
@@ -289,7 +292,8 @@ async fn remove(
 /// Finds out what an error of the API server means.
 fn refused(kind: &'static str, name: String, status: &Status) -> ApplyError {
     let message = status.message.clone();
-    // Nothing can be created in a namespace that is being deleted. That has nothing to do with rights.
+    // Nothing can be created in a namespace that is being deleted. That has nothing to do with
+    // rights.
     let ends = message.contains("is being terminated");
     match status.code {
         403 if !ends => ApplyError::Forbidden {

@@ -1,4 +1,5 @@
-//! Applies the objects of a cluster's routers, and removes them when the spec no longer asks for routers.
+//! Applies the objects of a cluster's routers, and removes them when the spec no longer asks for
+//! routers.
 
 use slotmesh_api::conditions::reasons;
 use slotmesh_api::{GossipCluster, RouterSpec};
@@ -24,7 +25,10 @@ impl Managed {
         if !context.views.know_routers(&key.namespace) {
             return Err(Stalled {
                 reason: reasons::FORBIDDEN_BY_RBAC,
-                message: "for spec.router the operator needs get, list, watch, create, patch and delete on deployments.apps and poddisruptionbudgets.policy; upgrade the chart, or with rbac.create=false add them to your role".to_owned(),
+                message: "for spec.router the operator needs get, list, watch, create, patch and \
+                          delete on deployments.apps and poddisruptionbudgets.policy; upgrade the \
+                          chart, or with rbac.create=false add them to your role"
+                    .to_owned(),
             });
         }
         let wanted = router::children(parent, spec)
@@ -33,7 +37,8 @@ impl Managed {
             .await
     }
 
-    /// It goes by the cache, so a cluster that never had routers costs no call and needs no permission.
+    /// It goes by the cache, so a cluster that never had routers costs no call and needs no
+    /// permission.
     pub(super) async fn remove_routers(
         &mut self,
         context: &Context,

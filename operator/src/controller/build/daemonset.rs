@@ -12,7 +12,8 @@ use super::{Child, DAEMON_SET, Parent, child, labels, platforms, valkey};
 
 /// Lifetime of a projected token; the kubelet renews it.
 const TOKEN_SECONDS: u32 = 3600;
-/// Time for an agent to leave, and to keep answering until Services lead elsewhere. The agent's own limit is 10 s.
+/// Time for an agent to leave, and to keep answering until Services lead elsewhere. The agent's own
+/// limit is 10 s.
 const GRACE_SECONDS: u64 = 15;
 const TRUST_DIR: &str = "/etc/slotmesh/trust";
 const TOKEN_DIR: &str = "/var/run/secrets/slotmesh";
@@ -44,8 +45,9 @@ pub fn agents(parent: &Parent<'_>) -> Result<Child, PodOverridesError> {
         template = overrides::merge(template, overrides)?;
     }
     platforms::add_defaults(&mut template);
-    // There is no minReadySeconds: with it, the DaemonSet controller of Kubernetes 1.35 forgets a roll-out that begins
-    // while the pods are younger than that, until something else happens to one of them.
+    // There is no minReadySeconds: with it, the DaemonSet controller of Kubernetes 1.35 forgets a
+    // roll-out that begins while the pods are younger than that, until something else happens to
+    // one of them.
     let body = json!({"spec": {
         "selector": {"matchLabels": selector},
         "updateStrategy": update_strategy(parent.agent),
@@ -95,7 +97,8 @@ fn pod(parent: &Parent<'_>) -> Value {
             {"name": "state", "emptyDir": {"sizeLimit": STATE_SIZE_LIMIT}},
         ],
     });
-    // A field that is not wanted is left out completely, so that an empty spec always gives the same bytes.
+    // A field that is not wanted is left out completely, so that an empty spec always gives the
+    // same bytes.
     let mut set = |name: &str, value: Value| {
         if let Some(pod) = pod.as_object_mut() {
             pod.insert(name.to_owned(), value);

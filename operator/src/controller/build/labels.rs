@@ -6,12 +6,14 @@ use slotmesh_api::names::{self, LABEL_CLUSTER, LABEL_CLUSTER_UID};
 
 use crate::interface::ClusterKey;
 
-/// Argo CD finds the objects of an application by this label, including objects that belong to others.
+/// Argo CD finds the objects of an application by this label, including objects that belong to
+/// others.
 const INSTANCE: &str = "app.kubernetes.io/instance";
 /// `app.kubernetes.io/component` of Secrets with keys.
 pub const COMPONENT_KEYS: &str = "keys";
 
-/// Labels of every child. They contain no version, because an upgrade must not change a pod template.
+/// Labels of every child. They contain no version, because an upgrade must not change a pod
+/// template.
 #[must_use]
 pub fn of_child(cluster: &str, cluster_uid: &str, component: &str) -> BTreeMap<String, String> {
     let mut labels = selector(cluster, cluster_uid);
@@ -39,8 +41,8 @@ pub fn selector(cluster: &str, cluster_uid: &str) -> BTreeMap<String, String> {
     .collect()
 }
 
-/// Labels of the routers' pods, and their selector. The instance label is left out: an application often has the
-/// name of its cluster, and its Services may select by that label alone.
+/// Labels of the routers' pods, and their selector. The instance label is left out: an application
+/// often has the name of its cluster, and its Services may select by that label alone.
 #[must_use]
 pub fn of_routers(cluster: &str) -> BTreeMap<String, String> {
     [
@@ -54,9 +56,9 @@ pub fn of_routers(cluster: &str) -> BTreeMap<String, String> {
     .collect()
 }
 
-/// Labels of a Secret with keys, without the instance label. The Secret has no owner, because it is in another
-/// namespace than the cluster. So with that label, an Argo CD application with the cluster's name would take the Secret
-/// for its own and prune it.
+/// Labels of a Secret with keys, without the instance label. The Secret has no owner, because it is
+/// in another namespace than the cluster. So with that label, an Argo CD application with the
+/// cluster's name would take the Secret for its own and prune it.
 #[must_use]
 pub fn of_keys(cluster: &ClusterKey) -> BTreeMap<String, String> {
     let mut labels = of_child(&cluster.name, &cluster.uid.to_string(), COMPONENT_KEYS);
@@ -64,8 +66,9 @@ pub fn of_keys(cluster: &ClusterKey) -> BTreeMap<String, String> {
     labels
 }
 
-/// Labels of a record. The last one makes Velero leave the record out of backups. A record is of no use to a restored
-/// cluster, which has another UID and other keys, and the policy that guards records refuses the tool.
+/// Labels of a record. The last one makes Velero leave the record out of backups. A record is of no
+/// use to a restored cluster, which has another UID and other keys, and the policy that guards
+/// records refuses the tool.
 #[must_use]
 pub fn of_record(cluster: &ClusterKey) -> BTreeMap<String, String> {
     let mut labels = of_child(&cluster.name, &cluster.uid.to_string(), "record");
@@ -73,8 +76,8 @@ pub fn of_record(cluster: &ClusterKey) -> BTreeMap<String, String> {
     labels
 }
 
-/// The changes that give a Secret with keys its labels; a label whose value is `None` is removed. Labels of others
-/// stay, and so does an instance label that is not the cluster's name.
+/// The changes that give a Secret with keys its labels; a label whose value is `None` is removed.
+/// Labels of others stay, and so does an instance label that is not the cluster's name.
 #[must_use]
 pub fn changes_for_keys(
     found: &BTreeMap<String, String>,
@@ -91,8 +94,8 @@ pub fn changes_for_keys(
     (!changes.is_empty()).then_some(changes)
 }
 
-/// The UID of the cluster that an object without an owner belonged to, if the labels say that it was the child of a
-/// cluster of this name.
+/// The UID of the cluster that an object without an owner belonged to, if the labels say that it
+/// was the child of a cluster of this name.
 #[must_use]
 pub fn cluster_uid<'a>(labels: &'a BTreeMap<String, String>, cluster: &str) -> Option<&'a str> {
     let says = |key: &str, value: &str| labels.get(key).is_some_and(|found| found == value);

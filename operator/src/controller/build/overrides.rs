@@ -1,5 +1,5 @@
-//! `podOverrides`: merges a user's changes over the pod template of agents or routers, and refuses those to fields that
-//! they depend on.
+//! `podOverrides`: merges a user's changes over the pod template of agents or routers, and refuses
+//! those to fields that they depend on.
 
 use k8s_openapi::DeepMerge;
 use k8s_openapi::api::core::v1::PodTemplateSpec;
@@ -9,8 +9,8 @@ use thiserror::Error;
 
 /// The agent's own container.
 pub(super) const CONTAINER: &str = "agent";
-/// Prefix of environment variables of the agent that only the operator may set, except those that begin with
-/// [`ENV_OF_LOGS`].
+/// Prefix of environment variables of the agent that only the operator may set, except those that
+/// begin with [`ENV_OF_LOGS`].
 const ENV_PREFIX: &str = "SLOTMESH_";
 /// Prefix of environment variables that only set how the agent logs: users may set them.
 const ENV_OF_LOGS: &str = "SLOTMESH_LOG_";
@@ -103,8 +103,8 @@ fn parse(overrides: &Value, root: &str) -> Result<PodTemplateSpec, PodOverridesE
     })
 }
 
-/// The first path in the overrides that the parser did not understand. The parser ignores fields that it does not know,
-/// so a misspelt field would have no effect, and no message would say so.
+/// The first path in the overrides that the parser did not understand. The parser ignores fields
+/// that it does not know, so a misspelt field would have no effect, and no message would say so.
 fn lost(given: &Value, understood: &Value, path: String) -> Option<String> {
     match (given, understood) {
         (Value::Object(given), Value::Object(understood)) => given

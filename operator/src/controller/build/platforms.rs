@@ -1,5 +1,5 @@
-//! What the pod template says to service meshes, autoscalers and OpenShift. These are defaults: they are added after
-//! `agent.podOverrides`, where those have no value.
+//! What the pod template says to service meshes, autoscalers and OpenShift. These are defaults:
+//! they are added after `agent.podOverrides`, where those have no value.
 
 use serde_json::{Value, json};
 
@@ -10,11 +10,13 @@ const REQUIRED_SCC: &str = "/metadata/annotations/openshift.io~1required-scc";
 
 pub(super) fn add_defaults(template: &mut Value) {
     let metadata = json!({"metadata": {
-        // A proxy in the agent's pod accepts every connection, so the pods of a dead node would answer probes.
+        // A proxy in the agent's pod accepts every connection, so the pods of a dead node would
+        // answer probes.
         "labels": {"sidecar.istio.io/inject": "false", "istio.io/dataplane-mode": "none"},
         "annotations": {
             "linkerd.io/inject": "disabled",
-            // Otherwise empty nodes go without a word to their agents, and can take most voters with them.
+            // Otherwise empty nodes go without a word to their agents, and can take most voters
+            // with them.
             "cluster-autoscaler.kubernetes.io/enable-ds-eviction": "true",
         },
     }});
@@ -22,7 +24,8 @@ pub(super) fn add_defaults(template: &mut Value) {
     add_user_for_sidecars(template);
 }
 
-/// The image of a container that the user added may ask for root, and would not start under `runAsNonRoot`.
+/// The image of a container that the user added may ask for root, and would not start under
+/// `runAsNonRoot`.
 pub(super) fn add_user_for_sidecars(template: &mut Value) {
     let has = |pointer| template.pointer(pointer).is_some();
     if (has("/spec/containers/1") || has("/spec/initContainers/0")) && !has(REQUIRED_SCC) {

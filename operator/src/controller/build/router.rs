@@ -19,7 +19,8 @@ pub const INITIAL_REPLICAS: i32 = 2;
 /// A router exits within 35 s.
 const GRACE_SECONDS: u32 = 40;
 
-/// The token with which routers report load. It is derived, so that every operator makes the same pod templates.
+/// The token with which routers report load. It is derived, so that every operator makes the same
+/// pod templates.
 #[must_use]
 pub fn load_token(key: &SealKey) -> Option<String> {
     let mac = Hmac::<Sha256>::new_from_slice(key.as_bytes()).ok()?;
@@ -94,7 +95,8 @@ fn deployment(parent: &Parent<'_>, router: &RouterSpec) -> Result<Value, PodOver
             "securityContext": pod_security(),
             "imagePullSecrets": secrets,
             "containers": [container(parent, router)],
-            // Not by zone as well: the scheduler would then not spread over nodes that have no zone.
+            // Not by zone as well: the scheduler would then not spread over nodes that have no
+            // zone.
             "topologySpreadConstraints": [{
                 "topologyKey": "kubernetes.io/hostname",
                 "maxSkew": 1,

@@ -1,5 +1,3 @@
-#![allow(clippy::unwrap_used, clippy::indexing_slicing)]
-
 use std::path::Path;
 
 use super::*;
@@ -129,7 +127,8 @@ fn the_service_prefers_the_own_node_on_each_version_of_kubernetes() {
     assert!(service.is_for_older(&older) && !service.is_for_older(&service.object));
 }
 
-/// Fields that change nothing must not restart agents, neither empty ones nor defaults that are written out.
+/// Fields that change nothing must not restart agents, neither empty ones nor defaults that are
+/// written out.
 #[test]
 fn an_empty_field_gives_the_same_bytes() {
     let default = daemon_set(json!({})).to_string();

@@ -58,8 +58,6 @@ fn append(template: &mut Value, list: &str, more: Vec<Value>) {
 
 #[cfg(test)]
 mod tests {
-    #![allow(clippy::unwrap_used, clippy::indexing_slicing)]
-
     use super::*;
 
     fn added(spec: Value) -> Value {

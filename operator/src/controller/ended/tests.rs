@@ -1,5 +1,3 @@
-#![allow(clippy::unwrap_used)]
-
 use serde_json::{Value, from_value, json};
 
 use crate::controller::inventory::{NodeFacts, pod_facts};
@@ -19,7 +17,8 @@ fn nodes(boot_id: &str, taints: &Value) -> Nodes {
     [("a".to_owned(), NodeFacts::of(&from_value(node).unwrap()))].into()
 }
 
-/// Whether a voter counts as ended when its pod is gone, and its node has gone through these states.
+/// Whether a voter counts as ended when its pod is gone, and its node has gone through these
+/// states.
 fn has_ended(ownership: &Value, later: &[Nodes]) -> bool {
     let (cluster, first) = (cluster(ownership, "", &json!({})), nodes("1", &json!([])));
     let pod = json!({"metadata": {"name": "p", "uid": UID}, "spec": {"nodeName": "a"}});

@@ -1,8 +1,7 @@
-#![allow(clippy::unwrap_used)]
-
 use super::*;
 
-/// People read the event of a death to find its cause. So it names a verdict if there was one, and only then.
+/// People read the event of a death to find its cause. So it names a verdict if there was one, and
+/// only then.
 #[test]
 fn the_event_of_a_death_says_how_the_operator_knows() {
     let names = || vec!["agent-b".to_owned()];

@@ -1,6 +1,7 @@
-//! Holds the keys that are in use, as their Secrets contained them. Somebody may delete or edit a Secret meanwhile, for
-//! example a GitOps tool that prunes or a script that cleans up. Nothing would notice that until the next operator
-//! starts, and then the keys would be gone for good. So an operator that still holds them writes them again.
+//! Holds the keys that are in use, as their Secrets contained them. Somebody may delete or edit a
+//! Secret meanwhile, for example a GitOps tool that prunes or a script that cleans up. Nothing
+//! would notice that until the next operator starts, and then the keys would be gone for good. So
+//! an operator that still holds them writes them again.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -92,8 +93,8 @@ pub struct Restored {
 }
 
 impl KeyStore {
-    /// Writes Secrets of this cluster again if they no longer contain the keys in use. The operator asks the API server
-    /// only about Secrets for which the watch shows a change.
+    /// Writes Secrets of this cluster again if they no longer contain the keys in use. The operator
+    /// asks the API server only about Secrets for which the watch shows a change.
     ///
     /// # Errors
     /// [`KeysError::NotRestored`] if a Secret cannot be written; those before it were written.
@@ -127,7 +128,8 @@ impl KeyStore {
                     self.held.is_sound(&name, version, change);
                     restored.push(Restored { secret: name, was });
                 }
-                // Somebody was faster. The watch will show the new Secret, and the operator will check it then.
+                // Somebody was faster. The watch will show the new Secret, and the operator will
+                // check it then.
                 Err(KeysError::Api(error)) if is_code(&error, 409) => {}
                 Err(error) => {
                     let error = Box::new(error);
@@ -146,8 +148,8 @@ impl KeyStore {
         content: Content,
         edited: Option<Secret>,
     ) -> Result<Secret, KeysError> {
-        // The operator may lack the right to change the Secret, or the Secret may be immutable. It can be deleted in
-        // any case.
+        // The operator may lack the right to change the Secret, or the Secret may be immutable. It
+        // can be deleted in any case.
         if let Some(edited) = edited {
             self.remove(&edited).await?;
         }

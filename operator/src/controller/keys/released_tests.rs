@@ -1,6 +1,4 @@
 //! What the operators of earlier releases have stored in a real API server opens whole.
-#![allow(clippy::unwrap_used, clippy::indexing_slicing)]
-
 use std::path::Path;
 
 use base64::Engine;

@@ -36,8 +36,8 @@ struct Facts {
 }
 
 impl Shown {
-    /// If the Secret no longer has that version, or is gone, returns the number of the last change of any Secret. By
-    /// this number a caller knows whether it has checked the Secret since.
+    /// If the Secret no longer has that version, or is gone, returns the number of the last change
+    /// of any Secret. By this number a caller knows whether it has checked the Secret since.
     pub fn differs(&self, name: &str, version: Option<&str>) -> Option<u64> {
         let state = self.0.read().unwrap_or_else(PoisonError::into_inner);
         let shown = state.secrets.get(name).map(|facts| facts.version.as_str());
@@ -96,8 +96,8 @@ fn facts(secret: &PartialObjectMeta<Secret>) -> Option<(String, Facts)> {
 }
 
 impl KeyStore {
-    /// Follows the Secrets for as long as this operator leads, and puts the cluster of each that changes into the
-    /// queue.
+    /// Follows the Secrets for as long as this operator leads, and puts the cluster of each that
+    /// changes into the queue.
     pub async fn watch(&self, queue: &Queue) {
         let config = watcher::Config::default()
             .timeout(WATCH_SECONDS)

@@ -1,7 +1,8 @@
-//! Deletes keys whose cluster is gone. The reconciler deletes a cluster's keys together with the cluster; this sweep is
-//! for clusters that were deleted while no operator ran. It asks the API for the cluster of each key in two looks, an
-//! interval apart. It deletes the key if the answer is both times that the cluster does not exist (or that another one
-//! has its name). If a call fails, for lack of rights too, the cluster does not count as gone.
+//! Deletes keys whose cluster is gone. The reconciler deletes a cluster's keys together with the
+//! cluster; this sweep is for clusters that were deleted while no operator ran. It asks the API for
+//! the cluster of each key in two looks, an interval apart. It deletes the key if the answer is
+//! both times that the cluster does not exist (or that another one has its name). If a call fails,
+//! for lack of rights too, the cluster does not count as gone.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -26,15 +27,16 @@ struct Looks {
 }
 
 impl Looks {
-    /// Ends a look. Returns the Secrets to delete: those whose cluster was gone at the look before, too.
+    /// Ends a look. Returns the Secrets to delete: those whose cluster was gone at the look before,
+    /// too.
     fn conclude(&mut self, gone: BTreeSet<String>) -> BTreeSet<String> {
         let before = std::mem::replace(&mut self.gone, gone);
         self.gone.intersection(&before).cloned().collect()
     }
 }
 
-/// Looks after the keys for as long as this operator leads: puts the cluster of each Secret that somebody touches into
-/// the queue, and sweeps.
+/// Looks after the keys for as long as this operator leads: puts the cluster of each Secret that
+/// somebody touches into the queue, and sweeps.
 pub async fn keep_keys(client: Client, keys: KeyStore, interval: Duration, queue: Queue) {
     tokio::join!(keys.watch(&queue), keep_sweeping(client, &keys, interval));
 }
@@ -46,7 +48,8 @@ async fn keep_sweeping(client: Client, keys: &KeyStore, interval: Duration) {
     loop {
         pace.tick().await;
         if let Err(error) = sweep(&client, keys, &mut looks).await {
-            tracing::warn!(%error, "could not look for keys whose cluster is gone; trying again later");
+            tracing::warn!(%error, "could not look for keys whose cluster is gone; trying again \
+                later");
         }
     }
 }
@@ -71,7 +74,8 @@ async fn sweep(client: &Client, keys: &KeyStore, looks: &mut Looks) -> Result<()
     Ok(())
 }
 
-/// The cluster whose keys a Secret holds. If name and labels do not agree, the Secret is not the operator's to delete.
+/// The cluster whose keys a Secret holds. If name and labels do not agree, the Secret is not the
+/// operator's to delete.
 pub(crate) fn cluster_of(secret: &PartialObjectMeta<Secret>) -> Option<ClusterKey> {
     let name = secret.name_any();
     let cluster = ClusterKey {
@@ -92,7 +96,8 @@ async fn is_gone(client: &Client, cluster: &ClusterKey) -> bool {
             uid != Some(cluster.uid.to_string())
         }
         Ok(Err(error)) => {
-            tracing::debug!(%cluster, %error, "could not find out whether the cluster of these keys still exists");
+            tracing::debug!(%cluster, %error, "could not find out whether the cluster of these \
+                keys still exists");
             false
         }
         Err(_) => false,
@@ -101,8 +106,6 @@ async fn is_gone(client: &Client, cluster: &ClusterKey) -> bool {
 
 #[cfg(test)]
 mod tests {
-    #![allow(clippy::unwrap_used)]
-
     use std::collections::BTreeMap;
 
     use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;

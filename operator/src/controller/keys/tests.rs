@@ -1,5 +1,3 @@
-#![allow(clippy::unwrap_used)]
-
 use slotmesh_mesh::identity::Uid;
 
 use super::*;
@@ -54,7 +52,8 @@ fn an_invalid_entry_is_named_with_the_next_command() {
         damage(&mut data);
         let message = read_ca(&secret(data), &cluster()).unwrap_err().to_string();
         assert!(message.contains(expected), "{message}");
-        let way_out = "kubectl -n team annotate gossipcluster sessions slotmesh.dev/accept-key-loss=01010101-0101-0101-0101-010101010101";
+        let way_out = "kubectl -n team annotate gossipcluster sessions \
+            slotmesh.dev/accept-key-loss=01010101-0101-0101-0101-010101010101";
         assert!(message.contains(way_out), "{message}");
     }
     let mut data = new_map_keys(&cluster()).unwrap();

@@ -1,5 +1,5 @@
-//! Finds agents that should be members and are not, and why, in the words of Kubernetes. Pure functions of cached pods
-//! and the DaemonSet.
+//! Finds agents that should be members and are not, and why, in the words of Kubernetes. Pure
+//! functions of cached pods and the DaemonSet.
 //!
 //! ```text
 //!   the DaemonSet finds no node ──────────────▶ nowhere
@@ -17,7 +17,8 @@ use slotmesh_mesh::identity::Uid;
 use crate::controller::inventory::{cluster_of, cluster_uid};
 use crate::interface::{ClusterKey, MemberStatus};
 
-/// Characters of a cause. Failed pulls of images have long ones, and the next command must fit after them.
+/// Characters of a cause. Failed pulls of images have long ones, and the next command must fit
+/// after them.
 const CAUSE_MAX: usize = 320;
 /// Reasons for which a container waits while all is well.
 const STARTING: [&str; 2] = ["ContainerCreating", "PodInitializing"];
@@ -27,7 +28,8 @@ const AGENT: &str = "agent";
 /// Agents that should be members and are not.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Absent {
-    /// The DaemonSet finds no node for an agent. This is the selector of the node labels that it asks for.
+    /// The DaemonSet finds no node for an agent. This is the selector of the node labels that it
+    /// asks for.
     pub nowhere: Option<String>,
     /// Pods that the DaemonSet wants and that do not exist.
     pub uncreated: usize,
@@ -128,8 +130,8 @@ impl Absent {
     }
 }
 
-/// Finds the absent agents. `pods` may contain those of other clusters. Without a DaemonSet nothing is known about pods
-/// that do not exist.
+/// Finds the absent agents. `pods` may contain those of other clusters. Without a DaemonSet nothing
+/// is known about pods that do not exist.
 #[must_use]
 pub fn absent<'a>(
     key: &ClusterKey,
@@ -286,7 +288,8 @@ fn said(reason: Option<&str>, message: Option<&str>) -> Option<String> {
     (!parts.is_empty()).then(|| parts.join(": "))
 }
 
-/// Makes one line of a text, without its full stop and cut if it is too long, because more text follows.
+/// Makes one line of a text, without its full stop and cut if it is too long, because more text
+/// follows.
 #[must_use]
 pub fn brief(text: &str) -> String {
     let words: Vec<&str> = text.split_whitespace().collect();

@@ -1,5 +1,6 @@
-//! Reads the owners of the slots from the records while no cell can report them, because the keys are lost or a record
-//! cannot be used. It does not check the seals, so the operator uses the result only for reports.
+//! Reads the owners of the slots from the records while no cell can report them, because the keys
+//! are lost or a record cannot be used. It does not check the seals, so the operator uses the
+//! result only for reports.
 
 use std::collections::BTreeMap;
 
@@ -25,8 +26,8 @@ pub(in crate::controller) struct Records {
 }
 
 impl Managed {
-    /// What the records say, if something is wrong and no cell reports. `None` if there are no records, or if they
-    /// cannot be read.
+    /// What the records say, if something is wrong and no cell reports. `None` if there are no
+    /// records, or if they cannot be read.
     pub(in crate::controller) async fn by_record(
         &mut self,
         context: &Context,

@@ -53,7 +53,8 @@ pub(super) fn degraded(cluster: &GossipCluster, known: &Known<'_>, now: Timestam
 fn unrecorded(cell: &CellStatus) -> Option<Problem> {
     let why = cell.unrecorded.as_ref()?;
     let message = format!(
-        "the next map cannot be recorded, so nobody joins and nobody takes over from the dead: {why}"
+        "the next map cannot be recorded, so nobody joins and nobody takes over from the dead: \
+         {why}"
     );
     Some((reasons::NO_FAILOVER, message))
 }
@@ -63,7 +64,8 @@ fn of_cell(cluster: &GossipCluster, known: &Known<'_>, cell: &CellStatus) -> Opt
         Degraded::MembersFailed { names } => members_failed(cluster, known, cell, names),
         Degraded::CertificateExpiring { names } => {
             let message = format!(
-                "{} members do not renew their certificates: {}; the mesh goes on, the map revokes and expiry does not; look at one: kubectl logs {}",
+                "{} members do not renew their certificates: {}; the mesh goes on, the map revokes \
+                 and expiry does not; look at one: kubectl logs {}",
                 names.len(),
                 some(names),
                 names.first().map_or("", String::as_str)
@@ -167,7 +169,9 @@ fn agents_outdated(cluster: &GossipCluster, known: &Known<'_>) -> Option<Problem
     }
     let (namespace, name) = place(cluster);
     let message = format!(
-        "{} of {} agents run an older pod template, and agent.update.type is OnDelete; delete their pods one by one: kubectl -n {namespace} delete pod -l {}={name} --field-selector spec.nodeName=<node>",
+        "{} of {} agents run an older pod template, and agent.update.type is OnDelete; delete \
+         their pods one by one: kubectl -n {namespace} delete pod -l {}={name} --field-selector \
+         spec.nodeName=<node>",
         agents.outdated,
         agents.outdated + agents.current,
         names::LABEL_CLUSTER
@@ -179,7 +183,8 @@ fn agents_outdated(cluster: &GossipCluster, known: &Known<'_>) -> Option<Problem
 fn hot_slot(cell: &CellStatus) -> Option<Problem> {
     let hot = cell.hot_slot.as_ref()?;
     let message = format!(
-        "slot {} alone costs {}.{} times what its owner {} should have to do; no move helps: split its keys",
+        "slot {} alone costs {}.{} times what its owner {} should have to do; no move helps: split \
+         its keys",
         hot.slot,
         hot.percent / 100,
         hot.percent % 100 / 10,
@@ -189,10 +194,11 @@ fn hot_slot(cell: &CellStatus) -> Option<Problem> {
 }
 
 fn load_unreported(cell: &CellStatus) -> Option<Problem> {
-    let names = &cell.owner_troubles.without_load;
+    let names = &cell.owner_problems.without_load;
     (!names.is_empty()).then(|| {
         let message = format!(
-            "{} report no load although the other owners do, so they neither give nor take slots by load; make sure that they call record, or POST /v1/load",
+            "{} report no load although the other owners do, so they neither give nor take slots \
+             by load; make sure that they call record, or POST /v1/load",
             some(names)
         );
         (reasons::LOAD_UNREPORTED, message)
@@ -203,7 +209,8 @@ pub(super) fn cells_isolated(cluster: &GossipCluster, cell: &CellStatus) -> Opti
     let (namespace, name) = place(cluster);
     let until = match cell.isolation? {
         Isolation::OutdatedAgents => format!(
-            "all agents speak wire version 3; see kubectl -n {namespace} rollout status daemonset {}",
+            "all agents speak wire version 3; see kubectl -n {namespace} rollout status daemonset \
+             {}",
             names::agent(name)
         ),
         Isolation::OutdatedDefinition => {

@@ -15,12 +15,13 @@ type Problem = (&'static str, String);
 
 /// Too few voters are left to grant leases.
 pub(super) fn voters_lost(cluster: &GossipCluster, cell: &CellStatus) -> Option<Problem> {
-    let lost = &cell.lease_troubles.lost;
-    if !cell.lease_troubles.no_majority {
+    let lost = &cell.lease_problems.lost;
+    if !cell.lease_problems.no_majority {
         return None;
     }
     if lost.is_empty() {
-        let message = "most of the voters have ended, so nobody may act for slots until other agents have taken their place";
+        let message = "most of the voters have ended, so nobody may act for slots until other \
+            agents have taken their place";
         return Some((reasons::VOTERS_LOST, message.to_owned()));
     }
     let (namespace, name) = place(cluster);
@@ -30,7 +31,10 @@ pub(super) fn voters_lost(cluster: &GossipCluster, cell: &CellStatus) -> Option<
         .map(|it| format!("{}@{}", it.uid, it.incarnation))
         .collect();
     let message = format!(
-        "most of the voters are gone ({}), so nobody may act for slots until they are back, or it is certain that they ended: their containers have terminated, or their nodes have the taint node.kubernetes.io/out-of-service; if you know that these processes do not run: kubectl -n {namespace} annotate gossip {name} --overwrite {ANNOTATION_ENDED}={}",
+        "most of the voters are gone ({}), so nobody may act for slots until they are back, or it \
+         is certain that they ended: their containers have terminated, or their nodes have the \
+         taint node.kubernetes.io/out-of-service; if you know that these processes do not run: \
+         kubectl -n {namespace} annotate gossip {name} --overwrite {ANNOTATION_ENDED}={}",
         pods.join(", "),
         uids.join(",")
     );
@@ -44,10 +48,12 @@ fn pod_of(cell: &CellStatus, uid: &slotmesh_mesh::identity::Uid) -> String {
 
 /// One more death could stop the cluster.
 pub(super) fn few_voters(cell: &CellStatus) -> Option<Problem> {
-    let voters = cell.lease_troubles.voters.len();
+    let voters = cell.lease_problems.voters.len();
     (1..VOTERS_ENOUGH).contains(&voters).then(|| {
         let message = format!(
-            "{voters} agents are voters, and it takes three to do without one of them: if one is lost, nobody may act for slots until it is back; add nodes until the cluster has three members"
+            "{voters} agents are voters, and it takes three to do without one of them: if one is \
+             lost, nobody may act for slots until it is back; add nodes until the cluster has \
+             three members"
         );
         (reasons::NO_FAILOVER, message)
     })
@@ -59,7 +65,8 @@ pub(super) fn cells_not_split(cluster: &GossipCluster) -> Option<Problem> {
     let (namespace, name) = place(cluster);
     asks.then(|| {
         let message = format!(
-            "a cluster of mode Exclusive stays one cell, so spec.cells has no effect; remove it: kubectl -n {namespace} edit gossip {name}"
+            "a cluster of mode Exclusive stays one cell, so spec.cells has no effect; remove it: \
+             kubectl -n {namespace} edit gossip {name}"
         );
         (reasons::CELLS_NOT_SPLIT, message)
     })

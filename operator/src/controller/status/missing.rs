@@ -8,7 +8,8 @@ use crate::controller::status::absent::{Absent, AbsentPod};
 
 use super::{Missing, place};
 
-/// An agent that runs joins within a second or two. If it has not joined after this time, it will not.
+/// An agent that runs joins within a second or two. If it has not joined after this time, it will
+/// not.
 const JOIN_PATIENCE: Duration = Duration::from_secs(60);
 
 /// Why agents are missing, if anything shows the cause.
@@ -75,10 +76,13 @@ fn see_daemon_set(cluster: &GossipCluster) -> String {
 
 fn nowhere(labels: &str) -> String {
     if labels.is_empty() {
-        return "no node may run an agent: there is none, or each has a taint that spec.agent.tolerations does not cover; next: kubectl describe nodes".to_owned();
+        return "no node may run an agent: there is none, or each has a taint that \
+                spec.agent.tolerations does not cover; next: kubectl describe nodes"
+            .to_owned();
     }
     format!(
-        "no node may run an agent: none has the labels {labels}, or those have a taint that spec.agent.tolerations does not cover; next: kubectl get nodes -l {labels}"
+        "no node may run an agent: none has the labels {labels}, or those have a taint that \
+         spec.agent.tolerations does not cover; next: kubectl get nodes -l {labels}"
     )
 }
 

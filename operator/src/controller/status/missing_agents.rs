@@ -16,8 +16,8 @@ use crate::controller::status::absent::{Absent, absent};
 use crate::interface::{CellPhase, CellStatus, ClusterKey};
 
 impl Managed {
-    /// The agents that are missing now. What only events say comes a little later, and then puts the cluster into the
-    /// queue.
+    /// The agents that are missing now. What only events say comes a little later, and then puts
+    /// the cluster into the queue.
     pub(in crate::controller) fn missing(
         &mut self,
         context: &Context,
@@ -48,7 +48,8 @@ impl Managed {
         }
     }
 
-    /// Publishes one event for each node whose annotation is no valid capacity, however often the operator looks at it.
+    /// Publishes one event for each node whose annotation is no valid capacity, however often the
+    /// operator looks at it.
     pub(in crate::controller) async fn tell_of_capacities(
         &mut self,
         context: &Context,
@@ -67,9 +68,9 @@ impl Managed {
     }
 }
 
-/// Names of members that had failed when this operator began to lead, and that have not been members since. The
-/// previous operator wrote only their number into the status, so this one assumes that they are the oldest absent
-/// agents.
+/// Names of members that had failed when this operator began to lead, and that have not been
+/// members since. The previous operator wrote only their number into the status, so this one
+/// assumes that they are the oldest absent agents.
 fn still_failed(
     known: Option<Vec<String>>,
     before: Option<&GossipClusterStatus>,

@@ -28,7 +28,8 @@ pub(super) fn problems(
     let mut problems = Vec::new();
     if selection.matching == 0 {
         let message = format!(
-            "owners.selector matches no pod of the namespace {namespace}, so nobody can own slots; compare the labels: kubectl -n {namespace} get pods --show-labels"
+            "owners.selector matches no pod of the namespace {namespace}, so nobody can own slots; \
+             compare the labels: kubectl -n {namespace} get pods --show-labels"
         );
         problems.push((reasons::NO_PODS_SELECTED, message));
     }
@@ -39,7 +40,8 @@ pub(super) fn problems(
             .map(|(pod, _)| pod.as_str())
             .collect();
         let message = format!(
-            "{} belong to the cluster {other}, which selects them too and is older; give the two clusters different selectors: {edit}",
+            "{} belong to the cluster {other}, which selects them too and is older; give the two \
+             clusters different selectors: {edit}",
             some(&pods)
         );
         problems.push((reasons::OWNERS_SHARED, message));
@@ -47,7 +49,8 @@ pub(super) fn problems(
     if !selection.without_port.is_empty() {
         let pods: Vec<&str> = selection.without_port.iter().map(String::as_str).collect();
         let message = format!(
-            "{} have no container port of the name that owners.port asks for; name the port in the pod template, or set its number: {edit}",
+            "{} have no container port of the name that owners.port asks for; name the port in the \
+             pod template, or set its number: {edit}",
             some(&pods)
         );
         problems.push((reasons::OWNERS_WITHOUT_PORT, message));
@@ -57,23 +60,28 @@ pub(super) fn problems(
     }
     problems.extend(crowded(selection));
     let unheard: Vec<&str> = cell
-        .owner_troubles
+        .owner_problems
         .unheard
         .iter()
         .map(String::as_str)
         .collect();
     if !unheard.is_empty() {
         let message = format!(
-            "{} are Ready, but never answered the agents of their nodes, so only Kubernetes tells when they die; most likely a NetworkPolicy keeps the agents out: allow ingress to the probed port from pods with the label app.kubernetes.io/name=slotmesh-agent, or set owners.probe.type to None",
+            "{} are Ready, but never answered the agents of their nodes, so only Kubernetes tells \
+             when they die; most likely a NetworkPolicy keeps the agents out: allow ingress to the \
+             probed port from pods with the label app.kubernetes.io/name=slotmesh-agent, or set \
+             owners.probe.type to None",
             some(&unheard)
         );
         problems.push((reasons::PROBES_UNANSWERED, message));
     }
-    problems.extend(servers::not_following(cluster, &cell.server_troubles));
+    problems.extend(servers::not_following(cluster, &cell.server_problems));
     problems.extend(unhealthy(cluster, selection, cell));
     if let Some((pod, text)) = selection.unclear.first() {
         let message = format!(
-            "{ANNOTATION_CAPACITY}={text:?} of pod {pod} is no whole number from 0 to 10000; 100 is usual, 0 drains the pod: kubectl -n {namespace} annotate pod {pod} --overwrite {ANNOTATION_CAPACITY}=100"
+            "{ANNOTATION_CAPACITY}={text:?} of pod {pod} is no whole number from 0 to 10000; 100 \
+             is usual, 0 drains the pod: kubectl -n {namespace} annotate pod {pod} --overwrite \
+             {ANNOTATION_CAPACITY}=100"
         );
         problems.push((reasons::INVALID_CAPACITY, message));
     }
@@ -96,7 +104,9 @@ fn without_agent(
     let first = without.first()?;
     let names: Vec<&str> = without.iter().map(|pod| pod.name.as_str()).collect();
     let message = format!(
-        "{} run on nodes without a member, such as {}, and cannot own slots there; see why it has no agent: kubectl -n {} get pods -o wide --field-selector spec.nodeName={} (agent.nodeSelector and agent.tolerations say where agents run)",
+        "{} run on nodes without a member, such as {}, and cannot own slots there; see why it has \
+         no agent: kubectl -n {} get pods -o wide --field-selector spec.nodeName={} \
+         (agent.nodeSelector and agent.tolerations say where agents run)",
         some(&names),
         first.node,
         place(cluster).0,
@@ -113,7 +123,8 @@ fn crowded(selection: &Selection) -> Option<Problem> {
     let (node, count) = by_node.into_iter().max_by_key(|(_, count)| *count)?;
     (count > OWNERS_PER_MEMBER_MAX).then(|| {
         let message = format!(
-            "{count} selected pods run on node {node}, and only {OWNERS_PER_MEMBER_MAX} of a node can own slots; spread them over more nodes, for example with topologySpreadConstraints"
+            "{count} selected pods run on node {node}, and only {OWNERS_PER_MEMBER_MAX} of a node \
+             can own slots; spread them over more nodes, for example with topologySpreadConstraints"
         );
         (reasons::TOO_MANY_OWNERS, message)
     })
@@ -125,7 +136,7 @@ fn unhealthy(
     selection: &Selection,
     cell: &CellStatus,
 ) -> impl Iterator<Item = Problem> {
-    let ((namespace, name), troubles) = (place(cluster), &cell.owner_troubles);
+    let ((namespace, name), problems) = (place(cluster), &cell.owner_problems);
     let selected = &selection.selected;
     let (port, field) = match selected
         .probe
@@ -137,38 +148,43 @@ fn unhealthy(
             let first = selected
                 .pods
                 .values()
-                .find(|pod| troubles.refusing.first() == Some(&pod.name));
+                .find(|pod| problems.refusing.first() == Some(&pod.name));
             (first.map_or(0, |pod| pod.address.port()), "owners.port")
         }
     };
     let refusing = format!(
-        "are Ready, but refuse connections on port {port}; {field} must be the port on which the container listens, not that of a Service: kubectl -n {namespace} edit gossip {name}"
+        "are Ready, but refuse connections on port {port}; {field} must be the port on which the \
+         container listens, not that of a Service: kubectl -n {namespace} edit gossip {name}"
     );
     let all = [
         (
-            &troubles.refusing,
+            &problems.refusing,
             reasons::PROBES_FAILING,
             refusing.as_str(),
         ),
         (
-            &troubles.unhealthy,
+            &problems.unhealthy,
             reasons::OWNERS_UNHEALTHY,
-            "do not answer or are not Ready, more than balancing.maxUnhealthyPercent at once, so they keep their slots: something that all of them need is likelier at fault",
+            "do not answer or are not Ready, more than balancing.maxUnhealthyPercent at once, so \
+             they keep their slots: something that all of them need is likelier at fault",
         ),
         (
-            &troubles.flapping,
+            &problems.flapping,
             reasons::OWNERS_FLAPPING,
-            "fail again and again soon after they get slots, so they wait longer each time before they get any",
+            "fail again and again soon after they get slots, so they wait longer each time before \
+             they get any",
         ),
         (
-            &troubles.failing,
+            &problems.failing,
             reasons::PROBES_FAILING,
-            "are Ready, but fail their agent's probe by an error status or by no answer in time, so they get no slots",
+            "are Ready, but fail their agent's probe by an error status or by no answer in time, \
+             so they get no slots",
         ),
         (
-            &troubles.never_ready,
+            &problems.never_ready,
             reasons::OWNERS_NOT_READY,
-            "own slots because they answer their agent's probe, but have not become Ready within a minute; an owners.probe of type HTTP keeps slots from pods that cannot serve them",
+            "own slots because they answer their agent's probe, but have not become Ready within a \
+             minute; an owners.probe of type HTTP keeps slots from pods that cannot serve them",
         ),
     ];
     let problems = all.map(|(pods, reason, what)| {

@@ -1,6 +1,6 @@
-//! Finds out what only events say: why a pod cannot be created, or what a kubelet waits for. The operator reads events
-//! only while pods are missing, about one object at a time, and less and less often. Without the right to list events,
-//! only the cause is missing.
+//! Finds out what only events say: why a pod cannot be created, or what a kubelet waits for. The
+//! operator reads events only while pods are missing, about one object at a time, and less and less
+//! often. Without the right to list events, only the cause is missing.
 
 use std::time::Duration;
 
@@ -15,8 +15,8 @@ use crate::controller::queue::{Name, Queue};
 use crate::controller::status::Events;
 use crate::controller::status::absent::{Subject, brief};
 
-/// A DaemonSet has this much time to create pods, and a kubelet to start them. Pods that are on their way need no
-/// cause.
+/// A DaemonSet has this much time to create pods, and a kubelet to start them. Pods that are on
+/// their way need no cause.
 const CREATION: Duration = Duration::from_secs(2);
 const START: Duration = Duration::from_secs(10);
 /// Longest time between two reads of events.
@@ -28,7 +28,8 @@ const EVENTS_MAX: u32 = 100;
 const FAILED_CREATE: &str = "FailedCreate";
 /// Reasons of events that say no more than the status of the pod.
 const IN_STATUS: [&str; 4] = ["Failed", "BackOff", "FailedScheduling", "Unhealthy"];
-/// Beginnings that are cut off: of events that Kubernetes has folded, and of those that repeat their reason.
+/// Beginnings that are cut off: of events that Kubernetes has folded, and of those that repeat
+/// their reason.
 const PREFIXES: [&str; 2] = ["(combined from similar events): ", "Error creating: "];
 
 /// Reads the events about one object, for as long as the reconciler asks for them.
@@ -49,7 +50,8 @@ impl Drop for Looking {
 }
 
 impl Causes {
-    /// What is known so far about the subject; `None` before the first read. Each read puts the cluster into the queue.
+    /// What is known so far about the subject; `None` before the first read. Each read puts the
+    /// cluster into the queue.
     pub(in crate::controller) fn of(
         &mut self,
         context: &Context,

@@ -176,7 +176,8 @@ fn stuck(known: &Known<'_>) -> Option<String> {
     Some(format!("see the condition Stalled ({reason})"))
 }
 
-/// No cell has read its record. What was last reported still holds, unless the records and the pods show otherwise.
+/// No cell has read its record. What was last reported still holds, unless the records and the pods
+/// show otherwise.
 fn without_a_cell(cluster: &GossipCluster, known: &Known<'_>) -> Holds {
     if let Some(by_record) = known.by_record {
         let unserved = unserved(by_record.served_slots, &by_record.dead_owners);

@@ -103,7 +103,8 @@ impl Routers {
     pub(super) fn reconciling(&self, cluster: &GossipCluster) -> Option<(&'static str, String)> {
         let (namespace, name) = (place(cluster).0, &self.status.service);
         let message = format!(
-            "routers are being rolled out; see kubectl -n {namespace} rollout status deployment {name}"
+            "routers are being rolled out; see kubectl -n {namespace} rollout status deployment \
+             {name}"
         );
         self.is_rolling.then_some((reasons::ROLLING_OUT, message))
     }
@@ -112,7 +113,8 @@ impl Routers {
         let (namespace, name) = (place(cluster).0, &self.status.service);
         if self.status.desired_replicas == 0 {
             return format!(
-                "their Deployment is scaled to 0; next: kubectl -n {namespace} scale deployment {name} --replicas={INITIAL_REPLICAS}"
+                "their Deployment is scaled to 0; next: kubectl -n {namespace} scale deployment \
+                 {name} --replicas={INITIAL_REPLICAS}"
             );
         }
         match &self.failure {
@@ -130,8 +132,6 @@ impl Routers {
 
 #[cfg(test)]
 mod tests {
-    #![allow(clippy::unwrap_used)]
-
     use serde_json::{Value, json};
 
     use super::*;

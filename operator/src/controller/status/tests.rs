@@ -1,5 +1,3 @@
-#![allow(clippy::unwrap_used, clippy::indexing_slicing)]
-
 mod missing;
 
 use slotmesh_api::GossipClusterSpec;

@@ -43,7 +43,8 @@ pub enum TimesError {
     #[error("the lease duration ({lease:?}) must be longer than the renew deadline ({renew:?})")]
     LeaseTooShort { lease: Duration, renew: Duration },
     #[error(
-        "the renew deadline ({renew:?}) must be longer than the retry period ({retry:?}), which must not be 0"
+        "the renew deadline ({renew:?}) must be longer than the retry period ({retry:?}), which \
+         must not be 0"
     )]
     RetryTooLong { renew: Duration, retry: Duration },
 }
@@ -165,8 +166,8 @@ impl Election {
         }
     }
 
-    /// Takes the result of a read. `holder_is_gone` says that the process that holds the Lease is known to have ended,
-    /// so that its time need not run out.
+    /// Takes the result of a read. `holder_is_gone` says that the process that holds the Lease is
+    /// known to have ended, so that its time need not run out.
     pub fn on_read(
         &mut self,
         now: Duration,
@@ -243,8 +244,8 @@ impl Election {
         self.observed = Some(Observed { view, since });
     }
 
-    /// How long an unchanged Lease keeps this process away: for the time that its holder was promised, but never for
-    /// less than this process's own setting.
+    /// How long an unchanged Lease keeps this process away: for the time that its holder was
+    /// promised, but never for less than this process's own setting.
     fn keeps_away(&self, view: &LeaseView) -> Duration {
         let promised = view.duration_seconds.clamp(0, FOREIGN_LEASE_SECONDS_MAX);
         let promised = Duration::from_secs(u64::try_from(promised).unwrap_or(0));
@@ -252,7 +253,8 @@ impl Election {
     }
 }
 
-/// Whether nothing was renewed between the two. The version does not count, because a changed label is no renewal.
+/// Whether nothing was renewed between the two. The version does not count, because a changed label
+/// is no renewal.
 fn same_term(a: &LeaseView, b: &LeaseView) -> bool {
     (&a.holder, &a.renewed, a.transitions) == (&b.holder, &b.renewed, b.transitions)
 }

@@ -104,20 +104,22 @@ impl Elector {
         }
     }
 
-    /// Address at which another leader answers joins, from the Lease; `None` while this process leads or none does.
+    /// Address at which another leader answers joins, from the Lease; `None` while this process
+    /// leads or none does.
     #[must_use]
     pub fn leader(&self) -> watch::Receiver<Option<SocketAddr>> {
         self.leader.subscribe()
     }
 
-    /// Whether the API server's store was restored from a backup since the last call. If so, what the watches have
-    /// shown is of no use: they wait for versions that may never come.
+    /// Whether the API server's store was restored from a backup since the last call. If so, what
+    /// the watches have shown is of no use: they wait for versions that may never come.
     pub fn take_restored(&mut self) -> bool {
         std::mem::take(&mut self.restored)
     }
 
-    /// Returns once this process leads, or `None` if the API server's store was restored. Calls `on_ready` when the API
-    /// server has answered and another leader is heard: from then on this process notices the leader's death.
+    /// Returns once this process leads, or `None` if the API server's store was restored. Calls
+    /// `on_ready` when the API server has answered and another leader is heard: from then on this
+    /// process notices the leader's death.
     pub async fn acquire(&mut self, on_ready: impl Fn()) -> Option<Tenure> {
         let mut last_warning = false;
         let begun = Instant::now();
@@ -165,7 +167,8 @@ impl Elector {
         while let Some(end) = self.leads_until() {
             let next = (Instant::now() + self.times.retry).min(end);
             sleep_until(next).await;
-            // Each call gets half of the time that is left, so that one that hangs does not use up the whole deadline.
+            // Each call gets half of the time that is left, so that one that hangs does not use up
+            // the whole deadline.
             let now = Instant::now();
             let deadline = now + (end.saturating_duration_since(now) / 2).max(self.times.retry);
             if let Err(error) = self.attempt(deadline.min(end)).await {
@@ -179,8 +182,8 @@ impl Elector {
         warn!(lease = %self.name, "leading no longer");
     }
 
-    /// Gives up the Lease, so that the next leader need not wait until it runs out. Call this when everything that
-    /// writes has stopped.
+    /// Gives up the Lease, so that the next leader need not wait until it runs out. Call this when
+    /// everything that writes has stopped.
     pub async fn release(&mut self) {
         self.tenure.end();
         let Some(view) = self.election.resign() else {

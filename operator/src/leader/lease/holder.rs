@@ -63,8 +63,8 @@ impl HolderWatch {
         }
     }
 
-    /// Follows the Lease that was read, of another process; `None` if there is none to watch. A holder of an earlier
-    /// release cannot be watched either, so its Lease has to run out.
+    /// Follows the Lease that was read, of another process; `None` if there is none to watch. A
+    /// holder of an earlier release cannot be watched either, so its Lease has to run out.
     pub(super) fn follow(&mut self, lease: Option<&Lease>) {
         let holder = lease.and_then(Holder::of);
         if self.watched.as_ref().map(|(watched, _)| *watched) == holder {
@@ -97,7 +97,8 @@ impl HolderWatch {
         *self.contact.borrow() == Contact::Lost
     }
 
-    /// Whether the holder can be watched but was not heard yet, so that its death would not be noticed.
+    /// Whether the holder can be watched but was not heard yet, so that its death would not be
+    /// noticed.
     pub(super) fn is_unheard(&self) -> bool {
         self.watched.is_some() && *self.contact.borrow() == Contact::None
     }

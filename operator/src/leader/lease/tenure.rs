@@ -9,10 +9,11 @@ use tokio::time::Instant;
 /// The Lease was lost (or could not be renewed in time): this process must not write any more.
 #[derive(Clone, Copy, Debug, Error, PartialEq, Eq)]
 #[error("this operator leads no longer")]
-pub struct Deposed;
+pub struct Evicted;
 
-/// A leader's time in office. Clones share one end, which each renewal moves on. Writers check it before every write,
-/// so that a process that was paused beyond its Lease writes nothing when it wakes up.
+/// A leader's time in office. Clones share one end, which each renewal moves on. Writers check it
+/// before every write, so that a process that was paused beyond its Lease writes nothing when it
+/// wakes up.
 #[derive(Clone, Debug)]
 pub struct Tenure {
     origin: Instant,
@@ -30,12 +31,12 @@ impl Tenure {
     }
 
     /// Fails once the tenure has ended.
-    pub fn check(&self) -> Result<(), Deposed> {
+    pub fn check(&self) -> Result<(), Evicted> {
         let elapsed = u64::try_from(self.origin.elapsed().as_millis()).unwrap_or(u64::MAX);
         if elapsed < self.ends_ms.load(Ordering::Acquire) {
             Ok(())
         } else {
-            Err(Deposed)
+            Err(Evicted)
         }
     }
 

@@ -59,7 +59,8 @@ fn blocked_members_count_as_observers_but_not_as_false_positives() {
     assert_eq!(count(&pairs, &BTreeSet::from([blocked])), counted);
 }
 
-/// One member is blocked for half a minute: in both protocols nearly all members find it dead, and that does not count.
+/// One member is blocked for half a minute: in both protocols nearly all members find it dead, and
+/// that does not count.
 #[test]
 fn the_dead_of_both_sides_are_seen() -> Result<()> {
     for timers_first in [false, true] {

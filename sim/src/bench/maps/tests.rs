@@ -1,5 +1,3 @@
-#![allow(clippy::unwrap_used)]
-
 use slotmesh_sim::mesh::NetworkSettings;
 
 use super::*;

@@ -1,5 +1,5 @@
-//! Who acts for which slots in mode Exclusive. Pods use all the time that they were granted, also after their agent has
-//! died, unless they say that they have stopped.
+//! Who acts for which slots in mode Exclusive. Pods use all the time that they were granted, also
+//! after their agent has died, unless they say that they have stopped.
 
 use std::collections::BTreeMap;
 
@@ -71,7 +71,8 @@ impl Acting {
         Ok(())
     }
 
-    /// An agent gives slots back only when no pod on its node has them, not with an older token either.
+    /// An agent gives slots back only when no pod on its node has them, not with an older token
+    /// either.
     pub(in crate::cluster) fn stop(&mut self, member: MemberId, token: Epoch, slots: &SlotSet) {
         for (id, permit) in &mut self.permits {
             if *id == member && permit.token <= token {

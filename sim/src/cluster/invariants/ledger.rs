@@ -1,4 +1,5 @@
-//! Follows each slot through all writes: which record decides about it, who owned it last, and with which token.
+//! Follows each slot through all writes: which record decides about it, who owned it last, and with
+//! which token.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -87,7 +88,8 @@ impl Ledger {
         cell.map.owner_of(slot).map(|(_, owner)| owner.uid)
     }
 
-    /// Forgets a cell that decides about no slot, because nobody needs its record. Returns whether it did.
+    /// Forgets a cell that decides about no slot, because nobody needs its record. Returns whether
+    /// it did.
     pub(in crate::cluster) fn forget_if_idle(&mut self, name: &str) -> bool {
         self.cells
             .retain(|it, cell| it != name || !cell.decides.is_empty());

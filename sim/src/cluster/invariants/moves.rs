@@ -6,8 +6,8 @@ use slotmesh_mesh::slot::SlotSet;
 
 use super::{Rule, Violation};
 
-/// `moved` has the slots that go from one owner to another with this map. `previous` has, for each slot, the owner
-/// before the present one.
+/// `moved` has the slots that go from one owner to another with this map. `previous` has, for each
+/// slot, the owner before the present one.
 pub(super) fn check(
     before: Option<&Map>,
     map: &Map,

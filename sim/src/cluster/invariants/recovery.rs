@@ -12,8 +12,8 @@ use crate::cluster::{Cluster, Link};
 
 /// Time from Kubernetes' word to the move.
 const PROMISED: Duration = Duration::from_secs(5);
-/// Time in which an operator learns how things are, after its start or a change. A dead connection takes 10 s of it.
-/// Kubernetes needs twice as long.
+/// Time in which an operator learns how things are, after its start or a change. A dead connection
+/// takes 10 s of it. Kubernetes needs twice as long.
 const LEARNING: Duration = Duration::from_secs(20);
 
 impl Cluster {

@@ -12,9 +12,11 @@ use super::{Rule, Violation};
 use crate::cluster::setup::LOAD_POLICY;
 use crate::cluster::{Cluster, Link, load};
 
-/// A cluster rests when nothing was written for this time: longer than a merge or a move by load waits.
+/// A cluster rests when nothing was written for this time: longer than a merge or a move by load
+/// waits.
 const QUIET: Duration = Duration::from_secs(40);
-/// It has this time to get there: Kubernetes' own waits, and the longest back-off of a flapping pod.
+/// It has this time to get there: Kubernetes' own waits, and the longest back-off of a flapping
+/// pod.
 const SETTLING_MAX: Duration = Duration::from_secs(480);
 const LOOK: Duration = Duration::from_secs(5);
 

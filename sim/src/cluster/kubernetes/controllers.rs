@@ -1,5 +1,5 @@
-//! The controllers of nodes, of the agents' DaemonSet and of the application's Deployment, and a scheduler that knows
-//! nothing of cells.
+//! The controllers of nodes, of the agents' DaemonSet and of the application's Deployment, and a
+//! scheduler that knows nothing of cells.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -63,7 +63,8 @@ impl Kubernetes {
         }
     }
 
-    /// One agent on each node. An update starts the new pod first, on a tenth of the nodes at a time.
+    /// One agent on each node. An update starts the new pod first, on a tenth of the nodes at a
+    /// time.
     pub(super) fn run_daemon_set(&mut self, now: Instant) {
         let mut surplus = Vec::new();
         let mut agents = vec![(None, None); self.nodes.len()];

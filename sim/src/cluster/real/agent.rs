@@ -1,5 +1,5 @@
-//! What an agent does around its machine: it probes pods, reports their load, passes leases on to them, and notices
-//! when it has to ask the operator.
+//! What an agent does around its machine: it probes pods, reports their load, passes leases on to
+//! them, and notices when it has to ask the operator.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -10,7 +10,7 @@ use slotmesh_mesh::limits;
 use slotmesh_mesh::machine::{Event, Input};
 use slotmesh_mesh::map::Owner;
 use slotmesh_mesh::member::{Health, MemberMachine};
-use slotmesh_mesh::owners::{Finding, OwnerState, deputies};
+use slotmesh_mesh::owners::{OwnerState, ProbeResult, indirect_probers};
 use slotmesh_mesh::time::Instant;
 
 use super::{Due, HostId, Real};
@@ -27,12 +27,13 @@ pub(super) struct Agent {
     pub(super) machine: MemberMachine,
     pub(super) node: usize,
     pub(super) key: PublicKey,
-    findings: Vec<Finding>,
+    findings: Vec<ProbeResult>,
     probing: bool,
     alone: bool,
 }
 
-/// Whether an agent tells what it found about a pod on its node. That an owner of slots answers goes without saying.
+/// Whether an agent tells what it found about a pod on its node. That an owner of slots answers
+/// goes without saying.
 pub(in crate::cluster) fn is_news(owner: &Owner, state: OwnerState) -> bool {
     state != OwnerState::Answers || (owner.slots.is_empty() && owner.capacity > 0)
 }
@@ -49,7 +50,7 @@ impl Agent {
         }
     }
 
-    fn probe(&self, kubernetes: &Kubernetes) -> Vec<Finding> {
+    fn probe(&self, kubernetes: &Kubernetes) -> Vec<ProbeResult> {
         let (map, me) = (self.machine.signed_map().map(), self.machine.id().uid);
         let members = self.machine.members().into_iter();
         let doubtful = members.filter(|member| member.health != Health::Alive);
@@ -61,14 +62,14 @@ impl Agent {
                 .owners
                 .iter()
                 .map(|it| (it, kubernetes.probe(link, it.uid)));
-            let finding = |(owner, state): (&Owner, _)| Finding::Owner(state, owner.uid);
+            let finding = |(owner, state): (&Owner, _)| ProbeResult::Owner(state, owner.uid);
             if member.uid == me {
                 findings.extend(found.filter(|(it, state)| is_news(it, *state)).map(finding));
             } else if doubtful.contains(&member.uid)
                 && found.clone().any(|(_, state)| state == OwnerState::Answers)
-                && deputies(map, member.uid, |uid| doubtful.contains(&uid)).contains(&me)
+                && indirect_probers(map, member.uid, |uid| doubtful.contains(&uid)).contains(&me)
             {
-                findings.push(Finding::AllAnswer(member.uid));
+                findings.push(ProbeResult::AllAnswer(member.uid));
                 findings.extend(
                     found
                         .filter(|(_, it)| *it != OwnerState::Answers)
@@ -87,7 +88,7 @@ impl Real {
         };
         let me = agent.machine.id();
         match event {
-            Event::Deposed { .. } => {
+            Event::Evicted { .. } => {
                 self.agenda.push(now, Due::AgentTick(id));
             }
             Event::LeasesChanged => {
@@ -137,10 +138,10 @@ impl Real {
             agent.machine.signed_map().map().clone(),
             agent.machine.id().uid,
         );
-        if agent.machine.is_deposed() {
+        if agent.machine.is_evicted() {
             self.agents.remove(&uid);
             self.shut_down(now, id);
-            return self.notices.push(Notice::Deposed(uid));
+            return self.notices.push(Notice::Evicted(uid));
         }
         let patience = match map.active().nth(1) {
             Some(_) => limits::ALONE_AFTER,

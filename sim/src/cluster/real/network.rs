@@ -1,5 +1,5 @@
-//! Connections between machines. A way is open or cut; loss, congestion and slow processors are the subject of
-//! [`crate::mesh`].
+//! Connections between machines. A way is open or cut; loss, congestion and slow processors are the
+//! subject of [`crate::mesh`].
 
 use std::net::SocketAddr;
 use std::time::Duration;

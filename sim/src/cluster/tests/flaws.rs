@@ -1,4 +1,5 @@
-//! The rules can fail: each story breaks one where the product lacks something, and none where it does not.
+//! The rules can fail: each story breaks one where the product lacks something, and none where it
+//! does not.
 
 use slotmesh_mesh::map::{Move, MoveReason, WIRE_VERSION_WITH_OWNERSHIP};
 
@@ -9,7 +10,8 @@ fn broken(outcome: Result<(), Violation>) -> Option<Rule> {
     outcome.err().map(|violation| violation.rule)
 }
 
-/// With agents that know no transfers the story breaks the rule, and their upgrade heals the cluster.
+/// With agents that know no transfers the story breaks the rule, and their upgrade heals the
+/// cluster.
 fn needs_transfers(rule: Rule, story: fn(&mut Cluster)) {
     let mut cluster = settled(two_cells(1));
     story(&mut cluster);

@@ -1,4 +1,5 @@
-//! How connections end: one end sends a close, which may be lost; and what the simulator keeps afterwards.
+//! How connections end: one end sends a close, which may be lost; and what the simulator keeps
+//! afterwards.
 
 use super::{Arrival, EndId, FROZEN_PAUSE, State};
 use crate::mesh::{Happening, ProcessId, Simulation};

@@ -1,5 +1,3 @@
-#![allow(clippy::unwrap_used, clippy::panic)]
-
 use super::*;
 use crate::mesh::Settings;
 use crate::mesh::processor::VERIFY_MICROS;
@@ -22,15 +20,15 @@ fn takes(simulation: &mut Simulation, bytes: Vec<u8>) -> Duration {
 fn a_signature_that_does_not_hold_takes_as_long_to_verify() {
     let mut simulation = Simulation::new(Settings::new(1, 3)).unwrap();
     simulation.run_for(Duration::from_secs(3));
-    let empty = Frame::Evidence(Vec::new()).encode();
+    let empty = Frame::Statements(Vec::new()).encode();
     let told = simulation.accusation(NodeId(1), 5).unwrap();
-    let Ok(Frame::Evidence(mut evidence)) = Frame::decode(&told) else {
+    let Ok(Frame::Statements(mut evidence)) = Frame::decode(&told) else {
         panic!("no evidence");
     };
     for item in &mut evidence {
         item.sequence += 1;
     }
-    let forged = Frame::Evidence(evidence).encode();
+    let forged = Frame::Statements(evidence).encode();
     let read = takes(&mut simulation, empty);
     let verified = takes(&mut simulation, forged);
     let refused = &simulation.mesh(NodeId(2)).unwrap().counters().refused;

@@ -1,8 +1,8 @@
 //! A node never returns to an older map.
 //!
-//! With an older map, a node would send clients to an owner that no longer has the slots. The rule also holds across
-//! restarts of the process: a new process starts with the map that admits it, which is newer than every map of the
-//! previous process.
+//! With an older map, a node would send clients to an owner that no longer has the slots. The rule
+//! also holds across restarts of the process: a new process starts with the map that admits it,
+//! which is newer than every map of the previous process.
 
 use crate::mesh::NodeId;
 use slotmesh_mesh::identity::Epoch;

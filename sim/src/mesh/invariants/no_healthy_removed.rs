@@ -1,8 +1,9 @@
 //! No healthy member is found failed or removed from a map.
 //!
-//! A false verdict moves slots and loses the content of a cache: fast detection is worth nothing if it is wrong.
-//! "Healthy" is a process that was never killed, paused or asked to leave since it was admitted, and that could
-//! exchange packets with more than half of its cell all the time; one broken link is no excuse.
+//! A false verdict moves slots and loses the content of a cache: fast detection is worth nothing if
+//! it is wrong. "Healthy" is a process that was never killed, paused or asked to leave since it was
+//! admitted, and that could exchange packets with more than half of its cell all the time; one
+//! broken link is no excuse.
 
 use std::collections::BTreeSet;
 

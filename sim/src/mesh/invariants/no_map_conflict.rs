@@ -1,7 +1,7 @@
 //! No node sees two maps of one epoch: the operator signs only one.
 //!
-//! Such a conflict is an alarm, after which no map is accepted any more. If it could be raised without the operator's
-//! key, an attacker could stop a cell.
+//! Such a conflict is an alarm, after which no map is accepted any more. If it could be raised
+//! without the operator's key, an attacker could stop a cell.
 
 use crate::mesh::NodeId;
 use slotmesh_mesh::machine::Event;

@@ -1,22 +1,22 @@
 //! Nothing that peers can fill grows beyond its limit.
 //!
-//! A member serves a thousand others with 20 MiB of memory. Whatever they send, in whatever order, its queues and maps
-//! stay within the limits in `limits.rs`.
+//! A member serves a thousand others with 20 MiB of memory. Whatever they send, in whatever order,
+//! its queues and maps stay within the limits in `limits.rs`.
 
 use crate::mesh::NodeId;
 use slotmesh_mesh::limits;
-use slotmesh_mesh::member::Loads;
+use slotmesh_mesh::member::QueueSizes;
 
 /// The largest loads so far.
 #[derive(Debug, Default)]
 pub struct QueuesWithinLimits {
-    largest: Option<Loads>,
+    largest: Option<QueueSizes>,
 }
 
 impl QueuesWithinLimits {
     /// The largest loads so far.
     #[must_use]
-    pub fn largest(&self) -> Option<Loads> {
+    pub fn largest(&self) -> Option<QueueSizes> {
         self.largest
     }
 
@@ -24,7 +24,7 @@ impl QueuesWithinLimits {
     ///
     /// # Errors
     /// Names the first that is beyond its limit.
-    pub fn observe(&mut self, node: NodeId, loads: &Loads) -> Result<(), String> {
+    pub fn observe(&mut self, node: NodeId, loads: &QueueSizes) -> Result<(), String> {
         let largest = self.largest.get_or_insert(*loads);
         let connections_max =
             limits::CONNECTIONS_MAX + limits::OPERATORS_MAX + limits::UNLISTED_MAX;
@@ -51,7 +51,7 @@ impl QueuesWithinLimits {
                 "evidence",
                 &mut largest.evidence,
                 loads.evidence,
-                limits::EVIDENCE_MAX,
+                limits::STATEMENTS_MAX,
             ),
             (
                 "outputs",

@@ -1,7 +1,5 @@
 //! Every rule can fail: each test gives a rule one history that breaks it, and one that does not.
 
-#![allow(clippy::unwrap_used, clippy::indexing_slicing)]
-
 use std::time::Duration;
 
 use super::*;
@@ -10,7 +8,7 @@ use slotmesh_map::fixture::map;
 use slotmesh_mesh::identity::MemberId;
 use slotmesh_mesh::limits;
 use slotmesh_mesh::machine::Event;
-use slotmesh_mesh::member::Loads;
+use slotmesh_mesh::member::QueueSizes;
 
 #[test]
 fn an_older_map_in_force_is_seen() {
@@ -57,18 +55,18 @@ fn a_healthy_member_found_failed_or_dropped_is_seen() {
 
 #[test]
 fn every_load_beyond_its_limit_is_seen() {
-    let full = Loads {
+    let full = QueueSizes {
         connections: limits::CONNECTIONS_MAX + limits::OPERATORS_MAX + limits::UNLISTED_MAX,
         unlisted: limits::UNLISTED_MAX,
         departed: limits::DEPARTED_PEERS_MAX,
-        evidence: limits::EVIDENCE_MAX,
+        evidence: limits::STATEMENTS_MAX,
         outputs: limits::OUTPUTS_MAX,
         edges: limits::CONNECTIONS_MAX,
         offers: limits::CONNECTIONS_MAX,
     };
     let mut rule = QueuesWithinLimits::default();
     rule.observe(NodeId(1), &full).unwrap();
-    let increments: [fn(&mut Loads); 7] = [
+    let increments: [fn(&mut QueueSizes); 7] = [
         |loads| loads.connections += 1,
         |loads| loads.unlisted += 1,
         |loads| loads.departed += 1,
@@ -141,8 +139,8 @@ fn at_heavy_loss_reports_may_stand_and_nothing_else() {
     assert!(look(&mut rule, at(4), [wrong]).is_err());
 }
 
-/// The rules are checked while a simulation runs: this test adds a member that never existed, and the rule misses it in
-/// the next map.
+/// The rules are checked while a simulation runs: this test adds a member that never existed, and
+/// the rule misses it in the next map.
 #[test]
 fn a_simulation_looks_at_the_rules() {
     let mut simulation = Simulation::new(Settings::new(1, 4)).unwrap();

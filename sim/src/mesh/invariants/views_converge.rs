@@ -1,12 +1,14 @@
 //! After the faults have ended, all members soon have the same view, and none is reported.
 //!
-//! Some time after the last link is healed, the last process runs again and the operator is up, every process must be a
-//! member, all must have the same newest map byte for byte and the same evidence, and no report may be in force. A cell
-//! that stays divided, or forgets one of its members, would answer the same question differently for ever.
+//! Some time after the last link is healed, the last process runs again and the operator is up,
+//! every process must be a member, all must have the same newest map byte for byte and the same
+//! evidence, and no report may be in force. A cell that stays divided, or forgets one of its
+//! members, would answer the same question differently for ever.
 //!
-//! Where a network always loses many packets, there is nearly always an edge that is being reported or cleared: at 10 %
-//! loss that happens about once an hour for each edge ([`slotmesh_mesh::edge`]), which is every twelve seconds for 300 edges.
-//! On such a network reports may remain, and the evidence may differ; membership, maps and verdicts may not.
+//! Where a network always loses many packets, there is nearly always an edge that is being reported
+//! or cleared: at 10 % loss that happens about once an hour for each edge
+//! ([`slotmesh_mesh::edge`]), which is every twelve seconds for 300 edges. On such a network
+//! reports may remain, and the evidence may differ; membership, maps and verdicts may not.
 
 use std::time::Duration;
 
@@ -14,10 +16,11 @@ use crate::mesh::NodeId;
 use slotmesh_mesh::identity::Epoch;
 use slotmesh_mesh::time::Instant;
 
-/// Time for everything to settle: a cut connection is given up after ten seconds, members that hear no other member
-/// join again after seven, and the pauses between dials grow to two seconds.
+/// Time for everything to settle: a cut connection is given up after ten seconds, members that hear
+/// no other member join again after seven, and the pauses between dials grow to two seconds.
 const BOUND: Duration = Duration::from_secs(30);
-/// From this loss on, reports may come and go: at 5 % there are eight an hour on 300 edges, at 1 % none.
+/// From this loss on, reports may come and go: at 5 % there are eight an hour on 300 edges, at 1 %
+/// none.
 const LOSSY_PER_MILLE: u32 = 50;
 
 /// The view of one process.
@@ -73,7 +76,8 @@ impl ViewsConverge {
         self.lossy = per_mille >= LOSSY_PER_MILLE;
     }
 
-    /// Time from the end of the last fault until all views were equal for good; None if they are not.
+    /// Time from the end of the last fault until all views were equal for good; None if they are
+    /// not.
     #[must_use]
     pub fn took(&self) -> Option<Duration> {
         let (calm, equal) = (self.calm_since?, self.equal_since?);
@@ -103,7 +107,8 @@ impl ViewsConverge {
         Err(format!("after {:?}: {difference}", self.bound))
     }
 
-    /// Compares all views with each other and with the SHA-256 of the newest map, up to the first difference.
+    /// Compares all views with each other and with the SHA-256 of the newest map, up to the first
+    /// difference.
     ///
     /// # Errors
     /// Describes the difference.

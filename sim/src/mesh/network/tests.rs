@@ -1,5 +1,3 @@
-#![allow(clippy::unwrap_used)]
-
 use super::*;
 
 fn network(settings: NetworkSettings) -> Network {
@@ -57,7 +55,8 @@ fn groups_are_cut_off_from_all_others() {
     assert!(open(&network, A, B));
 }
 
-/// A lost join is sent again: one in a hundred is late, and none of a few thousand is lost for good.
+/// A lost join is sent again: one in a hundred is late, and none of a few thousand is lost for
+/// good.
 #[test]
 fn lost_packets_of_a_join_are_sent_again() {
     let mut network = Network::new(NetworkSettings::default(), 1, 2);

@@ -1,4 +1,5 @@
-//! Reads scenario files. The parser is strict: it reports a mistake with its line and the correct form.
+//! Reads scenario files. The parser is strict: it reports a mistake with its line and the correct
+//! form.
 
 use std::time::Duration;
 
@@ -98,8 +99,8 @@ fn statement(
         }
         _ => {
             return Err(format!(
-                "`{keyword}` is no statement; there are title, nodes, founders, zones, network, settle, run, \
-                 admission, freeze-above, timers-first, at, hold, reach"
+                "`{keyword}` is no statement; there are title, nodes, founders, zones, network, \
+                 settle, run, admission, freeze-above, timers-first, at, hold, reach"
             ));
         }
     }
@@ -119,8 +120,8 @@ fn network(settings: &mut Settings, words: &mut Words<'_>) -> Result<(), String>
             "queue" => network.line_queue_bytes = words.number()?,
             _ => {
                 return Err(format!(
-                    "`{word}` says nothing of a network; there are latency, jitter, loss, duplicate, reorder, \
-                     line (Mbit/s), queue (bytes)"
+                    "`{word}` says nothing of a network; there are latency, jitter, loss, \
+                     duplicate, reorder, line (Mbit/s), queue (bytes)"
                 ));
             }
         }
@@ -177,7 +178,8 @@ fn trouble(word: &str, words: &mut Words<'_>) -> Result<Trouble, String> {
             percent if percent > 100 => Trouble::Slow(percent),
             percent => {
                 return Err(format!(
-                    "`slow {percent}%` is no slower than usual: `slow 500%` takes five times as long"
+                    "`slow {percent}%` is no slower than usual: `slow 500%` takes five times as \
+                     long"
                 ));
             }
         },
@@ -199,9 +201,11 @@ fn trouble(word: &str, words: &mut Words<'_>) -> Result<Trouble, String> {
         "operator-down" => Trouble::OperatorDown,
         _ => {
             return Err(format!(
-                "`{word}` is no fault; there are crash, return, replace, pause, leave, deaf, mute, lose-in, lose-out, \
-                 lose-both, cut-off, slow, clock-rate, clock-step, accuse, replay, old-incarnations, huge-frames, false-offers, \
-                 false-hellos, false-counts, forged-maps, forged-addresses, asks, probes, corrupted-frames, false-reports, operator-down"
+                "`{word}` is no fault; there are crash, return, replace, pause, leave, deaf, mute, \
+                 lose-in, lose-out, lose-both, cut-off, slow, clock-rate, clock-step, accuse, \
+                 replay, old-incarnations, huge-frames, false-offers, false-hellos, false-counts, \
+                 forged-maps, forged-addresses, asks, probes, corrupted-frames, false-reports, \
+                 operator-down"
             ));
         }
     })
@@ -283,10 +287,10 @@ fn promise(words: &mut Words<'_>) -> Result<Promise, String> {
         }
         _ => {
             return Err(format!(
-                "`{word}` begins no promise; there are `all agree within TIME`, `exactly faulty removed within TIME`, \
-                 `exactly crashed removed within TIME`, \
-                 `only faulty removed`, `nobody removed`, `changes at-most N`, `traffic below N bytes-a-second`, \
-                 `everybody member within TIME`, `settled at end`"
+                "`{word}` begins no promise; there are `all agree within TIME`, `exactly faulty \
+                 removed within TIME`, `exactly crashed removed within TIME`, `only faulty \
+                 removed`, `nobody removed`, `changes at-most N`, `traffic below N \
+                 bytes-a-second`, `everybody member within TIME`, `settled at end`"
             ));
         }
     })

@@ -7,16 +7,17 @@ use std::time::Duration;
 use super::run::Outcome;
 use crate::mesh::{NodeId, Simulation};
 
-/// A promise. The *faulty* nodes are those that a fault hits, except for faults of the operator and of clocks.
+/// A promise. The *faulty* nodes are those that a fault hits, except for faults of the operator and
+/// of clocks.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Promise {
-    /// `all agree within TIME`: this long after the first fault, every other member finds exactly the faulty ones
-    /// failed, or has a map without them.
+    /// `all agree within TIME`: this long after the first fault, every other member finds exactly
+    /// the faulty ones failed, or has a map without them.
     AllAgree(Duration),
     /// `exactly faulty removed within TIME`: maps remove each faulty member once, and no other.
     ExactlyFaultyRemoved(Duration),
-    /// `exactly crashed removed within TIME`: maps remove each member that crashes for good once, this long after its
-    /// own crash, and no other, not even hostile ones.
+    /// `exactly crashed removed within TIME`: maps remove each member that crashes for good once,
+    /// this long after its own crash, and no other, not even hostile ones.
     ExactlyCrashedRemoved(Duration),
     /// `only faulty removed`.
     OnlyFaultyRemoved,
@@ -61,7 +62,8 @@ impl Promise {
                     let missing = outcome.faulty.difference(&removed).count();
                     let others = removed.difference(&outcome.faulty).count();
                     format!(
-                        "{missing} faulty not removed, {others} others removed, the last after {last:?}"
+                        "{missing} faulty not removed, {others} others removed, the last after \
+                         {last:?}"
                     )
                 })
             }

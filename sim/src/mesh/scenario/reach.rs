@@ -1,5 +1,5 @@
-//! States that a sweep should reach: if a scenario never gets into the situation that it is meant to test, it proves
-//! nothing.
+//! States that a sweep should reach: if a scenario never gets into the situation that it is meant
+//! to test, it proves nothing.
 
 use std::collections::BTreeSet;
 
@@ -27,16 +27,17 @@ pub enum State {
     /// `by-operator`: one of two members was found failed.
     ByOperator,
     /// `self-doubt`: a member believed that it was sick itself.
-    SelfDoubt,
+    LocallyUnhealthy,
     /// `deaf`: a member found out that it receives nothing.
     Deaf,
     /// `deposed`: a member learned that it was removed.
-    Deposed,
+    Evicted,
     /// `left`: a member announced that it leaves.
     Left,
     /// `repaired`: a summary of evidence was sent, because a digest differed.
     Repaired,
-    /// `refused-CAUSE`: a member refused something from a peer for this cause, named as in the metrics.
+    /// `refused-CAUSE`: a member refused something from a peer for this cause, named as in the
+    /// metrics.
     Refused(&'static str),
     /// `paused`: a process noticed that it had been paused.
     Paused,
@@ -50,7 +51,8 @@ pub enum State {
     BacklogFull,
     /// `inbox-full`: a process that was frozen for long had no room for something that arrived.
     InboxFull,
-    /// `unlisted-full`: a member had as many connections of peers that the map does not list as it allows.
+    /// `unlisted-full`: a member had as many connections of peers that the map does not list as it
+    /// allows.
     UnlistedFull,
     /// `admitted`: a process joined.
     Admitted,
@@ -67,9 +69,9 @@ const NAMED: &[(State, &str)] = &[
     (State::Peeled, "peeled"),
     (State::ByVoters, "by-voters"),
     (State::ByOperator, "by-operator"),
-    (State::SelfDoubt, "self-doubt"),
+    (State::LocallyUnhealthy, "self-doubt"),
     (State::Deaf, "deaf"),
-    (State::Deposed, "deposed"),
+    (State::Evicted, "deposed"),
     (State::Left, "left"),
     (State::Repaired, "repaired"),
     (State::Paused, "paused"),
@@ -83,7 +85,8 @@ const NAMED: &[(State, &str)] = &[
     (State::Frozen, "frozen"),
 ];
 
-/// Causes for which hostile members are refused; sometimes an honest member is refused for one of them too.
+/// Causes for which hostile members are refused; sometimes an honest member is refused for one of
+/// them too.
 const CAUSES: &[&str] = &[
     "WireLength",
     "WireKind",
@@ -159,8 +162,8 @@ pub(in crate::mesh) fn of_event(event: &Event, map: Option<&Map>) -> impl Iterat
         Event::Cleared { .. } => (State::Refuted, None),
         Event::Verdict { failed, .. } => (State::Verdict, of_half(failed.len(), map)),
         Event::VerdictWithdrawn { .. } => (State::Withdrawn, None),
-        Event::SelfDoubt { on: true } => (State::SelfDoubt, None),
-        Event::Deposed { .. } => (State::Deposed, None),
+        Event::LocallyUnhealthy { on: true } => (State::LocallyUnhealthy, None),
+        Event::Evicted { .. } => (State::Evicted, None),
         Event::Leaving { .. } => (State::Left, None),
         _ => return None.into_iter().chain(None),
     };

@@ -260,7 +260,8 @@ fn removals(simulation: &Simulation, begin: Instant) -> Vec<(NodeId, Duration)> 
         .collect()
 }
 
-/// For each undisturbed member: when it knew exactly which members were faulty, by its own verdict or by a map.
+/// For each undisturbed member: when it knew exactly which members were faulty, by its own verdict
+/// or by a map.
 fn agreement(simulation: &Simulation, begin: Instant, faulty: &BTreeSet<NodeId>) -> Vec<Duration> {
     let without = epoch_without(simulation, faulty);
     let mut agreed: BTreeSet<NodeId> = BTreeSet::new();
@@ -317,7 +318,7 @@ fn everybody_member_at(simulation: &Simulation) -> Option<Instant> {
         }
     }
     let all = simulation.node_ids().all(|node| {
-        simulation.mesh(node).is_some_and(|mesh| !mesh.is_deposed()) && first.contains_key(&node)
+        simulation.mesh(node).is_some_and(|mesh| !mesh.is_evicted()) && first.contains_key(&node)
     });
     all.then(|| first.values().max().copied())?
 }

@@ -1,11 +1,9 @@
-#![allow(clippy::unwrap_used, clippy::panic)]
-
 mod faults;
 
 use super::*;
 
-const SMALL: &str = "title one of ten crashes\nnodes 10\nrun 6s\nat 1s crash some 1\n\
-                     hold all agree within 1500ms\nhold changes at-most 1\nreach suspected verdict\n";
+const SMALL: &str = "title one of ten crashes\nnodes 10\nrun 6s\nat 1s crash some 1\nhold all \
+    agree within 1500ms\nhold changes at-most 1\nreach suspected verdict\n";
 
 #[test]
 fn a_crash_is_agreed_on_and_replays() {
@@ -123,13 +121,15 @@ fn mistakes_are_reported_with_their_line() {
 /// Every kind of fault at once: no queue overflows, no epoch goes back, and the run repeats.
 #[test]
 fn every_fault_can_be_written_in_a_scenario() {
-    let all = "title everything\nnodes 15\nfounders 10\nzones 4\nrun 10s\n\
-        network latency 200us jitter 100us loss 1% duplicate 1% reorder 1% line 1000 queue 1000000\n\
-        at 0s for 2s every 4s times 2 pause any 10%\nat 0s slow 300% 1-5\nat 0s clock-rate 200 all\n\
-        at 1s clock-step 300ms 2\nat 1s replace 3\nat 1s leave 4\nat 1s for 3s crash 5\nat 2s for 1s deaf 6\n\
-        at 2s for 1s mute 7\nat 3s for 1s lose-in 80% 8\nat 3s for 1s lose-out 80% same\nat 3s for 1s lose-both 10% 9\n\
-        at 4s for 1s cut-off zone 1\nat 4s accuse 10\nat 4s replay 11\nat 4s old-incarnations 12\n\
-        at 4s huge-frames 13\nat 4s corrupted-frames 14\nat 4s false-offers 15\nat 4s false-reports 2%\nat 5s for 2s operator-down\nat 7s return 5\n";
+    let all = "title everything\nnodes 15\nfounders 10\nzones 4\nrun 10s\nnetwork latency 200us \
+               jitter 100us loss 1% duplicate 1% reorder 1% line 1000 queue 1000000\nat 0s for 2s \
+               every 4s times 2 pause any 10%\nat 0s slow 300% 1-5\nat 0s clock-rate 200 all\nat \
+               1s clock-step 300ms 2\nat 1s replace 3\nat 1s leave 4\nat 1s for 3s crash 5\nat 2s \
+               for 1s deaf 6\nat 2s for 1s mute 7\nat 3s for 1s lose-in 80% 8\nat 3s for 1s \
+               lose-out 80% same\nat 3s for 1s lose-both 10% 9\nat 4s for 1s cut-off zone 1\nat 4s \
+               accuse 10\nat 4s replay 11\nat 4s old-incarnations 12\nat 4s huge-frames 13\nat 4s \
+               corrupted-frames 14\nat 4s false-offers 15\nat 4s false-reports 2%\nat 5s for 2s \
+               operator-down\nat 7s return 5\n";
     let scenario = parse(all).unwrap();
     let (outcome, _) = run(&scenario, 1).unwrap();
     assert_eq!(run(&scenario, 1).unwrap().0, outcome);

@@ -1,5 +1,3 @@
-#![allow(clippy::unwrap_used)]
-
 use std::collections::BTreeSet;
 
 use rand::{RngExt, SeedableRng};
@@ -7,8 +5,8 @@ use rand_pcg::Pcg64Mcg;
 
 use super::*;
 
-/// Compares the schedule with a sorted set: near and far items, several for one instant, added while others are
-/// removed.
+/// Compares the schedule with a sorted set: near and far items, several for one instant, added
+/// while others are removed.
 #[test]
 fn order_is_that_of_a_sorted_set() {
     for seed in 0..20 {

@@ -5,7 +5,8 @@ use super::*;
 /// The promised detection time is about a second; twice that is too long.
 const DETECTION_MAX: Duration = Duration::from_secs(2);
 
-/// Kills the first `dead` nodes and waits until the cell finds them failed; prints how long it took.
+/// Kills the first `dead` nodes and waits until the cell finds them failed; prints how long it
+/// took.
 fn die(members: u16, dead: u16, seed: u64) -> Simulation {
     let mut simulation = settled(seed, members);
     let since = simulation.now();
@@ -20,8 +21,8 @@ fn die(members: u16, dead: u16, seed: u64) -> Simulation {
         .first()
         .map(|change| change.at.saturating_since(since));
     println!("{dead} of {members}: slowest verdict {slowest:?}, map {change:?}");
-    // With many deaths, a survivor may get the map before it has the last report, if that was lost and had to be
-    // repaired.
+    // With many deaths, a survivor may get the map before it has the last report, if that was lost
+    // and had to be repaired.
     let told_first = if dead == 1 { 0 } else { survivors.len() / 10 };
     let least = survivors.len() - told_first;
     assert!(own.len() >= least, "{dead} of {members}: {}", own.len());
@@ -81,7 +82,8 @@ fn with_the_operator_away_nothing_is_claimed_in_a_cell_of_two() {
     assert_sound(&simulation);
 }
 
-/// The mesh finds the members failed by itself; the operator learns it from the mesh when it is back.
+/// The mesh finds the members failed by itself; the operator learns it from the mesh when it is
+/// back.
 #[test]
 fn a_crash_while_the_operator_is_away_is_made_good_when_it_is_back() {
     let mut simulation = settled(5, 10);
@@ -105,7 +107,8 @@ fn a_crash_while_the_operator_is_away_is_made_good_when_it_is_back() {
     assert_sound(&simulation);
 }
 
-/// The restart is faster than any detection: there is one new epoch and no verdict, and every slot keeps its owner.
+/// The restart is faster than any detection: there is one new epoch and no verdict, and every slot
+/// keeps its owner.
 #[test]
 fn a_quick_restart_is_one_epoch_and_no_verdict() {
     for members in [2, 3, 5, 10, 30] {
@@ -123,9 +126,9 @@ fn a_quick_restart_is_one_epoch_and_no_verdict() {
     }
 }
 
-/// Half of a cell dies. Some survivors observe only dead members, or apart from those just one that they do not hear
-/// either. Their own observers answer them, so they do not doubt themselves, and report the subjects that they do not
-/// hear.
+/// Half of a cell dies. Some survivors observe only dead members, or apart from those just one that
+/// they do not hear either. Their own observers answer them, so they do not doubt themselves, and
+/// report the subjects that they do not hear.
 #[test]
 fn a_member_that_observes_only_dead_ones_does_not_doubt_itself() {
     let text = "title half of it\nnodes 100\nnetwork latency 200us jitter 100us loss 1%\nrun 1s\n\
@@ -133,7 +136,10 @@ fn a_member_that_observes_only_dead_ones_does_not_doubt_itself() {
     let scenario = scenario::parse(text).unwrap();
     for seed in [2, 6, 19, 21] {
         let (outcome, _) = scenario::run(&scenario, seed).unwrap();
-        let doubts = outcome.reached.0.contains(&scenario::State::SelfDoubt);
+        let doubts = outcome
+            .reached
+            .0
+            .contains(&scenario::State::LocallyUnhealthy);
         assert!(!doubts, "seed {seed}");
     }
 }

@@ -34,8 +34,8 @@ fn one_link_cut_one_way_is_a_degraded_link() {
     }
 }
 
-/// The larger part removes the smaller one. The smaller part finds nobody failed, and its members come back by joining
-/// again.
+/// The larger part removes the smaller one. The smaller part finds nobody failed, and its members
+/// come back by joining again.
 #[test]
 fn a_minority_is_removed_and_comes_back() {
     for (seed, cut_for_ms) in [(1, 5_000), (2, 15_000), (3, 60_000), (4, 60_000)] {
@@ -78,7 +78,8 @@ fn every_minority_finds_its_way_back() {
         let mut simulation = settled(seed, 8);
         let mut by_uid: Vec<NodeId> = simulation.node_ids().collect();
         by_uid.sort_by_key(|node| simulation.member_id(*node).unwrap().uid);
-        // Of two members the one with the smaller UID dials: so these three dial none of the others.
+        // Of two members the one with the smaller UID dials: so these three dial none of the
+        // others.
         let minority: BTreeSet<NodeId> = by_uid[5..].iter().copied().collect();
         simulation.inflict(&Fault::Partition(minority));
         simulation.run_for(Duration::from_secs(40));
@@ -88,7 +89,8 @@ fn every_minority_finds_its_way_back() {
     }
 }
 
-/// However a cell is cut in two, and whichever part the operator is in: only a majority finds members failed.
+/// However a cell is cut in two, and whichever part the operator is in: only a majority finds
+/// members failed.
 #[test]
 fn a_minority_claims_nothing_while_reports_ripen() {
     for seed in 0..seeds(5) {
@@ -105,8 +107,8 @@ fn a_minority_claims_nothing_while_reports_ripen() {
     }
 }
 
-/// Members that maps remove because of a cut and because of its end, and the number of maps. The cut divides the cell
-/// nearly in half, with the operator in the smaller part.
+/// Members that maps remove because of a cut and because of its end, and the number of maps. The
+/// cut divides the cell nearly in half, with the operator in the smaller part.
 fn dropped_by_a_cut(settings: Settings, minority: u16) -> (usize, usize, usize) {
     let beats = |count| Duration::from_millis(settings.heartbeat_interval_ms.into()) * count;
     let mut simulation = Simulation::new(settings).unwrap();
@@ -125,9 +127,10 @@ fn dropped_by_a_cut(settings: Settings, minority: u16) -> (usize, usize, usize) 
     (by_the_cut, by_its_end, simulation.map_changes().len())
 }
 
-/// No map removes a member, neither while reports arrive nor while they are cleared, however slow the beats are. At the
-/// usual interval there is no new map at all. At a longer one a member may join again, because the time after which it
-/// does so without hearing others is not counted in beats.
+/// No map removes a member, neither while reports arrive nor while they are cleared, however slow
+/// the beats are. At the usual interval there is no new map at all. At a longer one a member may
+/// join again, because the time after which it does so without hearing others is not counted in
+/// beats.
 #[test]
 fn the_operator_in_a_minority_removes_no_member() {
     let (mut runs, mut joins, mut wrong) = (0, 0, Vec::new());

@@ -20,8 +20,8 @@ fn a_member_that_leaves_is_let_go_without_a_verdict() {
     }
 }
 
-/// Some members leave while no operator makes a map without them, and then others die: a verdict does not wait for
-/// those that left.
+/// Some members leave while no operator makes a map without them, and then others die: a verdict
+/// does not wait for those that left.
 #[test]
 fn the_dead_are_found_though_others_left_while_no_operator_was_there() {
     let mut simulation = settled(19, 10);

@@ -10,8 +10,8 @@ fn deafen(simulation: &mut Simulation, node: NodeId) {
     simulation.inflict(&Fault::CutOneWay(OPERATOR, node));
 }
 
-/// Its beats arrive everywhere, so only the deaf member itself can notice. It reports no other member, and says in its
-/// beats that it is deaf.
+/// Its beats arrive everywhere, so only the deaf member itself can notice. It reports no other
+/// member, and says in its beats that it is deaf.
 #[test]
 fn a_deaf_member_is_found_and_reports_no_other() {
     for (seed, members) in [(1, 5), (2, 10), (3, 30), (4, 30)] {
@@ -31,15 +31,17 @@ fn a_deaf_member_is_found_and_reports_no_other() {
         );
         let blames = |record: &&Record| matches!(&record.event, Event::Suspected { observer, .. } if *observer == id);
         assert_eq!(simulation.events().iter().find(blames), None);
-        let doubts =
-            |record: &&Record| record.node == deaf && record.event == Event::SelfDoubt { on: true };
+        let doubts = |record: &&Record| {
+            record.node == deaf && record.event == Event::LocallyUnhealthy { on: true }
+        };
         assert!(simulation.events().iter().any(|record| doubts(&record)));
         assert_eq!(simulation.map_changes()[0].removed, [deaf]);
         assert_sound(&simulation);
     }
 }
 
-/// Half of the members that it hears are dead: a member that still hears another one is not deaf, and goes on judging.
+/// Half of the members that it hears are dead: a member that still hears another one is not deaf,
+/// and goes on judging.
 #[test]
 fn with_nearly_half_dead_no_member_believes_that_it_is_deaf() {
     for seed in 0..4 {
@@ -50,7 +52,7 @@ fn with_nearly_half_dead_no_member_believes_that_it_is_deaf() {
         let living = survivors(&simulation, &victims);
         for node in &living {
             let mesh = simulation.mesh(*node).unwrap();
-            assert!(!mesh.doubts_itself(), "seed {seed}, {node}");
+            assert!(!mesh.is_locally_unhealthy(), "seed {seed}, {node}");
         }
         let removed: usize = simulation
             .map_changes()
@@ -71,14 +73,14 @@ fn a_late_member_doubts_itself_for_three_beats() {
     simulation.run_for(Duration::from_millis(400));
     simulation.inflict(&Fault::Resume(late));
     simulation.run_for(Duration::from_millis(300));
-    assert!(simulation.mesh(late).unwrap().doubts_itself());
+    assert!(simulation.mesh(late).unwrap().is_locally_unhealthy());
     simulation.run_for(Duration::from_secs(1));
-    assert!(!simulation.mesh(late).unwrap().doubts_itself());
+    assert!(!simulation.mesh(late).unwrap().is_locally_unhealthy());
     assert_eq!(verdicts(&simulation), []);
 }
 
-/// In cells of up to three members the operator's own probes decide, and a port that refuses does not make these
-/// faster.
+/// In cells of up to three members the operator's own probes decide, and a port that refuses does
+/// not make these faster.
 #[test]
 fn where_the_address_outlives_the_process_a_death_is_found_in_a_third_of_a_second() {
     for (seed, members) in [(2, 10), (3, 30), (4, 100)] {

@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 
 use super::*;
 
-/// If all neighbours of a member died, it gets no news from them, and learns of the reports from the next beat that it
-/// receives.
+/// If all neighbours of a member died, it gets no news from them, and learns of the reports from
+/// the next beat that it receives.
 const SPREAD_P99_MAX: Duration = Duration::from_millis(200);
 
 /// Measurements over many seeds.

@@ -2,7 +2,8 @@
 
 use super::*;
 
-/// The process was found failed while it was frozen; when it goes on, it learns that, and joins again.
+/// The process was found failed while it was frozen; when it goes on, it learns that, and joins
+/// again.
 #[test]
 fn a_member_that_slept_is_removed_and_comes_back() {
     for members in [3, 5, 10, 30] {
@@ -26,8 +27,8 @@ fn a_member_that_slept_is_removed_and_comes_back() {
     }
 }
 
-/// The pause is shorter than the detection time: no member noticed it, and the process that was paused reports no
-/// other.
+/// The pause is shorter than the detection time: no member noticed it, and the process that was
+/// paused reports no other.
 #[test]
 fn a_nap_goes_unnoticed() {
     for seed in 0..20 {

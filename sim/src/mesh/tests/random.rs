@@ -4,14 +4,16 @@ use super::*;
 
 /// Seeds that `make test` tries.
 const SEEDS: u64 = 30;
-/// After the last fault everything settles within the time limit of the rule; the test watches a little longer.
+/// After the last fault everything settles within the time limit of the rule; the test watches a
+/// little longer.
 const SETTLING: Duration = Duration::from_secs(35);
 
 fn size(seed: u64) -> u16 {
     [2, 3, 4, 5, 6, 8, 10, 12, 16, 30][usize::try_from(seed % 10).unwrap()]
 }
 
-/// Every second network copies some packets and delays others; every third one loses more than the others.
+/// Every second network copies some packets and delays others; every third one loses more than the
+/// others.
 fn settings(seed: u64, members: u16) -> Settings {
     let mut settings = Settings::new(seed, members);
     let (copies, loss) = (seed / 10 % 2, seed / 10 % 3);
@@ -31,7 +33,8 @@ fn run(seed: u64) -> Simulation {
     simulation
 }
 
-/// One seed again: `SLOTMESH_SIM_SEED=17 cargo test -p slotmesh-mesh --all-features sim::tests::random`.
+/// One seed again: `SLOTMESH_SIM_SEED=17 cargo test -p slotmesh-mesh --all-features
+/// sim::tests::random`.
 #[test]
 fn the_rules_hold_whatever_happens() {
     let only = variable("SLOTMESH_SIM_SEED");

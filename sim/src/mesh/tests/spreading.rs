@@ -1,5 +1,5 @@
-//! How a map spreads: how fast, how often a member receives its body, and how often the body is sent from one zone to
-//! another.
+//! How a map spreads: how fast, how often a member receives its body, and how often the body is
+//! sent from one zone to another.
 
 use super::*;
 use slotmesh_mesh::counters::Counters;
@@ -88,8 +88,8 @@ impl Figures {
         let copies = self.copies.iter().sum::<f64>() / self.copies.len() as f64;
         let crossings = self.crossings.iter().max().copied().unwrap_or_default();
         println!(
-            "{what}: applied p50 {:?} p99 {:?} all {:?}; copies of the body {copies:.3}; crossings at most \
-             {crossings}; bytes of maps sent by each {:?}",
+            "{what}: applied p50 {:?} p99 {:?} all {:?}; copies of the body {copies:.3}; crossings \
+             at most {crossings}; bytes of maps sent by each {:?}",
             at(50),
             at(99),
             at(100),
@@ -126,8 +126,8 @@ fn a_map_is_everywhere_at_once_and_arrives_once() {
 /// The operator learns how far the map has spread, and the reported numbers are correct.
 #[test]
 fn the_operator_learns_how_fast_a_map_came_into_force() {
-    // If the push to a contact is delayed by a lost packet, nothing measures that delay, because the age is part of the
-    // message.
+    // If the push to a contact is delayed by a lost packet, nothing measures that delay, because
+    // the age is part of the message.
     for (seed, loss) in (0..seeds(3)).flat_map(|seed| [(seed, 0), (seed, 10)]) {
         let mut figures = Figures::default();
         let simulation = change(seed, 60, loss, &mut figures);
@@ -152,7 +152,8 @@ fn the_operator_learns_how_fast_a_map_came_into_force() {
     }
 }
 
-/// How often news arrives at a member, in small and large cells, when one member dies and when a few do.
+/// How often news arrives at a member, in small and large cells, when one member dies and when a
+/// few do.
 #[test]
 fn a_rumour_arrives_at_most_twice_on_average() {
     // At 5 % loss some news is lost on both ways, and the repair brings some of it twice.
@@ -174,8 +175,8 @@ fn a_rumour_arrives_at_most_twice_on_average() {
         .unwrap();
         simulation.run_for(Duration::from_secs(3));
         let counts: [fn(&Counters) -> u64; 2] = [
-            |counters| counters.evidence_copies,
-            |counters| counters.evidence_received,
+            |counters| counters.statement_copies,
+            |counters| counters.statements_received,
         ];
         let before = counts.map(|count| sum(&simulation, count));
         let dying: Vec<NodeId> = (1..=dead).map(NodeId).collect();
@@ -187,7 +188,8 @@ fn a_rumour_arrives_at_most_twice_on_average() {
         let living = u64::from(members - dead);
         let observers = (u64::from(dead) * limits::RINGS as u64).min(living);
         println!(
-            "{dead} of {members} die, {loss}/1000 lost: {news} news in {copies} copies, {mean:.3} each"
+            "{dead} of {members} die, {loss}/1000 lost: {news} news in {copies} copies, {mean:.3} \
+             each"
         );
         assert!(
             10 * news >= 9 * (observers - 1) * (living - 1),

@@ -1,4 +1,5 @@
-//! A member's estimate of its own health (Lifeguard's local health): the worse it is, the longer its probes may take.
+//! A member's estimate of its own health (Lifeguard's local health): the worse it is, the longer
+//! its probes may take.
 
 use std::time::Duration;
 

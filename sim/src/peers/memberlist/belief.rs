@@ -1,5 +1,5 @@
-//! How a member handles news about others: alive, suspect and dead, each with an incarnation number that only the
-//! subject itself increases.
+//! How a member handles news about others: alive, suspect and dead, each with an incarnation number
+//! that only the subject itself increases.
 
 use slotmesh_mesh::time::Instant;
 use slotmesh_sim::mesh::NodeId;
@@ -125,7 +125,8 @@ impl Memberlist {
         }
     }
 
-    /// Merges the states that another member sent: a member that is dead there is only suspected here.
+    /// Merges the states that another member sent: a member that is dead there is only suspected
+    /// here.
     pub(super) fn merge(&mut self, now: Instant, states: Vec<(NodeId, u32, Life)>, out: &mut Out) {
         for (node, incarnation, life) in states {
             match life {
@@ -137,8 +138,8 @@ impl Memberlist {
         }
     }
 
-    /// The member is alive, and says so with an incarnation newer than the suspected one. That it was suspected is a
-    /// sign that it is not well itself.
+    /// The member is alive, and says so with an incarnation newer than the suspected one. That it
+    /// was suspected is a sign that it is not well itself.
     fn refute(&mut self, accused: u32) {
         self.incarnation = self.incarnation.max(accused).saturating_add(1);
         let incarnation = self.incarnation;

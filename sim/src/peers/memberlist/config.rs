@@ -1,4 +1,5 @@
-//! The LAN defaults of memberlist 0.7 (`DefaultLANConfig`), and how they scale with the number of members.
+//! The LAN defaults of memberlist 0.7 (`DefaultLANConfig`), and how they scale with the number of
+//! members.
 
 use std::time::Duration;
 
@@ -31,14 +32,15 @@ pub const TCP_TIMEOUT: Duration = Duration::from_secs(10);
 /// Payload of a packet.
 pub const UDP_BUFFER_SIZE: usize = 1400;
 
-/// The shortest suspicion in a cell of that size; the multiplier is rounded down to thousandths, as in memberlist.
+/// The shortest suspicion in a cell of that size; the multiplier is rounded down to thousandths, as
+/// in memberlist.
 pub fn suspicion_min(members: usize) -> Duration {
     let scale = (members.max(1) as f64).log10().max(1.0);
     PROBE_INTERVAL * SUSPICION_MULT * (scale * 1000.0) as u32 / 1000
 }
 
-/// How many confirmations by others shorten a suspicion to its minimum; zero where too few members are left to give
-/// them.
+/// How many confirmations by others shorten a suspicion to its minimum; zero where too few members
+/// are left to give them.
 pub fn confirmations(members: usize) -> u32 {
     let wanted = SUSPICION_MULT - 2;
     let others = members.saturating_sub(2);

@@ -138,8 +138,8 @@ impl Members {
 
     // Choosing.
 
-    /// The next member to probe: alive or suspect, and not the member itself. After the last one a new round starts in
-    /// a new order, without members that have been dead for long.
+    /// The next member to probe: alive or suspect, and not the member itself. After the last one a
+    /// new round starts in a new order, without members that have been dead for long.
     pub(super) fn next_to_probe(&mut self, now: Instant, rng: &mut Pcg64Mcg) -> Option<NodeId> {
         let mut checked = 0;
         while checked < self.order.len() {
@@ -192,8 +192,8 @@ impl Members {
         one.first().copied()
     }
 
-    /// Up to that many suitable members. Small lists are searched completely, large ones with three times as many
-    /// random attempts as they have entries.
+    /// Up to that many suitable members. Small lists are searched completely, large ones with three
+    /// times as many random attempts as they have entries.
     fn some(
         &self,
         count: usize,

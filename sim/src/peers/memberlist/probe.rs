@@ -1,8 +1,9 @@
 //! Probes one member after the other, and helps others to probe.
 //!
-//! A member asks others for help after 500 ms, and these send a nack after 500 ms more. For a member in good health the
-//! nacks arrive just after the end of its probe, which lasts one second. So each failed probe costs it three points at
-//! once, as with the real memberlist; only its longer probes afterwards last until the nacks arrive.
+//! A member asks others for help after 500 ms, and these send a nack after 500 ms more. For a
+//! member in good health the nacks arrive just after the end of its probe, which lasts one second.
+//! So each failed probe costs it three points at once, as with the real memberlist; only its longer
+//! probes afterwards last until the nacks arrive.
 
 use slotmesh_mesh::time::Instant;
 use slotmesh_sim::mesh::NodeId;
@@ -84,7 +85,8 @@ impl Memberlist {
             self.send(target, ping, out);
             return;
         }
-        // A suspected member learns that with the ping, so that it can refute at once (the buddy system).
+        // A suspected member learns that with the ping, so that it can refute at once (the buddy
+        // system).
         let suspect = Word::Suspect {
             node: target,
             incarnation,
@@ -113,7 +115,8 @@ impl Memberlist {
             self.awareness.apply(-1);
             return;
         }
-        // If even the members that were asked for help sent no nack, the probing member is probably the sick one.
+        // If even the members that were asked for help sent no nack, the probing member is probably
+        // the sick one.
         let silent = probe.asked.saturating_sub(probe.nacks);
         let delta = if probe.asked > 0 { silent } else { 1 };
         self.awareness

@@ -1,5 +1,5 @@
-//! Waiting gossip: the news that was sent least often goes first, among equals the largest, and each is sent a limited
-//! number of times. Newer news about a member replaces older.
+//! Waiting gossip: the news that was sent least often goes first, among equals the largest, and
+//! each is sent a limited number of times. Newer news about a member replaces older.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;

@@ -1,4 +1,5 @@
-//! One suspicion: a timeout that shrinks with the logarithm of its confirmations (Lifeguard's LHA-suspicion).
+//! One suspicion: a timeout that shrinks with the logarithm of its confirmations (Lifeguard's
+//! LHA-suspicion).
 //!
 //! ```text
 //!   timeout

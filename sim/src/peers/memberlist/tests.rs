@@ -1,5 +1,3 @@
-#![allow(clippy::unwrap_used, clippy::indexing_slicing)]
-
 use std::time::Duration;
 
 use slotmesh_sim::mesh::{Fault, NetworkSettings};
@@ -251,7 +249,8 @@ fn the_model_takes_as_long_as_the_real_one() {
 
 #[test]
 fn a_nack_comes_too_late_for_a_healthy_member() {
-    // One of four members is silent: two others are asked for help, and a failed probe costs two points.
+    // One of four members is silent: two others are asked for help, and a failed probe costs two
+    // points.
     let mut world = world(1, 4);
     world.inflict(&Fault::Crash(NodeId(4)));
     let mut worst = Duration::ZERO;

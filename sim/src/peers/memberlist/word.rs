@@ -1,4 +1,5 @@
-//! The messages of members as plain data, with their size in msgpack: a type, and a map of named fields.
+//! The messages of members as plain data, with their size in msgpack: a type, and a map of named
+//! fields.
 
 use slotmesh_sim::mesh::NodeId;
 
@@ -7,7 +8,8 @@ use super::members::Life;
 
 /// Bytes that each part of a packet needs in addition to its content.
 pub const PART_OVERHEAD: usize = 2;
-/// Bytes around all parts: type and count. (There is a checksum too, which memberlist does not include in its limit.)
+/// Bytes around all parts: type and count. (There is a checksum too, which memberlist does not
+/// include in its limit.)
 const PACKET_OVERHEAD: usize = 2;
 const CHECKSUM: usize = 5;
 /// Maximum size of all parts of a packet together.
@@ -62,7 +64,8 @@ pub enum Word {
     },
 }
 
-/// The subject of a piece of news. A member's refutation about itself is stored separately from its news about others.
+/// The subject of a piece of news. A member's refutation about itself is stored separately from its
+/// news about others.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Subject {
     Member(NodeId),

@@ -1,9 +1,7 @@
-#![allow(clippy::unwrap_used)]
-
 use super::*;
 
-/// An artificial protocol: each member sends its number to the next one every 100 ms, and declares every member dead
-/// from which it receives something.
+/// An artificial protocol: each member sends its number to the next one every 100 ms, and declares
+/// every member dead from which it receives something.
 #[derive(Debug)]
 struct Teller {
     own: NodeId,

@@ -4,8 +4,9 @@ use slotmesh_mesh::limits::{STREAM_WINDOW_BYTES, STREAMS};
 
 use super::*;
 
-/// A peer begins as many messages as it may, and continues none of them. Its own beats still arrive, and other peers
-/// are not delayed. In the end the driver gives these messages up, and the peer may begin new ones.
+/// A peer begins as many messages as it may, and continues none of them. Its own beats still
+/// arrive, and other peers are not delayed. In the end the driver gives these messages up, and the
+/// peer may begin new ones.
 #[tokio::test]
 async fn unfinished_messages_delay_nothing_and_are_given_up() {
     let authority = authority();

@@ -86,7 +86,8 @@ pub fn facts() -> Facts {
 /// A pod with this status.
 fn pod(name: &str, status: &str) -> Pod {
     let mut pod: Pod = from_yaml(&format!(
-        "{{metadata: {{name: {name}, namespace: default, creationTimestamp: '2026-01-01T11:00:00Z'}}, spec: {{nodeName: worker-1, containers: []}}}}"
+        "{{metadata: {{name: {name}, namespace: default, creationTimestamp: \
+         '2026-01-01T11:00:00Z'}}, spec: {{nodeName: worker-1, containers: []}}}}"
     ));
     pod.status = Some(from_yaml(status));
     pod

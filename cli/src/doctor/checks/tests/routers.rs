@@ -80,7 +80,8 @@ fn policies_between_routers_and_owners_are_evaluated_at_both_ends() {
                 .replace("NAME", "kubernetes.io/metadata.name");
             let policy = |rule: &str| {
                 from_yaml(&format!(
-                    "{{metadata: {{name: p, namespace: default}}, spec: {{policyTypes: [{kind}], {}: [{rule}]}}}}",
+                    "{{metadata: {{name: p, namespace: default}}, spec: {{policyTypes: [{kind}], \
+                     {}: [{rule}]}}}}",
                     kind.to_lowercase()
                 ))
             };

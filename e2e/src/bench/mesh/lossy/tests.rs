@@ -1,5 +1,3 @@
-#![allow(clippy::unwrap_used)]
-
 use super::*;
 
 fn watched(false_verdicts: u32, dropped: u64) -> Watched {

@@ -48,8 +48,8 @@ impl Bus {
         })
     }
 
-    /// Bytes that all sockets have sent since then, with headers. It misses the bytes of sockets that were closed
-    /// meanwhile, but a bus at rest closes none.
+    /// Bytes that all sockets have sent since then, with headers. It misses the bytes of sockets
+    /// that were closed meanwhile, but a bus at rest closes none.
     pub(super) fn kb_per_second_since(&self, before: &Self) -> f64 {
         let sent = self.sockets.iter().map(|(name, after)| {
             let before = before.sockets.get(name).copied().unwrap_or_default();

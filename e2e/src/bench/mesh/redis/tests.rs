@@ -1,6 +1,4 @@
 //! The log lines that Redis writes, and the files that it reads.
-#![allow(clippy::unwrap_used)]
-
 use super::*;
 
 #[test]

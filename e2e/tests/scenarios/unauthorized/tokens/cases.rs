@@ -38,7 +38,8 @@ impl Case {
         }
     }
 
-    /// Sends the request and checks that it is refused for the right reason; returns pod and category of the event.
+    /// Sends the request and checks that it is refused for the right reason; returns pod and
+    /// category of the event.
     pub async fn refused(&self, cluster: &Cluster) -> Result<(String, String)> {
         let asked = self.ask(cluster).await;
         let (category, message) = asked.with_context(|| self.what.to_owned())?;

@@ -1,7 +1,5 @@
 //! What a member concludes about a peer's process when their connection ends.
 
-#![allow(clippy::unwrap_used)]
-
 use crate::limits;
 use crate::machine::{ConnectionId, Disconnect, Event, Input, Output};
 use crate::member::settled::{
@@ -25,8 +23,8 @@ fn said(subject: &Subject, is: fn(&Event) -> bool) -> bool {
     said.any(|output| matches!(output, Output::Event(event) if is(event)))
 }
 
-/// Ends the connection of member 1 in this way, and lets its beats stop. Returns the time from its last beat to the
-/// report.
+/// Ends the connection of member 1 in this way, and lets its beats stop. Returns the time from its
+/// last beat to the report.
 fn reported_after(subject: &mut Subject, how: Disconnect) -> u64 {
     end(subject, SETTLED_MS, connection(1), how);
     let mut ms = SETTLED_MS;
@@ -42,8 +40,8 @@ fn reported_after(subject: &mut Subject, how: Disconnect) -> u64 {
 fn only_going_away_gives_a_hint_when_a_connection_ends() {
     let at_once = SETTLED_MS - LAST_MS;
     let cases = [
-        // The peer announced that it goes, so the observer reports it at once. (No time passes: the result is the time
-        // from the last beat to the end.)
+        // The peer announced that it goes, so the observer reports it at once. (No time passes: the
+        // result is the time from the last beat to the end.)
         (Disconnect::GoneAway, at_once - 10, 1),
         // Peers close connections for many reasons, and lose them for even more.
         (Disconnect::Reset, SILENCE_MS + PROBES_MS, 0),
@@ -100,7 +98,7 @@ fn hear_beat(subject: &mut Subject, ms: u64, connection: ConnectionId) {
         epoch: 100,
         incarnation: 100,
         sequence: beats_until(ms),
-        digest: subject.mesh.evidence_digest(),
+        digest: subject.mesh.statements_digest(),
         timer_lag_ms: 0,
         send_drops: 0,
     };

@@ -1,6 +1,5 @@
-//! Invalid maps, and invalid addresses of the operator. Refusing one costs a member as much as accepting a valid one.
-
-#![allow(clippy::unwrap_used, clippy::indexing_slicing)]
+//! Invalid maps, and invalid addresses of the operator. Refusing one costs a member as much as
+//! accepting a valid one.
 
 use slotmesh_map::fixture::{keypair, map};
 
@@ -47,7 +46,8 @@ fn changed(bytes: Vec<u8>) -> Frame {
     Frame::MapDifference { age_us: 0, bytes }
 }
 
-/// How many times a peer can send this frame before the member closes the connection; tries up to a hundred times.
+/// How many times a peer can send this frame before the member closes the connection; tries up to a
+/// hundred times.
 fn until_hung_up(mesh: &mut MemberMachine, from: ConnectionId, frame: &Frame) -> usize {
     let sent = (1..=100).find(|_| {
         hear(mesh, at(10), from, frame);
@@ -76,7 +76,8 @@ fn a_peer_that_sends_invalid_maps_is_disconnected() {
     }
 }
 
-/// Honest peers of a newer version may send a format that this version cannot read, but not as often.
+/// Honest peers of a newer version may send a format that this version cannot read, but not as
+/// often.
 #[test]
 fn unreadable_differences_count_less() {
     let mut mesh = with_all();
@@ -116,8 +117,8 @@ fn an_operator_is_not_disconnected_for_an_invalid_map() {
     assert_eq!(mesh.signed_map(), &of_epoch(101));
 }
 
-/// The member forgets invalid messages one by one. Until few enough are left, it verifies nothing from this process,
-/// but still hears its beats.
+/// The member forgets invalid messages one by one. Until few enough are left, it verifies nothing
+/// from this process, but still hears its beats.
 #[test]
 fn a_disconnected_peer_that_returns_at_once_is_ignored_for_a_while() {
     let mut mesh = with_all();
@@ -137,7 +138,8 @@ fn a_disconnected_peer_that_returns_at_once_is_ignored_for_a_while() {
     assert!(mesh.peers.get(back).is_none(), "one more is too much");
 }
 
-/// Reading a valid map costs as much as reading an invalid one. Honest peers send each version once.
+/// Reading a valid map costs as much as reading an invalid one. Honest peers send each version
+/// once.
 #[test]
 fn the_number_of_maps_read_from_one_peer_is_limited() {
     let mut mesh = with_all();
@@ -200,7 +202,8 @@ fn a_peer_that_connects_again_gets_its_map_at_once() {
     }
 }
 
-/// A new map comes every 300 ms, which is as fast as the operator makes them. The peer gets each one as a difference.
+/// A new map comes every 300 ms, which is as fast as the operator makes them. The peer gets each
+/// one as a difference.
 #[test]
 fn differences_are_sent_as_fast_as_maps_are_made() {
     let mut mesh = with_all();
@@ -214,8 +217,8 @@ fn differences_are_sent_as_fast_as_maps_are_made() {
     }
 }
 
-/// The member cannot know which map is the right one: either the operator's key was stolen, or two operators were
-/// active.
+/// The member cannot know which map is the right one: either the operator's key was stolen, or two
+/// operators were active.
 #[test]
 fn after_two_maps_of_one_epoch_no_newer_map_is_applied() {
     let mut mesh = with_all();

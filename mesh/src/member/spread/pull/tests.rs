@@ -1,5 +1,3 @@
-#![allow(clippy::unwrap_used)]
-
 use super::*;
 
 const NOW: Instant = Instant::from_micros(1_000_000);

@@ -1,7 +1,5 @@
 //! Checks each message that a member sends about statements.
 
-#![allow(clippy::unwrap_used, clippy::indexing_slicing)]
-
 use slotmesh_map::fixture::{keypair, map};
 
 use super::super::*;
@@ -14,9 +12,9 @@ use crate::member::settled::{self, Subject, agent, connected};
 const OPERATOR: ConnectionId = ConnectionId(MEMBERS as u64);
 const MEMBERS: u16 = 31;
 
-/// A statement in which this signer reports this many of its subjects, but none of the members that take part in the
-/// test; and its line in an offer.
-fn statement(signer: u16, reports: usize, sequence: u64) -> (Evidence, SummaryEntry) {
+/// A statement in which this signer reports this many of its subjects, but none of the members that
+/// take part in the test; and its line in an offer.
+fn statement(signer: u16, reports: usize, sequence: u64) -> (Statement, SummaryEntry) {
     let map = map(MEMBERS);
     let id = |n: u16| map.members[usize::from(n)].id();
     let present = [1, 2, 3].map(|n| id(n).uid);
@@ -26,7 +24,7 @@ fn statement(signer: u16, reports: usize, sequence: u64) -> (Evidence, SummaryEn
     let reported: Vec<_> = absent.map(|uid| map.member(*uid).unwrap().id()).collect();
     assert_eq!(reported.len(), reports);
     let key = keypair(signer);
-    let said = Evidence::sign(&map, id(signer), &reported, false, sequence, &key);
+    let said = Statement::sign(&map, id(signer), &reported, false, sequence, &key);
     let entry = SummaryEntry::of(&said);
     (said, entry)
 }
@@ -45,7 +43,7 @@ fn new_statements_go_to_a_few_members_and_every_operator() {
     frames(mesh);
     for sequence in 1..=2 {
         let (said, _) = statement(4, 2, sequence);
-        let frame = Frame::Evidence(vec![said]);
+        let frame = Frame::Statements(vec![said]);
         hear(mesh, now, ONE, &frame);
         let told = frames(mesh);
         assert!(told.iter().all(|(_, it)| *it == frame), "{told:?}");
@@ -62,7 +60,7 @@ fn new_statements_go_to_a_few_members_and_every_operator() {
 fn a_member_asks_for_offered_statements_that_it_lacks() {
     let mut mesh = member_of(MEMBERS);
     let (held, known) = statement(4, 1, 2);
-    hear(&mut mesh, at(10), ONE, &Frame::Evidence(vec![held]));
+    hear(&mut mesh, at(10), ONE, &Frame::Statements(vec![held]));
     frames(&mut mesh);
     let (_, older) = statement(4, 1, 1);
     let (_, unknown) = statement(6, 1, 1);
@@ -75,11 +73,16 @@ fn a_member_asks_for_offered_statements_that_it_lacks() {
 fn a_summary_is_answered_with_the_missing_statements_and_a_request() {
     let mut mesh = member_of(MEMBERS);
     let (held, known) = statement(4, 1, 2);
-    hear(&mut mesh, at(10), ONE, &Frame::Evidence(vec![held.clone()]));
+    hear(
+        &mut mesh,
+        at(10),
+        ONE,
+        &Frame::Statements(vec![held.clone()]),
+    );
     frames(&mut mesh);
     let (_, unknown) = statement(6, 1, 1);
     hear(&mut mesh, at(20), THREE, &Frame::Summary(vec![unknown]));
-    let answer = [Frame::Evidence(vec![held]), wants(true, &[unknown])];
+    let answer = [Frame::Statements(vec![held]), wants(true, &[unknown])];
     assert_eq!(frames(&mut mesh), answer.map(|frame| (THREE, frame)));
     hear(&mut mesh, at(21), ONE, &Frame::Summary(vec![known]));
     assert_eq!(
@@ -89,16 +92,22 @@ fn a_summary_is_answered_with_the_missing_statements_and_a_request() {
     );
 }
 
-/// A request with many tags costs its sender little, but the requested statements are ten times as long.
+/// A request with many tags costs its sender little, but the requested statements are ten times as
+/// long.
 #[test]
 fn the_number_of_statements_sent_on_request_is_limited() {
     let mut mesh = member_of(MEMBERS);
     let (said, entry) = statement(4, 1, 1);
-    hear(&mut mesh, at(10), ONE, &Frame::Evidence(vec![said.clone()]));
+    hear(
+        &mut mesh,
+        at(10),
+        ONE,
+        &Frame::Statements(vec![said.clone()]),
+    );
     frames(&mut mesh);
     let told = |mesh: &mut MemberMachine, now| {
         hear(mesh, now, THREE, &wants(false, &[entry]));
-        frames(mesh).contains(&(THREE, Frame::Evidence(vec![said.clone()])))
+        frames(mesh).contains(&(THREE, Frame::Statements(vec![said.clone()])))
     };
     let burst = limits::SERVED_BURST;
     let sent = (0..2 * burst).filter(|_| told(&mut mesh, at(100)));
@@ -113,7 +122,7 @@ fn the_number_of_statements_sent_on_request_is_limited() {
 fn a_process_that_reconnects_again_and_again_gets_no_more_statements() {
     let mut mesh = member_of(MEMBERS);
     let said = (4..24).map(|signer| statement(signer, 1, 1).0).collect();
-    hear(&mut mesh, at(10), ONE, &Frame::Evidence(said));
+    hear(&mut mesh, at(10), ONE, &Frame::Statements(said));
     frames(&mut mesh);
     let (mut sent, mut summaries) = (0, 0);
     for connection in (100..300).map(ConnectionId) {
@@ -121,7 +130,7 @@ fn a_process_that_reconnects_again_and_again_gets_no_more_statements() {
         hear(&mut mesh, at(100), connection, &Frame::Summary(Vec::new()));
         for (to, frame) in frames(&mut mesh) {
             match frame {
-                Frame::Evidence(said) if to == connection => sent += said.len(),
+                Frame::Statements(said) if to == connection => sent += said.len(),
                 Frame::Summary(_) if to == connection => summaries += 1,
                 _ => {}
             }

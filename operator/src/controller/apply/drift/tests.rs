@@ -1,5 +1,3 @@
-#![allow(clippy::unwrap_used, clippy::indexing_slicing, clippy::panic)]
-
 use serde_json::json;
 
 use crate::controller::build::ForOlder;
@@ -22,7 +20,8 @@ fn wanted() -> Child {
     }
 }
 
-/// The child as the API server stores it: with defaults, another spelling, and fields that others own.
+/// The child as the API server stores it: with defaults, another spelling, and fields that others
+/// own.
 fn stored() -> Value {
     json!({
         "metadata": {"name": "sessions", "labels": {"ours": "yes"}, "resourceVersion": "7", "generation": 3},
@@ -131,7 +130,8 @@ fn a_child_that_others_keep_changing_is_corrected_less_and_less_often() {
     assert_eq!(found, Judgement::Later(CORRECTION_INTERVAL));
 }
 
-/// An item that somebody added to a list of ours is a difference; a default that the API server added is not.
+/// An item that somebody added to a list of ours is a difference; a default that the API server
+/// added is not.
 #[test]
 fn our_part_is_remembered_as_the_api_server_stored_it() {
     let memory = remembered();

@@ -1,5 +1,3 @@
-#![allow(clippy::unwrap_used, clippy::indexing_slicing)]
-
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 
@@ -178,7 +176,8 @@ fn only_our_own_merge_is_removed_from_the_managed_fields() {
     assert_eq!(without_update(&stored), Some(expected));
 }
 
-/// An API server that knows some values of a field and refuses all others. It records what it was offered.
+/// An API server that knows some values of a field and refuses all others. It records what it was
+/// offered.
 async fn api_server(known: &'static [&'static str]) -> (Client, Arc<Mutex<Vec<String>>>) {
     let offered = Arc::<Mutex<Vec<String>>>::default();
     let seen = offered.clone();

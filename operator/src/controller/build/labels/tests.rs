@@ -1,5 +1,3 @@
-#![allow(clippy::unwrap_used)]
-
 use slotmesh_mesh::identity::Uid;
 
 use super::*;

@@ -1,5 +1,3 @@
-#![allow(clippy::unwrap_used, clippy::indexing_slicing, clippy::panic)]
-
 use super::*;
 
 /// A template in the form of the agents' template, with few fields.
@@ -213,7 +211,8 @@ fn a_value_that_does_not_parse_is_refused_by_path() {
     }
 }
 
-/// `kubectl explain` must list the refused fields. Otherwise users learn of them only when their cluster is Stalled.
+/// `kubectl explain` must list the refused fields. Otherwise users learn of them only when their
+/// cluster is Stalled.
 #[test]
 fn the_refused_fields_are_explained() {
     let (_, crd) = slotmesh_api::crds::all()

@@ -1,5 +1,3 @@
-#![allow(clippy::unwrap_used, clippy::indexing_slicing)]
-
 use slotmesh_api::AgentSpec;
 
 use super::super::agents;

@@ -1,5 +1,3 @@
-#![allow(clippy::unwrap_used)]
-
 use kube::api::PartialObjectMetaExt;
 use slotmesh_mesh::identity::Uid;
 

@@ -1,5 +1,3 @@
-#![allow(clippy::unwrap_used, clippy::indexing_slicing)]
-
 use serde_json::{Value, json};
 
 use super::*;
@@ -18,7 +16,8 @@ fn uid(n: u8) -> String {
     format!("00000000-0000-4000-8000-0000000000{n:02x}")
 }
 
-/// A pod on its node. If `bound` is false, the DaemonSet made it for that node, but it is not there yet.
+/// A pod on its node. If `bound` is false, the DaemonSet made it for that node, but it is not there
+/// yet.
 fn pod(n: u8, node: &str, bound: bool, status: Value) -> Pod {
     let meant = json!({"nodeAffinity": {"requiredDuringSchedulingIgnoredDuringExecution": {"nodeSelectorTerms": [
         {"matchFields": [{"key": "metadata.name", "operator": "In", "values": [node]}]},

@@ -16,7 +16,8 @@ fn absent(names: &[&str]) -> Absent {
     }
 }
 
-/// Another operator leads now. A member that failed before still counts as failed, until it is a member again.
+/// Another operator leads now. A member that failed before still counts as failed, until it is a
+/// member again.
 #[test]
 fn failures_outlive_a_change_of_leader() {
     let before = GossipClusterStatus {

@@ -1,23 +1,24 @@
-//! Valkey servers that do not follow the map: what the agents on their nodes say about them, and what to do.
+//! Valkey servers that do not follow the map: what the agents on their nodes say about them, and
+//! what to do.
 
 use std::mem::discriminant;
 
 use slotmesh_api::conditions::reasons;
 use slotmesh_api::{GossipCluster, SecretKeyRef};
-use slotmesh_mesh::load::ServerTrouble;
+use slotmesh_mesh::load::ServerProblem;
 
 use super::{Problem, place, some};
 
 /// The gravest trouble, with all the pods that have it.
 pub(super) fn not_following(
     cluster: &GossipCluster,
-    troubles: &[(String, ServerTrouble)],
+    problems: &[(String, ServerProblem)],
 ) -> Option<Problem> {
     // Lacking slots is what the other troubles lead to, so it comes last.
-    let (pod, gravest) = troubles
+    let (pod, gravest) = problems
         .iter()
-        .min_by_key(|(_, trouble)| (*trouble == ServerTrouble::Differs, trouble))?;
-    let pods = troubles
+        .min_by_key(|(_, trouble)| (*trouble == ServerProblem::Differs, trouble))?;
+    let pods = problems
         .iter()
         .filter(|(_, trouble)| discriminant(trouble) == discriminant(gravest));
     let pods: Vec<&str> = pods.map(|(pod, _)| pod.as_str()).collect();
@@ -29,7 +30,7 @@ pub(super) fn not_following(
     Some((reasons::SERVERS_NOT_FOLLOWING, message))
 }
 
-fn why(cluster: &GossipCluster, trouble: &ServerTrouble, pod: &str) -> String {
+fn why(cluster: &GossipCluster, trouble: &ServerProblem, pod: &str) -> String {
     let (namespace, name) = place(cluster);
     let valkey = cluster
         .spec
@@ -42,40 +43,50 @@ fn why(cluster: &GossipCluster, trouble: &ServerTrouble, pod: &str) -> String {
         .map(|tls| &tls.ca_secret_ref);
     let missing = |secret: Option<&SecretKeyRef>| match secret {
         Some(SecretKeyRef { name, key }) => format!(
-            "the Secret {name} or its key {key} is missing or holds nothing of that kind; make it: kubectl -n {namespace} create secret generic {name} --from-file={key}=FILE"
+            "the Secret {name} or its key {key} is missing or holds nothing of that kind; make it: \
+             kubectl -n {namespace} create secret generic {name} --from-file={key}=FILE"
         ),
         None => "their Secret is missing".to_owned(),
     };
     match trouble {
-        ServerTrouble::PasswordMissing => missing(password),
-        ServerTrouble::CaMissing => missing(ca),
-        ServerTrouble::PasswordRefused => format!(
-            "they refuse the agents' user or password; compare owners.valkey with the users of the server: kubectl -n {namespace} edit gossip {name}"
+        ServerProblem::PasswordMissing => missing(password),
+        ServerProblem::CaMissing => missing(ca),
+        ServerProblem::PasswordRefused => format!(
+            "they refuse the agents' user or password; compare owners.valkey with the users of the \
+             server: kubectl -n {namespace} edit gossip {name}"
         ),
-        ServerTrouble::CommandRefused => {
+        ServerProblem::CommandRefused => {
             "the agents' user lacks a command; docs/valkey.md lists those that it needs".to_owned()
         }
-        ServerTrouble::TlsFailed => format!(
-            "TLS fails; owners.valkey.tls needs the authority that signed their certificates, and the servers need tls-auth-clients no or optional; the agent on that node logs more at agent level debug: kubectl -n {namespace} edit gossip {name}"
+        ServerProblem::TlsFailed => format!(
+            "TLS fails; owners.valkey.tls needs the authority that signed their certificates, and \
+             the servers need tls-auth-clients no or optional; the agent on that node logs more at \
+             agent level debug: kubectl -n {namespace} edit gossip {name}"
         ),
-        ServerTrouble::TlsRefused(cause) => format!("TLS to {pod} fails: {cause}"),
-        ServerTrouble::OfAnotherCluster => format!(
-            "they are in a cluster with servers that owners.selector does not select, so agents leave them alone; see with whom, then delete the pod: kubectl -n {namespace} exec {pod} -- valkey-cli cluster nodes"
+        ServerProblem::TlsRefused(cause) => format!("TLS to {pod} fails: {cause}"),
+        ServerProblem::OfAnotherCluster => format!(
+            "they are in a cluster with servers that owners.selector does not select, so agents \
+             leave them alone; see with whom, then delete the pod: kubectl -n {namespace} exec \
+             {pod} -- valkey-cli cluster nodes"
         ),
-        ServerTrouble::MoveFailed(cause) => format!(
-            "{pod} cannot move keys {cause}; unless that changes, the slots move without their keys; docs/valkey.md says what moves need"
+        ServerProblem::MoveFailed(cause) => format!(
+            "{pod} cannot move keys {cause}; unless that changes, the slots move without their \
+             keys; docs/valkey.md says what moves need"
         ),
-        ServerTrouble::NotInClusterMode => {
+        ServerProblem::NotInClusterMode => {
             "they are no cluster; start them with cluster-enabled yes".to_owned()
         }
-        ServerTrouble::Replica => format!(
-            "they are replicas, and only primaries own slots; make each a primary: kubectl -n {namespace} exec {pod} -- valkey-cli cluster reset"
+        ServerProblem::Replica => format!(
+            "they are replicas, and only primaries own slots; make each a primary: kubectl -n \
+             {namespace} exec {pod} -- valkey-cli cluster reset"
         ),
-        ServerTrouble::Unreachable => format!(
-            "they do not answer the agents of their nodes; look at one: kubectl -n {namespace} logs {pod}"
+        ServerProblem::Unreachable => format!(
+            "they do not answer the agents of their nodes; look at one: kubectl -n {namespace} \
+             logs {pod}"
         ),
-        ServerTrouble::Differs => format!(
-            "they have lacked slots for a while; look at one: kubectl -n {namespace} exec {pod} -- valkey-cli cluster nodes"
+        ServerProblem::Differs => format!(
+            "they have lacked slots for a while; look at one: kubectl -n {namespace} exec {pod} -- \
+             valkey-cli cluster nodes"
         ),
     }
 }

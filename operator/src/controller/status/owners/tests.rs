@@ -1,5 +1,3 @@
-#![allow(clippy::unwrap_used, clippy::indexing_slicing)]
-
 use std::net::SocketAddr;
 
 use slotmesh_api::GossipClusterSpec;
@@ -86,8 +84,8 @@ fn each_problem_has_its_reason() {
         ["OwnersShared", "OwnersWithoutPort", "InvalidCapacity"]
     );
     let mut cell = cell();
-    cell.owner_troubles.unheard.push("rooms-0".into());
-    cell.owner_troubles.unhealthy.push("rooms-1".into());
+    cell.owner_problems.unheard.push("rooms-0".into());
+    cell.owner_problems.unhealthy.push("rooms-1".into());
     assert_eq!(
         reasons_of(&with_pods(3, "worker-1"), &cell),
         ["ProbesUnanswered", "OwnersUnhealthy"]

@@ -59,7 +59,8 @@ fn a_cluster_that_does_not_start_names_the_cause_and_the_next_command() {
     refused.events = events("exceeded quota: q");
     assert_eq!(
         told(&refused),
-        "False/Bootstrapping: 0 of 3 agents have joined; 3 pods cannot be created: exceeded quota: q; next: kubectl -n team describe daemonset sessions-agent"
+        "False/Bootstrapping: 0 of 3 agents have joined; 3 pods cannot be created: exceeded quota: \
+         q; next: kubectl -n team describe daemonset sessions-agent"
     );
     refused.events = Some(Events::default());
     assert!(
@@ -77,7 +78,8 @@ fn a_cluster_that_does_not_start_names_the_cause_and_the_next_command() {
     };
     assert_eq!(
         told(&pull),
-        "False/Bootstrapping: 0 of 3 agents have joined; pod b does not start: ErrImagePull: not found; no Secret regcred; next: kubectl -n team describe pod b"
+        "False/Bootstrapping: 0 of 3 agents have joined; pod b does not start: ErrImagePull: not \
+         found; no Secret regcred; next: kubectl -n team describe pod b"
     );
 
     let nowhere = Missing {
@@ -186,7 +188,8 @@ fn without_keys_ready_follows_from_the_records_and_the_pods() {
     };
     assert_eq!(
         told(&by_record),
-        "False/SlotsUnserved: 5461 of 16384 slots have no live owner (a, b are dead); no slot moves, see the condition Stalled (KeysLost)"
+        "False/SlotsUnserved: 5461 of 16384 slots have no live owner (a, b are dead); no slot \
+         moves, see the condition Stalled (KeysLost)"
     );
 }
 

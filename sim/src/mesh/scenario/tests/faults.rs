@@ -6,7 +6,8 @@ use crate::mesh::{NodeId, Simulation};
 /// The result of a scenario with so many nodes, on a network without any other loss.
 fn outcome(nodes: u16, lines: &str) -> (Outcome, Simulation) {
     let text = format!(
-        "title a fault\nnodes {nodes}\nadmission off\nrun 20s\nnetwork latency 200us jitter 100us loss 0%\n{lines}"
+        "title a fault\nnodes {nodes}\nadmission off\nrun 20s\nnetwork latency 200us jitter 100us \
+         loss 0%\n{lines}"
     );
     let scenario = parse(&text).unwrap();
     run(&scenario, 5).unwrap()
@@ -44,7 +45,8 @@ fn mute_and_deaf_members_are_removed() {
 fn a_line_that_loses_little_is_left_alone() {
     let lines = "at 0s lose-both 10% 4\nhold nobody removed\nhold settled at end\n";
     let (outcome, simulation) = outcome(12, lines);
-    // One of twelve members loses a tenth of the packets that it sends and of those that it receives.
+    // One of twelve members loses a tenth of the packets that it sends and of those that it
+    // receives.
     let (sent, received) = beats(&simulation);
     let lost = (sent - received) * 1000 / sent;
     assert!((10..25).contains(&lost), "{lost} of 1000");
@@ -70,8 +72,8 @@ fn without_an_operator_no_member_is_removed_and_then_all_at_once() {
 
 #[test]
 fn copies_and_late_packets_change_nothing_but_the_count() {
-    let holds = "at 2s crash 4\nhold exactly crashed removed within 1500ms\nhold all agree within 1200ms\n\
-                 hold settled at end\n";
+    let holds = "at 2s crash 4\nhold exactly crashed removed within 1500ms\nhold all agree within \
+                 1200ms\nhold settled at end\n";
     let (plain, usual) = outcome(12, holds);
     assert_eq!(plain.broken, Vec::<String>::new());
     let (sent, received) = beats(&usual);
@@ -89,7 +91,8 @@ fn copies_and_late_packets_change_nothing_but_the_count() {
     }
 }
 
-/// Each hostile member is refused for what it does; if nothing is refused, the effect is visible in another way.
+/// Each hostile member is refused for what it does; if nothing is refused, the effect is visible in
+/// another way.
 #[test]
 fn each_hostility_is_seen() {
     for (hostility, state) in [
@@ -106,7 +109,8 @@ fn each_hostility_is_seen() {
     ] {
         // Reports and a death give it something to receive, and to ask for.
         let lines = format!(
-            "at 0s {hostility} 4\nat 0s false-reports 2%\nat 1s crash 7\nhold exactly crashed removed within 2s\n"
+            "at 0s {hostility} 4\nat 0s false-reports 2%\nat 1s crash 7\nhold exactly crashed \
+             removed within 2s\n"
         );
         let (outcome, _) = outcome(12, &lines);
         let state = State::of(state).unwrap();

@@ -1,18 +1,19 @@
 //! Limits how many statements are accepted from one signer.
 //!
 //! A signer has only one statement in force, and that counts only for the subjects that it observes
-//! ([`super::Evidence::reports`]). This budget limits the rate with a leaky bucket. An honest edge needs ten beats from
-//! a report to its end, so an honest signer never fills the bucket. If a signer does fill it, evidence still converges:
-//! members ask again for a refused statement when digests differ, and accept it once the bucket has leaked.
+//! ([`super::Statement::reports`]). This budget limits the rate with a leaky bucket. An honest edge
+//! needs ten beats from a report to its end, so an honest signer never fills the bucket. If a
+//! signer does fill it, evidence still converges: members ask again for a refused statement when
+//! digests differ, and accept it once the bucket has leaked.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use crate::evidence::{Evidence, EvidenceError, EvidenceStore, Grounds};
 use crate::graph::Graph;
 use crate::identity::MemberId;
 use crate::limits;
 use crate::map::Map;
+use crate::statement::{Grounds, Statement, StatementError, StatementStore};
 use crate::time::Instant;
 use crate::token_bucket::TokenBucket;
 
@@ -37,31 +38,33 @@ impl Budget {
         level < limits::STATEMENTS_BURST
     }
 
-    /// Whether to accept a statement; false when it is not new. An accepted one is charged to the signer.
+    /// Whether to accept a statement; false when it is not new. An accepted one is charged to the
+    /// signer.
     ///
     /// # Errors
-    /// When the budget is exhausted (checked before any signature is verified), or as [`Evidence::check`].
+    /// When the budget is exhausted (checked before any signature is verified), or as
+    /// [`Statement::check`].
     pub fn vet(
         &mut self,
         now: Instant,
-        item: &Evidence,
-        held: &EvidenceStore,
+        item: &Statement,
+        held: &StatementStore,
         grounds: Grounds<'_>,
-    ) -> Result<bool, EvidenceError> {
+    ) -> Result<bool, StatementError> {
         if !held.is_news(item) {
             return Ok(false);
         }
         let interval = Duration::from_millis(grounds.map.protocol.heartbeat_interval_ms.into());
         if !self.has_room(now, item.signer, interval) {
-            return Err(EvidenceError::Budget);
+            return Err(StatementError::Budget);
         }
         item.check(grounds)?;
         self.spend(now, item.signer);
         Ok(true)
     }
 
-    /// Charges one statement to its signer. Only for statements with a valid signature, so that no member can use up
-    /// the budget of another.
+    /// Charges one statement to its signer. Only for statements with a valid signature, so that no
+    /// member can use up the budget of another.
     pub fn spend(&mut self, now: Instant, signer: MemberId) {
         self.spent.entry(signer).or_default().pour(now, 1);
     }

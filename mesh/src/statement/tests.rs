@@ -1,5 +1,3 @@
-#![allow(clippy::unwrap_used, clippy::indexing_slicing)]
-
 use super::*;
 use slotmesh_map::fixture::{keypair, map};
 
@@ -7,14 +5,14 @@ fn id(map: &Map, n: u16) -> MemberId {
     map.members[usize::from(n)].id()
 }
 
-fn suspect(map: &Map, observer: u16, subjects: &[u16], sequence: u64) -> Evidence {
+fn suspect(map: &Map, observer: u16, subjects: &[u16], sequence: u64) -> Statement {
     let subjects: Vec<MemberId> = subjects.iter().map(|n| id(map, *n)).collect();
     let (signer, key) = (id(map, observer), keypair(observer));
-    Evidence::sign(map, signer, &subjects, false, sequence, &key)
+    Statement::sign(map, signer, &subjects, false, sequence, &key)
 }
 
 /// The subjects that it reports.
-fn reports(evidence: &Evidence, graph: &Graph) -> Vec<MemberId> {
+fn reports(evidence: &Statement, graph: &Graph) -> Vec<MemberId> {
     let places = evidence.reports(graph).into_iter();
     places.map(|place| graph.at(place).unwrap()).collect()
 }
@@ -32,7 +30,7 @@ fn grounds<'a>(map: &'a Map, graph: &'a Graph, operator: &'a [PublicKey]) -> Gro
 fn only_sound_evidence_passes() {
     let map = map(4);
     let graph = Graph::of(&map);
-    let check = |evidence: &Evidence| evidence.check(grounds(&map, &graph, &[]));
+    let check = |evidence: &Statement| evidence.check(grounds(&map, &graph, &[]));
     let good = suspect(&map, 0, &[1], 1);
     assert_eq!(check(&good), Ok(()));
 
@@ -40,9 +38,9 @@ fn only_sound_evidence_passes() {
     other_cell.cell = "other".into();
     assert_eq!(
         good.check(grounds(&other_cell, &graph, &[])),
-        Err(EvidenceError::BadSignature)
+        Err(StatementError::BadSignature)
     );
-    let forged = |change: fn(&mut Evidence)| {
+    let forged = |change: fn(&mut Statement)| {
         let mut evidence = good.clone();
         change(&mut evidence);
         evidence
@@ -53,25 +51,25 @@ fn only_sound_evidence_passes() {
         forged(|it| it.leaves = true),
         forged(|it| it.reported.clear()),
         forged(|it| it.reported.push(Tag([0; 4]))),
-        Evidence {
+        Statement {
             signer: id(&map, 2),
             ..good.clone()
         },
     ] {
-        assert_eq!(check(&evidence), Err(EvidenceError::BadSignature));
+        assert_eq!(check(&evidence), Err(StatementError::BadSignature));
     }
 
     let mut without = map.clone();
     without.members.remove(0);
     assert_eq!(
         good.check(grounds(&without, &Graph::of(&without), &[])),
-        Err(EvidenceError::UnknownSigner)
+        Err(StatementError::UnknownSigner)
     );
     let mut restarted = map.clone();
     restarted.members[0].incarnation = 99;
     assert_eq!(
         good.check(grounds(&restarted, &graph, &[])),
-        Err(EvidenceError::UnknownSigner)
+        Err(StatementError::UnknownSigner)
     );
 }
 
@@ -79,23 +77,23 @@ fn only_sound_evidence_passes() {
 fn the_operator_reports_in_small_cells_only_and_never_leaves() {
     let operator = keypair(500);
     let signed = |map: &Map, leaves| {
-        Evidence::sign(map, MemberId::OPERATOR, &[id(map, 0)], leaves, 1, &operator)
+        Statement::sign(map, MemberId::OPERATOR, &[id(map, 0)], leaves, 1, &operator)
     };
-    for (members, expected) in [(3, Ok(())), (4, Err(EvidenceError::NotAnObserver))] {
+    for (members, expected) in [(3, Ok(())), (4, Err(StatementError::NotAnObserver))] {
         let map = map(members);
         let graph = Graph::of(&map);
         let check =
-            |evidence: &Evidence| evidence.check(grounds(&map, &graph, &[operator.public()]));
+            |evidence: &Statement| evidence.check(grounds(&map, &graph, &[operator.public()]));
         assert_eq!(check(&signed(&map, false)), expected);
         assert_eq!(
             check(&signed(&map, true)),
-            Err(EvidenceError::NotAnObserver)
+            Err(StatementError::NotAnObserver)
         );
     }
     let map = map(3);
     assert_eq!(
         signed(&map, false).check(grounds(&map, &Graph::of(&map), &[keypair(501).public()])),
-        Err(EvidenceError::BadSignature)
+        Err(StatementError::BadSignature)
     );
 }
 
@@ -128,7 +126,7 @@ fn members_listed_as_failed_are_not_reported() {
     let operator = keypair(500);
     let mut map = map(3);
     let subject = id(&map, 1);
-    let by_operator = Evidence::sign(&map, MemberId::OPERATOR, &[subject], false, 1, &operator);
+    let by_operator = Statement::sign(&map, MemberId::OPERATOR, &[subject], false, 1, &operator);
     let by_member = suspect(&map, 0, &[1], 1);
     for evidence in [&by_operator, &by_member] {
         assert_eq!(reports(evidence, &Graph::of(&map)), [subject]);

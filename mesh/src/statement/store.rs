@@ -1,12 +1,12 @@
-//! The evidence in force: the newest statement of each signer, and the reports that follow from it under the map in
-//! force.
+//! The evidence in force: the newest statement of each signer, and the reports that follow from it
+//! under the map in force.
 
 use std::collections::BTreeMap;
 use std::hash::Hasher;
 
 use serde::{Deserialize, Serialize};
 
-use super::{Edge, Evidence, EvidenceError, SignerTag, Tag, Tally, hasher, write_id};
+use super::{Edge, SignerTag, Statement, StatementError, Tag, Tally, hasher, write_id};
 use crate::graph::Graph;
 use crate::identity::MemberId;
 use crate::limits;
@@ -25,7 +25,7 @@ pub struct SummaryEntry {
 impl SummaryEntry {
     /// The line for that statement.
     #[must_use]
-    pub fn of(evidence: &Evidence) -> Self {
+    pub fn of(evidence: &Statement) -> Self {
         Self {
             signer: SignerTag::of(evidence.signer),
             sequence: evidence.sequence,
@@ -70,15 +70,15 @@ impl Change {
 
 #[derive(Clone, Debug)]
 struct Held {
-    statement: Evidence,
+    statement: Statement,
     fingerprint: u64,
-    /// [`Evidence::reports`] under the map in force.
+    /// [`Statement::reports`] under the map in force.
     reports: Vec<MemberId>,
 }
 
 /// The evidence in force: the newest statement of each signer.
 #[derive(Clone, Debug, Default)]
-pub struct EvidenceStore {
+pub struct StatementStore {
     newest: BTreeMap<MemberId, Held>,
     /// Signers by their tag, with the sequence of each one's newest statement.
     signers: BTreeMap<SignerTag, (MemberId, u64)>,
@@ -88,11 +88,12 @@ pub struct EvidenceStore {
     revision: u64,
 }
 
-impl EvidenceStore {
-    /// Whether a statement is newer than the stored one of its signer. An honest signer makes only one statement for
-    /// each sequence number. If there are two, every store keeps the same one, whichever came first.
+impl StatementStore {
+    /// Whether a statement is newer than the stored one of its signer. An honest signer makes only
+    /// one statement for each sequence number. If there are two, every store keeps the same one,
+    /// whichever came first.
     #[must_use]
-    pub fn is_news(&self, evidence: &Evidence) -> bool {
+    pub fn is_news(&self, evidence: &Statement) -> bool {
         self.newest
             .get(&evidence.signer)
             .is_none_or(|held| rank(&held.statement) < rank(evidence))
@@ -104,15 +105,15 @@ impl EvidenceStore {
     /// When the store is full.
     pub fn insert(
         &mut self,
-        evidence: Evidence,
+        evidence: Statement,
         graph: &Graph,
-    ) -> Result<Option<Change>, EvidenceError> {
+    ) -> Result<Option<Change>, StatementError> {
         if !self.is_news(&evidence) {
             return Ok(None);
         }
         let signer = evidence.signer;
-        if self.newest.len() >= limits::EVIDENCE_MAX && !self.newest.contains_key(&signer) {
-            return Err(EvidenceError::Full);
+        if self.newest.len() >= limits::STATEMENTS_MAX && !self.newest.contains_key(&signer) {
+            return Err(StatementError::Full);
         }
         self.revision += 1;
         self.signers
@@ -147,8 +148,8 @@ impl EvidenceStore {
         Ok(Some(change))
     }
 
-    /// Another map is in force: drops the statements of signers that it does not list, and computes the reports of the
-    /// others again.
+    /// Another map is in force: drops the statements of signers that it does not list, and computes
+    /// the reports of the others again.
     pub fn adapt_to(&mut self, map: &Map, graph: &Graph) {
         self.newest.retain(|signer, _| match *signer {
             MemberId::OPERATOR => graph.operator_may_observe(),
@@ -213,12 +214,12 @@ impl EvidenceStore {
 
     /// The newest statement of a signer.
     #[must_use]
-    pub fn get(&self, signer: MemberId) -> Option<&Evidence> {
+    pub fn get(&self, signer: MemberId) -> Option<&Statement> {
         self.newest.get(&signer).map(|held| &held.statement)
     }
 
     /// Every statement in force.
-    pub fn iter(&self) -> impl Iterator<Item = &Evidence> {
+    pub fn iter(&self) -> impl Iterator<Item = &Statement> {
         self.newest.values().map(|held| &held.statement)
     }
 
@@ -252,36 +253,36 @@ impl EvidenceStore {
 
     /// The newest statement of the signer with that tag.
     #[must_use]
-    pub fn of_signer(&self, tag: SignerTag) -> Option<&Evidence> {
+    pub fn of_signer(&self, tag: SignerTag) -> Option<&Statement> {
         let (signer, _) = self.signers.get(&tag)?;
         self.get(*signer)
     }
 
     /// The statements that are missing in that summary, at most as many as one frame can hold.
     #[must_use]
-    pub fn missing_from(&self, summary: &[SummaryEntry]) -> Vec<Evidence> {
+    pub fn missing_from(&self, summary: &[SummaryEntry]) -> Vec<Statement> {
         let theirs: BTreeMap<SignerTag, u64> = summary
             .iter()
             .map(|entry| (entry.signer, entry.sequence))
             .collect();
-        let lacks = |held: &&Evidence| {
+        let lacks = |held: &&Statement| {
             let sequence = theirs.get(&SignerTag::of(held.signer));
             sequence.is_none_or(|sequence| *sequence < held.sequence)
         };
         let missing = self.iter().filter(lacks).cloned();
-        missing.take(limits::EVIDENCE_PER_FRAME_MAX).collect()
+        missing.take(limits::STATEMENTS_PER_FRAME_MAX).collect()
     }
 }
 
 /// Enters the reports of a statement into the tally; returns the subjects.
-fn take(tally: &mut Tally, graph: &Graph, statement: &Evidence) -> Vec<MemberId> {
+fn take(tally: &mut Tally, graph: &Graph, statement: &Statement) -> Vec<MemberId> {
     let places = statement.reports(graph);
     tally.set(graph, statement.signer, &places, statement.leaves);
     places.into_iter().filter_map(|at| graph.at(at)).collect()
 }
 
 /// The tags in a statement that name no subject of its signer.
-fn other_tags(statement: &Evidence, reports: &[MemberId]) -> Vec<Tag> {
+fn other_tags(statement: &Statement, reports: &[MemberId]) -> Vec<Tag> {
     if statement.reported.len() == reports.len() {
         return Vec::new();
     }
@@ -292,7 +293,7 @@ fn other_tags(statement: &Evidence, reports: &[MemberId]) -> Vec<Tag> {
         .collect()
 }
 
-fn rank(evidence: &Evidence) -> impl Ord + '_ {
+fn rank(evidence: &Statement) -> impl Ord + '_ {
     (
         evidence.sequence,
         evidence.leaves,
@@ -301,7 +302,7 @@ fn rank(evidence: &Evidence) -> impl Ord + '_ {
     )
 }
 
-fn fingerprint(evidence: &Evidence) -> u64 {
+fn fingerprint(evidence: &Statement) -> u64 {
     let mut hasher = hasher();
     write_id(&mut hasher, evidence.signer);
     hasher.write(&evidence.sequence.to_be_bytes());

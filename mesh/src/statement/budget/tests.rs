@@ -36,7 +36,8 @@ fn a_flood_is_cut_off_and_others_are_not() {
     assert!(take(&mut budget, at(10_000), quiet));
 }
 
-/// All subjects of a signer fail, clear and fail again, as fast as edges can: no statement is refused.
+/// All subjects of a signer fail, clear and fail again, as fast as edges can: no statement is
+/// refused.
 #[test]
 fn an_honest_signer_never_exceeds_it() {
     let [honest, _] = members();
@@ -61,10 +62,10 @@ fn the_used_budget_is_forgotten_with_the_signer() {
     assert!(budget.spent.is_empty());
 }
 
-/// Somebody signs statements in the name of a member with another key, more often than the member's budget allows: none
-/// of them is charged to the member.
+/// Somebody signs statements in the name of a member with another key, more often than the member's
+/// budget allows: none of them is charged to the member.
 #[test]
-fn a_forged_statement_is_not_charged_to_the_named_signer() -> Result<(), EvidenceError> {
+fn a_forged_statement_is_not_charged_to_the_named_signer() -> Result<(), StatementError> {
     let (map, [signer, subject]) = (map(2), members());
     let grounds = Grounds {
         map: &map,
@@ -72,15 +73,15 @@ fn a_forged_statement_is_not_charged_to_the_named_signer() -> Result<(), Evidenc
         operator: &[],
         interner: None,
     };
-    let (mut budget, held) = (Budget::default(), EvidenceStore::default());
+    let (mut budget, held) = (Budget::default(), StatementStore::default());
     let signed = |sequence, key| {
         let key = keypair(key);
-        Evidence::sign(&map, signer, &[subject], false, sequence, &key)
+        Statement::sign(&map, signer, &[subject], false, sequence, &key)
     };
     for sequence in 1..=2 * u64::from(limits::STATEMENTS_BURST) {
         let forged = signed(sequence, 1);
         let vetted = budget.vet(at(0), &forged, &held, grounds);
-        assert_eq!(vetted, Err(EvidenceError::BadSignature));
+        assert_eq!(vetted, Err(StatementError::BadSignature));
     }
     assert!(budget.vet(at(0), &signed(1, 0), &held, grounds)?);
     Ok(())

@@ -1,16 +1,18 @@
-//! Evidence: the signed statements of members about their subjects, and the store of those in force.
+//! Evidence: the signed statements of members about their subjects, and the store of those in
+//! force.
 //!
 //! ```text
 //!   a signer's statements:   7 {b}  ──▶  8 {b, c}  ──▶  9 {c}  ──▶  10 {}
 //!                              b reported   c too       b cleared   c cleared
 //! ```
 //!
-//! A statement names all subjects that its signer reports at the moment, and replaces the signer's earlier ones. So
-//! even if half of a cell dies, no member sends more than one or two statements, and most of the bytes of a statement
-//! are its signature. Only first-hand reports count: those about subjects that the signer observes, by the graph of the
-//! map in force. The meaning of a statement depends only on the map and on the statement itself, so all members with
-//! the same evidence come to the same result. Cluster and cell are part of the signed bytes but are not sent, because
-//! both sides know them.
+//! A statement names all subjects that its signer reports at the moment, and replaces the signer's
+//! earlier ones. So even if half of a cell dies, no member sends more than one or two statements,
+//! and most of the bytes of a statement are its signature. Only first-hand reports count: those
+//! about subjects that the signer observes, by the graph of the map in force. The meaning of a
+//! statement depends only on the map and on the statement itself, so all members with the same
+//! evidence come to the same result. Cluster and cell are part of the signed bytes but are not
+//! sent, because both sides know them.
 
 mod budget;
 mod store;
@@ -29,7 +31,7 @@ use crate::limits;
 use crate::map::Map;
 
 pub use budget::Budget;
-pub use store::{Change, EvidenceStore, SummaryEntry};
+pub use store::{Change, StatementStore, SummaryEntry};
 pub(crate) use tally::bit;
 pub use tally::{Said, Tally};
 
@@ -38,8 +40,9 @@ const DOMAIN: &str = "slotmesh evidence v2";
 /// An edge of the monitoring graph: (observer, subject).
 pub type Edge = (MemberId, MemberId);
 
-/// A subject in a statement: a hash of its UID and incarnation, which distinguishes it from the signer's other
-/// subjects. Two of sixteen subjects have the same tag in one map of 36 million; then one observer of ten reports both.
+/// A subject in a statement: a hash of its UID and incarnation, which distinguishes it from the
+/// signer's other subjects. Two of sixteen subjects have the same tag in one map of 36 million;
+/// then one observer of ten reports both.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Tag([u8; 4]);
 
@@ -58,8 +61,8 @@ impl Tag {
     }
 }
 
-/// A signer in a list of statements: a longer hash of its UID and incarnation. Two of a thousand members have the same
-/// tag in one map of 560 million.
+/// A signer in a list of statements: a longer hash of its UID and incarnation. Two of a thousand
+/// members have the same tag in one map of 560 million.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct SignerTag([u8; 6]);
 
@@ -74,7 +77,7 @@ impl SignerTag {
 
 /// What a member, or the operator, states about its subjects.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Evidence {
+pub struct Statement {
     /// The member that signs it; [`MemberId::OPERATOR`] where the operator observes.
     pub signer: MemberId,
     /// Epoch at which the signer stated it.
@@ -91,11 +94,12 @@ pub struct Evidence {
 
 /// Why evidence is refused.
 #[derive(Clone, Copy, Debug, Error, PartialEq, Eq)]
-pub enum EvidenceError {
+pub enum StatementError {
     /// The map does not list the signer.
     #[error("the signer is not a member")]
     UnknownSigner,
-    /// The operator makes a statement that it may not make: it observes in small cells only, and never leaves one.
+    /// The operator makes a statement that it may not make: it observes in small cells only, and
+    /// never leaves one.
     #[error("the operator does not observe members here")]
     NotAnObserver,
     /// The signature does not hold.
@@ -109,7 +113,7 @@ pub enum EvidenceError {
     Full,
 }
 
-impl EvidenceError {
+impl StatementError {
     /// Stable category: metric label.
     #[must_use]
     pub fn category(self) -> &'static str {
@@ -146,7 +150,7 @@ impl Grounds<'_> {
     }
 }
 
-impl Evidence {
+impl Statement {
     /// Signs a statement. If there are more subjects than it can name, it names the first ones.
     #[must_use]
     pub fn sign(
@@ -177,7 +181,7 @@ impl Evidence {
     ///
     /// # Errors
     /// Names the first check that fails.
-    pub fn check(&self, grounds: Grounds<'_>) -> Result<(), EvidenceError> {
+    pub fn check(&self, grounds: Grounds<'_>) -> Result<(), StatementError> {
         let Grounds {
             map,
             graph,
@@ -189,18 +193,18 @@ impl Evidence {
         let holds = |key: &PublicKey| grounds.verify(key, &parts, &self.signature);
         let signed = if self.signer == MemberId::OPERATOR {
             if !graph.operator_may_observe() || self.leaves {
-                return Err(EvidenceError::NotAnObserver);
+                return Err(StatementError::NotAnObserver);
             }
             operator.iter().any(holds)
         } else {
             let signer = graph.member(map, self.signer.uid);
             let signer = signer.filter(|member| member.id() == self.signer);
-            holds(&signer.ok_or(EvidenceError::UnknownSigner)?.key)
+            holds(&signer.ok_or(StatementError::UnknownSigner)?.key)
         };
         if signed {
             Ok(())
         } else {
-            Err(EvidenceError::BadSignature)
+            Err(StatementError::BadSignature)
         }
     }
 

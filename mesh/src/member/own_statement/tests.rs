@@ -1,5 +1,3 @@
-#![allow(clippy::unwrap_used, clippy::indexing_slicing)]
-
 use slotmesh_map::fixture::{keypair, map};
 
 use super::*;
@@ -9,7 +7,8 @@ use crate::member::settled::{BEAT_MS, MEMBERS, SETTLED_MS, Subject, at, connecti
 use crate::signed::SignedMap;
 use crate::wire::Frame;
 
-/// Time until a silence is found that others report too: three beats, and three probes without an answer.
+/// Time until a silence is found that others report too: three beats, and three probes without an
+/// answer.
 const FOUND_MS: u64 = 3 * BEAT_MS + 4 * BEAT_MS / 5;
 
 fn id(n: u16) -> MemberId {
@@ -24,15 +23,15 @@ fn hear(subject: &mut Subject, ms: u64, from: u16, frame: &Frame) {
 /// Member 7 reports these members.
 fn report_of_another(subject: &mut Subject, ms: u64, reported: &[u16]) {
     let reported: Vec<MemberId> = reported.iter().map(|n| id(*n)).collect();
-    let report = Evidence::sign(&map(MEMBERS), id(7), &reported, false, 1, &keypair(7));
-    hear(subject, ms, 7, &Frame::Evidence(vec![report]));
+    let report = Statement::sign(&map(MEMBERS), id(7), &reported, false, 1, &keypair(7));
+    hear(subject, ms, 7, &Frame::Statements(vec![report]));
 }
 
 /// The members that the member under test reports, and the number of statements that it signed.
 fn stated(subject: &Subject) -> (Vec<MemberId>, u64) {
     let mesh = &subject.mesh;
     let reported = mesh.evidence.reported_by(mesh.me).to_vec();
-    (reported, mesh.counters.evidence_signed)
+    (reported, mesh.counters.statements_signed)
 }
 
 #[test]
@@ -61,8 +60,8 @@ fn next_map(epoch: u64, with: bool) -> Frame {
     Frame::Map { age_us: 0, bytes }
 }
 
-/// A map drops member 1, and the next one lists it again. Its edge has no result yet, so the old report stands until a
-/// beat comes.
+/// A map drops member 1, and the next one lists it again. Its edge has no result yet, so the old
+/// report stands until a beat comes.
 #[test]
 fn a_report_stands_until_the_new_edge_has_a_result() {
     let mut subject = Subject::settled();
@@ -103,13 +102,13 @@ fn a_leaving_member_keeps_reporting() {
     assert_eq!(stated(&subject), (vec![id(1)], 2));
 }
 
-/// Another process signs with this member's key, and its sequence number is higher than any that this member will
-/// reach. The member goes on, and reports the cause.
+/// Another process signs with this member's key, and its sequence number is higher than any that
+/// this member will reach. The member goes on, and reports the cause.
 #[test]
 fn another_process_that_uses_the_members_key_is_noticed() {
     let mut subject = Subject::settled();
-    let other = Evidence::sign(&map(MEMBERS), id(0), &[], false, u64::MAX, &keypair(0));
-    hear(&mut subject, SETTLED_MS, 7, &Frame::Evidence(vec![other]));
+    let other = Statement::sign(&map(MEMBERS), id(0), &[], false, u64::MAX, &keypair(0));
+    hear(&mut subject, SETTLED_MS, 7, &Frame::Statements(vec![other]));
     subject.said.clear();
     for ms in (SETTLED_MS..SETTLED_MS + 2000).step_by(20) {
         subject.pass(ms, |other| other != 1);

@@ -1,11 +1,13 @@
-//! Owners that stand in for dead ones while no newer map replaces them, because the operator or the API server is away.
+//! Owners that stand in for dead ones while no newer map replaces them, because the operator or the
+//! API server is away.
 //!
 //! ```text
 //!   owner found dead ── 1 s without a newer map ──▶ a living owner stands in ── newer map, or not dead after all ──▶ over
 //! ```
 //!
-//! The operator may never have heard of the death. Then its maps still have the owner's old token, which stores refuse by
-//! now. So the agent goes on showing its own tokens, and asks the operator for higher ones.
+//! The operator may never have heard of the death. Then its maps still have the owner's old token,
+//! which stores refuse by now. So the agent goes on showing its own tokens, and asks the operator
+//! for higher ones.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -14,7 +16,8 @@ use std::time::Duration;
 use slotmesh_mesh::identity::{Epoch, MemberId, Uid};
 use slotmesh_mesh::map::{Map, Move, MoveReason, Tokens};
 use slotmesh_mesh::owners::{
-    Finding, OwnerHealth, OwnerState, PodState, STAND_IN_TOKENS, stand_in_after, stand_ins,
+    OwnerHealth, OwnerState, PROVISIONAL_TOKENS, PodState, ProbeResult, provisional_after,
+    provisional_owners,
 };
 use slotmesh_mesh::slot::SlotSet;
 use tokio::time::Instant;
@@ -72,7 +75,7 @@ impl StandIns {
         let is_new = self.version != map.version();
         if is_new {
             self.version = map.version();
-            self.after = stand_in_after(map);
+            self.after = provisional_after(map);
             self.seen.take_if(|it| !it.outlasts(map));
         }
         let dead = dead_owners(map, failed, states);
@@ -117,8 +120,9 @@ impl StandIns {
     }
 }
 
-/// Asks for a new token for each recorded owner that readers see with a higher one than the record has.
-pub(crate) fn outdated_tokens(recorded: &Map, seen: &Map) -> Vec<Finding> {
+/// Asks for a new token for each recorded owner that readers see with a higher one than the record
+/// has.
+pub(crate) fn outdated_tokens(recorded: &Map, seen: &Map) -> Vec<ProbeResult> {
     let known = tokens(recorded);
     let outdated = higher(&tokens(seen), &known).difference(&recorded.outgoing());
     let outdated = known.within(&outdated);
@@ -127,7 +131,7 @@ pub(crate) fn outdated_tokens(recorded: &Map, seen: &Map) -> Vec<Finding> {
         let held = outdated.within(&owner.slots.intersection(&seen.slots));
         findings.extend(
             held.iter()
-                .map(|(token, _)| Finding::OutdatedToken(owner.uid, token)),
+                .map(|(token, _)| ProbeResult::OutdatedToken(owner.uid, token)),
         );
     }
     findings
@@ -151,13 +155,13 @@ fn higher(first: &Tokens, second: &Tokens) -> SlotSet {
     higher
 }
 
-/// The tokens for the owners of `next`. Each slot goes on from what readers saw before or from the recorded map, whichever
-/// has the higher token.
+/// The tokens for the owners of `next`. Each slot goes on from what readers saw before or from the
+/// recorded map, whichever has the higher token.
 fn tokens_after(before: &Map, recorded: &Map, next: &Map, revision: u32) -> Tokens {
     let shown = tokens(before);
     let unused = shown.iter().map(|(token, _)| token + 1).max().unwrap_or(0);
     let following = |base: &Map, epoch: Epoch, slots: SlotSet| {
-        let epoch = epoch.min(recorded.epoch + STAND_IN_TOKENS);
+        let epoch = epoch.min(recorded.epoch + PROVISIONAL_TOKENS);
         Tokens::following(
             base,
             &Map {
@@ -182,7 +186,8 @@ fn tokens_after(before: &Map, recorded: &Map, next: &Map, revision: u32) -> Toke
     parts.map(|(token, slots)| (token, slots.clone())).collect()
 }
 
-/// Owners that are dead although the map says otherwise. A pod can be well while the agent on its node is dead.
+/// Owners that are dead although the map says otherwise. A pod can be well while the agent on its
+/// node is dead.
 fn dead_owners(
     map: &Map,
     failed: &BTreeSet<MemberId>,
@@ -204,10 +209,11 @@ fn dead_owners(
     owners.map(|(_, owner)| owner.uid).collect()
 }
 
-/// The map in which others have the slots of the dead. Whoever gets a slot, also an owner that was not dead after all,
-/// has a higher token than the one before. The operator leaves room for them below its next epoch.
+/// The map in which others have the slots of the dead. Whoever gets a slot, also an owner that was
+/// not dead after all, has a higher token than the one before. The operator leaves room for them
+/// below its next epoch.
 fn with_stand_ins(map: &Map, before: &Map, dead: &BTreeSet<Uid>, revision: u32) -> Map {
-    let stand_ins = stand_ins(map, dead);
+    let provisional_owners = provisional_owners(map, dead);
     let outgoing = map.outgoing();
     let mut next = map.clone();
     for owner in next
@@ -215,9 +221,9 @@ fn with_stand_ins(map: &Map, before: &Map, dead: &BTreeSet<Uid>, revision: u32) 
         .iter_mut()
         .flat_map(|member| &mut member.owners)
     {
-        if dead.contains(&owner.uid) && !stand_ins.is_empty() {
+        if dead.contains(&owner.uid) && !provisional_owners.is_empty() {
             owner.slots = owner.slots.intersection(&outgoing);
-        } else if let Some(slots) = stand_ins.get(&owner.uid) {
+        } else if let Some(slots) = provisional_owners.get(&owner.uid) {
             owner.slots = owner.slots.union(slots);
         }
     }

@@ -1,20 +1,19 @@
-#![allow(clippy::unwrap_used, clippy::indexing_slicing)]
-
 use proptest::prelude::*;
 
 use super::*;
-use crate::evidence::{Evidence, EvidenceStore};
 use crate::map::Map;
+use crate::statement::{Statement, StatementStore};
 use slotmesh_map::fixture::{keypair, map};
 
-fn state(map: &Map, signer: usize, subjects: &[usize], leaves: bool, sequence: u64) -> Evidence {
+fn state(map: &Map, signer: usize, subjects: &[usize], leaves: bool, sequence: u64) -> Statement {
     let id = |n: usize| map.members.get(n).map_or(MemberId::OPERATOR, |m| m.id());
     let subjects: Vec<MemberId> = subjects.iter().map(|n| id(*n)).collect();
-    Evidence::sign(map, id(signer), &subjects, leaves, sequence, &keypair(0))
+    Statement::sign(map, id(signer), &subjects, leaves, sequence, &keypair(0))
 }
 
 proptest! {
-    /// Whatever is stated, revoked, and forgotten with a map: the tally always matches the statements.
+    /// Whatever is stated, revoked, and forgotten with a map: the tally always matches the
+    /// statements.
     #[test]
     fn it_follows_from_the_statements_in_force(
         most in prop::sample::select(vec![3_usize, 6, 14]),
@@ -24,7 +23,7 @@ proptest! {
         ),
     ) {
         let whole = map(u16::try_from(most).unwrap());
-        let mut store = EvidenceStore::default();
+        let mut store = StatementStore::default();
         for (signer, subjects, sequence, fewer, leaves) in steps {
             let mut map = whole.clone();
             map.members.truncate((most - fewer).max(2));

@@ -1,5 +1,5 @@
-//! A member's statement about its subjects. There is one at a time, and the member signs a new one when the content has
-//! changed.
+//! A member's statement about its subjects. There is one at a time, and the member signs a new one
+//! when the content has changed.
 //!
 //! ```text
 //!              an edge failed, or is clear               the new content differs
@@ -10,54 +10,55 @@
 //!       └─────────────────────────────────────────────────────────────────────────────────┘
 //! ```
 //!
-//! The statement also says what this agent found out about owners ([`crate::owners`]), as far as there is room beside
-//! the reports of members.
+//! The statement also says what this agent found out about owners ([`crate::owners`]), as far as
+//! there is room beside the reports of members.
 //!
-//! A report of a subject stands until its edge gives a new result. When a map brings the subject back, its edge is new
-//! and has no result yet.
+//! A report of a subject stands until its edge gives a new result. When a map brings the subject
+//! back, its edge is new and has no result yet.
 
-use crate::evidence::Evidence;
 use crate::identity::MemberId;
 use crate::limits;
 use crate::map::{Map, Member};
-use crate::owners::Finding;
+use crate::owners::ProbeResult;
+use crate::statement::Statement;
 use crate::time::Instant;
 
 use super::MemberMachine;
 
 /// The state of a member's own statement.
 #[derive(Debug, Default)]
-pub(super) struct Statement {
+pub(super) struct OwnStatement {
     /// Sequence number of the last signed statement.
     sequence: u64,
     /// Whether the content may have changed since the last statement.
     stale: bool,
     /// What the shell found out about owners, the most important first.
-    findings: Vec<Finding>,
+    findings: Vec<ProbeResult>,
     /// What the last statement said about them.
-    told: Vec<Finding>,
+    told: Vec<ProbeResult>,
 }
 
-impl Statement {
+impl OwnStatement {
     /// Notes that the content may have changed.
     pub(super) fn compare(&mut self) {
         self.stale = true;
     }
 
     /// Takes what the shell found out about owners.
-    pub(super) fn take_findings(&mut self, findings: Vec<Finding>) {
+    pub(super) fn take_findings(&mut self, findings: Vec<ProbeResult>) {
         self.findings = findings;
         self.stale = true;
     }
 
-    /// The last statement was made for another cell, so what it said about owners has to be said again.
+    /// The last statement was made for another cell, so what it said about owners has to be said
+    /// again.
     pub(super) fn repeat_findings(&mut self) {
         self.told.clear();
         self.stale = true;
     }
 
     /// The findings for which there is room, if everybody can read them.
-    fn findings(&self, map: &Map, reported: usize) -> Vec<Finding> {
+    fn findings(&self, map: &Map, reported: usize) -> Vec<ProbeResult> {
         let room = limits::TAGS_MAX.saturating_sub(reported);
         let findings = self.findings.iter().filter(|_| map.ownership.is_some());
         findings.take(room).copied().collect()
@@ -65,7 +66,8 @@ impl Statement {
 }
 
 impl MemberMachine {
-    /// Runs at each beat, because a new edge to a reported subject may have become armed, which ends the report.
+    /// Runs at each beat, because a new edge to a reported subject may have become armed, which
+    /// ends the report.
     pub(super) fn recall_statement(&mut self) {
         self.statement.stale |= !self.evidence.reported_by(self.me).is_empty();
     }
@@ -100,7 +102,7 @@ impl MemberMachine {
     }
 
     fn state(&mut self, now: Instant, reported: &[MemberId]) {
-        let evidence = Evidence::sign(
+        let evidence = Statement::sign(
             self.signed.map(),
             self.me,
             reported,
@@ -108,7 +110,7 @@ impl MemberMachine {
             self.statement.sequence,
             &self.config.keypair,
         );
-        self.counters.evidence_signed += 1;
+        self.counters.statements_signed += 1;
         match self.evidence.insert(evidence.clone(), &self.graph) {
             Ok(Some(change)) => {
                 self.announce(self.me, &change);

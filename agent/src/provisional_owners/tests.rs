@@ -1,5 +1,3 @@
-#![allow(clippy::unwrap_used, clippy::indexing_slicing)]
-
 use std::time::Duration;
 
 use slotmesh_mesh::map::{OwnerSettings, Ownership, Transfer};
@@ -25,12 +23,15 @@ fn another_owner_stands_in_after_a_second_and_until_the_next_map() {
     let (map, start) = (map(7), Instant::now());
     let dead = map.members[1].id();
     let at = |milliseconds| start + Duration::from_millis(milliseconds);
-    let mut stand_ins = StandIns::default();
-    let seen = stand_ins.seat(start, &map, &[dead].into(), &nobody());
+    let mut provisional_owners = StandIns::default();
+    let seen = provisional_owners.seat(start, &map, &[dead].into(), &nobody());
     assert!(Arc::ptr_eq(&seen.map, &map));
-    assert_eq!((seen.revision, stand_ins.due()), (0, Some(at(1000))));
-    let seen = stand_ins.seat(at(1000), &map, &[dead].into(), &nobody());
-    assert_eq!((seen.revision, stand_ins.due()), (1, None));
+    assert_eq!(
+        (seen.revision, provisional_owners.due()),
+        (0, Some(at(1000)))
+    );
+    let seen = provisional_owners.seat(at(1000), &map, &[dead].into(), &nobody());
+    assert_eq!((seen.revision, provisional_owners.due()), (1, None));
     assert_eq!(seen.map.members[0].slots().len(), 16_000);
     assert!(seen.map.members[1].slots().is_empty());
     let tokens = &seen.map.ownership.as_ref().unwrap().tokens;
@@ -39,10 +40,10 @@ fn another_owner_stands_in_after_a_second_and_until_the_next_map() {
         .map(|(token, slots)| (token, slots.len()))
         .collect();
     assert_eq!(tokens, [(7, 8000), (8, 8000)]);
-    let again = stand_ins.seat(at(1500), &map, &[dead].into(), &nobody());
+    let again = provisional_owners.seat(at(1500), &map, &[dead].into(), &nobody());
     assert!(Arc::ptr_eq(&again.map, &seen.map));
     let next = self::map(9);
-    let seen = stand_ins.seat(at(1600), &next, &BTreeSet::new(), &nobody());
+    let seen = provisional_owners.seat(at(1600), &next, &BTreeSet::new(), &nobody());
     assert!(Arc::ptr_eq(&seen.map, &next));
     assert_eq!(seen.revision, 0);
 }
@@ -51,11 +52,11 @@ fn another_owner_stands_in_after_a_second_and_until_the_next_map() {
 fn a_verdict_that_is_withdrawn_ends_it() {
     let (map, start) = (map(7), Instant::now());
     let dead = map.members[1].id();
-    let mut stand_ins = StandIns::default();
-    stand_ins.seat(start, &map, &[dead].into(), &nobody());
+    let mut provisional_owners = StandIns::default();
+    provisional_owners.seat(start, &map, &[dead].into(), &nobody());
     let late = start + Duration::from_secs(1);
-    stand_ins.seat(late, &map, &[dead].into(), &nobody());
-    let seen = stand_ins.seat(late, &map, &BTreeSet::new(), &nobody());
+    provisional_owners.seat(late, &map, &[dead].into(), &nobody());
+    let seen = provisional_owners.seat(late, &map, &BTreeSet::new(), &nobody());
     assert_eq!(seen.revision, 2, "watchers are told");
     assert_eq!(seen.map.members, map.members);
     let tokens = &seen.map.ownership.as_ref().unwrap().tokens;
@@ -90,23 +91,23 @@ fn no_token_falls_with_a_map_whose_operator_knows_of_no_death() {
         })
     };
     for joins_again in [false, true] {
-        let mut stand_ins = StandIns::default();
-        stand_ins.seat(start, &map, &[dead].into(), &nobody());
-        stand_ins.seat(late, &map, &[dead].into(), &nobody());
-        let seen = stand_ins.seat(late, &unaware(8), &[dead].into(), &nobody());
+        let mut provisional_owners = StandIns::default();
+        provisional_owners.seat(start, &map, &[dead].into(), &nobody());
+        provisional_owners.seat(late, &map, &[dead].into(), &nobody());
+        let seen = provisional_owners.seat(late, &unaware(8), &[dead].into(), &nobody());
         assert_eq!(token(&seen), 8, "the provisional owner keeps its token");
         assert_eq!(outdated_tokens(&unaware(8), &seen.map), []);
         if joins_again {
-            stand_ins = StandIns::after(Some(seen));
+            provisional_owners = StandIns::after(Some(seen));
         }
         for epoch in [9, 10] {
-            let seen = stand_ins.seat(late, &unaware(epoch), &BTreeSet::new(), &nobody());
+            let seen = provisional_owners.seat(late, &unaware(epoch), &BTreeSet::new(), &nobody());
             assert_eq!((token(&seen), &seen.map.members), (10, &map.members));
             let asked = outdated_tokens(&unaware(epoch), &seen.map);
-            assert_eq!(asked, [Finding::OutdatedToken(owner.uid, 7)]);
+            assert_eq!(asked, [ProbeResult::OutdatedToken(owner.uid, 7)]);
         }
         let renewed = self::map(26);
-        let seen = stand_ins.seat(late, &renewed, &BTreeSet::new(), &nobody());
+        let seen = provisional_owners.seat(late, &renewed, &BTreeSet::new(), &nobody());
         assert!(Arc::ptr_eq(&seen.map, &renewed));
     }
 }
@@ -119,10 +120,10 @@ fn nobody_stands_in_for_pods_that_answer_or_under_an_earlier_wire_version() {
     let answers = BTreeMap::from([(dead.uid, OwnerState::Answers)]);
     let old = Arc::new(fixture::map(7));
     for (map, states) in [(&map, answers), (&old, nobody())] {
-        let mut stand_ins = StandIns::default();
-        stand_ins.seat(start, map, &[dead].into(), &states);
-        let seen = stand_ins.seat(late, map, &[dead].into(), &states);
-        assert_eq!((seen.revision, stand_ins.due()), (0, None));
+        let mut provisional_owners = StandIns::default();
+        provisional_owners.seat(start, map, &[dead].into(), &states);
+        let seen = provisional_owners.seat(late, map, &[dead].into(), &states);
+        assert_eq!((seen.revision, provisional_owners.due()), (0, None));
     }
 }
 
@@ -167,9 +168,9 @@ fn provisional_moves_name_no_dead_owner_and_the_way_back_names_the_provisional_o
             [(dead.uid, OwnerState::Refuses)].into(),
         ),
     ] {
-        let mut stand_ins = StandIns::default();
-        stand_ins.seat(start, &map, &failed, &states);
-        let seen = stand_ins.seat(late, &map, &failed, &states);
+        let mut provisional_owners = StandIns::default();
+        provisional_owners.seat(start, &map, &failed, &states);
+        let seen = provisional_owners.seat(late, &map, &failed, &states);
         assert_eq!(
             seen.map.moves,
             [
@@ -177,7 +178,7 @@ fn provisional_moves_name_no_dead_owner_and_the_way_back_names_the_provisional_o
                 moved("0", MoveReason::Load, None)
             ]
         );
-        let seen = stand_ins.seat(late, &map, &BTreeSet::new(), &nobody());
+        let seen = provisional_owners.seat(late, &map, &BTreeSet::new(), &nobody());
         let provisional = Some((&living.owners[0]).into());
         assert_eq!(
             seen.map.moves[0],

@@ -1,10 +1,8 @@
-#![allow(clippy::unwrap_used, clippy::indexing_slicing)]
-
 use proptest::prelude::*;
 
 use super::*;
-use crate::evidence::Tag;
 use crate::identity::{Signature, Uid};
+use crate::statement::Tag;
 use crate::wire::Frame;
 use slotmesh_map::fixture::{keypair, map};
 
@@ -12,20 +10,20 @@ fn id(map: &Map, n: usize) -> MemberId {
     map.members[n].id()
 }
 
-fn suspect(map: &Map, observer: u16, subjects: &[usize], sequence: u64) -> Evidence {
+fn suspect(map: &Map, observer: u16, subjects: &[usize], sequence: u64) -> Statement {
     let subjects: Vec<MemberId> = subjects.iter().map(|n| id(map, *n)).collect();
     let (signer, key) = (id(map, observer.into()), keypair(observer));
-    Evidence::sign(map, signer, &subjects, false, sequence, &key)
+    Statement::sign(map, signer, &subjects, false, sequence, &key)
 }
 
-fn insert(store: &mut EvidenceStore, map: &Map, evidence: Evidence) -> Option<Change> {
+fn insert(store: &mut StatementStore, map: &Map, evidence: Statement) -> Option<Change> {
     store.insert(evidence, &Graph::of(map)).unwrap()
 }
 
 #[test]
 fn the_newest_statement_of_a_signer_stands() {
     let map = map(5);
-    let mut store = EvidenceStore::default();
+    let mut store = StatementStore::default();
     let change = insert(&mut store, &map, suspect(&map, 0, &[1, 2], 4)).unwrap();
     assert_eq!(change.reported, [id(&map, 1), id(&map, 2)]);
     assert_eq!((change.cleared.len(), change.leaves), (0, false));
@@ -47,8 +45,8 @@ fn the_newest_statement_of_a_signer_stands() {
 #[test]
 fn a_leaving_member_announces_it_once() {
     let map = map(3);
-    let mut store = EvidenceStore::default();
-    let leave = |sequence| Evidence::sign(&map, id(&map, 0), &[], true, sequence, &keypair(0));
+    let mut store = StatementStore::default();
+    let leave = |sequence| Statement::sign(&map, id(&map, 0), &[], true, sequence, &keypair(0));
     assert!(insert(&mut store, &map, leave(1)).unwrap().leaves);
     assert!(!insert(&mut store, &map, leave(2)).unwrap().leaves);
     assert_eq!(store.leaving().collect::<Vec<_>>(), [id(&map, 0)]);
@@ -57,7 +55,7 @@ fn a_leaving_member_announces_it_once() {
 #[test]
 fn reports_about_removed_members_no_longer_count() {
     let map = map(5);
-    let mut store = EvidenceStore::default();
+    let mut store = StatementStore::default();
     insert(&mut store, &map, suspect(&map, 0, &[1, 2, 3], 1));
     insert(&mut store, &map, suspect(&map, 4, &[1], 1));
     let mut newer = map.clone();
@@ -77,18 +75,19 @@ fn reports_about_removed_members_no_longer_count() {
         None,
         "and of its own words nothing is left"
     );
-    let mut fresh = EvidenceStore::default();
+    let mut fresh = StatementStore::default();
     insert(&mut fresh, &newer, suspect(&map, 0, &[1, 2, 3], 1));
     assert_eq!(store.digest(), fresh.digest());
 }
 
-/// A statement may come from a later epoch: it counts as soon as the store has the map that it refers to.
+/// A statement may come from a later epoch: it counts as soon as the store has the map that it
+/// refers to.
 #[test]
 fn a_statement_about_an_unknown_member_counts_once_the_map_lists_it() {
     let later = map(5);
     let mut now = later.clone();
     now.members.remove(4);
-    let mut store = EvidenceStore::default();
+    let mut store = StatementStore::default();
     let change = insert(&mut store, &now, suspect(&later, 0, &[4], 1)).unwrap();
     assert_eq!((change.reported.len(), store.reported()), (0, 0));
     let graph = Graph::of(&later);
@@ -99,25 +98,25 @@ fn a_statement_about_an_unknown_member_counts_once_the_map_lists_it() {
 #[test]
 fn the_operators_statements_are_dropped_where_it_may_not_observe() {
     let (small, large) = (map(3), map(4));
-    let mut store = EvidenceStore::default();
+    let mut store = StatementStore::default();
     let reported = [id(&small, 0)];
-    let said = Evidence::sign(&small, MemberId::OPERATOR, &reported, false, 1, &keypair(9));
+    let said = Statement::sign(&small, MemberId::OPERATOR, &reported, false, 1, &keypair(9));
     insert(&mut store, &small, said);
     assert_eq!(store.reported_by(MemberId::OPERATOR), reported);
     store.adapt_to(&large, &Graph::of(&large));
     assert!(store.is_empty());
-    assert_eq!(store.digest(), EvidenceStore::default().digest());
+    assert_eq!(store.digest(), StatementStore::default().digest());
 }
 
 #[test]
 fn summaries_find_missing_statements() {
     let map = map(5);
-    let (mut a, mut b) = (EvidenceStore::default(), EvidenceStore::default());
+    let (mut a, mut b) = (StatementStore::default(), StatementStore::default());
     insert(&mut a, &map, suspect(&map, 0, &[1], 1));
     insert(&mut a, &map, suspect(&map, 1, &[2], 5));
     insert(&mut b, &map, suspect(&map, 1, &[2, 3], 4));
     insert(&mut b, &map, suspect(&map, 3, &[2], 1));
-    let lacking = |store: &EvidenceStore, theirs: &EvidenceStore| {
+    let lacking = |store: &StatementStore, theirs: &StatementStore| {
         let lines = theirs.summary();
         lines.iter().filter(|line| store.lacks(line)).count()
     };
@@ -133,8 +132,8 @@ fn summaries_find_missing_statements() {
 }
 
 /// An unsigned statement: a store accepts any statement that was checked before.
-fn unsigned(signer: u32, sequence: u64, reported: u8, leaves: bool) -> Evidence {
-    Evidence {
+fn unsigned(signer: u32, sequence: u64, reported: u8, leaves: bool) -> Statement {
+    Statement {
         signer: MemberId {
             uid: Uid::from_bytes(u128::from(signer).to_be_bytes()),
             incarnation: limits::EPOCH_MAX,
@@ -151,8 +150,8 @@ fn unsigned(signer: u32, sequence: u64, reported: u8, leaves: bool) -> Evidence 
 fn a_full_store_is_repaired_part_by_part_and_takes_no_more() {
     const BEHIND: usize = 600;
     let graph = Graph::of(&map(1));
-    let (mut full, mut behind) = (EvidenceStore::default(), EvidenceStore::default());
-    for n in 0..limits::EVIDENCE_MAX {
+    let (mut full, mut behind) = (StatementStore::default(), StatementStore::default());
+    for n in 0..limits::STATEMENTS_MAX {
         let item = unsigned(u32::try_from(n).unwrap(), u64::MAX, 1, false);
         full.insert(item.clone(), &graph).unwrap();
         if n >= BEHIND {
@@ -161,7 +160,7 @@ fn a_full_store_is_repaired_part_by_part_and_takes_no_more() {
     }
     assert_eq!(
         full.insert(unsigned(u32::MAX, 1, 1, false), &graph),
-        Err(EvidenceError::Full)
+        Err(StatementError::Full)
     );
     let summary = Frame::Summary(full.summary());
     assert_eq!(Frame::decode(&summary.encode()), Ok(summary));
@@ -169,30 +168,30 @@ fn a_full_store_is_repaired_part_by_part_and_takes_no_more() {
     let mut parts = 0;
     while full.digest() != behind.digest() {
         let part = full.missing_from(&behind.summary());
-        assert!(!part.is_empty() && part.len() <= limits::EVIDENCE_PER_FRAME_MAX);
+        assert!(!part.is_empty() && part.len() <= limits::STATEMENTS_PER_FRAME_MAX);
         for evidence in part {
             let taken = behind.insert(evidence, &graph).unwrap();
             assert!(taken.is_some(), "only what was missing");
         }
         parts += 1;
     }
-    assert_eq!(parts, BEHIND.div_ceil(limits::EVIDENCE_PER_FRAME_MAX));
+    assert_eq!(parts, BEHIND.div_ceil(limits::STATEMENTS_PER_FRAME_MAX));
 }
 
 proptest! {
-    /// Merging is commutative, associative and idempotent, even if signers make several statements with one sequence
-    /// number.
+    /// Merging is commutative, associative and idempotent, even if signers make several statements
+    /// with one sequence number.
     #[test]
     fn stores_merge_in_any_order(
         order in Just((0..48_usize).collect::<Vec<_>>()).prop_shuffle(),
         again in prop::collection::vec(0..48_usize, 0..20),
     ) {
         let graph = Graph::of(&map(1));
-        let all: Vec<Evidence> = (0..48_u32)
+        let all: Vec<Statement> = (0..48_u32)
             .map(|i| unsigned(i % 4, u64::from(i / 16), (i / 4 % 2) as u8, i / 8 % 2 == 0))
             .collect();
         let fill = |order: &[usize]| {
-            let mut store = EvidenceStore::default();
+            let mut store = StatementStore::default();
             for i in order {
                 store.insert(all[*i].clone(), &graph).unwrap();
             }
@@ -211,7 +210,7 @@ proptest! {
         steps in prop::collection::vec((0..6_u16, prop::collection::vec(0..6_usize, 0..4), 0..20_u64, 3..=6_usize), 1..40),
     ) {
         let whole = map(6);
-        let mut store = EvidenceStore::default();
+        let mut store = StatementStore::default();
         for (observer, subjects, sequence, members) in steps {
             let mut map = whole.clone();
             map.members.truncate(members);
@@ -225,7 +224,7 @@ proptest! {
             prop_assert_eq!(store.reported(), subjects.len());
             let reporters_of = |uid: &Uid| store.tally().reporters_of(&graph, *uid);
             prop_assert!(subjects.iter().all(|uid| reporters_of(uid) > 0));
-            let mut fresh = EvidenceStore::default();
+            let mut fresh = StatementStore::default();
             for held in store.iter() {
                 fresh.insert(held.clone(), &graph).unwrap();
             }

@@ -1,7 +1,7 @@
 //! Which members report which, by their places in the graph: the basis of a verdict.
 //!
-//! It follows from the statements in force and is stored beside them, so that a verdict on thousands of reports need
-//! not search for them.
+//! It follows from the statements in force and is stored beside them, so that a verdict on
+//! thousands of reports need not search for them.
 
 use super::Edge;
 use crate::graph::Graph;
@@ -58,7 +58,7 @@ impl Tally {
         }
     }
 
-    /// Replaces the reports of a signer; the places are those of [`super::Evidence::reports`].
+    /// Replaces the reports of a signer; the places are those of [`super::Statement::reports`].
     pub(crate) fn set(&mut self, graph: &Graph, signer: MemberId, reports: &[usize], leaves: bool) {
         self.said.resize(graph.places(), Said::default());
         if signer == MemberId::OPERATOR {
