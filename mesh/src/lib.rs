@@ -9,7 +9,6 @@
 // The data types are in a crate of their own; users of the protocol find them here too.
 pub use slotmesh_map::{identity, join, join_address, map, seal, signed, slot};
 
-pub mod batch;
 pub mod convergence;
 pub mod counters;
 mod dials;
@@ -25,6 +24,7 @@ pub mod machine;
 pub mod member;
 pub mod operator;
 pub mod owners;
+pub mod pace;
 pub mod statement;
 pub mod time;
 mod token_bucket;

@@ -5,6 +5,7 @@
 //! Nothing here does I/O, reads a clock or makes randomness: time is a parameter, and `clippy.toml`
 //! refuses the rest.
 
+mod batch;
 mod cells;
 pub mod checker;
 mod draft;
@@ -30,6 +31,7 @@ mod stages;
 mod voters;
 mod write;
 
+pub use batch::BATCH;
 pub use evidence::MeshObservation;
 pub use inventory::{CAPACITY_DEFAULT, Inventory, PodFacts, Readiness, SelectedPod, SelectedPods};
 pub use members::{Candidate, Joining};

@@ -5,12 +5,12 @@ use std::cell::Cell;
 use std::sync::Arc;
 use std::time::Duration;
 
-use slotmesh_mesh::batch::{BATCH, Batch};
 use slotmesh_mesh::identity::{MemberId, PublicKey, Uid};
 use slotmesh_mesh::machine::Event;
 use slotmesh_mesh::map::{Map, Member};
 use slotmesh_mesh::time::Instant;
 
+use crate::batch::{BATCH, Batch};
 use crate::evidence::Findings;
 use crate::facts::Facts;
 use crate::members::{Roster, fates};

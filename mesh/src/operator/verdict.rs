@@ -2,10 +2,10 @@
 
 use std::time::Duration;
 
-use crate::batch::at_pace;
 use crate::identity::Uid;
 use crate::limits;
 use crate::machine::{CloseReason, Event, Output};
+use crate::pace::at_pace;
 use crate::statement::{Grounds, Statement, StatementError};
 use crate::time::Instant;
 

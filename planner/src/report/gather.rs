@@ -4,10 +4,11 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use slotmesh_api::Automation;
-use slotmesh_mesh::batch::{WINDOW_MAX, at_pace};
 use slotmesh_mesh::owners::{OwnerHealth, OwnerState};
+use slotmesh_mesh::pace::at_pace;
 use slotmesh_mesh::time::Instant;
 
+use crate::batch::WINDOW_MAX;
 use crate::cells::{self, transfers};
 use crate::facts::Facts;
 use crate::members::fates::is_dead;

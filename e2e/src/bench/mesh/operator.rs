@@ -32,7 +32,7 @@ use tokio::sync::mpsc;
 use tokio::task::JoinHandle;
 use tokio::time::Instant;
 
-use slotmesh_mesh::batch::BATCH;
+use slotmesh_planner::BATCH;
 
 use crate::join_requests::new_key;
 

@@ -2,7 +2,7 @@
 //! the map without the agent.
 
 use anyhow::{Context, Result};
-use slotmesh_mesh::batch::BATCH;
+use slotmesh_planner::BATCH;
 
 use crate::bench::figures::{count, largest, median, percentile_99, sorted};
 use crate::bench::fixture::with_cluster;
