@@ -526,7 +526,7 @@ impl Member {
                 "two different maps of one epoch: no further map is applied; restart the agent \
                  once the operator's record is sound"
             ),
-            Event::Separated { from, to } => {
+            Event::CellChanged { from, to } => {
                 tracing::info!(
                     from,
                     to,

@@ -281,7 +281,7 @@ pub enum Event {
         epoch: Epoch,
     },
     /// The cell was split or merged: this process now belongs to another one.
-    Separated {
+    CellChanged {
         /// Name of the cell that it left.
         from: String,
         /// Name of its new cell.

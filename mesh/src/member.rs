@@ -259,12 +259,12 @@ impl MemberMachine {
 
     /// Sizes of the queues and maps that peers can fill, for code that checks limits.
     #[must_use]
-    pub fn loads(&self) -> QueueSizes {
+    pub fn queue_sizes(&self) -> QueueSizes {
         QueueSizes {
             connections: self.peers.len(),
             unlisted: self.peers.unlisted(),
             departed: self.peers.departed(),
-            evidence: self.evidence.len(),
+            statements: self.evidence.len(),
             outputs: self.outputs.len(),
             edges: self.edges.len(),
             offers: self.pull.len(),
@@ -392,7 +392,7 @@ pub struct QueueSizes {
     /// Processes that are not connected but whose used-up allowances are remembered.
     pub departed: usize,
     /// Statements in force.
-    pub evidence: usize,
+    pub statements: usize,
     /// Outputs that the driver has not taken yet.
     pub outputs: usize,
     /// Edges to subjects.

@@ -54,7 +54,7 @@ pub struct OperatorConfig {
     /// (Unix microseconds are).
     pub first_sequence: u64,
     /// Whether to learn from every member that it has applied a map of this cell.
-    pub poll_loads: bool,
+    pub await_members: bool,
 }
 
 /// The operator's connections, observations and verdicts in one cell.
@@ -128,7 +128,7 @@ impl OperatorMachine {
         let mut watch = Self {
             sequence: config.first_sequence,
             joins: Announcement::default(),
-            census: match config.poll_loads {
+            census: match config.await_members {
                 true => Awaited::of(current.map()),
                 false => Awaited::default(),
             },
@@ -310,7 +310,7 @@ impl OperatorMachine {
 
     /// Everything that peers can fill, as (what, how much, limit), for tests of limits.
     #[must_use]
-    pub fn loads(&self) -> [(&'static str, usize, usize); 4] {
+    pub fn queue_sizes(&self) -> [(&'static str, usize, usize); 4] {
         [
             ("connections", self.peers.len(), limits::MEMBERS_MAX),
             ("evidence", self.evidence.len(), limits::STATEMENTS_MAX),

@@ -75,7 +75,7 @@ impl Network {
         let config = OperatorConfig {
             keypair: operator(),
             first_sequence: self.ms,
-            poll_loads: false,
+            await_members: false,
         };
         let mut machine = OperatorMachine::new(config, signed(map), at(self.ms));
         machine.answer_joins_at("127.0.0.1:1".parse().unwrap());

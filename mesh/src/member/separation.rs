@@ -128,7 +128,7 @@ impl MemberMachine {
         self.verdict = crate::verdict::Verdict::default();
         self.caution = crate::verdict::Caution::default();
         self.settle(now);
-        self.event(Event::Separated {
+        self.event(Event::CellChanged {
             from: from_cell,
             to: to_cell,
         });

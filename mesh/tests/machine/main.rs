@@ -40,7 +40,7 @@ const SPINS: usize = 64;
 trait Subject: Machine {
     fn map(&self) -> &Map;
     /// Everything that peers can fill, as (what, how much, limit).
-    fn loads(&self) -> Vec<(&'static str, usize, usize)>;
+    fn queue_sizes(&self) -> Vec<(&'static str, usize, usize)>;
     fn me(&self) -> Option<MemberId>;
     /// The operator recorded a map, and its machine publishes it.
     fn publish(&mut self, now: Instant, map: SignedMap);
@@ -51,14 +51,14 @@ impl Subject for MemberMachine {
         self.signed_map().map()
     }
 
-    fn loads(&self) -> Vec<(&'static str, usize, usize)> {
-        let loads = MemberMachine::loads(self);
+    fn queue_sizes(&self) -> Vec<(&'static str, usize, usize)> {
+        let loads = MemberMachine::queue_sizes(self);
         let all = limits::CONNECTIONS_MAX + limits::OPERATORS_MAX + limits::UNLISTED_MAX;
         vec![
             ("connections", loads.connections, all),
             ("unlisted", loads.unlisted, limits::UNLISTED_MAX),
             ("departed", loads.departed, limits::DEPARTED_PEERS_MAX),
-            ("evidence", loads.evidence, limits::STATEMENTS_MAX),
+            ("evidence", loads.statements, limits::STATEMENTS_MAX),
             ("edges", loads.edges, limits::OBSERVERS_MAX.into()),
             ("offers of maps", loads.offers, all),
         ]
@@ -76,8 +76,8 @@ impl Subject for OperatorMachine {
         self.signed_map().map()
     }
 
-    fn loads(&self) -> Vec<(&'static str, usize, usize)> {
-        OperatorMachine::loads(self).to_vec()
+    fn queue_sizes(&self) -> Vec<(&'static str, usize, usize)> {
+        OperatorMachine::queue_sizes(self).to_vec()
     }
 
     fn me(&self) -> Option<MemberId> {
@@ -145,7 +145,7 @@ impl<S: Subject> Observer<S> {
         );
         self.reached[0] += u64::from(version > self.version);
         self.version = version;
-        for (what, load, limit) in self.subject.loads() {
+        for (what, load, limit) in self.subject.queue_sizes() {
             assert!(load <= limit, "{load} {what}, {limit} are allowed");
         }
     }
@@ -227,7 +227,7 @@ fn watch(first: SignedMap, now: Instant) -> OperatorMachine {
     let config = OperatorConfig {
         keypair: keypair(OPERATOR),
         first_sequence: 1,
-        poll_loads: true,
+        await_members: true,
     };
     OperatorMachine::new(config, first, now)
 }

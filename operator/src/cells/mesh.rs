@@ -140,7 +140,7 @@ impl CellMesh {
             let config = OperatorConfig {
                 keypair: self.settings.map_key.clone(),
                 first_sequence: unix_micros(),
-                poll_loads: self.poll_loads,
+                await_members: self.poll_loads,
             };
             let mut machine = OperatorMachine::new(config, self.newest.clone(), clock::now());
             machine.answer_joins_at(self.settings.join_address);

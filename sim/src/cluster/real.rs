@@ -191,12 +191,12 @@ impl Real {
         now: Instant,
         operator: OperatorId,
         map: &Map,
-        poll_loads: bool,
+        await_members: bool,
     ) -> Option<HostId> {
         let config = OperatorConfig {
             keypair: self.map_key.clone(),
             first_sequence: now.as_micros() + 1,
-            poll_loads,
+            await_members,
         };
         let mut machine = OperatorMachine::new(config, self.sign(map)?, now);
         machine.answer_joins_at(SocketAddr::from((operator.to_be_bytes(), 7401)));

@@ -87,7 +87,7 @@ impl Simulation {
         let config = OperatorConfig {
             keypair: self.operator.key.clone(),
             first_sequence: self.now.as_micros() + 1,
-            poll_loads: false,
+            await_members: false,
         };
         let record = self.operator.record.clone();
         let mut planner = planner(self.now, &self.settings, self.cluster, &self.nodes);

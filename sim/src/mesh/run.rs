@@ -231,7 +231,7 @@ impl Simulation {
         let Some(mesh) = self.mesh(node) else {
             return;
         };
-        let (loads, version) = (mesh.loads(), mesh.signed_map().map().version());
+        let (loads, version) = (mesh.queue_sizes(), mesh.signed_map().map().version());
         let now = self.now;
         let found = self.invariants.epochs.observe(node, version);
         self.invariants.keep(now, "EpochsNeverDecrease", found);

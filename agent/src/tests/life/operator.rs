@@ -349,7 +349,7 @@ impl State {
         let config = OperatorConfig {
             keypair: self.map_key.clone(),
             first_sequence: self.map.epoch,
-            poll_loads: false,
+            await_members: false,
         };
         let config_of_driver = DriverConfig {
             endpoint,

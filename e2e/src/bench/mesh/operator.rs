@@ -260,7 +260,7 @@ impl Desk {
         let config = OperatorConfig {
             keypair: self.map_key.clone(),
             first_sequence: self.map.epoch,
-            poll_loads: false,
+            await_members: false,
         };
         let mut watch = OperatorMachine::new(config, signed, clock::now());
         watch.answer_joins_at(self.join_address);

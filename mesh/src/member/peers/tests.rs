@@ -150,13 +150,13 @@ fn an_unlisted_process_has_one_connection() {
         let connection = ConnectionId(2000 + number);
         mesh.handle(Instant::ZERO, settled::connected(connection, agent(one)));
     }
-    assert_eq!(mesh.loads().unlisted, 1, "the newest");
+    assert_eq!(mesh.queue_sizes().unlisted, 1, "the newest");
     assert!(mesh.peers.get(ConnectionId(1999 + places)).is_some());
     mesh.handle(
         Instant::ZERO,
         settled::connected(ConnectionId(3000), agent(other)),
     );
-    assert_eq!(mesh.loads().unlisted, 2);
+    assert_eq!(mesh.queue_sizes().unlisted, 2);
 }
 
 /// Old observers get beats until the new observers have edges to this member. Otherwise the old

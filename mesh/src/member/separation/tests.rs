@@ -76,7 +76,7 @@ fn hand(mesh: &mut MemberMachine, map: &SignedMap) -> Vec<Event> {
 }
 
 fn separated() -> Event {
-    Event::Separated {
+    Event::CellChanged {
         from: "sessions-bcdfg".into(),
         to: "a".into(),
     }
@@ -92,7 +92,7 @@ fn a_member_goes_over_to_the_part_that_lists_it() {
     assert_eq!(mesh.signed_map().map().cell, "a");
     assert!(!mesh.is_delegated() && !mesh.is_evicted());
     assert_eq!(mesh.id(), map(8).members[2].id(), "the same incarnation");
-    assert_eq!(mesh.loads().edges, 3);
+    assert_eq!(mesh.queue_sizes().edges, 3);
     assert_eq!(mesh.opening_edges(), 3, "nobody was heard yet");
 }
 

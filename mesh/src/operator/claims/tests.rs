@@ -20,7 +20,7 @@ fn watch() -> OperatorMachine {
     let config = OperatorConfig {
         keypair: operator(),
         first_sequence: 1,
-        poll_loads: false,
+        await_members: false,
     };
     let mut watch = OperatorMachine::new(config, signed(0, &operator()), at(0));
     let peer = PeerIdentity::Agent {

@@ -44,7 +44,7 @@ fn watch() -> OperatorMachine {
     let config = OperatorConfig {
         keypair: key.clone(),
         first_sequence: 100,
-        poll_loads: false,
+        await_members: false,
     };
     let first = SignedMap::sign(map(3), &key).unwrap();
     let mut watch = OperatorMachine::new(config, first, Instant::ZERO);

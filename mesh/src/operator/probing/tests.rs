@@ -25,7 +25,7 @@ fn watch_over(map: &Map) -> OperatorMachine {
     let config = OperatorConfig {
         keypair: keypair(500),
         first_sequence: 1000,
-        poll_loads: false,
+        await_members: false,
     };
     let signed = SignedMap::sign(map.clone(), &keypair(500)).unwrap();
     OperatorMachine::new(config, signed, at(0))

@@ -15,7 +15,7 @@ fn watch(zones: usize) -> OperatorMachine {
     let config = OperatorConfig {
         keypair: keypair(500),
         first_sequence: 1,
-        poll_loads: false,
+        await_members: false,
     };
     let signed = SignedMap::sign(map, &keypair(500)).unwrap();
     OperatorMachine::new(config, signed, at(0))

@@ -93,7 +93,7 @@ fn a_cleared_member_is_announced_while_reports_are_coming() {
     let config = OperatorConfig {
         keypair: keypair(500),
         first_sequence: 1,
-        poll_loads: false,
+        await_members: false,
     };
     let signed = SignedMap::sign(map.clone(), &keypair(500)).unwrap();
     let mut watch = OperatorMachine::new(config, signed, at(0));

@@ -50,7 +50,7 @@ impl QueuesWithinLimits {
             (
                 "evidence",
                 &mut largest.evidence,
-                loads.evidence,
+                loads.statements,
                 limits::STATEMENTS_MAX,
             ),
             (
