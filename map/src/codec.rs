@@ -19,7 +19,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::map::{Leases, Map, MapError, moves, transfers};
 
-/// Tells sections from leases, which begin with a duration that is never zero.
+/// Distinguishes sections from leases, which begin with a duration that is never zero.
 const SECTIONS_MARK: u8 = 0;
 
 macro_rules! sections {
@@ -36,14 +36,18 @@ macro_rules! sections {
 
             fn body(self, map: &Map) -> Option<Vec<u8>> {
                 match self {
-                    $(Self::$name => (!map.$field.is_empty()).then(|| encode(&$field::write(map))),)+
+                    $(Self::$name => {
+                        (!map.$field.is_empty()).then(|| encode(&$field::write(map)))
+                    })+
                 }
             }
 
             fn read_into(self, map: &mut Map, body: &[u8]) -> Result<(), MapError> {
                 let mut from = postcard::Deserializer::from_bytes(body);
                 match self {
-                    $(Self::$name => map.$field = $field::read(&mut from, map).map_err(malformed)?,)+
+                    $(Self::$name => {
+                        map.$field = $field::read(&mut from, map).map_err(malformed)?;
+                    })+
                 }
                 Reader(from.finalize().map_err(malformed)?).finish()
             }
@@ -51,8 +55,8 @@ macro_rules! sections {
     };
 }
 
-// Signed and sealed bytes contain the tags, so a tag never gets another meaning. The module of the
-// field's name writes and reads the body.
+// Signed and sealed bytes contain the tags, so a tag must never be reused. The module that is named
+// after the field encodes and decodes the body.
 sections! {
     1: Transfers = transfers;
     2: Moves = moves;
@@ -63,7 +67,7 @@ sections! {
 pub(crate) struct Sections(BTreeMap<u8, Vec<u8>>);
 
 impl Sections {
-    /// These sections, and those of the map's fields.
+    /// Returns these sections plus those that encode the map's fields.
     fn with_those_of(&self, map: &Map) -> Self {
         let known = Section::ALL.iter();
         let known = known.filter_map(|section| Some((*section as u8, section.body(map)?)));
@@ -109,8 +113,8 @@ impl<O> Trailer<O> {
         }
     }
 
-    /// Sets the map's fields, and returns what is left to the caller: the ownership, and unknown
-    /// sections.
+    /// Sets the map's fields, and returns the parts that the caller must handle: the ownership and
+    /// the unknown sections.
     pub(crate) fn read_into(self, map: &mut Map) -> Result<(Option<O>, Sections), MapError> {
         map.leases = self.leases;
         Ok((self.ownership, self.sections.read_into(map)?))
@@ -131,7 +135,7 @@ impl<O> Trailer<O> {
     }
 }
 
-/// Reads one value after the other.
+/// Decodes consecutive values from a slice.
 pub(crate) struct Reader<'a>(pub(crate) &'a [u8]);
 
 impl Reader<'_> {
@@ -174,7 +178,7 @@ pub(crate) fn encode_map(map: &Map, unknown: &Sections) -> Vec<u8> {
     Trailer::new(ownership, map, unknown).after(version_1(map, ownership.is_some()))
 }
 
-/// The bytes that tell two maps of one epoch apart: all but the [`moves`].
+/// The bytes that distinguish two maps of one epoch: everything except the [`moves`].
 pub(crate) fn encode_identity(map: &Map, unknown: &Sections) -> Vec<u8> {
     let ownership = map.ownership.as_ref();
     let mut trailer = Trailer::new(ownership, map, unknown);
@@ -200,7 +204,7 @@ fn version_1(map: &Map, more_follows: bool) -> Vec<u8> {
     bytes
 }
 
-/// A part of a map that has a seal of its own.
+/// A part of a map that is sealed separately.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Part {
     /// What wire version 1 knows.
@@ -212,7 +216,7 @@ pub enum Part {
 }
 
 impl Part {
-    /// The bytes that its seal covers.
+    /// The bytes that the part's seal covers.
     pub(crate) fn encode(self, map: &Map) -> Vec<u8> {
         match self {
             Self::Core => version_1(map, false),

@@ -15,7 +15,7 @@ pub type Epoch = u64;
 #[derive(Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct Uid([u8; 16]);
 
-/// A text that is no UID.
+/// A string that is not a valid UID.
 #[derive(Clone, Debug, Error, PartialEq, Eq)]
 #[error(
     "`{}` is not a UID: 32 hexadecimal digits in groups of 8-4-4-4-12 are expected",
@@ -24,7 +24,7 @@ pub struct Uid([u8; 16]);
 pub struct UidError(pub String);
 
 impl Uid {
-    /// A UID that belongs to no pod; as a signer it stands for the operator.
+    /// A UID that belongs to no pod. As a signer it identifies the operator.
     pub const NIL: Self = Self([0; 16]);
 
     /// From its 16 bytes.
@@ -89,7 +89,7 @@ pub struct MemberId {
 }
 
 impl MemberId {
-    /// The operator, where it observes members itself.
+    /// The ID under which the operator signs statements, in cells where it is an observer.
     pub const OPERATOR: Self = Self {
         uid: Uid::NIL,
         incarnation: 0,

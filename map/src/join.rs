@@ -67,7 +67,7 @@ pub enum JoinResponse {
     },
 }
 
-/// Bytes that are no join message, or one beyond its limits.
+/// The bytes are not a join message, or exceed its limits.
 #[derive(Clone, Copy, Debug, Error, PartialEq, Eq)]
 #[error("not a join message, or one beyond its limits")]
 pub struct JoinDecodeError;
@@ -136,7 +136,7 @@ impl JoinResponse {
     }
 }
 
-/// First byte of [`JoinResponse::Map`]: its place among the variants.
+/// First byte of [`JoinResponse::Map`]: the index of the variant.
 const KIND_MAP: u8 = 1;
 
 fn exactly<T: for<'de> Deserialize<'de>>(bytes: &[u8], limit: usize) -> Result<T, JoinDecodeError> {

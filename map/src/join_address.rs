@@ -2,8 +2,8 @@
 //! the key that signs maps, so that members can pass it on, and numbered, so that the newest one
 //! wins.
 //!
-//! A member that has to ask the operator can so find a new one, even if the member's trust
-//! ConfigMap is out of date. The operator at that address still has to prove its identity as usual.
+//! With this address a member can find a new operator even if its trust ConfigMap is out of date.
+//! The operator at that address still has to prove its identity as usual.
 
 use std::net::SocketAddr;
 
@@ -16,8 +16,8 @@ const DOMAIN: &str = "slotmesh join address v1";
 /// An address with the operator's signature.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct JoinAddress {
-    /// Higher than the number of every earlier operator (Unix microseconds are, if the clocks
-    /// agree).
+    /// Higher than the number of every earlier operator. Unix microseconds satisfy this if the
+    /// clocks agree.
     number: u64,
     address: SocketAddr,
     signature: Signature,
@@ -76,15 +76,18 @@ mod tests {
     fn only_the_operators_signature_counts_and_only_for_its_cluster() {
         let (key, other) = (keypair(1), keypair(2));
         let at = SocketAddr::from(([10, 0, 0, 7], 7401));
-        let told = JoinAddress::sign(uid(9), 5, at, &key);
-        assert!(told.is_signed(uid(9), &[other.public(), key.public()]));
-        assert!(!told.is_signed(uid(9), &[other.public()]));
-        assert!(!told.is_signed(uid(8), &[key.public()]));
+        let signed = JoinAddress::sign(uid(9), 5, at, &key);
+        assert!(signed.is_signed(uid(9), &[other.public(), key.public()]));
+        assert!(!signed.is_signed(uid(9), &[other.public()]));
+        assert!(!signed.is_signed(uid(8), &[key.public()]));
         let moved = JoinAddress {
             address: SocketAddr::from(([10, 0, 0, 8], 7401)),
-            ..told
+            ..signed
         };
-        let renumbered = JoinAddress { number: 6, ..told };
+        let renumbered = JoinAddress {
+            number: 6,
+            ..signed
+        };
         for forged in [moved, renumbered] {
             assert!(!forged.is_signed(uid(9), &[key.public()]));
         }

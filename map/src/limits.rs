@@ -1,7 +1,7 @@
 //! Every limit of the shared data: maps, names, join messages. Data beyond a limit is refused.
 
-/// A compiler flag and not a feature, so that no build for a cluster, and no test of it, can get
-/// other limits by accident.
+/// Raises the limits for simulated cells that a record could not hold. It is a compiler flag and
+/// not a feature, so that no release build or test gets other limits by accident.
 const BEYOND_RECORD: bool = cfg!(beyond_record);
 
 /// Members that one map can list. (Benchmarks simulate larger cells than the record can hold.)
@@ -10,14 +10,14 @@ pub const MEMBERS_MAX: usize = if BEYOND_RECORD { 5000 } else { 1000 };
 pub const OWNERS_PER_MEMBER_MAX: usize = 64;
 /// Other cells of a cluster that a map names.
 pub const OTHER_CELLS_MAX: usize = 63;
-/// Members of another cell that a map names, as addresses for requests to that cell.
+/// Addresses that a map lists for each other cell; requests for that cell go to them.
 pub const CELL_ENTRIES_MAX: usize = 3;
 /// Number of cells into which a cell is split.
 pub const DELEGATION_PARTS: usize = 2;
 /// Transfers in one map: one for each slot.
 pub const TRANSFERS_MAX: usize = crate::slot::SLOT_COUNT as usize;
-/// Moves in one map, each of one reason and previous owner. So many take about 200 KiB of the
-/// record.
+/// Moves in one map; each has one reason and one previous owner. This many take about 200 KiB of
+/// the record.
 pub const MOVES_MAX: usize = 1024;
 /// Characters in a name, node or zone (a Kubernetes name has at most 253).
 pub const NAME_BYTES_MAX: usize = 253;
@@ -25,11 +25,11 @@ pub const NAME_BYTES_MAX: usize = 253;
 pub const CAPACITY_MAX: u16 = 10_000;
 /// Bytes of the path of an HTTP probe.
 pub const PROBE_PATH_BYTES_MAX: usize = 1024;
-/// Members that lend slots, where at most one owner may act for each.
+/// Voters: the members that grant leases in mode Exclusive.
 pub const LEASE_VOTERS_MAX: usize = 5;
-/// Shortest time for which slots are lent.
+/// Shortest duration of a lease.
 pub const LEASE_MS_MIN: u32 = 2000;
-/// Longest time for which slots are lent.
+/// Longest duration of a lease.
 pub const LEASE_MS_MAX: u32 = 60_000;
 /// Highest epoch: beats carry 48 bits of it. (Epochs start as Unix seconds, below 2^31 today.)
 pub const EPOCH_MAX: u64 = (1 << 48) - 1;
@@ -53,7 +53,7 @@ pub const CHAIN_MAX: usize = 3;
 pub const JOIN_REQUEST_BYTES_MAX: usize = TOKEN_BYTES_MAX + CERTIFICATE_BYTES_MAX + 256;
 /// Bytes of a join response that is not a map.
 pub const JOIN_RESPONSE_BYTES_MAX: usize = CHAIN_MAX * (CERTIFICATE_BYTES_MAX + 8) + 256;
-/// Characters of a reason that travels.
+/// Bytes of a reason that is sent to a peer.
 pub const REASON_BYTES_MAX: usize = 512;
 
 const _: () = assert!(MAP_BYTES_MAX < FRAME_BYTES_MAX);

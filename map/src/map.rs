@@ -30,7 +30,7 @@ pub use transfers::{Transfer, WIRE_VERSION_WITH_TRANSFERS};
 /// The newest wire version that this release speaks.
 pub const WIRE_VERSION: u16 = WIRE_VERSION_WITH_TRANSFERS;
 
-/// How it is decided who owns a slot.
+/// How the owner of a slot is decided.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Mode {
     /// The applied map alone decides: best effort.
@@ -45,7 +45,7 @@ pub enum Mode {
 pub struct Protocol {
     /// Version of the wire format that all members speak.
     pub wire_version: u16,
-    /// How it is decided who owns a slot.
+    /// How the owner of a slot is decided.
     pub mode: Mode,
     /// Time between two beats.
     pub heartbeat_interval_ms: u32,
@@ -100,8 +100,8 @@ pub struct Member {
     pub zone: String,
     /// Where its mesh port was last known to be: a hint, not an identity.
     pub address: SocketAddr,
-    /// The member has failed but stays listed: it counts neither for rings and voters, nor for any
-    /// majority.
+    /// The member has failed but stays listed. It is on no ring, is no tie-breaker, and counts for
+    /// no majority.
     pub failed: bool,
     /// The owners on this member.
     #[serde(deserialize_with = "bounded::list::<_, _, { limits::OWNERS_PER_MEMBER_MAX }>")]
@@ -142,20 +142,20 @@ pub struct Map {
     pub protocol: Protocol,
     /// Members, sorted by name.
     pub members: Vec<Member>,
-    /// The cells that get the slots when this cell has been split or merged; such a map is its last
-    /// one.
+    /// The cells that take over the slots after a split or a merge. A map with a delegation is the
+    /// last map of its cell.
     #[serde(skip)]
     pub delegation: Vec<Delegation>,
     /// The other cells of the cluster, sorted by name.
     #[serde(skip)]
     pub directory: Vec<DirectoryEntry>,
-    /// More about owners; `None` while a member speaks only wire version 1.
+    /// Probe settings and fencing tokens; `None` while any member speaks only wire version 1.
     #[serde(skip)]
     pub ownership: Option<Ownership>,
-    /// Who lends slots, in a cell of mode Exclusive.
+    /// The voters and the lease duration, in mode Exclusive.
     #[serde(skip)]
     pub leases: Option<Leases>,
-    /// Slots that this cell is giving to others, sorted by cell and owner.
+    /// Slots that are being transferred to other cells, sorted by cell and owner.
     #[serde(skip)]
     pub transfers: Vec<Transfer>,
     /// The last moves of slots that moved recently.
@@ -186,10 +186,10 @@ pub enum MapError {
     /// None of the known keys made the signature.
     #[error("the map's signature was made by none of the known keys")]
     BadSignature,
-    /// A difference that does not start at the map at hand.
+    /// The difference is based on a map other than the current one.
     #[error("the difference starts at another map")]
     WrongBase,
-    /// A difference that leads to no newer map than the one at hand.
+    /// The difference leads to a map that is not newer than the current one.
     #[error("the difference leads to no newer map")]
     NotNewer,
 }
@@ -251,7 +251,7 @@ impl Map {
         self.members.iter().find(|member| member.uid == uid)
     }
 
-    /// Whether exactly this process is listed.
+    /// Whether the map lists this pod with this incarnation.
     #[must_use]
     pub fn lists(&self, id: MemberId) -> bool {
         self.member(id.uid)

@@ -35,7 +35,8 @@ impl fmt::Debug for SealKey {
     }
 }
 
-/// The seal of a part of a map. That of a later part holds only beside the same core.
+/// Computes the seal of one part of a map. The seal of any other part than the core covers the
+/// core's seal, so it is valid only together with that core.
 #[must_use]
 pub fn seal(map: &Map, part: Part, key: &SealKey) -> [u8; 32] {
     mac(map, part, key).finalize().into_bytes().into()

@@ -141,7 +141,7 @@ impl SignedMap {
     }
 }
 
-/// Checks the signature before anything that costs more than reading the map once: every peer that
+/// Checks the signature before any work that costs more than reading the map once. Every peer that
 /// can connect can send a map, and only the operator's maps are worth more work.
 fn verify(
     (map, unknown): (Map, Sections),

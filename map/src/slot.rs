@@ -76,7 +76,7 @@ pub struct SlotSet {
     runs: Vec<(u16, u16)>,
 }
 
-/// A text that names no set of slots.
+/// Why a string is not a valid set of slots.
 #[derive(Clone, Debug, Error, PartialEq, Eq)]
 pub enum SlotSetError {
     /// A part is no number or range.

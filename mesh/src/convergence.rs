@@ -1,5 +1,5 @@
 //! Measures how fast a map reaches all members. Each member reports to the peer that sent it the
-//! map, peers add up these counts, and the sums travel back to the operator.
+//! map, peers add up these counts, and the sums flow back to the operator.
 //!
 //! ```text
 //!   operator ──map, age 0──▶ contact ──map, age──▶ member ──map, age──▶ member
@@ -13,8 +13,8 @@
 //! buckets can simply be added. If a packet takes longer than half of that exchange, the difference
 //! is not measured; in a data centre's network it is under a millisecond.
 //!
-//! A member that lies makes this measurement wrong, and nothing else, because nothing is decided by
-//! it. Each hop refuses counts of more members than the cell has.
+//! A member that lies can only falsify this measurement, because no decision depends on it. Each
+//! hop refuses counts that exceed the size of the cell.
 
 use std::time::Duration;
 
@@ -65,7 +65,7 @@ impl Counts {
         self.total() == 0
     }
 
-    /// Upper end of the bucket in which the `wanted`-th member was counted; None when fewer were
+    /// Upper end of the bucket in which the `wanted`-th member was counted; `None` when fewer were
     /// counted, or when it took longer than the last bucket's end.
     #[must_use]
     pub fn reached(&self, wanted: usize) -> Option<Duration> {
@@ -80,13 +80,13 @@ impl Counts {
     }
 }
 
-/// What the operator knows about the spreading of one map.
+/// How far one map has spread, as the operator sees it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct Convergence {
     /// Epoch of the map.
     pub epoch: Epoch,
-    /// Members that have to apply it: those in both this map and the one before, and those that a
-    /// merge brings. A member that joined with this map has it already.
+    /// Number of members that have to apply the map: those listed in both this map and the previous
+    /// one, and those that a merge adds. A member that joined with this map already has it.
     pub members: usize,
     /// When it was published.
     pub published: Instant,
@@ -95,7 +95,7 @@ pub struct Convergence {
 }
 
 impl Convergence {
-    /// For a map that was just published.
+    /// Starts the measurement for a map that was just published.
     #[must_use]
     pub fn of(before: &Map, map: &Map, now: Instant) -> Self {
         let listed: std::collections::BTreeSet<MemberId> =
@@ -109,7 +109,7 @@ impl Convergence {
         }
     }
 
-    /// Members that reported that they applied it, limited to the number that have to.
+    /// Members that have reported applying the map, capped at [`Self::members`].
     #[must_use]
     pub fn applied(&self) -> usize {
         self.counts.total().min(self.members)
@@ -121,7 +121,7 @@ impl Convergence {
         self.applied() == self.members
     }
 
-    /// Time until so many percent of the members had applied it, rounded up to the end of a bucket.
+    /// Time until `percent` of the members had applied the map, rounded up to the end of a bucket.
     #[must_use]
     pub fn reached(&self, percent: usize) -> Option<Duration> {
         match (self.members * percent).div_ceil(100) {

@@ -67,7 +67,7 @@ pub struct Counters {
     pub probes_sent: u64,
     /// Probes answered.
     pub probes_answered: u64,
-    /// Hints that the process of a subject is gone, as far as the edge took them into account.
+    /// Hints that a subject's process is gone, not counting those that the edge ignored.
     pub hints: u64,
     /// Statements signed.
     pub statements_signed: u64,
@@ -75,20 +75,19 @@ pub struct Counters {
     pub statements_received: u64,
     /// Statements that arrived, including known ones.
     pub statement_copies: u64,
-    /// Maps that came into force.
+    /// Maps that were applied.
     pub maps_applied: u64,
     /// Maps that arrived, whole or as a difference, including known ones.
     pub maps_received: u64,
-    /// Those among them that members of other zones sent.
+    /// Received maps that came from members in other zones.
     pub maps_received_from_other_zones: u64,
     /// Maps sent on, whole or as a difference.
     pub maps_sent: u64,
-    /// Bytes of those.
+    /// Bytes of the maps that were sent.
     pub map_bytes_sent: u64,
-    /// Summaries of evidence that were sent.
+    /// Summaries of statements that were sent.
     pub summaries_sent: u64,
-    /// Those among them that were sent because the digest in a heartbeat differed; fresh members
-    /// ask for the others.
+    /// Summaries that were sent because the digest in a heartbeat differed.
     pub repairs: u64,
     /// How often this process found itself deaf.
     pub deafnesses: u64,

@@ -1,11 +1,11 @@
-//! The peers that a member is dialing, and the pause before it dials a peer again after a failed
-//! dial or the end of a connection.
+//! The dials in progress, and the back-off before a peer is dialed again after a failed dial or a
+//! lost connection.
 //!
 //! ```text
-//!              begin                  failed, or the connection ended
-//!   (nothing) ───────▶ under way ─────────────────────────────────────▶ resting ──▶ may begin again
-//!       ▲                  │            the pause doubles each time
-//!       └──────────────────┘ connected
+//!              begin              failed, or the connection ended
+//!   (nothing) ───────▶ Underway ─────────────────────────────────▶ BackingOff ──▶ may begin again
+//!       ▲                 │        the pause doubles each time
+//!       └─────────────────┘ connected
 //! ```
 
 use std::collections::BTreeMap;
@@ -29,7 +29,7 @@ struct Dial {
 #[derive(Clone, Copy, Debug)]
 enum State {
     Underway { since: Instant },
-    Resting { until: Instant },
+    BackingOff { until: Instant },
 }
 
 impl Dials {
@@ -50,11 +50,11 @@ impl Dials {
         self.0.insert(uid, dial);
     }
 
-    /// Starts the pause: a dial failed, or the connection ended.
-    pub(crate) fn rest(&mut self, now: Instant, uid: Uid) {
+    /// Starts the back-off after a failed dial or a lost connection.
+    pub(crate) fn back_off(&mut self, now: Instant, uid: Uid) {
         let pause = self.next_pause(uid);
         let dial = Dial {
-            state: State::Resting { until: now + pause },
+            state: State::BackingOff { until: now + pause },
             next_pause: (pause * 2).min(limits::REDIAL_MAX),
         };
         self.0.insert(uid, dial);
@@ -72,23 +72,23 @@ impl Dials {
         match self.state(uid) {
             None => true,
             Some(State::Underway { .. }) => false,
-            Some(State::Resting { .. }) => !self.rests(now, uid),
+            Some(State::BackingOff { .. }) => !self.is_backing_off(now, uid),
         }
     }
 
-    /// Whether the pause after a failure is not over.
-    pub(crate) fn rests(&self, now: Instant, uid: Uid) -> bool {
-        matches!(self.state(uid), Some(State::Resting { until }) if now < until)
+    /// Whether the back-off has not expired yet.
+    pub(crate) fn is_backing_off(&self, now: Instant, uid: Uid) -> bool {
+        matches!(self.state(uid), Some(State::BackingOff { until }) if now < until)
     }
 
-    /// Whether a dial is under way for so long that it will probably fail, or has just failed.
+    /// Whether a dial has just failed, or has taken so long that it will probably fail.
     pub(crate) fn is_unanswered(&self, now: Instant, uid: Uid) -> bool {
         let is_slow = matches!(self.state(uid), Some(State::Underway { since })
-            if now.saturating_since(since) >= limits::DIAL_PATIENCE);
-        is_slow || self.rests(now, uid)
+            if now.saturating_since(since) >= limits::SLOW_DIAL_AFTER);
+        is_slow || self.is_backing_off(now, uid)
     }
 
-    /// How many dials are unanswered in this sense.
+    /// Number of dials for which [`Self::is_unanswered`] holds.
     pub(crate) fn unanswered(&self, now: Instant) -> usize {
         let all = self.0.keys();
         all.filter(|uid| self.is_unanswered(now, **uid)).count()

@@ -1,20 +1,20 @@
 //! One edge of the monitoring graph, as its observer sees it.
 //!
 //! ```text
-//!              answer or beat            silence past the deadline,
+//!              answer or beat            silence past the deadline
 //!   ┌─────────┐          ┌─────────┐                                  ┌─────────┐
 //!   │ Opening │─────────▶│  Armed  │─────────────────────────────────▶│ Probing │
 //!   └────┬────┘          └─────────┘◀─────────────────────────────────└────┬────┘
 //!        │ grace over         ▲               answer or beat               │ no answer to
 //!        └───────────────┐    │                                            │ the last probe
 //!                        ▼    │ 10 beats, at most one lost                 ▼
-//!                    (Probing)│        ┌────────┐                      ┌────────┐
-//!                             └────────│ Failed │◀─────────────────────│  ask   │
-//!                                      └────────┘   observer is well   └────────┘
+//!                    (Probing)│        ┌────────┐                     ┌──────────┐
+//!                             └────────│ Failed │◀────────────────────│ conclude │
+//!                                      └────────┘ observer is healthy └──────────┘
 //! ```
 //!
-//! "Ask": before an edge fails, the observer checks whether it is well itself ([`Edge::conclude`]).
-//! An observer that hears no subject at all reports none.
+//! Before an edge fails, the observer checks its own health ([`Edge::conclude`]). An observer that
+//! hears no subject at all reports none.
 //!
 //! Four things fail an edge:
 //! - *silence*: the deadline passes, and then probes stay unanswered;
@@ -24,14 +24,14 @@
 //!
 //! The deadline follows Chen, Toueg and Aguilera, "On the Quality of Service of Failure Detectors"
 //! (2002): the expected arrival of the next beat, plus a margin from measured arrivals. The next
-//! beat is expected one measured interval after the last arrival, and not at a point of a fixed
-//! schedule as in their paper, because senders add jitter to each beat. The deadline is at least 3
-//! and at most 5 beats: so it is never too short, and it cannot adapt to a sick edge until that
-//! seems normal.
+//! beat is expected one measured interval after the last arrival, and not on a fixed schedule as in
+//! their paper, because senders add jitter to each beat. The deadline is clamped to between 3 and 5
+//! beats, so it is never too short, and cannot grow until a faulty link seems normal.
 //!
-//! The aim for mistakes: at 1 % loss each way no more than two needless trains of probes a day and
-//! no wrong report in years; at 10 % each way a wrong report about once an hour for each edge,
-//! while a verdict needs 7 of 10 at once (`edge/tests/mistakes.rs` counts them).
+//! Target rates of false positives: at 1 % loss each way, at most two needless rounds of probes a
+//! day and no false report in years. At 10 % each way, about one false report an hour for each
+//! edge, while a verdict needs 7 of 10 edges at once. `edge/tests/mistakes.rs` measures these
+//! rates.
 
 mod loss;
 
@@ -53,7 +53,7 @@ const MARGIN_DEVIATIONS: u32 = 4;
 pub enum State {
     /// New: the observer has heard nothing yet. Silence counts from `until`.
     Opening {
-        /// End of the grace.
+        /// End of the grace period.
         until: Instant,
     },
     /// Beats arrive.
@@ -112,8 +112,8 @@ pub struct Edge {
     between: Duration,
     deviation: Duration,
     window: Window,
-    /// The rule for loss is not applied before this time.
-    loss_rests_until: Instant,
+    /// The loss rule is suspended until this time.
+    loss_suspended_until: Instant,
     /// Beats in a row in which the sender said that it is deaf.
     deaf_beats: u32,
     /// Whether the observer has sent a port probe since the last sign of life.
@@ -126,13 +126,13 @@ pub struct Edge {
 }
 
 impl Edge {
-    /// A new edge; silence counts after a grace time, in which its connection can come up.
+    /// A new edge; silence counts after a grace period, in which its connection can come up.
     #[must_use]
     pub fn new(now: Instant, interval: Duration) -> Self {
         Self::with_grace(now, interval, limits::EDGE_GRACE)
     }
 
-    /// The same with another grace time.
+    /// Like [`Edge::new`], with a custom grace period.
     #[must_use]
     pub fn with_grace(now: Instant, interval: Duration, grace: Duration) -> Self {
         let grace = grace.max(interval * limits::SILENCE_BEATS_MIN);
@@ -144,7 +144,7 @@ impl Edge {
             between: interval,
             deviation: Duration::ZERO,
             window: Window::default(),
-            loss_rests_until: now,
+            loss_suspended_until: now,
             deaf_beats: 0,
             port_probed: false,
             last_sequence: None,
@@ -161,7 +161,7 @@ impl Edge {
 
     /// Whether the subject was heard within its deadline.
     #[must_use]
-    pub fn is_well(&self, now: Instant) -> bool {
+    pub fn is_healthy(&self, now: Instant) -> bool {
         self.state == State::Armed && now < self.silence_deadline()
     }
 
@@ -171,8 +171,8 @@ impl Edge {
         now.saturating_since(self.last_arrival) <= self.interval * limits::UNHEARD_BEATS
     }
 
-    /// The same, but true for a new edge, about which nothing is known yet; one that failed has to
-    /// clear first.
+    /// Like [`Edge::is_heard`], but true for a new edge, about which nothing is known yet, and
+    /// false for a failed edge until it has cleared.
     #[must_use]
     pub fn seems_alive(&self, now: Instant) -> bool {
         match self.state {
@@ -182,8 +182,8 @@ impl Edge {
         }
     }
 
-    /// Whether the observer's next statement must report the subject. `said` is what its last
-    /// statement reported; that stands until the edge knows better.
+    /// Whether the observer's next statement must report the subject. A new edge has no result yet,
+    /// so it repeats `said`: whether the last statement reported the subject.
     pub(crate) fn is_to_report(&self, said: bool) -> bool {
         match self.state {
             State::Failed => true,
@@ -198,8 +198,8 @@ impl Edge {
         self.last_arrival
     }
 
-    /// Whether enough of the subject's beats arrive; None for a new edge, about which nothing is
-    /// known yet.
+    /// Whether enough of the subject's beats arrive; `None` while too few beats are known to
+    /// decide.
     #[must_use]
     pub fn delivers(&self, now: Instant) -> Option<bool> {
         if let State::Opening { .. } = self.state {
@@ -209,8 +209,8 @@ impl Edge {
         self.window.delivers(overdue(silence, self.interval))
     }
 
-    /// A beat arrived. `sequence` counts the sender's beats on this edge; a gap means loss. `deaf`:
-    /// the sender says that it is deaf.
+    /// Handles a beat. A gap in `sequence` means that beats were lost. `deaf` is the sender's flag
+    /// that it receives nothing.
     pub fn on_beat(&mut self, now: Instant, sequence: u32, deaf: bool) -> Option<Action> {
         let missed = match self.last_sequence {
             Some(last) if sequence <= last => {
@@ -231,7 +231,7 @@ impl Edge {
             return self.count_towards_clear(now, missed, deaf);
         }
         self.arm(now);
-        let lossy = self.window.is_lossy(0) && now >= self.loss_rests_until;
+        let lossy = self.window.is_lossy(0) && now >= self.loss_suspended_until;
         (lossy || self.deaf_beats >= limits::STEADY_BEATS).then_some(Action::Conclude)
     }
 
@@ -250,11 +250,11 @@ impl Edge {
         }
     }
 
-    /// Time has passed.
+    /// Handles the timer of [`Edge::deadline`].
     pub fn on_timer(&mut self, now: Instant) -> Option<Action> {
         match self.state {
             State::Opening { until } if now >= until => {
-                // No beat can have been missed before.
+                // Missed beats are counted only from the end of the grace period.
                 self.last_beat = now;
                 Some(self.begin_probing(now))
             }
@@ -280,27 +280,27 @@ impl Edge {
         }
     }
 
-    /// The probes have ended without an answer: the observer reports the subject if it is well
-    /// itself, and otherwise starts again. Returns whether it is to report the subject.
-    pub fn conclude(&mut self, now: Instant, observer_is_well: bool) -> bool {
-        if observer_is_well {
+    /// Fails the edge if the observer itself is healthy, and otherwise restarts its deadline.
+    /// Returns whether the observer must report the subject.
+    pub fn conclude(&mut self, now: Instant, observer_is_healthy: bool) -> bool {
+        if observer_is_healthy {
             self.state = State::Failed;
             self.heard = 0;
             self.lost = 0;
         } else {
             // The record of lost beats stays, because a deaf observer has to notice that it hears
             // nothing.
-            self.rest(now);
+            self.restart_deadline(now);
             self.deaf_beats = 0;
-            self.loss_rests_until = now + self.silence();
+            self.loss_suspended_until = now + self.silence();
         }
-        observer_is_well
+        observer_is_healthy
     }
 
-    /// The observer itself was away (a pause, or a late timer): silence and loss in that time prove
+    /// Discards the silence and loss so far. The observer's own process was paused, so they prove
     /// nothing about the subject.
     pub fn forget_silence(&mut self, now: Instant) {
-        self.rest(now);
+        self.restart_deadline(now);
         self.last_beat = now;
         self.window = Window::default();
         if self.state != State::Failed {
@@ -308,7 +308,7 @@ impl Edge {
         }
     }
 
-    fn rest(&mut self, now: Instant) {
+    fn restart_deadline(&mut self, now: Instant) {
         match self.state {
             State::Opening { .. } => {
                 self.state = State::Opening {
@@ -320,7 +320,7 @@ impl Edge {
         }
     }
 
-    /// The observer was away for a moment: everything is due later by that time.
+    /// Postpones all deadlines by the length of a short pause of the observer's process.
     pub fn postpone(&mut self, by: Duration) {
         match &mut self.state {
             State::Opening { until } => *until = *until + by,
@@ -351,15 +351,15 @@ impl Edge {
     }
 
     fn loss_deadline(&self) -> Instant {
-        (self.last_beat + self.window.silence(self.interval)).max(self.loss_rests_until)
+        (self.last_beat + self.window.silence(self.interval)).max(self.loss_suspended_until)
     }
 
     fn port_probe_deadline(&self) -> Instant {
         self.last_arrival + self.interval + self.interval / limits::PORT_PROBE_PART
     }
 
-    /// Both averages take in an eighth of the new measurement. Times above two intervals are left
-    /// out, because one of the two processes must have paused.
+    /// Updates both moving averages by an eighth of the new measurement. It is capped at two
+    /// intervals, because a longer gap means that one of the two processes was paused.
     fn measure(&mut self, between: Duration) {
         let between = between.min(self.interval * 2);
         let deviation = between.abs_diff(self.between);
@@ -399,8 +399,8 @@ impl Edge {
             self.heard = 0;
             return None;
         }
-        // Beats that were lost before the first one heard belong to the time in which the edge was
-        // failed.
+        // Beats that were lost before the first received one do not count: the edge had failed
+        // then.
         self.lost = if self.heard == 0 {
             0
         } else {

@@ -1,8 +1,7 @@
-//! The edges of one observer, in the order of their subjects, each with the time at which it is
-//! due.
+//! The edges of one observer, sorted by subject, each with its next deadline.
 //!
-//! Every beat moves such a time, and every timer needs the nearest one. So the time is computed
-//! when its edge changes, and all times are stored side by side.
+//! Every beat moves a deadline, and every timer needs the earliest one. So a deadline is computed
+//! when its edge changes, and all deadlines are stored in one vector.
 
 use std::time::Duration;
 
@@ -11,7 +10,7 @@ use crate::identity::{MemberId, Uid};
 use crate::limits;
 use crate::time::Instant;
 
-/// The time at which an edge with nothing to do is due.
+/// The deadline of an edge that has no timer.
 const NEVER: Instant = Instant(u64::MAX);
 
 /// All edges of an observer.
@@ -22,7 +21,7 @@ pub(crate) struct Edges {
     edges: Vec<Edge>,
     /// Time between two beats of a subject.
     interval: Duration,
-    /// Grace time of a new edge, in which its connection can come up.
+    /// Grace period of a new edge, in which its connection can come up.
     grace: Duration,
 }
 
@@ -42,14 +41,14 @@ impl Edges {
         }
     }
 
-    fn place(&self, subject: Uid) -> Option<usize> {
+    fn index_of(&self, subject: Uid) -> Option<usize> {
         self.subjects
             .binary_search_by_key(&subject, |(uid, _)| *uid)
             .ok()
     }
 
     pub(crate) fn get(&self, subject: Uid) -> Option<&Edge> {
-        self.edges.get(self.place(subject)?)
+        self.edges.get(self.index_of(subject)?)
     }
 
     /// Changes an edge, if it exists.
@@ -58,9 +57,9 @@ impl Edges {
         subject: Uid,
         change: impl FnOnce(&mut Edge) -> T,
     ) -> Option<T> {
-        let place = self.place(subject)?;
-        let edge = self.edges.get_mut(place)?;
-        let (_, due) = self.subjects.get_mut(place)?;
+        let index = self.index_of(subject)?;
+        let edge = self.edges.get_mut(index)?;
+        let (_, due) = self.subjects.get_mut(index)?;
         let result = change(edge);
         *due = due_of(edge);
         Some(result)
@@ -73,19 +72,19 @@ impl Edges {
         }
     }
 
-    /// The observer was away for a long time: silence in that time proves nothing.
+    /// Calls [`Edge::forget_silence`] on every edge, after a long pause of the observer's process.
     pub(crate) fn forget_silence(&mut self, now: Instant) {
         self.change_all(|edge| edge.forget_silence(now));
     }
 
-    /// The observer was away for a moment: everything is due later by that time.
+    /// Calls [`Edge::postpone`] on every edge, after a short pause of the observer's process.
     pub(crate) fn postpone(&mut self, by: Duration) {
         self.change_all(|edge| edge.postpone(by));
     }
 
-    /// Sets the subjects. Edges to old subjects that stay go on. At another heartbeat interval all
-    /// edges start again, because earlier measurements and missing beats mean nothing for it.
-    pub(crate) fn lead_to(
+    /// Sets the subjects, and keeps the edges to those that remain. If the heartbeat interval
+    /// changes, all edges are reset, because their measurements no longer apply.
+    pub(crate) fn set_subjects(
         &mut self,
         now: Instant,
         interval: Duration,
@@ -109,7 +108,7 @@ impl Edges {
         };
     }
 
-    /// Removes the edges to all other subjects.
+    /// Removes the edges to the subjects for which `keep` is false.
     pub(crate) fn retain(&mut self, keep: impl Fn(Uid) -> bool) {
         let subjects = std::mem::take(&mut self.subjects).into_iter();
         let all = subjects.zip(std::mem::take(&mut self.edges));
@@ -141,8 +140,8 @@ impl Edges {
         due.map(|(uid, _)| *uid).collect()
     }
 
-    /// The subjects that the observer has to report, in their order; `said` are those in its last
-    /// statement.
+    /// The subjects that the observer has to report, sorted. `said` are those that its last
+    /// statement reported.
     pub(crate) fn to_report(&self, said: &[MemberId]) -> impl Iterator<Item = Uid> {
         let was_said = |uid: Uid| said.iter().any(|id| id.uid == uid);
         let named = self

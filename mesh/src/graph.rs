@@ -1,12 +1,11 @@
 //! The monitoring graph: which member observes which. It is a pure function of the map, so all
 //! members at one epoch have the same graph.
 //!
-//! The members are sorted by hash on K rings. On each ring a member is observed by its predecessor,
-//! or by the next one before it if that one observes it already. In a cell of at most K + 1 members
-//! every member observes all others. The graph also finds members of its map by their UID: a map
-//! lists them by name, and must not be searched for each statement of each member. Source: Suresh
-//! et al., "Stable and Consistent Membership at Scale with Rapid", USENIX ATC 2018, section 4.1 (a
-//! K-regular expander).
+//! The members are sorted by hash on K rings. On each ring a member is observed by its nearest
+//! predecessor that does not observe it yet. In a cell of at most K + 1 members every member
+//! observes all others. The graph is also an index of its map by UID: the map is sorted by name,
+//! and a linear search for each statement would be too slow. Source: Suresh et al., "Stable and
+//! Consistent Membership at Scale with Rapid", USENIX ATC 2018, section 4.1 (a K-regular expander).
 
 use std::hash::Hasher;
 
@@ -22,7 +21,7 @@ use crate::statement::Tag;
 pub struct Graph {
     /// Listed members, sorted, including those listed as failed.
     uids: Vec<Uid>,
-    /// By place, in the order of `uids`.
+    /// In the order of `uids`.
     nodes: Vec<Node>,
     /// Members in the order of each ring.
     rings: Vec<Vec<Uid>>,
@@ -30,7 +29,7 @@ pub struct Graph {
     active: usize,
 }
 
-/// A listed member. Its neighbours are stored by UID, and beside that by their places.
+/// A listed member. Its neighbours are stored both by UID and by index.
 #[derive(Clone, Debug)]
 struct Node {
     id: MemberId,
@@ -38,13 +37,13 @@ struct Node {
     tag: Tag,
     /// Its position in the map.
     in_map: usize,
-    takes_part: bool,
+    is_active: bool,
     /// In the order of the rings.
     observers: Vec<Uid>,
     observers_at: Vec<usize>,
     /// Sorted.
     subjects: Vec<Uid>,
-    /// Places of its subjects, each with the number that this member has among the subject's
+    /// For each subject: the subject's index, and this member's position among the subject's
     /// observers.
     links: Vec<(usize, usize)>,
 }
@@ -55,7 +54,7 @@ impl Node {
             id: member.id(),
             tag: Tag::of(member.id()),
             in_map,
-            takes_part: !member.failed,
+            is_active: !member.failed,
             observers: Vec::new(),
             observers_at: Vec::new(),
             subjects: Vec::new(),
@@ -92,10 +91,10 @@ impl Graph {
     /// Each member gets one more observer: its nearest predecessor on the ring that does not
     /// observe it yet.
     fn add_predecessors(&mut self, ring: usize) {
-        let places = |uid: &Uid| self.place(*uid).map(|place| (*uid, place));
-        let ring: Vec<(Uid, usize)> = self.ring(ring).iter().filter_map(places).collect();
-        for (position, (_, place)) in ring.iter().enumerate() {
-            let Some(node) = self.nodes.get_mut(*place) else {
+        let indexes = |uid: &Uid| self.index_of(*uid).map(|index| (*uid, index));
+        let ring: Vec<(Uid, usize)> = self.ring(ring).iter().filter_map(indexes).collect();
+        for (position, (_, index)) in ring.iter().enumerate() {
+            let Some(node) = self.nodes.get_mut(*index) else {
                 continue;
             };
             let before = ring.iter().take(position).rev();
@@ -108,47 +107,47 @@ impl Graph {
         }
     }
 
-    /// Sorts the subjects by UID.
+    /// Derives each member's subjects, sorted by UID, from the lists of observers.
     fn add_subjects(&mut self) {
-        for (place, subject) in (0..).zip(self.uids.clone()) {
-            for (number, observer) in (0..).zip(self.observers_at(place).to_vec()) {
+        for (index, subject) in (0..).zip(self.uids.clone()) {
+            for (number, observer) in (0..).zip(self.observers_at(index).to_vec()) {
                 if let Some(node) = self.nodes.get_mut(observer) {
                     node.subjects.push(subject);
-                    node.links.push((place, number));
+                    node.links.push((index, number));
                 }
             }
         }
     }
 
-    /// The place of a listed member among all, in the order of their UIDs.
+    /// The index of a listed member, in the order of UIDs.
     #[must_use]
-    pub fn place(&self, uid: Uid) -> Option<usize> {
+    pub fn index_of(&self, uid: Uid) -> Option<usize> {
         self.uids.binary_search(&uid).ok()
     }
 
-    /// How many members are listed, which is also the number of places.
+    /// Number of listed members, including failed ones. All indexes are below it.
     #[must_use]
-    pub fn places(&self) -> usize {
+    pub fn listed_count(&self) -> usize {
         self.uids.len()
     }
 
-    /// The member at a place.
+    /// The member at `index`.
     #[must_use]
-    pub fn at(&self, place: usize) -> Option<MemberId> {
-        self.nodes.get(place).map(|node| node.id)
+    pub fn at(&self, index: usize) -> Option<MemberId> {
+        self.nodes.get(index).map(|node| node.id)
     }
 
-    /// The tag of the member at a place.
+    /// The tag of the member at `index`.
     #[must_use]
-    pub fn tag_at(&self, place: usize) -> Option<Tag> {
-        self.nodes.get(place).map(|node| node.tag)
+    pub fn tag_at(&self, index: usize) -> Option<Tag> {
+        self.nodes.get(index).map(|node| node.tag)
     }
 
     fn node(&self, uid: Uid) -> Option<&Node> {
-        self.nodes.get(self.place(uid)?)
+        self.nodes.get(self.index_of(uid)?)
     }
 
-    /// A member of the map from which this graph was made; None for any other map.
+    /// Looks up a member in `map`, which must be the map that this graph was built from.
     #[must_use]
     pub fn member<'a>(&self, map: &'a Map, uid: Uid) -> Option<&'a Member> {
         let member = map.members.get(self.node(uid)?.in_map);
@@ -177,13 +176,13 @@ impl Graph {
     /// Active members, sorted.
     pub fn members(&self) -> impl Iterator<Item = Uid> + '_ {
         let all = self.uids.iter().zip(&self.nodes);
-        all.filter(|(_, node)| node.takes_part).map(|(uid, _)| *uid)
+        all.filter(|(_, node)| node.is_active).map(|(uid, _)| *uid)
     }
 
-    /// Whether the member at a place is active: listed, and not as failed.
+    /// Whether the member at `index` is active: listed, and not as failed.
     #[must_use]
-    pub fn takes_part_at(&self, place: usize) -> bool {
-        self.nodes.get(place).is_some_and(|node| node.takes_part)
+    pub fn is_active_at(&self, index: usize) -> bool {
+        self.nodes.get(index).is_some_and(|node| node.is_active)
     }
 
     /// The observers of that member.
@@ -198,17 +197,17 @@ impl Graph {
         self.node(uid).map_or(&[], |node| &node.subjects)
     }
 
-    /// Places of the observers of the member at that place.
+    /// Indexes of the observers of the member at `index`.
     #[must_use]
-    pub fn observers_at(&self, place: usize) -> &[usize] {
-        self.nodes.get(place).map_or(&[], |node| &node.observers_at)
+    pub fn observers_at(&self, index: usize) -> &[usize] {
+        self.nodes.get(index).map_or(&[], |node| &node.observers_at)
     }
 
-    /// Places of the subjects of the member at that place, each with the number that this member
-    /// has among the subject's observers.
+    /// For each subject of the member at `index`: the subject's index, and this member's position
+    /// among the subject's observers.
     #[must_use]
-    pub fn links_at(&self, place: usize) -> &[(usize, usize)] {
-        self.nodes.get(place).map_or(&[], |node| &node.links)
+    pub fn links_at(&self, index: usize) -> &[(usize, usize)] {
+        self.nodes.get(index).map_or(&[], |node| &node.links)
     }
 
     /// Whether that edge exists.
@@ -223,17 +222,11 @@ impl Graph {
         (1..=limits::OPERATOR_OBSERVES_MAX).contains(&self.len())
     }
 
-    /// Whether the operator may observe that member: it is active, and the cell is small.
+    /// Whether the operator may observe the member at `index`: the member is active and the cell is
+    /// small.
     #[must_use]
-    pub fn operator_observes(&self, subject: Uid) -> bool {
-        self.place(subject)
-            .is_some_and(|place| self.operator_observes_at(place))
-    }
-
-    /// The same for the member at a place.
-    #[must_use]
-    pub fn operator_observes_at(&self, place: usize) -> bool {
-        self.operator_may_observe() && self.takes_part_at(place)
+    pub fn operator_observes_at(&self, index: usize) -> bool {
+        self.operator_may_observe() && self.is_active_at(index)
     }
 
     /// Members in the order of one ring, lowest hash first.
@@ -253,9 +246,9 @@ impl Graph {
             .copied()
     }
 
-    /// The voters of a cell, before leases exist: the lowest on ring 0.
+    /// The members that decide when exactly half of the cell is left: the first ones on ring 0.
     #[must_use]
-    pub fn voters(&self) -> &[Uid] {
+    pub fn tie_breakers(&self) -> &[Uid] {
         let count = match self.len() {
             0..=2 => 1,
             3..=4 => 3,

@@ -1,5 +1,5 @@
-//! Maps and graphs that the machines of one process share, with results that one of them has
-//! computed for all.
+//! A cache of maps, graphs, differences and verified signatures that all machines of one process
+//! share.
 //!
 //! A graph follows from its map alone, so all machines with the same map can share one copy in
 //! memory. A signature that one machine has verified is valid for all, and between two maps there
@@ -15,8 +15,7 @@ use crate::identity::{PublicKey, Signature};
 use crate::map::MapError;
 use crate::signed::SignedMap;
 
-/// Number of maps that are kept: as many as members may have in force at one time while they change
-/// from one to the next.
+/// Number of cached maps: as many as can be in use at once while members move from one to the next.
 const KEPT_MAX: usize = 8;
 /// Number of differences between maps that are kept, for making and for applying them.
 const DIFFERENCES_MAX: usize = 8;
@@ -45,7 +44,7 @@ impl Interner {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// The shared copy of this map with its graph; the first machine that asks provides it.
+    /// Returns the shared copy of this map with its graph, and caches both on the first call.
     #[must_use]
     pub fn intern(&self, map: SignedMap) -> (SignedMap, Arc<Graph>) {
         let kept = &mut self.kept().maps;
@@ -98,7 +97,7 @@ impl Interner {
         bytes
     }
 
-    /// Whether a signature is valid: asks `verify`, unless a machine has done so before.
+    /// Whether a signature is valid. Calls `verify` unless the signature is cached as valid.
     #[must_use]
     pub fn verified(
         &self,

@@ -1,7 +1,6 @@
-//! The map version that a peer was last sent (or told of), and when. The same version is sent again
-//! only after
-//! [`limits::REPAIR_INTERVAL`]: this makes up for a lost frame, and still no peer can demand a map as often as it
-//! likes.
+//! Rate limit for sending one map version, or its announcement, to a peer. The same version is sent
+//! again only after [`limits::REPAIR_INTERVAL`]. This repairs a lost frame, but does not let a peer
+//! demand a map as often as it likes.
 
 use crate::identity::Epoch;
 use crate::limits;
@@ -15,12 +14,12 @@ type Version = (u32, Epoch);
 pub(crate) struct LastNotice(Option<(Version, Instant)>);
 
 impl LastNotice {
-    /// Whether to send that version now; if so, it is noted as sent.
+    /// Whether to send that version now; if so, records it as sent.
     pub(crate) fn is_due(&mut self, now: Instant, version: Version) -> bool {
         let recently = |at| now.saturating_since(at) < limits::REPAIR_INTERVAL;
         let again = self
             .0
-            .is_some_and(|(told, at)| told == version && recently(at));
+            .is_some_and(|(sent, at)| sent == version && recently(at));
         if !again {
             self.note(now, version);
         }
@@ -39,14 +38,14 @@ mod tests {
 
     #[test]
     fn the_same_version_is_sent_again_after_a_while_and_another_at_once() {
-        let mut told = LastNotice::default();
+        let mut notice = LastNotice::default();
         let at = |ms| Instant::from_micros(ms * 1000);
         let pause = limits::REPAIR_INTERVAL.as_millis() as u64;
-        assert!(told.is_due(at(5), (0, 7)));
-        assert!(!told.is_due(at(4 + pause), (0, 7)));
-        assert!(told.is_due(at(5 + pause), (0, 7)));
-        assert!(told.is_due(at(5 + pause), (1, 7)));
-        told.note(at(6 + pause), (1, 8));
-        assert!(!told.is_due(at(7 + pause), (1, 8)));
+        assert!(notice.is_due(at(5), (0, 7)));
+        assert!(!notice.is_due(at(4 + pause), (0, 7)));
+        assert!(notice.is_due(at(5 + pause), (0, 7)));
+        assert!(notice.is_due(at(5 + pause), (1, 7)));
+        notice.note(at(6 + pause), (1, 8));
+        assert!(!notice.is_due(at(7 + pause), (1, 8)));
     }
 }

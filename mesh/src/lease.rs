@@ -1,31 +1,34 @@
-//! Exclusive ownership: voters lend slots, so that at most one member acts for a slot, and with a
-//! token that never goes back.
+//! Exclusive ownership: voters grant leases on slots, so that at most one member acts for a slot,
+//! and with a fencing token that never decreases.
 //!
 //! ```text
 //!   the operator's map names owners, tokens and voters
-//!        owner ── asks for its slots, six times in a lease ──▶ voters, each lends what it has lent to nobody else
-//!        owner ◀── a majority has lent a slot: it may act until the lease ends, counted from when it asked
+//!
+//!   owner ── requests its slots, six times a lease ──▶ each voter grants the slots on which no
+//!                                                      other member has a lease
+//!   owner ◀── a majority has granted a slot: the owner may act until the lease expires,
+//!             counted from its request
 //! ```
 //!
-//! There is no other message: a planned move, a fail-over and an aborted move are the same, a map
-//! that names another owner. The numbers of rules in this module are those of this list. `model.rs`
-//! shows what breaks without each.
+//! No other message is needed. A planned move, a fail-over and an aborted move are all just a map
+//! that names another owner. Comments in this module refer to the following rules by number, and
+//! `model.rs` shows what breaks without each.
 //!
 //! 1. Only the operator writes maps. A new owner of a slot gets a new, higher token. Members apply
 //!    only higher epochs.
-//! 2. A voter lends a slot if it has applied the same map as the owner, and has not lent the slot
-//!    to another member.
-//! 3. An owner acts for as long as a majority of the voters in its newest map has lent it the slot,
-//!    counted from when it asked, and with the token that the map of that time gave it. Time that
-//!    it has earned stands when a newer map comes.
-//! 4. If a newer map takes a slot away, the owner asks for it no more. It stops first, and then
-//!    gives the slot back.
+//! 2. A voter grants a slot if it has applied the same map as the owner, and no other member holds
+//!    its lease on that slot.
+//! 3. An owner may act while a majority of the voters in its newest map has granted it the slot.
+//!    The lease counts from the request, and has the token of the map at that time. A lease that
+//!    the owner already holds stays valid when a newer map arrives.
+//! 4. If a newer map takes a slot away, the owner no longer requests it. The owner first stops
+//!    acting, and then releases the lease.
 //! 5. A restarted process is a new member. It has no vote until a map names it.
-//! 6. One voter is added or removed in a map, and only when a majority of the voters said, a lease
-//!    ago, that they applied the last such change.
-//! 7. A voter whose process provably ended a lease ago counts as one that applied everything, and
-//!    to remove it is no change. So does one that said that it applied a map which does not list
-//!    it: from then on it lends nothing.
+//! 6. A map adds or removes at most one voter, and only if a majority of the voters confirmed the
+//!    previous such change at least one lease ago.
+//! 7. A voter whose process provably ended at least one lease ago counts as having confirmed every
+//!    change, and removing it does not count as a change. The same holds for a voter that has
+//!    applied a map which does not list it, because it grants nothing from then on.
 
 pub mod change;
 #[cfg(test)]
@@ -44,18 +47,18 @@ use crate::limits;
 use crate::map::Map;
 use crate::slot::SlotSet;
 
-/// What a map says about leases.
+/// The lease settings that follow from a map.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Terms {
     /// (era, epoch) of the map.
     pub version: (u32, Epoch),
-    /// The members that lend slots.
+    /// The members that grant leases.
     pub voters: Vec<MemberId>,
-    /// Time for which an owner may act after it asked: less than the map names.
+    /// How long an owner may act after its request: shorter than the map's lease duration.
     pub lease: Duration,
-    /// Time for which a voter lends: longer than the lease by as much as two clocks may differ in
-    /// it.
-    pub loan: Duration,
+    /// How long a voter reserves the slots that it granted: longer than `lease` by the most that
+    /// two clocks can drift apart in that time.
+    pub grant_duration: Duration,
 }
 
 impl Terms {
@@ -67,10 +70,10 @@ impl Terms {
         Some(Self::new(map.version(), leases.voters.clone(), lease))
     }
 
-    /// The terms of a map that names this time for leases.
+    /// The terms of a map whose lease duration is `named`.
     ///
-    /// chrony may slew a clock by a twelfth, that of the owner down and that of a voter up: 0.85 /
-    /// (11/12) is less than 1.01 / (13/12). The margin is on the owner's side, because longer loans
+    /// chrony may slew a clock by a twelfth, the owner's down and a voter's up: 0.85 / (11/12) is
+    /// less than 1.01 / (13/12). The margin is taken from the owner's time, because longer grants
     /// would lengthen the gap after a death.
     #[must_use]
     pub fn new(version: (u32, Epoch), voters: Vec<MemberId>, named: Duration) -> Self {
@@ -78,19 +81,19 @@ impl Terms {
             version,
             voters,
             lease: named * 85 / 100,
-            loan: Self::grant_duration(named),
+            grant_duration: Self::grant_duration(named),
         }
     }
 
-    /// Time between two requests of an owner. It leaves two thirds of what the map names for a
-    /// piece of work.
+    /// Time between two requests of an owner. So an owner always has at least two thirds of the
+    /// map's lease duration left for a piece of work.
     #[must_use]
     pub fn renewal(&self) -> Duration {
         (self.lease / 5).min(limits::LEASE_RENEWAL_MAX)
     }
 
-    /// Time for which a voter lends, by what the map names. Owners of the earlier release act for
-    /// all of that, and have only this margin.
+    /// How long a voter reserves slots, given the map's lease duration. Owners of the previous
+    /// release act for the whole duration, so this 1 % is their only margin.
     #[must_use]
     pub fn grant_duration(lease: Duration) -> Duration {
         lease + lease / 100
@@ -104,42 +107,42 @@ impl Terms {
         change * 2 * limits::LEASE_VOTERS_MAX as u32
     }
 
-    /// Number of voters that decide.
+    /// Number of voters that form a majority.
     #[must_use]
     pub fn majority(&self) -> usize {
         self.voters.len() / 2 + 1
     }
 }
 
-/// Slots that a map gives to a member, with the token that goes with them.
+/// Slots that a map assigns to a member under one fencing token.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub struct Grant {
-    /// The epoch of the map that made it the owner.
+pub struct Assignment {
+    /// The epoch of the map that assigned these slots to their owner.
     pub token: Epoch,
     /// The slots.
     pub slots: SlotSet,
 }
 
-/// What a map gives to the owners on a member.
+/// The slots that a map assigns to the owners on a member, grouped by token.
 #[must_use]
-pub fn grants(map: &Map, to: Uid) -> Vec<Grant> {
+pub fn assignments(map: &Map, to: Uid) -> Vec<Assignment> {
     let tokens = map.ownership.as_ref().map(|ownership| &ownership.tokens);
     let held = map
         .member(to)
         .map(|member| tokens.map(|it| it.within(&member.slots())));
     let held = held.flatten().unwrap_or_default();
-    let grant = |(token, slots): (Epoch, &SlotSet)| Grant {
+    let assignment = |(token, slots): (Epoch, &SlotSet)| Assignment {
         token,
         slots: slots.clone(),
     };
-    held.iter().map(grant).collect()
+    held.iter().map(assignment).collect()
 }
 
-/// An owner asks a voter for the slots that their map gives it.
+/// An owner's request to a voter for the slots that the map assigns to the owner.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Request {
-    /// Number of the round in which it asks all voters.
+    /// Number of the owner's round of requests.
     pub round: u64,
-    /// The map that it has applied.
+    /// Version of the map that the owner has applied.
     pub version: (u32, Epoch),
 }

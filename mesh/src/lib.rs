@@ -1,8 +1,8 @@
 //! The SlotMesh protocol without I/O.
 //!
 //! Everything here is a function of its input: time is a parameter ([`time::Instant`]), randomness
-//! comes from a seed, and decisions are returned as data ([`machine::Output`]), which a shell
-//! carries out. An agent runs a [`member::MemberMachine`], the operator runs an
+//! comes from a seed, and decisions are returned as data ([`machine::Output`]), which a driver
+//! executes. An agent runs a [`member::MemberMachine`], the operator runs an
 //! [`operator::OperatorMachine`] for each cell; the crate `sim` runs many of them under virtual
 //! time.
 
@@ -17,6 +17,7 @@ mod edges;
 pub mod graph;
 pub mod intern;
 mod last_notice;
+mod leaky_bucket;
 pub mod lease;
 pub mod limits;
 pub mod load;
@@ -27,6 +28,5 @@ pub mod owners;
 pub mod pace;
 pub mod statement;
 pub mod time;
-mod token_bucket;
 pub mod verdict;
 pub mod wire;

@@ -12,7 +12,7 @@ pub const BEAT_BYTES_MAX: usize = 28;
 
 /// Rings on which members are sorted; a member has that many observers at most.
 pub const RINGS: usize = 10;
-/// Voters of a cell.
+/// Tie-breakers: the members that decide when exactly half of a cell is left.
 pub const TIE_BREAKERS_MAX: usize = 7;
 /// Warm connections of a member to others.
 pub const CONNECTIONS_MAX: usize = 32;
@@ -24,50 +24,53 @@ pub const UNLISTED_MAX: usize = 8;
 pub const OPERATOR_OBSERVES_MAX: usize = 3;
 /// Members that the operator probes itself at once, because the mesh cannot prove their death.
 pub const UNPROVEN_MAX: usize = 64;
-/// Members from which the operator gets reports in larger cells, at least ...
+/// Minimum number of contacts: the members through which the operator gets statements in larger
+/// cells.
 pub const CONTACTS: usize = 3;
-/// ... and at most: one in each zone, or more while none answers.
+/// Maximum number of contacts. There is one in each zone, or more while none answers.
 pub const CONTACTS_MAX: usize = 8;
-/// After this time without an answer to a dial, the operator no longer counts on this contact, and
-/// dials another one as well. A handshake takes some milliseconds, and a third of a second when its
-/// first packet is lost twice. Dials end by themselves after [`HANDSHAKE_TIMEOUT`], so at most
-/// [`CONTACTS_MAX`] are under way for each such time within that.
-pub const DIAL_PATIENCE: Duration = Duration::from_millis(400);
-/// Members of a new cell that the operator dials at once, to learn whether they have its map.
-pub const CENSUS_DIALS: usize = 16;
-/// Slots whose load a member reports one by one: all that an owner has in a large cell.
+/// After this time without an answer to a dial, the operator dials another contact as well. A
+/// handshake takes some milliseconds, and a third of a second when its first packet is lost twice.
+/// Dials time out after [`HANDSHAKE_TIMEOUT`], so the number in progress is at most
+/// [`CONTACTS_MAX`] times that timeout divided by this time.
+pub const SLOW_DIAL_AFTER: Duration = Duration::from_millis(400);
+/// Members that the operator dials at once when it polls all members: for their load, or to confirm
+/// that they have the map of a new cell.
+pub const POLL_DIALS_MAX: usize = 16;
+/// Slots whose load a member reports individually. In a large cell an owner has no more than this.
 pub const LOAD_SLOTS_MAX: usize = 128;
-/// Owners whose other slots it reports as one sum each: as many as a node can have.
+/// Owners for which a member reports the load of the remaining slots as one sum: as many as a node
+/// can have.
 pub const LOAD_OWNERS_MAX: usize = 64;
-/// After this time without an answer, a member is left out until the operator asks all again.
-pub const LOAD_PATIENCE: Duration = Duration::from_secs(2);
+/// Timeout of a load request. The member is then skipped until the next round.
+pub const LOAD_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// A member asks for its leases again after this time at the latest. It asks each voter at least
-/// every other time, which keeps the connection open ([`IDLE_TIMEOUT`]).
+/// Longest time between two lease requests of a member. Each voter gets at least every second
+/// request, which keeps its connection open ([`IDLE_TIMEOUT`]).
 pub const LEASE_RENEWAL_MAX: Duration = Duration::from_secs(4);
-/// Shortest pause before it asks again for slots that others have.
+/// Shortest pause before a member asks again for slots on which another member holds a lease.
 pub const LEASE_PAUSE: Duration = Duration::from_millis(1);
-/// Pause before it asks again a voter that has another map.
+/// Pause before a member asks again after a voter answered that it has another map.
 pub const LEASE_PAUSE_FOR_MAP: Duration = Duration::from_millis(20);
 
-/// Members that try the owners on a member that is reported.
-pub const DEPUTIES: usize = 3;
+/// Members that probe the owners on a reported member, like SWIM's indirect probes.
+pub const INDIRECT_PROBERS: usize = 3;
 
 /// Statements kept for each cell: one of each member, and the operator's.
 pub const STATEMENTS_MAX: usize = MEMBERS_MAX + 1;
-/// Subjects that one statement names, more than a member ever has. What it says about owners takes
-/// the rest.
+/// Tags in one statement: more than a member has subjects. Probe results about owners fill the
+/// rest.
 pub const TAGS_MAX: usize = 2 * OBSERVERS_MAX as usize;
 /// Statements in one frame.
 pub const STATEMENTS_PER_FRAME_MAX: usize = 128;
-/// Lines in one summary of evidence: as many as a store can have, because the receiver of a summary
-/// treats every statement that is not in it as missing.
+/// Entries in one summary: as many as a store can hold, because the receiver treats every statement
+/// that the summary omits as missing.
 pub const SUMMARY_ENTRIES_MAX: usize = STATEMENTS_MAX;
-/// Bytes of one line: a tag of six, and a sequence of 64 bits as a varint.
+/// Bytes of one summary entry: a tag of six bytes, and a 64-bit sequence as a varint.
 pub const SUMMARY_ENTRY_BYTES_MAX: usize = 6 + 10;
-/// Statements that a member sends to one process at once on request: each existing one, twice.
+/// Statements that a member sends to one process in a burst on request: a full store, twice.
 pub const SERVED_BURST: u32 = 2 * STATEMENTS_MAX as u32;
-/// Time after which the process may ask for that many again.
+/// Time in which the allowance of [`SERVED_BURST`] refills.
 pub const SERVED_REFILL: Duration = Duration::from_secs(4);
 /// Whole maps that a member sends to one process at once, on any number of connections; after that
 /// one more in each [`REPAIR_INTERVAL`]. A split takes two maps, and a map that is lost with its
@@ -76,26 +79,27 @@ pub const MAPS_AT_ONCE: u32 = 4;
 /// This many differences count as one whole map. So one more difference is allowed in each eighth
 /// of a second, and the operator makes a map every 300 ms at most.
 pub const DIFFERENCES_FOR_A_MAP: u32 = 4;
-/// Maps of one process that a member reads at once, whole or as a difference, whether they turn out
-/// to be valid or not ...
+/// Maps, whole or as a difference and valid or not, that a member decodes from one process in a
+/// burst.
 pub const MAPS_READ_MAX: u32 = 32;
-/// ... and then one more in each such time: it takes some ten milliseconds to read a map of 1 MiB.
+/// After a burst, one more map is decoded in each such interval. Decoding a map of 1 MiB takes tens
+/// of milliseconds.
 pub const MAPS_READ_PAUSE: Duration = Duration::from_millis(200);
 /// Number of disconnected processes whose used-up allowances a member remembers. It remembers each
 /// until the allowance has recovered, for 20 s at most.
 pub const DEPARTED_PEERS_MAX: usize = 64;
-/// A member hangs up on a process after this many statements with an invalid signature. Honest
-/// members only pass on what they have verified, and an invalid signature costs as much work as a
-/// valid one. (Around a split, peers sign for two cells for a moment; a peer that was hung up on
-/// then is dialed again at once.) An invalid address of the operator counts as well.
+/// A member disconnects a process after this many statements with an invalid signature. Honest
+/// members only forward what they have verified, and an invalid signature costs as much work as a
+/// valid one. (Around a split, peers briefly sign for two cells; a peer that is disconnected then
+/// is dialed again at once.) An invalid join address counts as well.
 pub const FORGED_MAX: u32 = 16;
 /// An invalid map counts as this many invalid statements. (A difference that cannot be read counts
 /// as one: its format may be one that only newer versions know.)
 pub const FORGED_MAP_WEIGHT: u32 = 4;
-/// In each such time one of them is forgotten. Until there are fewer than [`FORGED_MAX`], nothing
-/// from that process is verified.
+/// One invalid message is forgotten in each such interval. Until fewer than [`FORGED_MAX`] remain,
+/// nothing from that process is verified.
 pub const FORGED_PAUSE: Duration = Duration::from_secs(1);
-/// Outputs for one input: an event for each subject that a frame of evidence reports or clears, a
+/// Outputs for one input: an event for each subject that a frame of statements reports or clears, a
 /// probe if it is the member's own subject, and the frames that are passed on to each connection.
 pub const OUTPUTS_MAX: usize = 2 * STATEMENTS_PER_FRAME_MAX * TAGS_MAX + 8 * CONNECTIONS_MAX;
 /// Streams of one connection that carry a frame at the same time, in one direction.
@@ -103,28 +107,28 @@ pub const STREAMS: u32 = 4;
 /// Bytes of one frame that may be on their way before the receiver has read some; QUIC's flow
 /// control enforces this.
 pub const STREAM_WINDOW_BYTES: u32 = 64 << 10;
-/// The same for all frames of one connection together.
+/// The flow control window for all frames of one connection together.
 pub const CONNECTION_WINDOW_BYTES: u32 = 128 << 10;
 /// Frames that may wait for one peer.
 pub const FRAMES_QUEUED_MAX: usize = 64;
 /// After each verdict the next one is delayed by this time for each report that the verdict was
 /// based on. Judging takes a fraction of a microsecond for each report, so it uses a few percent of
 /// a core in the worst storm; after ten reports of one death the delay is 0.1 ms.
-pub const REST_FOR_EACH_REPORT: Duration = Duration::from_micros(10);
+pub const COOLDOWN_PER_REPORT: Duration = Duration::from_micros(10);
 /// Observers that must report a member, where it has more than two, because one may be wrong.
 pub const WITNESSES: usize = 2;
-/// The operator delays a verdict while more members than this, and more than a third of those found
-/// failed, are reported but not found failed.
-pub const UNFOUND_FEW: usize = 2;
-/// The delay ends when no report has come for this time ...
+/// The operator delays a verdict while the members that are reported but not yet found failed
+/// number more than this, and more than a third of those found failed.
+pub const UNDECIDED_MAX: usize = 2;
+/// The operator's delay of a verdict ends when no report has arrived for this time.
 pub const REPORTS_QUIET: Duration = Duration::from_millis(250);
-/// ... or after this time in any case.
-pub const REPORTS_PATIENCE: Duration = Duration::from_secs(1);
-/// These two times, and the operator's window for deaths, are meant for this heartbeat interval.
-/// With slower beats, reports arrive slower by the same factor, so the operator waits longer by
-/// that factor.
+/// Longest delay of a verdict by the operator.
+pub const VERDICT_DELAY_MAX: Duration = Duration::from_secs(1);
+/// The heartbeat interval for which [`REPORTS_QUIET`], [`VERDICT_DELAY_MAX`] and the planner's
+/// window for deaths are meant. With slower beats, reports arrive more slowly, so these times grow
+/// by the same factor.
 pub const USUAL_INTERVAL: Duration = Duration::from_millis(200);
-/// Members whose end is remembered for display.
+/// Departed members that an agent remembers for display.
 pub const DEPARTED_MAX: usize = 64;
 
 /// Probe datagrams before a silent subject counts as failed.
@@ -133,36 +137,36 @@ pub const PROBES: u8 = 3;
 /// this: 40 ms of 200. So where the machines, and therefore the beats, are slow, members also get
 /// more time to answer.
 pub const PROBES_PER_BEAT: u32 = 5;
-/// The number of beats that must have been missed before a subject is probed is at least this ...
+/// Minimum number of missed beats before a subject is probed.
 pub const SILENCE_BEATS_MIN: u32 = 3;
-/// ... and at most this.
+/// Maximum number of missed beats before a subject is probed.
 pub const SILENCE_BEATS_MAX: u32 = 5;
-/// When of this many last beats ...
+/// Number of recent beats over which loss is counted.
 pub const LOSS_WINDOW_BEATS: u32 = 10;
-/// ... this many are missing, the edge fails.
+/// An edge fails when this many of the last [`LOSS_WINDOW_BEATS`] beats are missing.
 pub const LOSS_BEATS: u32 = 6;
 /// Of [`LOSS_WINDOW_BEATS`] beats of a subject this many must arrive, or the observer does not
 /// count the subject as heard. If a member receives only one beat in five, then by chance one of
 /// its ten subjects seems to be heard in one window of a hundred; with 6 instead of 7 that would be
 /// six windows.
 pub const HEARING_BEATS: u32 = 7;
-/// A member that hears no subject believes that it is well itself if an observer answers this many
-/// of [`LOSS_WINDOW_BEATS`] datagrams. If only one in five arrives, that happens by chance with one
-/// of ten observers in one trial of twenty thousand; at 10 % loss each way it happens with an
-/// observer in 4 trials of ten.
+/// A member that hears no subject considers itself healthy if an observer answers this many of
+/// [`LOSS_WINDOW_BEATS`] probes. If only one in five datagrams arrives, that happens by chance with
+/// one of ten observers in one trial of twenty thousand; at 10 % loss each way it happens with a
+/// given observer in 4 trials of ten.
 pub const HEARING_ANSWERS: u32 = 9;
 /// When a beat is late by the interval divided by this (a quarter), the observer probes the
 /// subject's port.
 pub const PORT_PROBE_PART: u32 = 4;
-/// A sender must say in this many beats in a row that it is deaf. After as many beats at which it
-/// hears again it no longer says so, and after as many beats in time a member that was late trusts
-/// itself again.
+/// Consecutive beats that make a state count. An observer believes the flag "deaf" after this many;
+/// a deaf member clears the flag after hearing for this many; and a member whose timer was late is
+/// locally healthy again after this many.
 pub const STEADY_BEATS: u32 = 3;
 /// Statements that are accepted from one signer at once: it may report all its subjects, clear
 /// them, and report them once more.
 pub const STATEMENTS_BURST: u32 = 4 * OBSERVERS_MAX as u32;
-/// After this many beats a signer may once more report and clear as many subjects as it can have:
-/// an honest edge takes longer than that.
+/// Beats in which a signer's budget refills enough to report and clear all its subjects once more.
+/// An honest edge takes longer than that to fail and clear.
 pub const STATEMENTS_REFILL_BEATS: u32 = CLEAR_BEATS;
 /// After this many beats of silence a subject no longer counts as alive where a majority is needed.
 pub const UNHEARD_BEATS: u32 = 2;
@@ -174,10 +178,10 @@ pub const CLEAR_BEATS: u32 = 10;
 pub const CAUTION_BEATS: u32 = 25;
 /// Time for which a member goes on sending beats to its observers of the previous epoch.
 pub const OLD_EDGE_LINGER: Duration = Duration::from_secs(2);
-/// Minimum grace time of a new edge, in which its connection can come up.
+/// Minimum grace period of a new edge, in which its connection can come up.
 pub const EDGE_GRACE: Duration = Duration::from_secs(2);
-/// The same for an edge of the operator. It is shorter: the members have long known each other, and
-/// the cell waits for an operator that has just taken over.
+/// Minimum grace period of a new edge of the operator. It is shorter than [`EDGE_GRACE`], because
+/// the members are already running, and the cell waits for an operator that has just taken over.
 pub const OPERATOR_EDGE_GRACE: Duration = Duration::from_secs(1);
 /// Time between two pushes of one map, or two summaries, to one peer.
 pub const REPAIR_INTERVAL: Duration = Duration::from_millis(500);
@@ -187,25 +191,25 @@ pub const REDIAL_MIN: Duration = Duration::from_millis(50);
 pub const REDIAL_MAX: Duration = Duration::from_secs(2);
 /// After this time of silence both sides may dial, and not only the usual one.
 pub const LONG_SILENCE: Duration = Duration::from_secs(5);
-/// Time that news needs to reach all members.
+/// Time that a new statement needs to reach all members.
 pub const RUMOUR_TIME: Duration = Duration::from_millis(8);
-/// Number of rings on which a member passes news to its successor.
+/// Number of rings on which a member forwards a new statement to its successor.
 pub const FANOUT: usize = 2;
 /// Neighbours to which a member announces a newer map, apart from those that get the announcement
 /// because they have few neighbours.
 pub const ANNOUNCED_MAX: usize = 8;
 /// A member with fewer neighbours in its own zone gets announcements from other zones too.
-pub const LONELY_BELOW: usize = 3;
+pub const ZONE_NEIGHBOURS_MIN: usize = 3;
 /// How long a member waits for a requested map before it asks another one; the time doubles up to
 /// [`PULL_PAUSE_MAX`]. A lost packet costs about 30 ms, an exchange on a good network 1 ms.
 pub const PULL_PAUSE_MIN: Duration = Duration::from_millis(10);
 /// See [`PULL_PAUSE_MIN`].
 pub const PULL_PAUSE_MAX: Duration = Duration::from_millis(160);
-/// A member asks another zone for a map only after this time, in which the map spreads within its
-/// own zone ...
-pub const FAR_PATIENCE: Duration = Duration::from_millis(30);
-/// ... plus a random time up to this.
-pub const FAR_PATIENCE_SPREAD: Duration = Duration::from_millis(100);
+/// A member asks a peer in another zone for a map only after this delay, during which the map can
+/// spread within its own zone.
+pub const CROSS_ZONE_DELAY: Duration = Duration::from_millis(30);
+/// Upper bound of the random time that is added to [`CROSS_ZONE_DELAY`].
+pub const CROSS_ZONE_JITTER: Duration = Duration::from_millis(100);
 /// Time for which counts of members that applied a map are collected before they are sent.
 pub const CONVERGENCE_PAUSE: Duration = Duration::from_millis(100);
 /// After this time the operator reports how far a map has spread, even if not all members have
@@ -213,34 +217,32 @@ pub const CONVERGENCE_PAUSE: Duration = Duration::from_millis(100);
 pub const CONVERGENCE_WAIT: Duration = Duration::from_secs(15);
 /// Number of older maps that are kept, so that differences to them can be made.
 pub const OLDER_MAPS_MAX: usize = 4;
-/// If a timer of a member is later than this, it no longer counts the silence of others against
-/// them.
+/// If a member's timer is later than this, the member postpones the deadlines of its edges.
 pub const TIMER_LAG_MAX: Duration = Duration::from_millis(20);
-/// After a probe of the operator, a member counts as hearing the operator for this many beats ...
+/// For how many beats after a probe from the operator a member counts as hearing the operator.
 pub const OPERATOR_HEARD_BEATS: u32 = 5;
-/// ... and at least for this time.
+/// Lower bound of the time that [`OPERATOR_HEARD_BEATS`] gives.
 pub const OPERATOR_HEARD_MIN: Duration = Duration::from_secs(1);
 /// A connection that carries nothing for this time is closed. This is no failure detector.
 pub const IDLE_TIMEOUT: Duration = Duration::from_secs(10);
 /// Time for a handshake; a peer that is down does not answer.
 pub const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(2);
-/// A member that hears no other member for this time asks the operator.
+/// A member that hears no other member for this time asks the operator whether it is still listed.
 pub const ALONE_AFTER: Duration = Duration::from_secs(5);
-/// The same for the only member of a cell, which can hear nobody but the operator; longer than a
-/// change of leaders takes.
+/// Replaces [`ALONE_AFTER`] for the only member of a cell, which can hear nobody but the operator.
+/// It is longer than a change of leaders takes.
 pub const ALONE_AFTER_AS_THE_ONLY: Duration = Duration::from_secs(30);
-/// It must be so at this many checks in a row, one each second. So after a process was frozen its
-/// peers have a moment to be heard again, and when a whole machine paused, not all of its members
-/// join again.
+/// A member must be alone at this many consecutive checks, one each second. So a process that was
+/// frozen has a moment to hear its peers again, and a pause of a whole machine does not make all of
+/// its members join again.
 pub const ALONE_TICKS: u32 = 2;
-/// A member that has had a reason for this time asks the operator whether it is still listed. It is
-/// longer than a change of leaders takes.
+/// A member asks the operator whether it is still listed when a reason to check in has lasted this
+/// long. It is longer than a change of leaders takes.
 pub const CHECK_IN_AFTER: Duration = Duration::from_secs(10);
-/// The time doubles with each answer, up to this: an answer costs the operator two calls to the API
-/// server.
+/// [`CHECK_IN_AFTER`] doubles with each answer, up to this, because an answer costs the operator
+/// two calls to the API server.
 pub const CHECK_IN_PAUSE_MAX: Duration = Duration::from_secs(160);
-/// When a member leaves, the others have this much time to remove it from the map; after that it
-/// ends all the same.
+/// A leaving member waits this long for a map that no longer lists it, and then exits anyway.
 pub const LEAVE_TIMEOUT: Duration = Duration::from_secs(5);
 /// Time for which an unlisted peer may stay connected.
 pub const UNLISTED_LINGER: Duration = Duration::from_secs(5);

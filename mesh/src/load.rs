@@ -1,5 +1,5 @@
-//! What members tell the operator when it asks them, now and then: the load of slots, and the
-//! servers that do not follow the map. They do not pass it on to each other.
+//! What members report when the operator polls them: the load of slots, and the Valkey servers that
+//! do not follow the map. These reports are not gossiped.
 
 use serde::{Deserialize, Serialize};
 
@@ -7,7 +7,7 @@ use crate::identity::Uid;
 use crate::limits;
 use crate::map::WIRE_VERSION_WITH_TRANSFERS;
 
-/// What an agent was told about the cost of slots, a second, in thousandths of the application's
+/// The load per second that applications reported to an agent, in thousandths of the application's
 /// unit.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct LoadReport {
@@ -15,7 +15,7 @@ pub struct LoadReport {
     pub slots: Vec<(u16, u64)>,
     /// The other slots, as one sum for each owner.
     pub owners: Vec<(Uid, u64)>,
-    /// Valkey servers on the member's node that something keeps from following the map.
+    /// Valkey servers on the member's node that cannot follow the map, with the reason.
     pub problems: Vec<(Uid, ServerProblem)>,
 }
 
@@ -24,7 +24,7 @@ pub struct LoadReport {
 pub enum ServerProblem {
     /// The agent has no password, because the Secret or its key is missing.
     PasswordMissing,
-    /// The agent has no certificate of the authority, for the same reason.
+    /// The agent has no CA certificate, because the Secret or its key is missing.
     CaMissing,
     /// The server accepts neither the user nor the password.
     PasswordRefused,
@@ -40,17 +40,17 @@ pub enum ServerProblem {
     Unreachable,
     /// It has lacked slots for a while, for another reason.
     Differs,
-    /// TLS fails, for this cause. From wire version 3 on, as are those below.
+    /// TLS fails, with the cause. This variant and the following ones need wire version 3.
     TlsRefused(Cause),
     /// The server at its address is in a cluster with servers that no map lists.
     OfAnotherCluster,
-    /// It cannot hand over keys: to whom, and what the servers say.
+    /// The server cannot migrate keys. The cause names the target and the servers' error.
     MoveFailed(Cause),
 }
 
 impl ServerProblem {
-    /// The closest trouble that an operator of that wire version can read. It would refuse a report
-    /// with another one.
+    /// The closest problem that an operator of that wire version can decode. The operator would
+    /// refuse a report with an unknown variant.
     #[must_use]
     pub fn at_wire_version(self, version: u16) -> Self {
         match self {
@@ -62,8 +62,8 @@ impl ServerProblem {
     }
 }
 
-/// Words for a condition: one line of at most [`limits::REASON_BYTES_MAX`] bytes, whatever a server
-/// or a member sent.
+/// Text for a condition's message: one line of at most [`limits::REASON_BYTES_MAX`] bytes, whatever
+/// a server or a member sent.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(from = "String")]
 pub struct Cause(Box<str>);
@@ -100,17 +100,17 @@ mod tests {
     use super::*;
 
     #[test]
-    fn troubles_keep_the_bytes_of_wire_version_2_until_all_speak_3() {
-        for (trouble, released) in [
+    fn problems_keep_the_bytes_of_wire_version_2_until_all_speak_3() {
+        for (problem, released) in [
             (ServerProblem::Differs, 8),
             (ServerProblem::TlsRefused("expired".into()), 4),
             (ServerProblem::OfAnotherCluster, 8),
             (ServerProblem::MoveFailed("OOM".into()), 8),
         ] {
             let bytes =
-                |version| postcard::to_stdvec(&trouble.clone().at_wire_version(version)).unwrap();
+                |version| postcard::to_stdvec(&problem.clone().at_wire_version(version)).unwrap();
             assert_eq!(bytes(2), [released]);
-            assert_eq!(postcard::from_bytes(&bytes(3)), Ok(trouble));
+            assert_eq!(postcard::from_bytes(&bytes(3)), Ok(problem));
         }
     }
 

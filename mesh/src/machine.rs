@@ -1,13 +1,13 @@
-//! The interface between the pure protocol and the shell that does the I/O.
+//! The interface between the pure protocol and the driver that does the I/O.
 //!
 //! ```text
-//!   shell ── Input, now ──▶ Machine ── Output ──▶ shell
-//!     ▲                                             │
-//!     └───────────── next_deadline() ◀──────────────┘
+//!   driver ── Input, now ──▶ Machine ── Output ──▶ driver
+//!      ▲                                              │
+//!      └────────────── next_deadline() ◀──────────────┘
 //! ```
 //!
 //! The agent's `member::MemberMachine` and the operator's `operator::OperatorMachine` are machines;
-//! one driver carries both out.
+//! the same driver runs both.
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -19,7 +19,7 @@ use crate::owners::ProbeResult;
 use crate::slot::SlotSet;
 use crate::time::Instant;
 
-/// A connection, with a name that the shell gives it and never uses again.
+/// The ID of a connection. The driver assigns it, and never reuses it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct ConnectionId(pub u64);
 
@@ -28,7 +28,7 @@ pub struct ConnectionId(pub u64);
 pub enum PeerIdentity {
     /// The operator.
     Operator,
-    /// An agent. Only the map tells whether it is a member.
+    /// An agent. It is a member only if the map lists it.
     Agent {
         /// UID of its pod.
         uid: Uid,
@@ -42,7 +42,7 @@ pub enum PeerIdentity {
 pub enum Disconnect {
     /// The peer closed it.
     ClosedByPeer,
-    /// The same, and the peer is no longer a member ([`CloseReason::GoingAway`]).
+    /// The peer closed it because its process ends ([`CloseReason::GoingAway`]).
     GoneAway,
     /// The peer's process does not know this connection (stateless reset).
     Reset,
@@ -59,7 +59,7 @@ pub enum CloseReason {
     GoingAway,
     /// The peer is not in the map.
     NotInMap,
-    /// A newer connection of the same peer took its place.
+    /// A newer connection of the same peer replaced it.
     Replaced,
     /// The peer broke the protocol.
     ProtocolError,
@@ -113,11 +113,11 @@ impl Unread {
 pub enum Input {
     /// A connection is up in both directions.
     Connected {
-        /// Its name.
+        /// The connection's ID.
         connection: ConnectionId,
-        /// Who the peer is.
+        /// The peer's identity.
         peer: PeerIdentity,
-        /// Where the peer is.
+        /// The peer's address.
         remote: SocketAddr,
         /// Whether this side dialed.
         dialed: bool,
@@ -129,7 +129,7 @@ pub enum Input {
     },
     /// A connection ended.
     Disconnected {
-        /// Its name.
+        /// The connection's ID.
         connection: ConnectionId,
         /// How.
         reason: Disconnect,
@@ -148,7 +148,7 @@ pub enum Input {
         /// Its bytes.
         bytes: Vec<u8>,
     },
-    /// A message began to arrive on a stream, but the shell stopped reading it.
+    /// A message began to arrive on a stream, but the driver stopped reading it.
     Unread {
         /// On which connection.
         connection: ConnectionId,
@@ -160,16 +160,17 @@ pub enum Input {
         /// UID of the peer that used it.
         uid: Uid,
     },
-    /// Something could not be sent: a queue is full.
+    /// A message was dropped because a send queue is full.
     SendDropped {
         /// On which connection.
         connection: ConnectionId,
     },
-    /// What this agent knows about owners, complete, the most important first.
+    /// All of this agent's current probe results about owners, the most important first.
     Owners(Vec<ProbeResult>),
     /// What this agent knows about the load of slots.
     Load(LoadReport),
-    /// The owners on this agent's node act no longer for slots that a newer map gives to others.
+    /// The owners on this agent's node have stopped acting for slots that a newer map assigns to
+    /// others.
     LeasesStopped {
         /// The token with which they acted.
         token: Epoch,
@@ -182,7 +183,7 @@ pub enum Input {
     Leave,
 }
 
-/// Something that a machine asks the shell to do.
+/// Something that a machine asks the driver to do.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Output {
     /// Connect to that peer; it must prove exactly this UID and key.
@@ -223,37 +224,37 @@ pub enum Output {
         /// Its bytes.
         bytes: Vec<u8>,
     },
-    /// Something that the shell may want to know, log or react to.
+    /// Something that the driver may want to know, log or react to.
     Event(Event),
 }
 
 /// Something that happened.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum Event {
-    /// A newer map is in force.
+    /// A newer map was applied.
     MapApplied {
         /// Its epoch.
         epoch: Epoch,
     },
-    /// The evidence in force leads to a verdict.
+    /// The current statements lead to a verdict.
     Verdict {
-        /// Epoch of the map in force.
+        /// Epoch of the current map.
         epoch: Epoch,
-        /// All members that the evidence finds failed, sorted.
+        /// All members that the statements find failed, sorted.
         failed: Vec<MemberId>,
-        /// How long this machine had not heard the one of them that it heard last, if it watches
-        /// any.
+        /// The shortest time for which this machine had not heard a failed member; `None` if it
+        /// observes none of them.
         silent_for: Option<Duration>,
     },
-    /// The evidence no longer finds any member failed.
+    /// The statements no longer find any member failed.
     VerdictWithdrawn {
-        /// Epoch of the map in force.
+        /// Epoch of the current map.
         epoch: Epoch,
     },
     /// More deaths are being reported than the verdict names: it will probably grow, so it is
     /// better to wait before acting on it.
     VerdictAwaited {
-        /// Epoch of the map in force.
+        /// Epoch of the current map.
         epoch: Epoch,
     },
     /// An observer reports a subject.
@@ -275,7 +276,7 @@ pub enum Event {
         /// The member.
         member: MemberId,
     },
-    /// The map in force does not list this process: it must join again, with a new key.
+    /// The current map does not list this process: it must join again, with a new key.
     Evicted {
         /// Epoch of that map.
         epoch: Epoch,
@@ -297,18 +298,18 @@ pub enum Event {
         /// The epoch.
         epoch: Epoch,
     },
-    /// The result for a map that the operator published: all members applied it, or it is the
-    /// newest one and the waiting time is over.
+    /// The final convergence of a published map: all members applied it, or it is the newest map
+    /// and [`crate::limits::CONVERGENCE_WAIT`] has passed.
     Converged(Convergence),
     /// The operator announced the address at which it answers joins.
     JoinAddress {
         /// The address.
         address: SocketAddr,
     },
-    /// This process doubts itself (it hears no other member, or is late), and therefore reports
-    /// none; or that is over.
+    /// This process became locally unhealthy (it hears no other member, or its timers are late) and
+    /// so reports no others; or it recovered.
     LocallyUnhealthy {
-        /// Whether it doubts itself now.
+        /// Whether it is locally unhealthy now.
         on: bool,
     },
     /// Something from a peer was refused.
@@ -316,21 +317,21 @@ pub enum Event {
         /// Why: a stable category.
         cause: &'static str,
     },
-    /// The owners on this member may act for longer, or for other slots.
+    /// The permits of the owners on this member changed: in their expiry, or in their slots.
     LeasesChanged,
-    /// A member says something new about owners.
+    /// A member's probe results about owners changed.
     OwnersJudged {
         /// The member.
         by: MemberId,
     },
 }
 
-/// A state machine that the shell drives.
+/// A state machine that a driver runs.
 pub trait Machine {
     /// Handles an input.
     fn handle(&mut self, now: Instant, input: Input);
 
-    /// The next thing to do; the shell asks until there is none.
+    /// The next output; the driver polls until there is none.
     fn poll_output(&mut self) -> Option<Output>;
 
     /// When [`Input::Timer`] is due.

@@ -1,21 +1,20 @@
 //! The agent's machine: a member of a cell.
 //!
 //! The machine sends beats to its observers and watches its subjects ([`crate::edge`]). It signs
-//! and spreads evidence, reaches the verdict, and passes maps on. It learns what happens through
-//! [`Machine::handle`], and asks for actions through [`Output`].
+//! and gossips statements, computes the verdict, and forwards maps.
 
+mod cell_change;
 mod check_in;
 mod config;
 mod deafness;
-mod doubt;
 mod health;
 mod join_address;
 mod leases;
+mod local_health;
 #[cfg(test)]
 mod network;
 mod own_statement;
 mod peers;
-mod separation;
 #[cfg(test)]
 mod settled;
 mod spread;
@@ -39,14 +38,14 @@ use crate::owners::{OwnerState, owner_states};
 use crate::signed::SignedMap;
 use crate::statement::{Budget, Edge as Link, StatementStore};
 use crate::time::Instant;
-use crate::verdict::{Announced, Caution, Judged, Verdict};
+use crate::verdict::{Announced, CachedVerdict, Caution, Verdict};
 
 use check_in::CheckIn;
 pub use config::{MemberConfig, MemberError};
 use deafness::Deafness;
-use doubt::Doubt;
 use health::BEAT_JITTER_PART;
 use leases::Leases;
+use local_health::LocalHealth;
 use own_statement::OwnStatement;
 use peers::Peers;
 use spread::neighbours::Neighbours;
@@ -77,7 +76,38 @@ pub struct MemberHealth {
     pub reported_by: Vec<MemberId>,
 }
 
-/// A member of a cell.
+/// The state machine of one member of a cell. It does no I/O and reads no clock.
+///
+/// # Methods
+///
+/// The public methods are of four kinds:
+///
+/// 1. **Driving**, the trait [`Machine`]. Pass every input to [`Machine::handle`]. Then call
+///    [`Machine::poll_output`] until it returns `None`, and set a timer for
+///    [`Machine::next_deadline`].
+/// 2. **Queries about the cell**, which change nothing: [`Self::signed_map`], [`Self::members`],
+///    [`Self::failed`], [`Self::owner_states`], [`Self::degraded_links`], [`Self::permits`].
+/// 3. **This process's own membership.** The agent joins again when [`Self::is_evicted`]. It asks
+///    the operator when [`Self::needs_check_in`], and passes the answer to [`Self::checked_in`].
+/// 4. **Diagnostics** for metrics and tests, such as [`Self::counters`], [`Self::queue_sizes`]
+///    and [`Self::is_locally_unhealthy`].
+///
+/// # State
+///
+/// The fields come in the groups below. The private methods of each group are in its modules.
+///
+/// | group | holds | modules |
+/// |---|---|---|
+/// | maps | the current map, its graph, and how maps spread | `spread::maps`, `cell_change` |
+/// | membership | this process's listing in the map | `check_in`, `join_address` |
+/// | connections | peers, dials, and the rate limits of each peer | `peers` |
+/// | failure detection | beats, edges, and local health | `health`, `local_health`, `deafness` |
+/// | statements | the newest statement of each signer | `own_statement`, `spread` |
+/// | verdict | the conclusion from the statements | `health` |
+/// | owners | leases, and the load of slots | `leases` |
+///
+/// `handle` first corrects for a late timer, and dispatches the input. Then it always runs the same
+/// steps: beats and edge timers, this member's own statement, map requests, leases, the verdict.
 #[derive(Debug)]
 pub struct MemberMachine {
     config: MemberConfig,
@@ -85,55 +115,72 @@ pub struct MemberMachine {
     outputs: VecDeque<Output>,
     counters: Counters,
 
-    me: MemberId,
+    // Maps
+    /// The current map.
     signed: SignedMap,
+    /// The previous maps, newest first: bases for differences.
     older: VecDeque<SignedMap>,
-    /// A map of another cell that lists this process. The map that announces the split has not
-    /// arrived yet.
+    /// A map of another cell that lists this process, kept until the delegation arrives.
     early: Option<SignedMap>,
-    /// The last map of the cell that this member comes from. It is kept for members that missed it.
+    /// The last map of this member's previous cell, kept for members that missed it.
     delegation: Option<SignedMap>,
-    /// When the last merge brought members of two cells together.
+    /// When this member last applied the map of a merge.
     merged_at: Option<Instant>,
     graph: Arc<Graph>,
     neighbours: Neighbours,
     pull: Pull,
     reports: Reports,
-    deposed: bool,
+    /// Two different maps of one epoch were seen, so no newer map is applied.
     conflict: bool,
+
+    // Membership
+    me: MemberId,
+    /// A map no longer listed this process as active. This is final.
+    evicted: bool,
     leaving: bool,
-
-    peers: Peers,
-    edges: Edges,
-    /// Observers of the last epoch that still get beats, and the end of this time.
-    old_observers: (Vec<Uid>, Instant),
-    evidence: StatementStore,
-    budget: Budget,
-    statement: OwnStatement,
-    /// What the operator is answered when it asks for the load of slots.
-    load: LoadReport,
-    leases: Leases,
-    /// When the last new statement arrived.
-    last_news: Instant,
-    verdict: Verdict,
-    judged: Judged,
-    /// State at the last verdict: whether caution withheld it, and whether this member heard enough
-    /// others to announce it.
-    judged_last: Option<(bool, bool)>,
-    caution: Caution,
-    announced: Announced,
-
-    next_beat: Instant,
-    beat_sequence: u32,
-    nonce: u32,
-    timer_lag: Duration,
-    doubt: Doubt,
-    deafness: Deafness,
-    heard_anybody: Instant,
-    heard_operator: Option<Instant>,
     /// Where the operator answers joins, as the operator announced it.
     join_address: Option<JoinAddress>,
     check_in: CheckIn,
+
+    // Connections
+    peers: Peers,
+
+    // Failure detection
+    edges: Edges,
+    /// Observers under the previous map that still get beats, and until when.
+    old_observers: (Vec<Uid>, Instant),
+    next_beat: Instant,
+    beat_sequence: u32,
+    /// Nonce of the last probe.
+    nonce: u32,
+    /// The longest delay of a timer since the last beat.
+    timer_lag: Duration,
+    local_health: LocalHealth,
+    deafness: Deafness,
+    heard_anybody: Instant,
+    heard_operator: Option<Instant>,
+
+    // Statements
+    statements: StatementStore,
+    budget: Budget,
+    own_statement: OwnStatement,
+    /// When the last new statement was stored.
+    last_statement_at: Instant,
+
+    // Verdict
+    /// The verdict that this member acts on: `cached_verdict`, unless that is withheld.
+    verdict: Verdict,
+    cached_verdict: CachedVerdict,
+    /// For the last verdict: whether `caution` withheld it, and whether this member heard enough
+    /// subjects to announce it.
+    last_gates: Option<(bool, bool)>,
+    caution: Caution,
+    announced: Announced,
+
+    // Owners
+    leases: Leases,
+    /// The answer to the operator's next load request.
+    load: LoadReport,
 }
 
 impl MemberMachine {
@@ -159,28 +206,28 @@ impl MemberMachine {
             early: None,
             delegation: None,
             merged_at: None,
-            deposed: false,
+            evicted: false,
             conflict: false,
             leaving: false,
             peers: Peers::default(),
             edges: Edges::default(),
             old_observers: (Vec::new(), now),
-            evidence: StatementStore::default(),
+            statements: StatementStore::default(),
             budget: Budget::default(),
-            statement: OwnStatement::default(),
+            own_statement: OwnStatement::default(),
             load: LoadReport::default(),
             leases: Leases::default(),
-            last_news: now,
+            last_statement_at: now,
             verdict: Verdict::default(),
-            judged: Judged::default(),
-            judged_last: None,
+            cached_verdict: CachedVerdict::default(),
+            last_gates: None,
             caution: Caution::default(),
             announced: Announced::default(),
             next_beat: now,
             beat_sequence: 0,
             nonce: 0,
             timer_lag: Duration::ZERO,
-            doubt: Doubt::default(),
+            local_health: LocalHealth::default(),
             deafness: Deafness::default(),
             heard_anybody: now,
             heard_operator: None,
@@ -202,14 +249,14 @@ impl MemberMachine {
         Ok(mesh)
     }
 
-    /// This process, if the map counts it as a member. A process that is listed as failed is not a
-    /// member: it joins again, and then keeps the slots that it owns.
+    /// This process's ID, if the map lists it as active. A process that is listed as failed has to
+    /// join again, and then keeps the slots that it owns.
     fn find(map: &Map, config: &MemberConfig) -> Option<MemberId> {
         let member = map.member(config.uid).filter(|member| !member.failed)?;
         (member.key == config.keypair.public()).then(|| member.id())
     }
 
-    /// The map in force.
+    /// The current map.
     #[must_use]
     pub fn signed_map(&self) -> &SignedMap {
         &self.signed
@@ -224,13 +271,13 @@ impl MemberMachine {
     /// Whether a map no longer lists this process.
     #[must_use]
     pub fn is_evicted(&self) -> bool {
-        self.deposed
+        self.evicted
     }
 
-    /// Whether this member believes that it is at fault itself. It reports no others then.
+    /// Whether this member suspects that it is unhealthy itself. It then reports no others.
     #[must_use]
     pub fn is_locally_unhealthy(&self) -> bool {
-        self.doubt.said
+        self.local_health.unhealthy
     }
 
     /// When this member last heard any other.
@@ -257,45 +304,45 @@ impl MemberMachine {
         self.peers.members().count()
     }
 
-    /// Sizes of the queues and maps that peers can fill, for code that checks limits.
+    /// Sizes of the queues and tables that peers can fill, for checks of limits.
     #[must_use]
     pub fn queue_sizes(&self) -> QueueSizes {
         QueueSizes {
             connections: self.peers.len(),
             unlisted: self.peers.unlisted(),
             departed: self.peers.departed(),
-            statements: self.evidence.len(),
+            statements: self.statements.len(),
             outputs: self.outputs.len(),
             edges: self.edges.len(),
             offers: self.pull.len(),
         }
     }
 
-    /// Digest of the evidence in force.
+    /// Digest of the current statements.
     #[must_use]
     pub fn statements_digest(&self) -> u64 {
-        self.evidence.digest()
+        self.statements.digest()
     }
 
     /// Whether any observer reports any member.
     #[must_use]
     pub fn holds_reports(&self) -> bool {
-        self.evidence.reported() > 0
+        self.statements.reported() > 0
     }
 
     /// The state of each member of the map, as this member sees it.
     #[must_use]
     pub fn members(&self) -> Vec<MemberHealth> {
-        let mut accusers: BTreeMap<MemberId, Vec<MemberId>> = BTreeMap::new();
-        for (observer, subject) in self.evidence.reports() {
-            accusers.entry(subject).or_default().push(observer);
+        let mut reporters: BTreeMap<MemberId, Vec<MemberId>> = BTreeMap::new();
+        for (observer, subject) in self.statements.reports() {
+            reporters.entry(subject).or_default().push(observer);
         }
-        let leaving: BTreeSet<MemberId> = self.evidence.leaving().collect();
+        let leaving: BTreeSet<MemberId> = self.statements.leaving().collect();
         let members = self.map().members.iter();
         members
             .map(|member| {
                 let id = member.id();
-                let reported_by = accusers.remove(&id).unwrap_or_default();
+                let reported_by = reporters.remove(&id).unwrap_or_default();
                 let health = if member.failed || self.verdict.failed.contains(&id) {
                     Health::Failed
                 } else if leaving.contains(&id) {
@@ -314,16 +361,16 @@ impl MemberMachine {
             .collect()
     }
 
-    /// The members that it finds failed.
+    /// The members that this member's verdict finds failed.
     #[must_use]
     pub fn failed(&self) -> &BTreeSet<MemberId> {
         &self.verdict.failed
     }
 
-    /// What members say about owners.
+    /// The state of each owner, according to the probe results in the statements.
     #[must_use]
     pub fn owner_states(&self) -> BTreeMap<Uid, OwnerState> {
-        owner_states(self.map(), &self.evidence, &self.verdict.failed)
+        owner_states(self.map(), &self.statements, &self.verdict.failed)
     }
 
     /// Links (observer, subject) that do not work, although neither end was found failed or leaves.
@@ -332,14 +379,14 @@ impl MemberMachine {
         self.degraded().collect()
     }
 
-    /// Whether there are such links.
+    /// Whether [`Self::degraded_links`] would return any.
     #[must_use]
     pub fn has_degraded_links(&self) -> bool {
         self.degraded().next().is_some()
     }
 
     fn degraded(&self) -> impl Iterator<Item = Link> + '_ {
-        let leaves = |id: &MemberId| self.evidence.get(*id).is_some_and(|held| held.leaves);
+        let leaves = |id: &MemberId| self.statements.get(*id).is_some_and(|held| held.leaves);
         let gone = move |id: &MemberId| self.verdict.failed.contains(id) || leaves(id);
         let links = self.verdict.degraded.iter().copied();
         links.filter(move |(observer, subject)| !gone(observer) && !gone(subject))
@@ -349,7 +396,7 @@ impl MemberMachine {
         self.signed.map()
     }
 
-    /// A member of the map in force.
+    /// A member of the current map.
     fn listed(&self, uid: Uid) -> Option<&Member> {
         self.graph.member(self.signed.map(), uid)
     }
@@ -371,10 +418,10 @@ impl MemberMachine {
     /// stay.
     fn rebuild_edges(&mut self, now: Instant) {
         let interval = self.interval();
-        let leaving: BTreeSet<Uid> = self.evidence.leaving().map(|id| id.uid).collect();
+        let leaving: BTreeSet<Uid> = self.statements.leaving().map(|id| id.uid).collect();
         let subjects = self.graph.subjects(self.me.uid).iter().copied();
-        let subjects = subjects.filter(|uid| !self.deposed && !leaving.contains(uid));
-        self.edges.lead_to(now, interval, subjects);
+        let subjects = subjects.filter(|uid| !self.evicted && !leaving.contains(uid));
+        self.edges.set_subjects(now, interval, subjects);
         // If the new interval is shorter, the next beat comes earlier.
         self.next_beat = self
             .next_beat
@@ -382,7 +429,7 @@ impl MemberMachine {
     }
 }
 
-/// Sizes of the queues and maps that peers can fill.
+/// Sizes of the queues and tables that peers can fill.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct QueueSizes {
     /// Connections of any kind.
@@ -391,7 +438,7 @@ pub struct QueueSizes {
     pub unlisted: usize,
     /// Processes that are not connected but whose used-up allowances are remembered.
     pub departed: usize,
-    /// Statements in force.
+    /// Stored statements.
     pub statements: usize,
     /// Outputs that the driver has not taken yet.
     pub outputs: usize,
@@ -404,18 +451,16 @@ pub struct QueueSizes {
 impl Machine for MemberMachine {
     fn handle(&mut self, now: Instant, input: Input) {
         if let Some(due) = self.next_deadline() {
-            self.notice_lateness(now, due);
+            self.handle_timer_lag(now, due);
         }
         match input {
             Input::Datagram { connection, bytes } => self.on_datagram(now, connection, &bytes),
             Input::Connected {
                 connection,
                 peer,
-                remote,
                 dialed,
-            } => {
-                self.on_connected(now, connection, peer, remote, dialed);
-            }
+                ..
+            } => self.on_connected(now, connection, peer, dialed),
             Input::DialFailed { uid } => self.peers.dial_failed(now, uid),
             Input::Disconnected { connection, reason } => self.on_end(now, connection, reason),
             Input::Frame { connection, bytes } => self.on_frame(now, connection, &bytes),
@@ -424,12 +469,12 @@ impl Machine for MemberMachine {
             Input::SendDropped { .. } => self.counters.send_drops += 1,
             Input::Timer => {}
             Input::Leave => self.leave(),
-            Input::Owners(findings) => self.statement.take_findings(findings),
+            Input::Owners(probe_results) => self.own_statement.set_probe_results(probe_results),
             Input::Load(report) => self.load = report,
-            Input::LeasesStopped { token, slots } => self.give_back(now, token, &slots),
+            Input::LeasesStopped { token, slots } => self.release(now, token, &slots),
         }
         self.run_timers(now);
-        self.tend_statement(now);
+        self.update_statement(now);
         self.run_spread_timers(now);
         self.run_lease_timer(now);
         self.judge(now);
@@ -445,7 +490,7 @@ impl Machine for MemberMachine {
             self.deafness.deadline(),
             self.spread_deadline(),
             self.leases.deadline(),
-            self.judged.deadline(),
+            self.cached_verdict.deadline(),
         ];
         let nearest = edges.into_iter().chain(others.into_iter().flatten()).min();
         Some(nearest.map_or(self.next_beat, |due| due.min(self.next_beat)))

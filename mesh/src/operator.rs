@@ -1,7 +1,7 @@
 //! The operator's machine: one for each cell.
 //!
 //! The operator is no member. It dials a few contacts (all members of a small cell), sends them new
-//! maps, receives the evidence in force, and computes the same verdict with the same function: it
+//! maps, receives the current statements, and computes the same verdict with the same function: it
 //! does not rely on any single member's opinion. In cells of up to three members it also observes
 //! the members itself, with probes instead of beats, because two members that report each other
 //! prove nothing.
@@ -35,7 +35,7 @@ use crate::signed::SignedMap;
 use crate::slot::SlotSet;
 use crate::statement::{Budget, StatementStore};
 use crate::time::Instant;
-use crate::verdict::{Announced, Caution, Judged};
+use crate::verdict::{Announced, CachedVerdict, Caution};
 use crate::wire::Frame;
 
 use awaited::Awaited;
@@ -43,17 +43,18 @@ use claims::Claim;
 use join_address::Announcement;
 use publishing::Publications;
 use unproven::Unproven;
-use verdict::Patience;
+use verdict::VerdictDelay;
 
 /// The configuration of the operator's machine for one cell.
 #[derive(Debug)]
 pub struct OperatorConfig {
     /// Key that signs maps, and the operator's own statements.
     pub keypair: Keypair,
-    /// Number of its first statement: higher than those of earlier operators if the clocks agree
-    /// (Unix microseconds are).
+    /// Sequence number of the operator's first statement. It should be higher than those of earlier
+    /// operators; Unix microseconds are, if the clocks agree.
     pub first_sequence: u64,
-    /// Whether to learn from every member that it has applied a map of this cell.
+    /// Whether to dial every member until it has confirmed that it applied a map of this cell, as
+    /// is needed after a split.
     pub await_members: bool,
 }
 
@@ -66,25 +67,25 @@ pub struct OperatorMachine {
     signed: SignedMap,
     older: VecDeque<SignedMap>,
     graph: Graph,
-    evidence: StatementStore,
+    statements: StatementStore,
     budget: Budget,
     announced: Announced,
-    judged: Judged,
+    cached_verdict: CachedVerdict,
     caution: Caution,
-    patience: Patience,
+    verdict_delay: VerdictDelay,
     conflict: bool,
 
     peers: BTreeMap<Uid, Peer>,
     dials: Dials,
     edges: Edges,
-    /// Members that were found failed, while the others are too few to claim it.
-    second_look: Unproven,
-    census: Awaited,
+    /// Members whose death the mesh cannot prove, and which the operator probes itself.
+    unproven: Unproven,
+    awaited: Awaited,
     loads: loads::Rounds,
-    /// Members that lent slots, and applied a map that does not list them.
+    /// Voters that have applied a map that does not list them.
     resigned: BTreeSet<MemberId>,
     /// How far the newest published maps have spread.
-    ways: Publications,
+    publications: Publications,
     sequence: u64,
     /// The join address that every contact is sent.
     joins: Announcement,
@@ -93,13 +94,13 @@ pub struct OperatorMachine {
     next_tick: Instant,
 }
 
-/// What the members that lend slots say about themselves ([`crate::lease`]).
+/// What the voters have confirmed to the operator ([`crate::lease`]).
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct VoterStatus {
-    /// They applied the map that named these voters first, or a newer one.
+    /// Voters that have applied the first map with the current set of voters, or a newer one.
     pub settled: BTreeSet<MemberId>,
-    /// They applied a map that does not list them, so they lend nothing any more. The word of a
-    /// later process of the same pod counts as well.
+    /// Voters that have applied a map that does not list them, and so grant no more leases. A
+    /// confirmation by a later process of the same pod counts as well.
     pub resigned: BTreeSet<MemberId>,
 }
 
@@ -109,10 +110,10 @@ struct Peer {
     /// The key that the peer has proved.
     key: PublicKey,
     version: Option<(u32, Epoch)>,
-    /// The newest map that it said it has applied.
+    /// The newest map version that the peer reported as applied.
     applied: Option<(u32, Epoch)>,
     claim: Claim,
-    /// The map version last sent to it by itself, and the one last sent whole on request.
+    /// The map version last pushed to the peer, and the one last sent whole on request.
     sent: LastNotice,
     asked: LastNotice,
     /// Messages from it with an invalid signature.
@@ -125,10 +126,10 @@ impl OperatorMachine {
     /// A machine for the cell of that map.
     #[must_use]
     pub fn new(config: OperatorConfig, current: SignedMap, now: Instant) -> Self {
-        let mut watch = Self {
+        let mut machine = Self {
             sequence: config.first_sequence,
             joins: Announcement::default(),
-            census: match config.await_members {
+            awaited: match config.await_members {
                 true => Awaited::of(current.map()),
                 false => Awaited::default(),
             },
@@ -138,26 +139,26 @@ impl OperatorMachine {
             graph: Graph::of(current.map()),
             signed: current,
             older: VecDeque::new(),
-            evidence: StatementStore::default(),
+            statements: StatementStore::default(),
             budget: Budget::default(),
             announced: Announced::default(),
-            judged: Judged::default(),
+            cached_verdict: CachedVerdict::default(),
             caution: Caution::default(),
-            patience: Patience::default(),
+            verdict_delay: VerdictDelay::default(),
             conflict: false,
             peers: BTreeMap::new(),
             dials: Dials::default(),
             edges: Edges::with_grace(limits::OPERATOR_EDGE_GRACE),
-            second_look: Unproven::default(),
+            unproven: Unproven::default(),
             loads: loads::Rounds::default(),
             resigned: BTreeSet::new(),
-            ways: Publications::default(),
+            publications: Publications::default(),
             tick: 0,
             next_tick: now,
         };
-        watch.rebuild_edges(now);
-        watch.dial(now);
-        watch
+        machine.rebuild_edges(now);
+        machine.dial(now);
+        machine
     }
 
     /// Sends a recorded map to the contacts.
@@ -172,20 +173,20 @@ impl OperatorMachine {
             .map(crate::map::Member::id)
             .collect();
         let begun = Convergence::of(self.map(), map.map(), now);
-        self.ways
+        self.publications
             .begin(map.map().era, map.map().members.len(), begun);
-        self.census.add_merged(self.signed.map(), map.map());
+        self.awaited.add_merged(self.signed.map(), map.map());
         let older = std::mem::replace(&mut self.signed, map);
         self.older.push_front(older);
         self.older.truncate(limits::OLDER_MAPS_MAX);
         self.graph = Graph::of(self.signed.map());
-        self.evidence.adapt_to(self.signed.map(), &self.graph);
+        self.statements.adapt_to(self.signed.map(), &self.graph);
         self.budget.retain_for(self.signed.map(), &self.graph);
         self.announced.clear();
         self.conflict = false;
-        self.census.retain_for(self.signed.map());
-        let lenders: BTreeSet<MemberId> = self.lenders().collect();
-        self.resigned.retain(|it| lenders.contains(it));
+        self.awaited.retain_for(self.signed.map());
+        let voters: BTreeSet<MemberId> = self.voters().collect();
+        self.resigned.retain(|it| voters.contains(it));
         self.counters.maps_applied += 1;
         let same = |uid: Uid| {
             let member = self.graph.member(self.signed.map(), uid);
@@ -196,9 +197,9 @@ impl OperatorMachine {
         self.outputs
             .push_back(Output::Event(Event::MapApplied { epoch }));
         self.rebuild_edges(now);
-        self.let_go_of_predecessors();
-        // Every connected member gets the map, even one that it no longer lists: so that member
-        // learns of it.
+        self.close_replaced();
+        // Every connected member gets the map, even one that the map no longer lists, so that it
+        // learns of its eviction.
         for uid in self.peers.keys().copied().collect::<Vec<_>>() {
             self.send_map(now, uid);
         }
@@ -212,7 +213,7 @@ impl OperatorMachine {
         &self.signed
     }
 
-    /// Members that are connected at the moment.
+    /// Number of members that are currently connected.
     #[must_use]
     pub fn reach(&self) -> usize {
         self.peers
@@ -221,65 +222,65 @@ impl OperatorMachine {
             .count()
     }
 
-    /// Members that the evidence finds failed while the others are too few to claim it, with the
-    /// time for which the operator's own probes have been unanswered.
+    /// Members that are found failed without a majority, or are unready and silent. Each comes with
+    /// the time for which the operator's own probes have been unanswered.
     #[must_use]
     pub fn unproven(&self, now: Instant) -> Vec<(MemberId, Duration)> {
-        let patience = limits::HANDSHAKE_TIMEOUT.max(self.interval() * limits::SILENCE_BEATS_MAX);
+        let timeout = limits::HANDSHAKE_TIMEOUT.max(self.interval() * limits::SILENCE_BEATS_MAX);
         let unready = self
-            .second_look
+            .unproven
             .asked(now)
-            .filter(|(id, silent)| *silent >= patience && !self.found_failed().contains(id));
-        self.second_look
+            .filter(|(id, silent)| *silent >= timeout && !self.found_failed().contains(id));
+        self.unproven
             .silence(now)
             .into_iter()
             .chain(unready)
             .collect()
     }
 
-    /// Checks on these members, whatever their peers say. Those that do not answer become
-    /// [`Self::unproven`].
+    /// Probes these members, whether or not their peers report them. Those that do not answer
+    /// become [`Self::unproven`].
     pub fn check_on(&mut self, now: Instant, members: &[MemberId]) {
         let listed = members
             .iter()
             .copied()
             .filter(|id| self.graph.lists(self.signed.map(), *id));
-        self.second_look.set_unready(now, listed);
+        self.unproven.set_unready(now, listed);
     }
 
-    /// The members that it finds failed at the moment, under the newest published map. An event
+    /// The members that the current verdict finds failed, under the newest published map. An event
     /// reports each change.
     #[must_use]
     pub fn found_failed(&self) -> &BTreeSet<MemberId> {
         self.announced.failed()
     }
 
-    /// What members say about owners.
+    /// The state of each owner, according to the probe results in the statements.
     #[must_use]
     pub fn owner_states(&self) -> BTreeMap<Uid, OwnerState> {
-        owner_states(self.map(), &self.evidence, self.found_failed())
+        owner_states(self.map(), &self.statements, self.found_failed())
     }
 
     /// The slots for which members ask for a new token.
     #[must_use]
     pub fn outdated_tokens(&self) -> SlotSet {
-        outdated_tokens(self.map(), &self.evidence)
+        outdated_tokens(self.map(), &self.statements)
     }
 
-    /// The members that lend slots under the newest published map.
-    fn lenders(&self) -> impl Iterator<Item = MemberId> {
+    /// The voters of the newest published map.
+    fn voters(&self) -> impl Iterator<Item = MemberId> {
         let leases = self.signed.map().leases.as_ref();
         leases.into_iter().flat_map(|it| it.voters.iter().copied())
     }
 
-    /// What these say about themselves.
+    /// What the voters have confirmed.
     #[must_use]
     pub fn voter_status(&self) -> VoterStatus {
         let map = self.signed.map();
         let since = map.leases.as_ref().map(|leases| (map.era, leases.since));
         let applied = |voter: &MemberId| self.peers.get(&voter.uid).and_then(|peer| peer.applied);
         let is_listed = |voter: &MemberId| self.graph.lists(map, *voter);
-        let (listed, others): (Vec<_>, Vec<_>) = self.lenders().partition(is_listed);
+        let (listed, others): (Vec<_>, Vec<_>) = self.voters().partition(is_listed);
         let settled = listed.into_iter().filter(|it| applied(it) >= since);
         let resigned = others.into_iter().filter(|it| self.resigned.contains(it));
         VoterStatus {
@@ -288,24 +289,24 @@ impl OperatorMachine {
         }
     }
 
-    /// A process has applied a map. If that does not list a member of the same pod, this one lends
-    /// nothing any more.
+    /// A process of pod `uid` has applied this map version. Marks each voter of that pod as
+    /// resigned if that map does not list it.
     fn note_resigned(&mut self, uid: Uid, version: (u32, Epoch)) {
         let mut maps = std::iter::once(&self.signed).chain(&self.older);
         let Some(applied) = maps.find(|map| map.map().version() == version) else {
             return;
         };
-        let former = self.lenders();
+        let former = self.voters();
         let former = former.filter(|it| it.uid == uid && !applied.map().lists(*it));
         let former: Vec<MemberId> = former.collect();
         self.resigned.extend(former);
     }
 
-    /// Members that have not yet reported that they applied a map of this cell, if the operator has
-    /// to learn that.
+    /// Number of members that have yet to confirm that they applied a map of this cell, after a
+    /// split or a merge.
     #[must_use]
     pub fn awaited_members(&self) -> usize {
-        self.census.missing()
+        self.awaited.missing()
     }
 
     /// Everything that peers can fill, as (what, how much, limit), for tests of limits.
@@ -313,7 +314,7 @@ impl OperatorMachine {
     pub fn queue_sizes(&self) -> [(&'static str, usize, usize); 4] {
         [
             ("connections", self.peers.len(), limits::MEMBERS_MAX),
-            ("evidence", self.evidence.len(), limits::STATEMENTS_MAX),
+            ("statements", self.statements.len(), limits::STATEMENTS_MAX),
             (
                 "edges",
                 self.edges.iter().count(),
@@ -333,7 +334,7 @@ impl OperatorMachine {
         self.signed.map()
     }
 
-    /// A member of the map in force.
+    /// A member of the current map.
     fn listed(&self, uid: Uid) -> Option<&Member> {
         self.graph.member(self.signed.map(), uid)
     }
@@ -362,14 +363,18 @@ impl OperatorMachine {
         });
     }
 
+    fn close(&mut self, connection: ConnectionId, reason: CloseReason) {
+        self.outputs.push_back(Output::Close { connection, reason });
+    }
+
     fn dial(&mut self, now: Instant) {
         let mut wanted = self.contacts(now);
         let contacts = wanted.len();
-        let asked = self.census.next(|uid| self.dials.rests(now, uid));
+        let asked = self.awaited.next(|uid| self.dials.is_backing_off(now, uid));
         let asked = asked.into_iter().chain(self.loads.awaited());
-        let asked = asked.chain(self.lenders().map(|voter| voter.uid));
-        let asked = asked.chain(self.second_look.asked(now).map(|(id, _)| id.uid));
-        for uid in self.second_look.members().chain(asked) {
+        let asked = asked.chain(self.voters().map(|voter| voter.uid));
+        let asked = asked.chain(self.unproven.asked(now).map(|(id, _)| id.uid));
+        for uid in self.unproven.members().chain(asked) {
             if !wanted.contains(&uid) {
                 wanted.push(uid);
             }
@@ -389,16 +394,17 @@ impl OperatorMachine {
             self.dials.begin(now, *uid);
             self.outputs.push_back(dial);
         }
-        // Members that got the map of a merge by the census send their counts on that connection.
-        if !self.ways.is_counting(self.census.version()) {
-            self.let_go_of_others(&wanted, contacts);
+        // Awaited members send their convergence counts on the connection that brought them the
+        // merged map, so it must stay open.
+        if !self.publications.is_counting(self.awaited.version()) {
+            self.close_unwanted(&wanted, contacts);
         }
     }
 
-    /// More contacts than needed are connected, because a dead one came back or because of the
-    /// census. The extra connections are closed once all contacts, the first of those wanted, are
-    /// connected.
-    fn let_go_of_others(&mut self, wanted: &[Uid], contacts: usize) {
+    /// Closes the connections that are not wanted, such as those to a replaced contact that came
+    /// back or to members that were polled. It waits until all contacts, the first `contacts`
+    /// entries of `wanted`, are connected.
+    fn close_unwanted(&mut self, wanted: &[Uid], contacts: usize) {
         let mut first = wanted.iter().take(contacts);
         if !first.all(|uid| self.peers.contains_key(uid)) {
             return;
@@ -411,18 +417,13 @@ impl OperatorMachine {
             .collect();
         for uid in extra {
             if let Some(peer) = self.peers.remove(&uid) {
-                let connection = peer.connection;
-                self.outputs.push_back(Output::Close {
-                    connection,
-                    reason: CloseReason::NotNeeded,
-                });
+                self.close(peer.connection, CloseReason::NotNeeded);
             }
         }
     }
 
-    /// When a new process with another key has replaced a member's old one, the old connection
-    /// leads to a process that is gone.
-    fn let_go_of_predecessors(&mut self) {
+    /// Closes connections to processes that the map has replaced by one with another key.
+    fn close_replaced(&mut self) {
         let (map, graph) = (self.signed.map(), &self.graph);
         let is_gone = |uid: &Uid, peer: &Peer| {
             let member = graph.member(map, *uid);
@@ -436,21 +437,18 @@ impl OperatorMachine {
     }
 
     fn wait_before_dial(&mut self, now: Instant, uid: Uid) {
-        self.dials.rest(now, uid);
+        self.dials.back_off(now, uid);
         let (map, graph) = (self.signed.map(), &self.graph);
         self.dials.retain(|uid| graph.member(map, uid).is_some());
     }
 
     fn on_connected(&mut self, now: Instant, connection: ConnectionId, identity: PeerIdentity) {
         let PeerIdentity::Agent { uid, key } = identity else {
-            self.outputs.push_back(Output::Close {
-                connection,
-                reason: CloseReason::ProtocolError,
-            });
+            self.close(connection, CloseReason::ProtocolError);
             return;
         };
         self.dials.connected(uid);
-        self.second_look.hear(now, uid);
+        self.unproven.hear(now, uid);
         if let Some(older) = self.peers.insert(
             uid,
             Peer {
@@ -465,14 +463,10 @@ impl OperatorMachine {
                 heard: now,
             },
         ) {
-            let connection = older.connection;
-            self.outputs.push_back(Output::Close {
-                connection,
-                reason: CloseReason::Replaced,
-            });
+            self.close(older.connection, CloseReason::Replaced);
         }
-        self.tell_join_address(connection);
-        if let Some(own) = self.evidence.get(MemberId::OPERATOR) {
+        self.send_join_address(connection);
+        if let Some(own) = self.statements.get(MemberId::OPERATOR) {
             let frame = Frame::Statements(vec![own.clone()]);
             self.send(connection, &frame);
         }
@@ -507,8 +501,8 @@ impl OperatorMachine {
                 self.on_hello(now, uid, (era, epoch), sha256)
             }
             Ok(Frame::MapRequest) => self.send_whole_map(now, uid),
-            Ok(Frame::Statements(evidence)) => {
-                let forged = self.on_evidence(now, evidence);
+            Ok(Frame::Statements(statements)) => {
+                let forged = self.on_statements(now, statements);
                 self.count_forged(now, uid, forged);
             }
             Ok(Frame::Map { bytes, .. }) => self.on_map(now, uid, &bytes),
@@ -529,7 +523,7 @@ impl OperatorMachine {
 
 impl Machine for OperatorMachine {
     fn handle(&mut self, now: Instant, input: Input) {
-        self.notice_lateness(now);
+        self.handle_timer_lag(now);
         match input {
             Input::Connected {
                 connection, peer, ..
@@ -553,7 +547,7 @@ impl Machine for OperatorMachine {
             | Input::LeasesStopped { .. } => {}
         }
         self.run_timers(now);
-        self.tell_convergence(now);
+        self.emit_convergence(now);
     }
 
     fn poll_output(&mut self) -> Option<Output> {

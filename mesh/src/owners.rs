@@ -1,14 +1,14 @@
-//! Whether the pods that own slots are well.
+//! The health of the pods that own slots.
 //!
 //! ```text
-//!   the agent of a node ── probes ──▶ its owners ────────────── tells what is wrong ──▶ operator, all members
-//!   its deputies ── probe, once it is reported ──▶ its owners ── tell who answers ──────▶
+//!   a node's agent ── probes ──▶ its owners ── reports failures ──────────────▶ operator and
+//!   indirect probers ── probe, once the agent is reported ── report answers ──▶ all members
 //! ```
 //!
-//! What an agent finds travels in its statements ([`crate::statement`]), as tags beside those of
-//! the members that it reports. When an agent dies, its peers cannot tell whether its node died
-//! too. So a few members, its deputies, try the pods on that node, and those that answer keep their
-//! slots.
+//! An agent's probe results travel in its statements ([`crate::statement`]), as tags beside those
+//! of the members that it reports. When an agent dies, its peers cannot know whether its node died
+//! too. So a few members, its indirect probers, probe the pods on that node, and the pods that
+//! answer keep their slots.
 
 mod health;
 
@@ -26,12 +26,12 @@ use crate::statement::{StatementStore, Tag};
 
 pub use health::{OwnerHealth, PodState};
 
-/// When a dead owner has not been replaced for this time, and for so many heartbeats, another
-/// stands in for it.
-const STAND_IN_AFTER: Duration = Duration::from_secs(1);
-const STAND_IN_BEATS: u32 = 5;
-/// Stand-ins get tokens up to this much above the epoch of the map. The operator's next map has a
-/// still higher epoch.
+/// A dead owner's slots get provisional owners if no map has replaced it after this time, or after
+/// this many heartbeats if that is longer.
+const PROVISIONAL_AFTER: Duration = Duration::from_secs(1);
+const PROVISIONAL_AFTER_BEATS: u32 = 5;
+/// Provisional owners get tokens up to this much above the epoch of the map. The operator's next
+/// map has a still higher epoch.
 pub const PROVISIONAL_TOKENS: u64 = 15;
 
 /// Time after a death in which the operator's next map should have come. With slower heartbeats the
@@ -39,7 +39,7 @@ pub const PROVISIONAL_TOKENS: u64 = 15;
 #[must_use]
 pub fn provisional_after(map: &Map) -> Duration {
     let beat = Duration::from_millis(map.protocol.heartbeat_interval_ms.into());
-    STAND_IN_AFTER.max(beat * STAND_IN_BEATS)
+    PROVISIONAL_AFTER.max(beat * PROVISIONAL_AFTER_BEATS)
 }
 
 /// How an owner answers probes.
@@ -59,21 +59,22 @@ impl OwnerState {
     const ALL: [Self; 4] = [Self::Refuses, Self::Silent, Self::Unheard, Self::Answers];
 }
 
-/// Something that an agent found out about owners, in the order of importance.
+/// What an agent reports about owners, in the order of importance.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum ProbeResult {
-    /// An owner of this agent's node, or one of another member that is an exception from
-    /// `AllAnswer`.
+    /// The state of an owner on this agent's node, or of an owner on another member as an exception
+    /// to `AllAnswer`.
     Owner(OwnerState, Uid),
     /// Every owner on another member answers.
     AllAnswer(Uid),
-    /// Of the slots that an owner holds with this token, some had a provisional owner, so this
-    /// agent has given out a higher one.
+    /// Some slots that the owner holds under this token had a provisional owner, for which this
+    /// agent gave out a higher token.
     OutdatedToken(Uid, Epoch),
 }
 
 impl ProbeResult {
-    /// The name under which it stands in a statement. No member has such a high incarnation.
+    /// The pseudo member ID whose tag encodes this result in a statement. No real member has such a
+    /// high incarnation.
     pub(crate) fn id(self) -> MemberId {
         let (uid, kind) = match self {
             Self::Owner(OwnerState::Refuses, uid) => (uid, 0),
@@ -94,8 +95,8 @@ impl ProbeResult {
     }
 }
 
-/// The members that try the owners on `member` when it is reported: the same for everybody who
-/// knows the same reports.
+/// The members that probe the owners on `member` when it is reported. All members with the same
+/// reports compute the same list.
 #[must_use]
 pub fn indirect_probers(map: &Map, member: Uid, is_reported: impl Fn(Uid) -> bool) -> Vec<Uid> {
     let others = map.active().map(|other| other.uid);
@@ -104,20 +105,20 @@ pub fn indirect_probers(map: &Map, member: Uid, is_reported: impl Fn(Uid) -> boo
         .map(|uid| (rank(member.as_bytes(), uid), uid))
         .collect();
     others.sort_unstable();
-    let indirect_probers = others.into_iter().rev().take(limits::DEPUTIES);
+    let indirect_probers = others.into_iter().rev().take(limits::INDIRECT_PROBERS);
     indirect_probers.map(|(_, uid)| uid).collect()
 }
 
-/// What is known about the owners of a map. Where a member is gone, only others can speak for its
-/// owners. An owner about whom nobody says anything is missing in the result: on a member that is
-/// there, it is well.
+/// The state of the owners of a map. While a member is alive, only its own probe results count for
+/// its owners; once it is gone, only those of other members do. An owner without a probe result is
+/// omitted; on a living member that means that it is healthy.
 #[must_use]
 pub fn owner_states(
     map: &Map,
-    evidence: &StatementStore,
+    statements: &StatementStore,
     gone: &BTreeSet<MemberId>,
 ) -> BTreeMap<Uid, OwnerState> {
-    let speakers = speakers(evidence);
+    let speakers = speakers(statements);
     let mut states = BTreeMap::new();
     if speakers.is_empty() {
         return states;
@@ -134,11 +135,14 @@ pub fn owner_states(
     states
 }
 
-/// The slots that need a new token: a store that has seen a provisional one refuses the recorded
-/// one.
+/// The slots that need a new token, because a store that has seen a provisional token refuses the
+/// lower one in the record.
 #[must_use]
-pub fn outdated_tokens(map: &Map, evidence: &StatementStore) -> SlotSet {
-    let said: BTreeSet<&Tag> = speakers(evidence).into_iter().flat_map(|it| it.1).collect();
+pub fn outdated_tokens(map: &Map, statements: &StatementStore) -> SlotSet {
+    let said: BTreeSet<&Tag> = speakers(statements)
+        .into_iter()
+        .flat_map(|it| it.1)
+        .collect();
     let mut outdated = SlotSet::empty();
     let Some(ownership) = map.ownership.as_ref().filter(|_| !said.is_empty()) else {
         return outdated;
@@ -162,17 +166,17 @@ pub fn outdated_tokens(map: &Map, evidence: &StatementStore) -> SlotSet {
     outdated
 }
 
-/// The members that say something about owners, with their statements.
-fn speakers(evidence: &StatementStore) -> Vec<(Uid, &[Tag])> {
-    evidence
+/// The members whose statements contain probe results, with the tags of these statements.
+fn speakers(statements: &StatementStore) -> Vec<(Uid, &[Tag])> {
+    statements
         .iter()
-        .filter(|held| held.reported.len() > evidence.reported_by(held.signer).len())
+        .filter(|held| held.reported.len() > statements.reported_by(held.signer).len())
         .map(|held| (held.signer.uid, held.reported.as_slice()))
         .collect()
 }
 
-/// Adds what one statement says about the owners on a member. Of several deputies the one that
-/// reaches an owner is right.
+/// Adds one statement's probe results about the owners on a member. If indirect probers disagree,
+/// the one that reaches an owner wins.
 fn take_in(member: &Member, tags: &[Tag], is_gone: bool, states: &mut BTreeMap<Uid, OwnerState>) {
     let all_answer = is_gone && ProbeResult::AllAnswer(member.uid).is_in(tags);
     for owner in &member.owners {
@@ -186,13 +190,14 @@ fn take_in(member: &Member, tags: &[Tag], is_gone: bool, states: &mut BTreeMap<U
     }
 }
 
-/// The owners that stand in for dead ones until there is a new map: for each slot the living owner
-/// with the highest hash of slot and owner. Everybody who knows the same dead owners gets the same
-/// result. If too many are dead, more likely the network is at fault, and nobody stands in.
+/// The provisional owners of dead owners' slots until there is a new map: for each slot, the living
+/// owner with the highest hash of slot and owner. All members that know of the same deaths get the
+/// same result. If too many owners are dead, the network is more likely at fault, and there are no
+/// provisional owners.
 #[must_use]
 pub fn provisional_owners(map: &Map, dead: &BTreeSet<Uid>) -> BTreeMap<Uid, SlotSet> {
     if map.leases.is_some() {
-        // Who stands in has no lease.
+        // A provisional owner would have no lease.
         return BTreeMap::new();
     }
     let owners = || map.owners().map(|(_, owner)| owner);
@@ -204,8 +209,8 @@ pub fn provisional_owners(map: &Map, dead: &BTreeSet<Uid>) -> BTreeMap<Uid, Slot
     if dead.len() > 1 && dead.len() * 100 > share {
         return BTreeMap::new();
     }
-    // A pod without slots may be starting or long dead, and only a few members know whether one
-    // beside a failed agent lives.
+    // Candidates must hold slots and be on an active member. A pod without slots may be starting or
+    // long dead, and only a few members know whether a pod beside a failed agent is alive.
     let fit: Vec<Uid> = (map.active().flat_map(|member| &member.owners))
         .filter(|owner| {
             OwnerHealth::of(owner, false, None, PodState::Running) == OwnerHealth::Healthy
@@ -226,7 +231,7 @@ pub fn provisional_owners(map: &Map, dead: &BTreeSet<Uid>) -> BTreeMap<Uid, Slot
     provisional_owners
 }
 
-/// A hash that ranks candidates, differently for each thing that they are candidates for.
+/// Rendezvous hash: ranks the candidates differently for each `what`.
 fn rank(what: &[u8], candidate: Uid) -> u64 {
     let mut hasher = SipHasher13::new_with_keys(0x736c_6f74, 0x6d65_7368);
     hasher.write(what);

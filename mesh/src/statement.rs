@@ -1,5 +1,4 @@
-//! Evidence: the signed statements of members about their subjects, and the store of those in
-//! force.
+//! The signed statements of members about their subjects, and the store of the current ones.
 //!
 //! ```text
 //!   a signer's statements:   7 {b}  ──▶  8 {b, c}  ──▶  9 {c}  ──▶  10 {}
@@ -9,9 +8,9 @@
 //! A statement names all subjects that its signer reports at the moment, and replaces the signer's
 //! earlier ones. So even if half of a cell dies, no member sends more than one or two statements,
 //! and most of the bytes of a statement are its signature. Only first-hand reports count: those
-//! about subjects that the signer observes, by the graph of the map in force. The meaning of a
+//! about subjects that the signer observes, by the graph of the current map. The meaning of a
 //! statement depends only on the map and on the statement itself, so all members with the same
-//! evidence come to the same result. Cluster and cell are part of the signed bytes but are not
+//! statements come to the same result. Cluster and cell are part of the signed bytes but are not
 //! sent, because both sides know them.
 
 mod budget;
@@ -33,7 +32,7 @@ use crate::map::Map;
 pub use budget::Budget;
 pub use store::{Change, StatementStore, SummaryEntry};
 pub(crate) use tally::bit;
-pub use tally::{Said, Tally};
+pub use tally::{MemberReports, Tally};
 
 const DOMAIN: &str = "slotmesh evidence v2";
 
@@ -42,7 +41,7 @@ pub type Edge = (MemberId, MemberId);
 
 /// A subject in a statement: a hash of its UID and incarnation, which distinguishes it from the
 /// signer's other subjects. Two of sixteen subjects have the same tag in one map of 36 million;
-/// then one observer of ten reports both.
+/// then one of ten observers reports both.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Tag([u8; 4]);
 
@@ -92,7 +91,7 @@ pub struct Statement {
     pub signature: Signature,
 }
 
-/// Why evidence is refused.
+/// Why a statement is refused.
 #[derive(Clone, Copy, Debug, Error, PartialEq, Eq)]
 pub enum StatementError {
     /// The map does not list the signer.
@@ -109,7 +108,7 @@ pub enum StatementError {
     #[error("more statements than the signer's budget")]
     Budget,
     /// The store is full.
-    #[error("too much evidence")]
+    #[error("too many statements")]
     Full,
 }
 
@@ -129,8 +128,8 @@ impl StatementError {
 
 /// What is needed to check a statement.
 #[derive(Clone, Copy, Debug)]
-pub struct Grounds<'a> {
-    /// The map in force.
+pub struct VerifyContext<'a> {
+    /// The current map.
     pub map: &'a Map,
     /// Its graph.
     pub graph: &'a Graph,
@@ -140,7 +139,7 @@ pub struct Grounds<'a> {
     pub interner: Option<&'a Interner>,
 }
 
-impl Grounds<'_> {
+impl VerifyContext<'_> {
     fn verify(self, key: &PublicKey, parts: &[&[u8]], signature: &Signature) -> bool {
         let verify = || key.verify(DOMAIN, parts, signature);
         match self.interner {
@@ -165,7 +164,7 @@ impl Statement {
         reported.sort_unstable();
         reported.dedup();
         reported.truncate(limits::TAGS_MAX);
-        let mut evidence = Self {
+        let mut statement = Self {
             signer,
             epoch: map.epoch,
             sequence,
@@ -173,24 +172,24 @@ impl Statement {
             reported,
             signature: Signature::from_bytes([0; 64]),
         };
-        evidence.signature = key.sign(DOMAIN, &evidence.parts(map, &evidence.body()));
-        evidence
+        statement.signature = key.sign(DOMAIN, &statement.parts(map, &statement.body()));
+        statement
     }
 
     /// Checks signer and signature against a map.
     ///
     /// # Errors
     /// Names the first check that fails.
-    pub fn check(&self, grounds: Grounds<'_>) -> Result<(), StatementError> {
-        let Grounds {
+    pub fn check(&self, context: VerifyContext<'_>) -> Result<(), StatementError> {
+        let VerifyContext {
             map,
             graph,
             operator,
             ..
-        } = grounds;
+        } = context;
         let body = self.body();
         let parts = self.parts(map, &body);
-        let holds = |key: &PublicKey| grounds.verify(key, &parts, &self.signature);
+        let holds = |key: &PublicKey| context.verify(key, &parts, &self.signature);
         let signed = if self.signer == MemberId::OPERATOR {
             if !graph.operator_may_observe() || self.leaves {
                 return Err(StatementError::NotAnObserver);
@@ -208,24 +207,25 @@ impl Statement {
         }
     }
 
-    /// Places of the reported subjects under that graph: only those that the signer observes.
+    /// Indexes of the reported subjects under that graph: only those that the signer observes.
     #[must_use]
     pub fn reports(&self, graph: &Graph) -> Vec<usize> {
         if self.reported.is_empty() {
             return Vec::new();
         }
-        let is_named = |place: &usize| {
-            let tag = graph.tag_at(*place);
+        let is_named = |index: &usize| {
+            let tag = graph.tag_at(*index);
             tag.is_some_and(|tag| self.reported.contains(&tag))
         };
         if self.signer == MemberId::OPERATOR {
-            let observed = (0..graph.places()).filter(|place| graph.operator_observes_at(*place));
+            let observed =
+                (0..graph.listed_count()).filter(|index| graph.operator_observes_at(*index));
             return observed.filter(is_named).collect();
         }
-        let Some(signer) = graph.place(self.signer.uid) else {
+        let Some(signer) = graph.index_of(self.signer.uid) else {
             return Vec::new();
         };
-        let subjects = graph.links_at(signer).iter().map(|(place, _)| *place);
+        let subjects = graph.links_at(signer).iter().map(|(index, _)| *index);
         subjects.filter(is_named).collect()
     }
 

@@ -3,7 +3,7 @@
 use std::ops::{Add, Sub};
 use std::time::Duration;
 
-/// A point in time: microseconds since an arbitrary origin, monotonic. The shell reads it from a
+/// A point in time: microseconds since an arbitrary origin, monotonic. The driver reads it from a
 /// monotonic clock, the simulator computes it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Instant(pub u64);

@@ -1,7 +1,7 @@
-//! The verdict: which members have failed, according to the reports in force.
+//! The verdict: which members have failed, according to the reports in the store.
 //!
-//! It is a pure function of the graph and these reports: all members with the same evidence at the
-//! same epoch reach the same verdict, and so does the operator.
+//! It is a pure function of the graph and these reports: all members with the same statements at
+//! the same epoch reach the same verdict, and so does the operator.
 //!
 //! The rule itself is in [`suspects`].
 
@@ -23,16 +23,16 @@ use suspects::{Claim, Suspects};
 /// The result for one cell.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Verdict {
-    /// The failed members, if the others may claim it.
+    /// The failed members, if the others are a majority.
     pub failed: BTreeSet<MemberId>,
     /// Reports that did not lead to a verdict: broken links, as (observer, subject).
     pub degraded: Vec<Edge>,
-    /// Members that were found failed, while the others are too few to claim it.
+    /// Members that were found failed while the others are no majority.
     pub unclaimed: BTreeSet<MemberId>,
 }
 
 impl Verdict {
-    /// Claims none of it.
+    /// Moves all failed members to `unclaimed`.
     pub fn withhold(&mut self) {
         self.unclaimed = std::mem::take(&mut self.failed);
     }
@@ -50,12 +50,12 @@ pub struct Reports {
 }
 
 impl Reports {
-    /// The same by places in the graph, without edges that the graph does not have.
+    /// The reports by index in the graph, without edges that the graph does not have.
     fn tally(&self, graph: &Graph) -> Tally {
         let mut said: BTreeMap<MemberId, Vec<usize>> = BTreeMap::new();
         for (observer, subject) in &self.edges {
             let subjects = said.entry(*observer).or_default();
-            subjects.extend(graph.place(subject.uid));
+            subjects.extend(graph.index_of(subject.uid));
         }
         for member in &self.leaving {
             said.entry(*member).or_default();
@@ -78,10 +78,10 @@ pub fn verdict(map: &Map, graph: &Graph, reports: &Reports) -> Verdict {
 fn on_tally(map: &Map, graph: &Graph, tally: &Tally, operator: bool) -> Verdict {
     let mut suspects = Suspects::new(graph, tally, operator);
     suspects.peel(map.protocol.verdict_percent);
-    let failed = (0..graph.places()).filter(|place| suspects.has_failed(*place));
+    let failed = (0..graph.listed_count()).filter(|index| suspects.has_failed(*index));
     let mut verdict = Verdict {
-        failed: failed.filter_map(|place| graph.at(place)).collect(),
-        degraded: tally.edges(graph, |place| !suspects.has_failed(place)),
+        failed: failed.filter_map(|index| graph.at(index)).collect(),
+        degraded: tally.edges(graph, |index| !suspects.has_failed(index)),
         unclaimed: BTreeSet::new(),
     };
     match suspects.claim() {
@@ -95,52 +95,54 @@ fn on_tally(map: &Map, graph: &Graph, tally: &Tally, operator: bool) -> Verdict 
 /// The last verdict. It is computed again only when its basis has changed, and after an expensive
 /// one only with a delay: a storm of inputs must not cost one verdict each.
 #[derive(Clone, Debug, Default)]
-pub struct Judged {
-    grounds: Option<Grounds>,
+pub struct CachedVerdict {
+    inputs: Option<VerdictInputs>,
     verdict: Verdict,
-    rests_until: Instant,
+    cooldown_until: Instant,
     /// A verdict was needed during the delay.
     wanted: bool,
 }
 
-/// Revision of the evidence, version of the map, whether the operator observes.
-type Grounds = (u64, (u32, Epoch), bool);
+/// Revision of the store, version of the map, whether the operator observes.
+type VerdictInputs = (u64, (u32, Epoch), bool);
 
-impl Judged {
+impl CachedVerdict {
     /// Whether the basis of the next verdict would differ from that of the last.
     #[must_use]
-    pub fn is_outdated(&self, map: &Map, evidence: &StatementStore, operator: bool) -> bool {
-        self.grounds != Some((evidence.revision(), map.version(), operator))
+    pub fn is_outdated(&self, map: &Map, statements: &StatementStore, operator: bool) -> bool {
+        self.inputs != Some((statements.revision(), map.version(), operator))
     }
 
-    /// Whether it is too soon after a verdict on many reports; then there is a deadline.
-    pub fn rests(&mut self, now: Instant) -> bool {
-        self.wanted = now < self.rests_until;
+    /// Whether the cooldown after the last verdict is still running. If so, sets [`Self::deadline`]
+    /// to its end.
+    pub fn is_cooling_down(&mut self, now: Instant) -> bool {
+        self.wanted = now < self.cooldown_until;
         self.wanted
     }
 
     /// When to judge again, if a verdict was needed during the delay.
     #[must_use]
     pub fn deadline(&self) -> Option<Instant> {
-        self.wanted.then_some(self.rests_until)
+        self.wanted.then_some(self.cooldown_until)
     }
 
-    /// Computes the verdict on the evidence in force; returns whether it differs from the last one.
-    pub fn on(
+    /// Computes the verdict on the current statements; returns whether it differs from the last
+    /// one.
+    pub fn update(
         &mut self,
         now: Instant,
         map: &Map,
         graph: &Graph,
-        evidence: &StatementStore,
+        statements: &StatementStore,
         operator: bool,
     ) -> bool {
-        if !self.is_outdated(map, evidence, operator) {
+        if !self.is_outdated(map, statements, operator) {
             return false;
         }
-        self.verdict = on_tally(map, graph, evidence.tally(), operator);
-        let reports = u32::try_from(evidence.tally().reports()).unwrap_or(u32::MAX);
-        self.rests_until = now + limits::REST_FOR_EACH_REPORT * reports;
-        self.grounds = Some((evidence.revision(), map.version(), operator));
+        self.verdict = on_tally(map, graph, statements.tally(), operator);
+        let reports = u32::try_from(statements.tally().reports()).unwrap_or(u32::MAX);
+        self.cooldown_until = now + limits::COOLDOWN_PER_REPORT * reports;
+        self.inputs = Some((statements.revision(), map.version(), operator));
         true
     }
 
@@ -151,18 +153,18 @@ impl Judged {
     }
 }
 
-/// Prevents wrong verdicts after a time in which too few members were left to claim anything. When
-/// a cut heals, reports are cleared one after the other, and the last ones would lead to a verdict
-/// on members that are heard again.
+/// Prevents wrong verdicts after a period without a majority. When a partition heals, reports are
+/// cleared one after the other, and the last ones would lead to a verdict on members that are heard
+/// again.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Caution {
     until: Option<Instant>,
 }
 
 impl Caution {
-    /// Whether a verdict must be withheld, because that time is too recent. (In a cell of two no
-    /// verdict is possible before the operator's report arrives: that does not count as such a
-    /// time.)
+    /// Whether a verdict must be withheld, because the majority was missing too recently. (A cell
+    /// of two has no majority until the operator's report arrives; that does not count as such a
+    /// period.)
     #[must_use]
     pub fn withholds(&mut self, now: Instant, map: &Map, verdict: &Verdict) -> bool {
         if !verdict.unclaimed.is_empty() && map.active().nth(2).is_some() {
@@ -204,7 +206,7 @@ impl Announced {
         failed.retain(|id| self.failed.contains(id));
     }
 
-    /// A new map came: no verdict on its members was reported yet.
+    /// Resets the state for a new map, under which no verdict has been emitted yet.
     pub fn clear(&mut self) {
         self.failed.clear();
     }

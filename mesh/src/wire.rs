@@ -54,8 +54,8 @@ impl WireError {
     }
 }
 
-/// A beat's flag: its sender doubts itself.
-pub const FLAG_DOUBT: u8 = 1;
+/// A beat's flag: its sender is locally unhealthy.
+pub const FLAG_LOCALLY_UNHEALTHY: u8 = 1;
 /// A beat's flag: its sender hears the operator.
 pub const FLAG_HEARS_OPERATOR: u8 = 2;
 /// A beat's flag: its sender is leaving.
@@ -82,7 +82,7 @@ pub struct Beat {
     pub incarnation: Epoch,
     /// Grows by one with each beat; every observer gets the same number.
     pub sequence: u32,
-    /// Digest of the sender's evidence.
+    /// Digest of the statements that the sender holds.
     pub digest: u64,
     /// The longest delay of the sender's timers since its last beat, in milliseconds.
     pub timer_lag_ms: u16,
@@ -105,9 +105,9 @@ pub enum Datagram {
         /// Of the probe.
         nonce: u32,
     },
-    /// Asks a voter for the same as [`Frame::LeaseRequest`]. It costs less, and can get lost.
+    /// The same request as [`Frame::LeaseRequest`], in a form that costs less but can get lost.
     Renewal(Request),
-    /// A voter has lent all slots that a renewal asked for.
+    /// A voter has granted all slots that a renewal asked for.
     Renewed {
         /// Round of the request.
         round: u64,
@@ -263,20 +263,20 @@ pub enum Frame {
     },
     /// The operator asks for the load of slots.
     LoadRequest,
-    /// The load of slots, as the sender was told.
+    /// The load of slots, as applications reported it to the sender.
     Load(LoadReport),
     /// Asks a voter for the slots that the map gives to the sender ([`crate::lease`]).
     LeaseRequest(Request),
     /// A voter's answer.
     LeaseAnswer {
-        /// Round of the request. In round 0 the voter says by itself that slots are free now.
+        /// Round of the request. Round 0 is an unrequested notice that slots have been released.
         round: u64,
         /// The answer.
         answer: Answer,
     },
-    /// The sender has stopped acting for slots, and gives them back.
+    /// The sender has stopped acting for slots, and releases their leases.
     LeaseReturn {
-        /// The sender, which a newer map may list no longer.
+        /// The sender, which a newer map may no longer list.
         owner: MemberId,
         /// The token with which it acted.
         token: Epoch,
@@ -309,9 +309,10 @@ impl Frame {
             }
         })?;
         let within_limits = match &frame {
-            Self::Statements(evidence) => {
+            Self::Statements(statements) => {
                 let names_few = |item: &Statement| item.reported.len() <= limits::TAGS_MAX;
-                evidence.len() <= limits::STATEMENTS_PER_FRAME_MAX && evidence.iter().all(names_few)
+                statements.len() <= limits::STATEMENTS_PER_FRAME_MAX
+                    && statements.iter().all(names_few)
             }
             Self::Summary(entries) | Self::Offer(entries) => {
                 entries.len() <= limits::SUMMARY_ENTRIES_MAX

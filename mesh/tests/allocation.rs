@@ -151,8 +151,8 @@ fn map(members: usize, owners: usize) -> Map {
 /// Valid messages.
 fn samples() -> Vec<(Format, Vec<u8>)> {
     let map = map(5, 2);
-    let evidence = Statement::sign(&map, id(0), &[id(1)], false, 1, &operator());
-    let entry = SummaryEntry::of(&evidence);
+    let statement = Statement::sign(&map, id(0), &[id(1)], false, 1, &operator());
+    let entry = SummaryEntry::of(&statement);
     let entries = vec![entry; 20];
     let signed = SignedMap::sign(map, &operator()).unwrap().encode();
     let mut newer = (**BASE.map()).clone();
@@ -186,7 +186,7 @@ fn samples() -> Vec<(Format, Vec<u8>)> {
         ),
         (
             Format::Frame,
-            Frame::Statements(vec![evidence; 20]).encode(),
+            Frame::Statements(vec![statement; 20]).encode(),
         ),
         (
             Format::Frame,
@@ -229,7 +229,7 @@ fn hostile() -> Vec<(Format, &'static str, Vec<u8>)> {
     let count = [0xff, 0xff, 0x3f];
     let zeros = vec![0; limits::FRAME_BYTES_MAX - 8];
     let packed = |kind: &[u8]| [kind, &count[..], &zeros].concat();
-    all.push((Format::Frame, "the smallest evidence", packed(&[4])));
+    all.push((Format::Frame, "the smallest statements", packed(&[4])));
     all.push((Format::Frame, "the smallest lines", packed(&[5, 0])));
     all.push((Format::JoinResponse, "empty certificates", packed(&[0])));
     let large =

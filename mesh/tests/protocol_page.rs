@@ -9,7 +9,7 @@ use slotmesh_mesh::lease::voter::Answer;
 use slotmesh_mesh::limits::*;
 use slotmesh_mesh::load::LoadReport;
 use slotmesh_mesh::statement::Tag;
-use slotmesh_mesh::wire::{Beat, Datagram, FLAG_DOUBT, Frame};
+use slotmesh_mesh::wire::{Beat, Datagram, FLAG_LOCALLY_UNHEALTHY, Frame};
 
 const PAGE: &str = include_str!("../../docs/protocol.md");
 const WIRE_FORMAT: &str = include_str!("../wire-format.md");
@@ -47,7 +47,7 @@ fn limits_are_those_of_the_code() {
         UNPROVEN_MAX,
         CONTACTS,
         CONTACTS_MAX,
-        DIAL_PATIENCE,
+        SLOW_DIAL_AFTER,
         STATEMENTS_MAX,
         STATEMENTS_PER_FRAME_MAX,
         SUMMARY_ENTRIES_MAX,
@@ -81,34 +81,34 @@ fn limits_are_those_of_the_code() {
         UNHEARD_BEATS,
         CAUTION_BEATS,
         FANOUT,
-        UNFOUND_FEW,
+        UNDECIDED_MAX,
         WITNESSES,
         ANNOUNCED_MAX,
-        LONELY_BELOW,
+        ZONE_NEIGHBOURS_MIN,
         OLD_EDGE_LINGER,
         EDGE_GRACE,
         OPERATOR_EDGE_GRACE,
         REPAIR_INTERVAL,
         RUMOUR_TIME,
-        REST_FOR_EACH_REPORT,
+        COOLDOWN_PER_REPORT,
         REPORTS_QUIET,
-        REPORTS_PATIENCE,
+        VERDICT_DELAY_MAX,
         USUAL_INTERVAL,
         PULL_PAUSE_MIN,
         PULL_PAUSE_MAX,
-        FAR_PATIENCE,
-        FAR_PATIENCE_SPREAD,
+        CROSS_ZONE_DELAY,
+        CROSS_ZONE_JITTER,
         CONVERGENCE_PAUSE,
         CONVERGENCE_WAIT,
         TIMER_LAG_MAX,
         LONG_SILENCE,
         UNLISTED_LINGER,
         OPERATOR_HEARD_MIN,
-        DEPUTIES,
-        CENSUS_DIALS,
+        INDIRECT_PROBERS,
+        POLL_DIALS_MAX,
         LOAD_SLOTS_MAX,
         LOAD_OWNERS_MAX,
-        LOAD_PATIENCE,
+        LOAD_TIMEOUT,
         LEASE_VOTERS_MAX,
         LEASE_MS_MIN,
         LEASE_MS_MAX,
@@ -149,7 +149,7 @@ fn every_limit_that_the_text_names_is_in_the_table() {
 #[test]
 fn bytes_are_those_of_the_code() {
     let beat = Datagram::Beat(Beat {
-        flags: FLAG_DOUBT,
+        flags: FLAG_LOCALLY_UNHEALTHY,
         epoch: 1_790_000_412,
         incarnation: 1_790_000_400,
         sequence: 258,
@@ -199,7 +199,7 @@ fn bytes_are_those_of_the_code() {
         ("Map, age 300 us, one byte", map.encode()),
         ("MapRequest", Frame::MapRequest.encode()),
         ("tag of UID 00…01, incarnation 300", tag.as_bytes().to_vec()),
-        ("Evidence, empty", Frame::Statements(Vec::new()).encode()),
+        ("Statements, empty", Frame::Statements(Vec::new()).encode()),
         ("Summary, empty", Frame::Summary(Vec::new()).encode()),
         ("Offer, empty", Frame::Offer(Vec::new()).encode()),
         ("Wants, an answer, empty", wants.encode()),

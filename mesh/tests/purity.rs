@@ -106,7 +106,7 @@ fn the_core_is_made_of_what_is_listed() {
 
 /// Proves that the check above would find a runtime, sockets and TLS.
 #[test]
-fn the_shell_is_made_of_more() {
+fn the_transport_is_made_of_more() {
     let found = tree("slotmesh-transport");
     for name in ["tokio", "quinn", "quinn-proto", "mio", "rustls"] {
         assert!(found.contains(name), "{name} is not in {found:?}");

@@ -101,7 +101,7 @@ impl Batch {
     pub(crate) fn hold_for_deaths(&mut self, now: Instant, interval: Duration) {
         if let Some(open) = &mut self.0 {
             let longest = open.began + at_pace(WINDOW_MAX, interval);
-            let patience = at_pace(limits::REPORTS_PATIENCE, interval);
+            let patience = at_pace(limits::VERDICT_DELAY_MAX, interval);
             open.held = Some((now + patience).min(longest));
         }
     }

@@ -72,8 +72,8 @@ impl Map {
         }
     }
 
-    /// The active members that a merge brought in since `before`. Unlike a member that joins, they
-    /// were admitted by an earlier map, and do not have this one yet.
+    /// The active members that a merge added since `before`. Unlike members that join, they were
+    /// admitted by an earlier map and do not have this one yet.
     #[must_use]
     pub fn merged_in(&self, before: &Map) -> Vec<MemberId> {
         if self.protocol.wire_version < WIRE_VERSION_WITH_TRANSFERS {
@@ -84,7 +84,7 @@ impl Map {
         self.active().map(Member::id).filter(is_merged).collect()
     }
 
-    /// Whether a cell of that name is a part of this one, or another of the cluster.
+    /// Whether the delegation or the directory names this cell.
     #[must_use]
     pub fn knows_cell(&self, cell: &str) -> bool {
         self.delegated_to(cell).is_some() || self.directory.iter().any(|entry| entry.cell == cell)

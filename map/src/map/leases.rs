@@ -1,4 +1,4 @@
-//! What a map says about leases, in a cell where at most one owner acts for a slot.
+//! The lease settings of a map in mode Exclusive, where at most one owner acts for a slot.
 
 use serde::{Deserialize, Serialize};
 
@@ -8,23 +8,23 @@ use crate::limits;
 
 use super::{Map, MapError, Mode, inconsistent};
 
-/// Who lends slots, and for how long.
+/// The voters that grant leases, and the duration of a lease.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Leases {
-    /// Time for which an owner may act after it asked.
+    /// Duration of a lease, counted from the owner's request.
     pub lease_ms: u32,
-    /// The members that lend slots, sorted. One that is gone stays here until no loan of it can be
-    /// in force.
+    /// The members that grant leases, sorted. A voter that is gone stays listed until all leases
+    /// that it granted have expired.
     #[serde(deserialize_with = "bounded::list::<_, _, { limits::LEASE_VOTERS_MAX }>")]
     pub voters: Vec<MemberId>,
-    /// Those of them whose processes provably ended.
+    /// The voters whose processes have provably ended.
     #[serde(deserialize_with = "bounded::list::<_, _, { limits::LEASE_VOTERS_MAX }>")]
     pub ended: Vec<MemberId>,
-    /// Epoch of the map that named these voters first.
+    /// Epoch of the first map with this set of voters.
     pub since: Epoch,
 }
 
-/// Checks that exactly the maps of mode Exclusive have leases, and the limits of these.
+/// Checks that a map has leases if and only if its mode is Exclusive, and checks their limits.
 pub(super) fn validate(map: &Map) -> Result<(), MapError> {
     let wrong = |what: &str| Err(MapError::Inconsistent(what.to_owned()));
     let Some(leases) = &map.leases else {

@@ -1,8 +1,9 @@
-//! Why slots last left an owner, and who that was. With it state can follow its keys.
+//! Why slots last moved, and from which owner. Applications use this to fetch the state of keys
+//! from their previous owner.
 //!
-//! Moves are advice: they decide nothing. They are signed and sealed, but no part of a map's hash.
-//! So an operator or a CRD that drops them from the record does not make a second map of the same
-//! epoch.
+//! Moves are informational: no decision depends on them. They are signed and sealed, but are not
+//! part of a map's hash. So an operator or a CRD that drops them from the record does not create a
+//! second map of the same epoch.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -16,19 +17,19 @@ use crate::{bounded, limits};
 
 use super::{Map, MapError, Owner, WIRE_VERSION_WITH_TRANSFERS, inconsistent, limit, text};
 
-/// The last move of some slots. For slots that are in a transfer or have no owner, it is not
-/// complete yet.
+/// The last move of a set of slots. The move is still in progress for slots that are being
+/// transferred or have no owner.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Move {
     /// The slots.
     pub slots: SlotSet,
     /// Why they left their owner.
     pub reason: MoveReason,
-    /// That owner, while it is alive. It may be in another cell.
+    /// The previous owner, as long as it is alive. It may be in another cell.
     pub previous_owner: Option<PreviousOwner>,
 }
 
-/// Why slots move. The wire has the place in this list, so another reason needs a higher wire
+/// Why slots move. The wire format encodes the variant's index, so a new reason needs a higher wire
 /// version.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum MoveReason {
@@ -42,11 +43,11 @@ pub enum MoveReason {
     MembersLeft,
     /// An agent's successor on the same node took over.
     Handover,
-    /// Shares were evened out as a member joined.
+    /// Slots were rebalanced because a member joined.
     Join,
-    /// Load was evened out.
+    /// Slots were rebalanced by load.
     Load,
-    /// Shares were evened out, as for a new pod or a drain.
+    /// Slots were rebalanced by count, for example for a new pod or a drain.
     Rebalance,
 }
 
@@ -74,7 +75,7 @@ impl MoveReason {
         Self::Rebalance,
     ];
 
-    /// Its word in records, answers and metrics.
+    /// The name used in records, HTTP responses and metrics.
     #[must_use]
     pub fn as_str(self) -> &'static str {
         match self {
@@ -116,22 +117,22 @@ impl Map {
     }
 }
 
-/// A previous owner on the wire. Each difference carries all moves, so an owner that the map lists
-/// is not spelt out.
+/// A previous owner on the wire. Every difference carries all moves, so an owner that the map lists
+/// is sent only as an index.
 #[derive(Serialize, Deserialize)]
 enum Reference {
     Nobody,
-    /// Its place among the owners of the map.
+    /// Its index among the owners of the map.
     Listed(usize),
     Elsewhere(PreviousOwner),
 }
 
 pub(crate) fn write(map: &Map) -> impl Serialize {
     let owners = map.owners().map(|(_, owner)| owner).enumerate();
-    let listed: BTreeMap<Uid, _> = owners.map(|(place, it)| (it.uid, (place, it))).collect();
+    let listed: BTreeMap<Uid, _> = owners.map(|(index, it)| (it.uid, (index, it))).collect();
     let reference = |previous: &PreviousOwner| match listed.get(&previous.uid) {
-        Some((place, it)) if (&it.name, it.address) == (&previous.name, previous.address) => {
-            Reference::Listed(*place)
+        Some((index, it)) if (&it.name, it.address) == (&previous.name, previous.address) => {
+            Reference::Listed(*index)
         }
         _ => Reference::Elsewhere(previous.clone()),
     };
@@ -152,10 +153,11 @@ pub(crate) fn read<'de, D: Deserializer<'de>>(from: D, map: &Map) -> Result<Vec<
         let previous_owner = match reference {
             Reference::Nobody => None,
             Reference::Elsewhere(previous) => Some(previous),
-            Reference::Listed(place) => {
-                // The map is not checked yet, and each reference copies the name.
+            Reference::Listed(index) => {
+                // The map is not validated yet and each reference copies the name, so its length
+                // must be limited here.
                 let owner = listed
-                    .get(place)
+                    .get(index)
                     .filter(|it| it.name.len() <= limits::NAME_BYTES_MAX);
                 Some((*owner.ok_or_else(|| D::Error::custom("no such owner"))?).into())
             }

@@ -1,6 +1,5 @@
-//! What a map says about its owners beyond their slots: since when each holds its slots, and how
-//! agents find out whether the pods are well. Only members that speak wire version 2 can read it,
-//! so maps of version 1 do not contain it.
+//! A map's data about owners apart from their slots: the fencing token of each slot, and how agents
+//! probe the pods. Maps contain it from wire version 2 on.
 
 use std::collections::BTreeMap;
 
@@ -13,7 +12,7 @@ use crate::slot::{SLOT_COUNT, Slot, SlotSet};
 
 use super::{Map, MapError, limit};
 
-/// The wire version from which on maps contain an [`Ownership`].
+/// The first wire version in which maps contain an [`Ownership`].
 pub const WIRE_VERSION_WITH_OWNERSHIP: u16 = 2;
 
 /// What agents need to know about owners.
@@ -21,7 +20,7 @@ pub const WIRE_VERSION_WITH_OWNERSHIP: u16 = 2;
 pub struct Ownership {
     /// The settings from the spec.
     pub settings: OwnerSettings,
-    /// Since when owners hold their slots.
+    /// The fencing tokens of the owned slots.
     pub tokens: Tokens,
 }
 
@@ -30,7 +29,7 @@ pub struct Ownership {
 pub struct OwnerSettings {
     /// How agents probe the pods that own slots; `None` if they do not.
     pub probe: Option<OwnerProbe>,
-    /// When a larger share than this is dead, in percent, nobody stands in for the dead.
+    /// If a higher percentage of the owners is dead, agents name no provisional owners.
     pub max_unhealthy_percent: u8,
 }
 
@@ -54,7 +53,7 @@ pub struct OwnerProbe {
     pub failure_threshold: u8,
 }
 
-/// An HTTP request whose status tells whether an owner is well.
+/// An HTTP request whose response status shows whether an owner is healthy.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct HttpProbe {
     /// The path, with a `/` in front.
@@ -63,8 +62,9 @@ pub struct HttpProbe {
     pub port: Option<u16>,
 }
 
-/// For each owned slot its token: the epoch of the map that gave it to its present owner. A later
-/// owner always has a higher one, so a store that refuses lower tokens is safe from late writes.
+/// The fencing token of each owned slot: the epoch of the map that assigned the slot to its current
+/// owner. A later owner always has a higher token, so a store that refuses lower tokens is safe
+/// from late writes.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Tokens(
     #[serde(deserialize_with = "bounded::list::<_, _, { SLOT_COUNT as usize }>")]
@@ -113,8 +113,8 @@ impl Tokens {
         kept.0.into_iter().chain([moved]).collect()
     }
 
-    /// The tokens of the slots that have another one in `base`, or none. After a merge they can be
-    /// older than the base.
+    /// The tokens of the slots whose token in `base` is different or missing. After a merge these
+    /// tokens can be older than the base.
     pub(crate) fn changed_from(&self, base: &Self) -> Self {
         let base: BTreeMap<Epoch, &SlotSet> = base.iter().collect();
         let changed = self.iter().map(|(token, slots)| match base.get(&token) {
@@ -124,7 +124,7 @@ impl Tokens {
         changed.collect()
     }
 
-    /// These tokens after others replaced some, for the slots that have an owner now.
+    /// Overwrites these tokens with `changed`, and keeps only the `owned` slots of the rest.
     pub(crate) fn replaced_by(&self, changed: Self, owned: &SlotSet) -> Self {
         let kept = self.within(&owned.difference(&changed.slots()));
         kept.0.into_iter().chain(changed.0).collect()

@@ -104,7 +104,7 @@ fn a_map_that_is_cut_short_is_refused() {
     }
 }
 
-/// Counts for itself: the decoder has asked `validate` already.
+/// Counts the owners independently, because the decoder has already called `validate`.
 #[test]
 fn no_flipped_bit_goes_unnoticed_or_gives_a_slot_two_owners() {
     let original = map(2);

@@ -14,7 +14,7 @@ use crate::{bounded, limits};
 
 use super::{Map, MapError, inconsistent, limit, text};
 
-/// The wire version from which on slots move between cells, and cells merge.
+/// The first wire version in which slots move between cells, and cells merge.
 pub const WIRE_VERSION_WITH_TRANSFERS: u16 = 3;
 
 /// Slots that this cell gives to an owner in another one.

@@ -2,18 +2,18 @@
 //!
 //! ```text
 //!   signature │ SHA-256 of the base │ era, epoch │ slots? │ protocol? │ delegation?, directory?
-//!   removed: places of members in the base, ascending
-//!   marked:  places of members that failed and stay listed, or did and are well again, ascending
-//!   moved:   (place of the member, place of its owner, slots gained, slots lost), ascending, each owner once
-//!   changed: members in full: new ones, and those of which more than slots and mark changed
-//!   ownership, only if one of the two maps has it: whether the new one has, settings?, tokens that changed
-//!   leases and sections, whole, only if the new map has them
+//!   removed:   indexes of members in the base, ascending
+//!   marked:    indexes of members whose flag `failed` is toggled, ascending
+//!   moved:     (member index, owner index, slots gained, slots lost), ascending, each owner once
+//!   changed:   members in full: new ones, and those in which more than slots and flag changed
+//!   ownership: only if either map has it: whether the new one has it, settings?, changed tokens
+//!   leases and sections: whole, only if the new map has them
 //! ```
 //!
-//! Most maps follow a death or a move, after which only slots have other owners, or the death of
-//! many members, which keep their slots. Then the difference contains no UID, key or name (measured
-//! for one death of 250: 5.9 KB with members in full; row P4b of `mesh-sim bench` has the current
-//! number). Everything that it leaves out is as in the base.
+//! Most maps follow a death or a move, which changes only the owners of slots, or the death of many
+//! members, which keep their slots. Then the difference contains no UID, key or name. (With members
+//! in full, one death among 250 would take 5.9 KB.) Everything that the difference omits is taken
+//! from the base.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -48,15 +48,15 @@ pub(super) struct Difference {
     changed: Vec<Member>,
     delegation: Option<Vec<Delegation>>,
     directory: Option<Vec<DirectoryEntry>>,
-    /// Follows the rest, so that members of wire version 1 can read what they are sent.
+    /// Encoded last, so that a difference without it has the format of wire version 1.
     #[serde(skip)]
     trailer: Trailer<OwnershipChange>,
 }
 
-/// What changes about owners beyond their slots.
+/// The change of [`Ownership`] between two maps.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 struct OwnershipChange {
-    /// Whether the new map has it.
+    /// Whether the new map has an ownership.
     present: bool,
     settings: Option<OwnerSettings>,
     /// All other slots keep their tokens.
@@ -84,13 +84,13 @@ impl Difference {
         let newer: BTreeMap<Uid, &Member> = map.members.iter().map(|m| (m.uid, m)).collect();
         let (mut removed, mut marked) = (Vec::new(), Vec::new());
         let (mut moved, mut changed) = (Vec::new(), Vec::new());
-        for (place, old) in (0..).zip(&base.members) {
+        for (index, old) in (0..).zip(&base.members) {
             match newer.get(&old.uid) {
-                None => removed.push(place),
+                None => removed.push(index),
                 Some(new) if *new == old => {}
                 Some(new) if without_slots_and_mark(old) == without_slots_and_mark(new) => {
-                    marked.extend((old.failed != new.failed).then_some(place));
-                    moved.extend(moves(place, old, new));
+                    marked.extend((old.failed != new.failed).then_some(index));
+                    moved.extend(moves(index, old, new));
                 }
                 Some(new) => changed.push((*new).clone()),
             }
@@ -126,12 +126,12 @@ impl Difference {
         Ok(difference)
     }
 
-    /// The map to which this leads from `base`, and its unknown sections. Both may be anything
-    /// until the signature is checked.
+    /// Applies the difference to `base`, and returns the new map and its unknown sections. Neither
+    /// can be trusted until the signature is checked.
     pub(super) fn apply_to(self, base: &Map) -> Result<(Map, Sections), MapError> {
-        // Each owner may occur only once: so applying a difference costs no more work than the base
-        // has owners.
-        if !self.moved.is_sorted_by(|a, b| a.place() < b.place()) {
+        // Each owner may occur only once, so the work is bounded by the number of owners in the
+        // base.
+        if !self.moved.is_sorted_by(|a, b| a.key() < b.key()) {
             return Err(MapError::Malformed("moves that do not ascend"));
         }
         let mut moved = self.moved.into_iter().peekable();
@@ -139,14 +139,14 @@ impl Difference {
         let marked: BTreeSet<u16> = self.marked.into_iter().collect();
         let changed: BTreeSet<Uid> = self.changed.iter().map(|member| member.uid).collect();
         let mut members = Vec::with_capacity(base.members.len());
-        for (place, old) in (0..).zip(&base.members) {
-            if removed.contains(&place) || changed.contains(&old.uid) {
+        for (index, old) in (0..).zip(&base.members) {
+            if removed.contains(&index) || changed.contains(&old.uid) {
                 continue;
             }
             let mut member = old.clone();
-            member.failed ^= marked.contains(&place);
-            while let Some(moving) = moved.next_if(|moving| moving.member == place) {
-                moving.carry_out(&mut member)?;
+            member.failed ^= marked.contains(&index);
+            while let Some(moving) = moved.next_if(|moving| moving.member == index) {
+                moving.apply_to(&mut member)?;
             }
             members.push(member);
         }
@@ -208,11 +208,11 @@ impl OwnershipChange {
 }
 
 impl Moved {
-    fn place(&self) -> (u16, u16) {
+    fn key(&self) -> (u16, u16) {
         (self.member, self.owner)
     }
 
-    fn carry_out(&self, member: &mut Member) -> Result<(), MapError> {
+    fn apply_to(&self, member: &mut Member) -> Result<(), MapError> {
         let owner = member.owners.get_mut(usize::from(self.owner));
         let owner = owner.ok_or(MapError::Malformed("slots of an owner that does not exist"))?;
         owner.slots = owner.slots.difference(&self.lost).union(&self.gained);
@@ -228,12 +228,12 @@ fn without_slots_and_mark(member: &Member) -> Member {
     member
 }
 
-fn moves(place: u16, old: &Member, new: &Member) -> Vec<Moved> {
+fn moves(index: u16, old: &Member, new: &Member) -> Vec<Moved> {
     let owners = (0..).zip(old.owners.iter().zip(&new.owners));
     owners
         .filter(|(_, (old, new))| old.slots != new.slots)
         .map(|(owner, (old, new))| Moved {
-            member: place,
+            member: index,
             owner,
             gained: new.slots.difference(&old.slots),
             lost: old.slots.difference(&new.slots),

@@ -73,7 +73,7 @@ fn signing_is_deterministic() {
 }
 
 #[test]
-fn strangers_maps_are_refused() {
+fn maps_of_another_signer_or_cluster_are_refused() {
     let good = signed(map(3));
     let cluster = good.map().cluster;
     let forged = SignedMap::sign(map(3), &keypair(1)).unwrap();
@@ -156,7 +156,7 @@ fn a_difference_contains_every_kind_of_change() {
     }
 }
 
-/// The size of encoded cells of usual sizes. (Row P4b of `mesh-sim bench` shows more.)
+/// The size of encoded cells of usual sizes.
 #[test]
 fn maps_are_small_on_the_wire() {
     const WHOLE_OF_1000_MAX: usize = 96 * 1024;
@@ -208,7 +208,7 @@ fn golden_wire_forms() {
 fn moves(base: &SignedMap, moves: &[[u8; 2]]) -> Vec<u8> {
     let mut plain = [&[0; 64][..], &base.sha256, &[0, 101], &[0; 4]].concat();
     plain.extend(postcard::to_stdvec(&moves.len()).unwrap());
-    plain.extend(moves.iter().flat_map(|place| [place[0], place[1], 0, 0]));
+    plain.extend(moves.iter().flat_map(|index| [index[0], index[1], 0, 0]));
     plain.extend([0; 3]);
     compress(&plain)
 }
@@ -217,7 +217,7 @@ fn moves(base: &SignedMap, moves: &[[u8; 2]]) -> Vec<u8> {
 fn moves_ascend_and_name_each_owner_once() {
     let base = signed(map(5));
     let refusal =
-        |places: &[[u8; 2]]| SignedMap::apply(&base, &moves(&base, places), &keys()).unwrap_err();
+        |indexes: &[[u8; 2]]| SignedMap::apply(&base, &moves(&base, indexes), &keys()).unwrap_err();
     // Valid except for the signature.
     assert_eq!(refusal(&[[0, 0], [1, 0], [4, 0]]), MapError::BadSignature);
     let out_of_order = MapError::Malformed("moves that do not ascend");

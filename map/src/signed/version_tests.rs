@@ -174,7 +174,7 @@ fn with_moves(base: &Map) -> Map {
 }
 
 #[test]
-fn moves_travel_as_a_section_that_names_listed_owners_by_their_place() {
+fn moves_travel_as_a_section_that_names_listed_owners_by_their_index() {
     for base in at_rest() {
         let moved = with_moves(&base);
         let section: [&[u8]; 6] = [
@@ -241,8 +241,8 @@ proptest! {
         let [mut map, ..] = at_rest();
         map.transfers = vec![transfer("x", "5-7")];
         let mut bytes = map.canonical();
-        let place = bytes.len() - back;
-        bytes[place] ^= flip;
+        let index = bytes.len() - back;
+        bytes[index] ^= flip;
         prop_assert_ne!(Map::from_canonical(&bytes), Ok(map));
     }
 }

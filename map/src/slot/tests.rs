@@ -69,16 +69,20 @@ proptest! {
         let (x, y) = (numbers(&a), numbers(&b));
         prop_assert_eq!(usize::from(a.len()), x.len());
         prop_assert_eq!(numbers(&a.union(&b)), x.union(&y).copied().collect::<BTreeSet<_>>());
-        prop_assert_eq!(numbers(&a.intersection(&b)), x.intersection(&y).copied().collect::<BTreeSet<_>>());
-        prop_assert_eq!(numbers(&a.difference(&b)), x.difference(&y).copied().collect::<BTreeSet<_>>());
-        prop_assert_eq!(numbers(&a.lowest(count)), x.iter().take(count.into()).copied().collect::<BTreeSet<_>>());
+        let expected: BTreeSet<_> = x.intersection(&y).copied().collect();
+        prop_assert_eq!(numbers(&a.intersection(&b)), expected);
+        let expected: BTreeSet<_> = x.difference(&y).copied().collect();
+        prop_assert_eq!(numbers(&a.difference(&b)), expected);
+        let expected: BTreeSet<_> = x.iter().take(count.into()).copied().collect();
+        prop_assert_eq!(numbers(&a.lowest(count)), expected);
         for slot in 0..100 {
             prop_assert_eq!(a.contains(Slot(slot)), x.contains(&slot));
         }
         for first in (0..96).step_by(5) {
             for last in (0..100).step_by(7) {
                 let expected = x.iter().any(|slot| (first..=last).contains(slot));
-                prop_assert_eq!(a.overlaps_range(first, last), expected, "{} in {}-{}", a, first, last);
+                let overlaps = a.overlaps_range(first, last);
+                prop_assert_eq!(overlaps, expected, "{} in {}-{}", a, first, last);
             }
         }
         prop_assert_eq!(a.to_string().parse::<SlotSet>().unwrap(), a.clone());
@@ -87,7 +91,9 @@ proptest! {
     }
 
     #[test]
-    fn ranges_are_collected_in_any_order(ranges in prop::collection::vec((16_100_u16..16_400, 16_100_u16..16_400), 0..8)) {
+    fn ranges_are_collected_in_any_order(
+        ranges in prop::collection::vec((16_100_u16..16_400, 16_100_u16..16_400), 0..8),
+    ) {
         let mut inserted = SlotSet::empty();
         ranges.iter().for_each(|(first, last)| inserted.insert_range(*first, *last));
         prop_assert_eq!(ranges.into_iter().collect::<SlotSet>(), inserted);

@@ -16,25 +16,32 @@ fn counts(ages: &[u64]) -> Counts {
 
 #[test]
 fn shares_are_read_off_the_buckets() {
-    let mut told = Convergence::of(&map(10), &map(10), Instant::ZERO);
+    let mut convergence = Convergence::of(&map(10), &map(10), Instant::ZERO);
     assert_eq!(
-        (told.members, told.reached(50), told.is_complete()),
+        (
+            convergence.members,
+            convergence.reached(50),
+            convergence.is_complete()
+        ),
         (10, None, false)
     );
-    told.counts = counts(&[0, 3, 3, 4, 9, 9, 24, 24, 24]);
-    assert_eq!(told.reached(50), Some(millis(10)));
-    assert_eq!((told.reached(99), told.is_complete()), (None, false));
-    told.counts.add(&Counts::one(millis(400)));
-    assert_eq!(told.reached(100), Some(millis(500)));
-    assert!(told.is_complete());
+    convergence.counts = counts(&[0, 3, 3, 4, 9, 9, 24, 24, 24]);
+    assert_eq!(convergence.reached(50), Some(millis(10)));
+    assert_eq!(
+        (convergence.reached(99), convergence.is_complete()),
+        (None, false)
+    );
+    convergence.counts.add(&Counts::one(millis(400)));
+    assert_eq!(convergence.reached(100), Some(millis(500)));
+    assert!(convergence.is_complete());
 }
 
 #[test]
 fn members_slower_than_the_last_bucket_are_counted_without_a_time() {
-    let mut told = Convergence::of(&map(1), &map(1), Instant::ZERO);
-    told.counts = counts(&[10_001]);
-    assert!(told.is_complete());
-    assert_eq!(told.reached(100), None);
+    let mut convergence = Convergence::of(&map(1), &map(1), Instant::ZERO);
+    convergence.counts = counts(&[10_001]);
+    assert!(convergence.is_complete());
+    assert_eq!(convergence.reached(100), None);
 }
 
 #[test]
@@ -54,7 +61,11 @@ fn only_members_of_both_maps_have_to_apply_the_new_one() {
 proptest! {
     /// The sums do not depend on the path that the counts took.
     #[test]
-    fn adding_commutes_and_associates(a in prop::collection::vec(0_u64..20_000, 0..9), b in prop::collection::vec(0_u64..20_000, 0..9), c in prop::collection::vec(0_u64..20_000, 0..9)) {
+    fn adding_commutes_and_associates(
+        a in prop::collection::vec(0_u64..20_000, 0..9),
+        b in prop::collection::vec(0_u64..20_000, 0..9),
+        c in prop::collection::vec(0_u64..20_000, 0..9),
+    ) {
         let (a, b, c) = (counts(&a), counts(&b), counts(&c));
         let sum = |parts: [&Counts; 3]| {
             let mut sum = Counts::default();
@@ -62,7 +73,8 @@ proptest! {
             sum
         };
         prop_assert_eq!(sum([&a, &b, &c]), sum([&c, &a, &b]));
-        prop_assert_eq!(sum([&a, &b, &c]), sum([&sum([&b, &c, &Counts::default()]), &a, &Counts::default()]));
+        let none = Counts::default();
+        prop_assert_eq!(sum([&a, &b, &c]), sum([&sum([&b, &c, &none]), &a, &none]));
         prop_assert_eq!(sum([&a, &b, &c]).total(), a.total() + b.total() + c.total());
     }
 }

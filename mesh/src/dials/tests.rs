@@ -10,16 +10,16 @@ fn the_pause_doubles_until_a_dial_leads_somewhere() {
         assert!(dials.may_begin(now, PEER));
         dials.begin(now, PEER);
         assert!(!dials.may_begin(now, PEER), "one at a time");
-        dials.rest(now, PEER);
+        dials.back_off(now, PEER);
         let almost = now + (pause - Duration::from_micros(1));
-        assert!(dials.rests(almost, PEER) && !dials.may_begin(almost, PEER));
+        assert!(dials.is_backing_off(almost, PEER) && !dials.may_begin(almost, PEER));
         now = now + pause;
-        assert!(!dials.rests(now, PEER));
+        assert!(!dials.is_backing_off(now, PEER));
         pause = (pause * 2).min(limits::REDIAL_MAX);
     }
     assert_eq!(pause, limits::REDIAL_MAX);
     dials.connected(PEER);
-    dials.rest(now, PEER);
+    dials.back_off(now, PEER);
     assert!(dials.may_begin(now + limits::REDIAL_MIN, PEER));
 }
 
@@ -27,15 +27,15 @@ fn the_pause_doubles_until_a_dial_leads_somewhere() {
 fn a_dial_that_takes_long_or_failed_just_now_is_unanswered() {
     let mut dials = Dials::default();
     dials.begin(Instant::ZERO, PEER);
-    let patience = Instant::ZERO + limits::DIAL_PATIENCE;
-    let soon = patience - Duration::from_micros(1);
+    let verdict_delay = Instant::ZERO + limits::SLOW_DIAL_AFTER;
+    let soon = verdict_delay - Duration::from_micros(1);
     assert!(!dials.is_unanswered(soon, PEER));
     assert_eq!(dials.unanswered(soon), 0);
-    assert!(dials.is_unanswered(patience, PEER));
-    assert_eq!(dials.unanswered(patience), 1);
-    dials.rest(patience, PEER);
-    assert!(dials.is_unanswered(patience, PEER));
-    assert!(!dials.is_unanswered(patience + limits::REDIAL_MIN, PEER));
+    assert!(dials.is_unanswered(verdict_delay, PEER));
+    assert_eq!(dials.unanswered(verdict_delay), 1);
+    dials.back_off(verdict_delay, PEER);
+    assert!(dials.is_unanswered(verdict_delay, PEER));
+    assert!(!dials.is_unanswered(verdict_delay + limits::REDIAL_MIN, PEER));
     dials.retain(|uid| uid != PEER);
     assert!(dials.0.is_empty());
 }

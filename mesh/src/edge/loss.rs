@@ -6,10 +6,10 @@
 //!   . x . . x x . x x x          "." arrived, "x" missing: 6 of 10, the edge fails
 //! ```
 //!
-//! A deadline adapts to what it measures, so it could get used to a sick edge; this rule cannot. It
-//! also finds a mute subject, which answers probes but sends no beats.
+//! A deadline adapts to its measurements, so it could come to accept a faulty link; this fixed rule
+//! cannot. The rule also detects a mute subject, which answers probes but sends no beats.
 //!
-//! Mistakes: where a share p of the beats is lost, the window reaches "6 of 10" at any one beat
+//! False positives: if a share p of the beats is lost, the window reaches "6 of 10" at any one beat
 //! with a probability of `126 p^6 (1-p)^5`. That is once in 45 minutes for each edge at p = 10 %,
 //! and once in 50 years at 1 %; a verdict needs 70 % of ten such edges at once.
 
@@ -29,24 +29,24 @@ pub(super) struct Window {
 }
 
 impl Window {
-    /// A beat arrived, and so many before it did not.
+    /// Records a beat that arrived after a gap of `missed` beats.
     pub(super) fn heard(&mut self, missed: u32) {
         self.missing = (pushed(self.missing, missed) << 1) & MASK;
         self.known = self.known_with(missed.saturating_add(1));
     }
 
-    /// A beat arrived after so many later ones: they overtook it, it was not lost.
+    /// Records a reordered beat, which `behind` later beats overtook, as not lost.
     pub(super) fn heard_late(&mut self, behind: u32) {
         self.missing &= !1_u16.checked_shl(behind).unwrap_or(0);
     }
 
-    /// Whether the edge is lossy, with so many more beats overdue. Unknown beats count as heard, so
-    /// that no subject is reported because of them.
+    /// Whether the edge is lossy if `overdue` more beats count as missing. Unknown beats count as
+    /// heard, so that no subject is reported because of them.
     pub(super) fn is_lossy(self, overdue: u32) -> bool {
         pushed(self.missing, overdue).count_ones() >= limits::LOSS_BEATS
     }
 
-    /// Whether more beats arrive than a deaf member would hear; None until enough beats are known
+    /// Whether more beats arrive than a deaf member would hear; `None` until enough beats are known
     /// to decide it.
     pub(super) fn delivers(self, overdue: u32) -> Option<bool> {
         let missing = pushed(self.missing, overdue).count_ones();

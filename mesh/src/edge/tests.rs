@@ -56,7 +56,7 @@ fn an_answer_ends_the_probing() {
 }
 
 #[test]
-fn a_sick_observer_reports_no_subject() {
+fn an_unhealthy_observer_reports_no_subject() {
     let mut edge = armed();
     let (now, _, _) = run(&mut edge, at(1800));
     assert!(!edge.conclude(now, false));
@@ -201,12 +201,12 @@ fn beats_of_a_connection_that_comes_up_late_are_not_missed() {
     assert_eq!(edge.on_beat(at(1_650), 7, false), None);
     assert_eq!(edge.state(), State::Armed);
 
-    // The same with an answer to the first probe.
+    // The connection also counts as up when the first probe is answered.
     let mut edge = Edge::new(at(0), BEAT);
     assert_eq!(edge.on_timer(at(2_000)), Some(Action::Probe));
     edge.on_answer(at(2_010));
     assert_eq!(edge.on_timer(at(2_010)), None);
-    // A subject that answers probes but sends no beats is found all the same.
+    // A subject that answers probes but sends no beats is still detected.
     assert_eq!(run(&mut edge, at(2_010)).1, Some(Action::Conclude));
 }
 
@@ -234,7 +234,7 @@ fn of_a_new_edge_it_is_not_known_whether_it_delivers_until_enough_beats_came_or_
 }
 
 #[test]
-fn a_sick_observer_waits_before_it_blames_loss_again() {
+fn an_unhealthy_observer_waits_before_it_blames_loss_again() {
     let mut edge = armed();
     let mut concluded = Vec::new();
     for beat in (13..60_u32).step_by(3) {
@@ -282,7 +282,7 @@ fn a_subject_is_deaf_after_three_beats_in_a_row_that_say_so() {
 }
 
 #[test]
-fn a_late_beat_is_knocked_for_once_and_a_refusal_counts_only_then() {
+fn a_late_beat_triggers_one_port_probe_and_a_refusal_counts_only_then() {
     let mut edge = armed();
     assert_eq!(edge.on_gone(Gone::Refused), None, "no port probe was sent");
     assert_eq!(edge.deadline(), Some(at(1800 + 250)));

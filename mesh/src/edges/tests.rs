@@ -31,7 +31,7 @@ fn each_edge_is_due_when_it_says_so() {
         match rng.random_range(0..100) {
             0 => {
                 let subjects: Vec<Uid> = (0..10).map(|_| uid(rng.random_range(0..16))).collect();
-                edges.lead_to(now, INTERVAL, subjects.iter().copied());
+                edges.set_subjects(now, INTERVAL, subjects.iter().copied());
                 assert!(subjects.iter().all(|uid| edges.get(*uid).is_some()));
                 assert!(edges.iter().all(|(uid, _)| subjects.contains(&uid)));
             }
@@ -62,15 +62,15 @@ fn each_edge_is_due_when_it_says_so() {
     assert!(most > 2, "at most {most} were due at once");
 }
 
-/// Edges to subjects that stay go on, with everything that they have heard.
+/// Edges to remaining subjects keep their state.
 #[test]
 fn new_subjects_begin_and_others_go_on() {
     let mut edges = Edges::default();
-    edges.lead_to(Instant::ZERO, INTERVAL, [uid(3), uid(1), uid(3)]);
+    edges.set_subjects(Instant::ZERO, INTERVAL, [uid(3), uid(1), uid(3)]);
     assert_eq!(edges.len(), 2, "each once");
     let heard = Instant::from_micros(7);
     edges.change(uid(3), |edge| edge.on_answer(heard));
-    edges.lead_to(Instant::ZERO, INTERVAL, [uid(2), uid(3)]);
+    edges.set_subjects(Instant::ZERO, INTERVAL, [uid(2), uid(3)]);
     let heard_at = |number| edges.get(uid(number)).map(Edge::last_arrival);
     assert_eq!(heard_at(3), Some(heard));
     assert_eq!(heard_at(2), Some(Instant::ZERO));
@@ -81,7 +81,7 @@ fn new_subjects_begin_and_others_go_on() {
 fn nothing_is_due_where_all_have_failed() {
     let mut edges = Edges::default();
     assert_eq!(edges.deadline(), None);
-    edges.lead_to(Instant::ZERO, INTERVAL, [uid(1), uid(2)]);
+    edges.set_subjects(Instant::ZERO, INTERVAL, [uid(1), uid(2)]);
     for number in [1, 2] {
         edges.change(uid(number), |edge| edge.conclude(Instant::ZERO, true));
     }

@@ -66,8 +66,8 @@ fn the_graph_does_not_depend_on_slots_epoch_or_failed_members() {
 }
 
 #[test]
-fn voters_are_odd_and_at_most_seven() {
-    for (count, voters) in [
+fn tie_breakers_are_odd_and_at_most_seven() {
+    for (count, tie_breakers) in [
         (1, 1),
         (2, 1),
         (3, 3),
@@ -77,7 +77,11 @@ fn voters_are_odd_and_at_most_seven() {
         (7, 7),
         (100, 7),
     ] {
-        assert_eq!(Graph::of(&map(count)).voters().len(), voters, "n = {count}");
+        assert_eq!(
+            Graph::of(&map(count)).tie_breakers().len(),
+            tie_breakers,
+            "n = {count}"
+        );
     }
 }
 
@@ -137,9 +141,8 @@ fn observers_are_predecessors_walking_on_past_duplicates() {
 fn the_operator_observes_active_members_of_a_small_cell() {
     let mut small = map(3);
     small.members[1].failed = true;
-    let graph = Graph::of(&small);
-    assert!(graph.operator_observes(uid(0)));
-    assert!(!graph.operator_observes(uid(1)), "failed already");
-    assert!(!graph.operator_observes(uid(7)), "not listed");
-    assert!(!Graph::of(&map(4)).operator_observes(uid(0)));
+    let observes = |graph: Graph, n| graph.operator_observes_at(graph.index_of(uid(n)).unwrap());
+    assert!(observes(Graph::of(&small), 0));
+    assert!(!observes(Graph::of(&small), 1), "failed already");
+    assert!(!observes(Graph::of(&map(4)), 0));
 }

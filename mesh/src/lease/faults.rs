@@ -1,7 +1,7 @@
-//! Leases under faults: messages that are lost, late and doubled, clocks that gain or lose a
-//! twelfth, processes that pause and crash, also all at once, and an operator that changes owners
-//! and voters all the while, but for times when it is away. In the end all faults stop, and every
-//! slot is served again.
+//! Leases under faults: messages that are lost, late or duplicated, clocks that gain or lose a
+//! twelfth, processes that pause and crash, also all at once, and an operator that keeps changing
+//! owners and voters, except while it is down. In the end all faults stop, and every slot must be
+//! served again.
 
 #![allow(clippy::disallowed_methods)]
 
@@ -14,7 +14,7 @@ use rand_pcg::Pcg64Mcg;
 use super::change::Voters;
 use super::owner::Owner;
 use super::voter::{Answer, Voter};
-use super::{Grant, Request, Terms};
+use super::{Assignment, Request, Terms};
 use crate::identity::{Epoch, MemberId, Uid};
 use crate::slot::{Slot, SlotSet};
 use crate::time::Instant;
@@ -51,7 +51,7 @@ struct Node {
 enum Event {
     /// A node asks for its slots again.
     Renew,
-    /// It asks once more, when a voter has said that a slot is free.
+    /// A node asks once more, after a voter said that a slot is free.
     Ask,
     Asked {
         by: MemberId,
@@ -186,22 +186,22 @@ impl World {
         Terms::new((0, map as Epoch + 1), voters, LEASE)
     }
 
-    fn grants(&self, map: usize, to: MemberId) -> Vec<Grant> {
+    fn assignments(&self, map: usize, to: MemberId) -> Vec<Assignment> {
         let map = &self.maps[map];
-        let mut grants: BTreeMap<Epoch, SlotSet> = BTreeMap::new();
+        let mut assignments: BTreeMap<Epoch, SlotSet> = BTreeMap::new();
         for number in (0..SLOTS).filter(|number| map.owners[*number] == to) {
-            let slots = grants.entry(map.tokens[number]).or_default();
+            let slots = assignments.entry(map.tokens[number]).or_default();
             slots.insert(slot(number));
         }
-        let grants = grants.into_iter();
-        grants
-            .map(|(token, slots)| Grant { token, slots })
+        let assignments = assignments.into_iter();
+        assignments
+            .map(|(token, slots)| Assignment { token, slots })
             .collect()
     }
 
     fn handle(&mut self, node: usize, event: Event) {
         let (me, clock, map) = (self.id(node), self.clock(node), self.nodes[node].applied);
-        let (terms, grants) = (self.terms(map), self.grants(map, me));
+        let (terms, assignments) = (self.terms(map), self.assignments(map, me));
         match event {
             Event::Renew | Event::Ask => {
                 let request = self.nodes[node].owner.ask(clock, &terms);
@@ -214,10 +214,10 @@ impl World {
                 }
             }
             Event::Asked { by, request } => {
-                let grants = self.grants(map, by);
+                let assignments = self.assignments(map, by);
                 let voter = &mut self.nodes[node].voter;
-                match voter.lend(clock, me, &terms, by, &grants, request) {
-                    Answer::Lent {
+                match voter.grant(clock, me, &terms, by, &assignments, request) {
+                    Answer::Granted {
                         slots,
                         others_free_in: free_in,
                     } => {
@@ -232,7 +232,7 @@ impl World {
                             },
                         );
                     }
-                    // Whoever is behind takes the newer map.
+                    // The side with the older map applies the newer one.
                     Answer::OtherMap(_) => {
                         let newer = map.max(usize::try_from(request.version.1).unwrap() - 1);
                         self.send(by, &Event::Map(newer));
@@ -256,10 +256,10 @@ impl World {
                     self.at(at, node, Event::Ask);
                 }
                 let owner = &mut self.nodes[node].owner;
-                owner.lent(clock, &terms, &grants, (by, round), &slots);
+                owner.on_granted(clock, &terms, &assignments, (by, round), &slots);
             }
             Event::Returned { by, token, slots } => {
-                self.nodes[node].voter.returned(by, token, &slots);
+                self.nodes[node].voter.on_released(by, token, &slots);
             }
             Event::Map(newer) => self.apply(node, newer),
             Event::Applied { by, map } => {
@@ -285,9 +285,9 @@ impl World {
         let applied = Event::Applied { by: me, map: newer };
         let delay = self.now + self.random.random_range(100..SECOND);
         self.at(delay, 0, applied);
-        // It stops what a newer map took away, and gives it back.
-        let (clock, grants) = (self.clock(node), self.grants(newer, me));
-        for permit in self.nodes[node].owner.ending(clock, &grants) {
+        // The node stops acting for slots that a newer map revoked, and releases them.
+        let (clock, assignments) = (self.clock(node), self.assignments(newer, me));
+        for permit in self.nodes[node].owner.ending(clock, &assignments) {
             let (token, slots) = (permit.token, permit.slots);
             self.nodes[node].owner.stopped(token, &slots);
             for voter in self.terms(newer).voters {
@@ -318,7 +318,8 @@ impl World {
         self.at(self.now + SECOND / 10, node, Event::Renew);
     }
 
-    /// Writes a map now and then. While all is calm, it only replaces who is gone.
+    /// Writes a map now and then. Once the faults have stopped, it only replaces members that are
+    /// gone.
     fn operate(&mut self) {
         let living: Vec<MemberId> = (0..NODES).map(|node| self.id(node)).collect();
         let mut map = self.maps[self.maps.len() - 1].clone();
@@ -330,7 +331,7 @@ impl World {
                 map.tokens[number] = epoch as Epoch + 1;
             }
         }
-        let loan = Terms::grant_duration(LEASE);
+        let grant_duration = Terms::grant_duration(LEASE);
         let mut next: BTreeSet<MemberId> = map
             .voters
             .iter()
@@ -340,7 +341,7 @@ impl World {
         while next.len() < VOTERS || !self.is_calm() && self.random.random_ratio(1, 4) {
             next.insert(living[self.random.random_range(0..NODES)]);
         }
-        // If that is too much at once, the first possible step.
+        // If the rules forbid the whole change at once, take the first allowed step.
         let present = map.voters.clone();
         let steps = present.symmetric_difference(&next).map(|voter| {
             let mut step = present.clone();
@@ -353,7 +354,7 @@ impl World {
         let now = Instant(self.now);
         if let Some(step) = steps
             .into_iter()
-            .find(|it| self.voters.may_become(now, loan, it))
+            .find(|it| self.voters.may_become(now, grant_duration, it))
             && step != map.voters
         {
             map.voters.clone_from(&step);
@@ -388,7 +389,7 @@ impl World {
         }
     }
 
-    /// Who acts for each slot now.
+    /// The member that acts for each slot now.
     fn check(&mut self) -> [Option<MemberId>; SLOTS] {
         let mut actors = [None; SLOTS];
         for node in 0..NODES {

@@ -1,9 +1,9 @@
 //! Explores everything that three members can do with one slot, and finds what breaks when a rule
 //! is left out.
 //!
-//! The members run the real code. Time passes in steps of one lease, and a voter lends for exactly
-//! as long as an owner counts, which is the tightest case. What is not acted on at once can happen
-//! at any later time, or never.
+//! The members run the real code. Time passes in steps of one lease, and a voter's grant lasts
+//! exactly as long as the owner's permit, which is the tightest case. Anything that does not happen
+//! at once can happen at any later time, or never.
 
 #![allow(clippy::disallowed_methods)]
 
@@ -16,13 +16,13 @@ use siphasher::sip::SipHasher13;
 use super::change::Voters;
 use super::owner::Owner;
 use super::voter::{Answer, Voter};
-use super::{Grant, Request, Terms};
+use super::{Assignment, Request, Terms};
 use crate::identity::{Epoch, MemberId, Uid};
 use crate::slot::{Slot, SlotSet};
 use crate::time::Instant;
 
 const LEASE: Duration = Duration::from_secs(1);
-/// It is always now: instead of time going on, everything that was moves into the past.
+/// The model's clock is constant: to advance time, all timestamps move into the past.
 const NOW: Instant = Instant(1_000_000_000);
 const NODES: usize = 3;
 
@@ -46,8 +46,8 @@ enum Without {
 struct Bounds {
     maps: usize,
     crashes: u8,
-    /// Bits of the nodes that vote at first, and the most voters that a map may name; 0 if they
-    /// never change.
+    /// A bit for each initial voter, and the most voters that a map may name; 0 if the voters never
+    /// change.
     voters: u8,
     voters_max: usize,
     /// Requests take time.
@@ -79,7 +79,7 @@ struct World {
     nodes: Vec<Node>,
     voters: Voters,
     crashes: u8,
-    /// The highest token that anybody acted with, and who.
+    /// The highest token that any member acted with, and that member.
     last: (Epoch, MemberId),
 }
 
@@ -128,17 +128,20 @@ impl World {
             version: (0, map as Epoch + 1),
             voters: self.maps[map].voters.iter().copied().collect(),
             lease: LEASE,
-            loan: LEASE,
+            grant_duration: LEASE,
         }
     }
 
-    fn grants(&self, map: usize, to: MemberId) -> Vec<Grant> {
+    fn assignments(&self, map: usize, to: MemberId) -> Vec<Assignment> {
         let map = &self.maps[map];
-        let grant = Grant {
+        let assignment = Assignment {
             token: map.token,
             slots: one_slot(),
         };
-        (map.owner == to).then_some(grant).into_iter().collect()
+        (map.owner == to)
+            .then_some(assignment)
+            .into_iter()
+            .collect()
     }
 
     fn apply(&mut self, node: usize, map: usize) {
@@ -148,7 +151,7 @@ impl World {
         }
     }
 
-    /// An owner asks; what it asks goes to one voter.
+    /// An owner starts a round, and returns the request for one voter.
     fn ask(&mut self, from: usize) -> Request {
         let map = self.nodes[from].applied;
         let terms = self.terms(map);
@@ -160,47 +163,48 @@ impl World {
         let (me, to) = (self.id(at), self.id(from));
         let map = self.nodes[at].applied;
         let mut terms = self.terms(map);
-        let mut grants = self.grants(map, to);
+        let mut assignments = self.assignments(map, to);
         if without == Without::SameMap {
             terms.version = request.version;
             let asked_by = usize::try_from(request.version.1).unwrap() - 1;
-            grants = self.grants(asked_by, to);
+            assignments = self.assignments(asked_by, to);
         }
         let voter = &mut self.nodes[at].voter;
         if without == Without::LentToNobodyElse {
             *voter = Voter::default();
         }
-        let Answer::Lent { slots, .. } = voter.lend(NOW, me, &terms, to, &grants, request) else {
+        let Answer::Granted { slots, .. } = voter.grant(NOW, me, &terms, to, &assignments, request)
+        else {
             return;
         };
         self.nodes[from].answers.insert(at, (request.round, slots));
     }
 
-    /// The owner takes an answer in.
+    /// The owner handles an answer.
     fn deliver(&mut self, at: usize, to: usize, without: Without) {
         let Some((round, slots)) = self.nodes[to].answers.remove(&at) else {
             return;
         };
         let (me, newest) = (self.id(to), self.nodes[to].applied);
-        let (terms, grants) = (self.terms(newest), self.grants(newest, me));
+        let (terms, assignments) = (self.terms(newest), self.assignments(newest, me));
         let voter = self.id(at);
         let owner = &mut self.nodes[to].owner;
         if without == Without::CountedFromAsking {
             owner.asked_now(NOW, round);
         }
-        owner.lent(NOW, &terms, &grants, (voter, round), &slots);
+        owner.on_granted(NOW, &terms, &assignments, (voter, round), &slots);
     }
 
-    /// Stops for what a newer map took away, and gives it back.
-    fn give_back(&mut self, node: usize, without: Without) {
+    /// Stops acting for slots that a newer map revoked, and releases them.
+    fn release(&mut self, node: usize, without: Without) {
         let me = self.id(node);
-        let grants = self.grants(self.nodes[node].applied, me);
-        for permit in self.nodes[node].owner.ending(NOW, &grants) {
+        let assignments = self.assignments(self.nodes[node].applied, me);
+        for permit in self.nodes[node].owner.ending(NOW, &assignments) {
             if without != Without::StoppingFirst {
                 self.nodes[node].owner.stopped(permit.token, &permit.slots);
             }
             for other in &mut self.nodes {
-                other.voter.returned(me, permit.token, &permit.slots);
+                other.voter.on_released(me, permit.token, &permit.slots);
             }
         }
     }
@@ -213,11 +217,12 @@ impl World {
             ..Node::default()
         };
         self.crashes -= 1;
-        // It joins before anything else, and so begins from the newest map.
+        // The new process joins first, and so starts from the newest map.
         self.apply(node, self.maps.len() - 1);
     }
 
-    /// Every map that an operator may write next, right or wrong about who lives.
+    /// Every map that an operator may write next, whether or not it knows correctly which members
+    /// are alive.
     fn next_maps(&self, bounds: Bounds, without: Without) -> Vec<Map> {
         let newest = &self.maps[self.maps.len() - 1];
         let ids = (0..NODES).map(|node| self.id(node));
@@ -279,7 +284,7 @@ impl World {
         }
     }
 
-    /// Two that act at once, or a token that went back.
+    /// The violation, if any: two members act at once, or a token decreased.
     fn wrong(&mut self) -> Option<&'static str> {
         let mut actors = 0;
         for node in 0..NODES {
@@ -320,7 +325,7 @@ impl World {
                 go(&|world| world.apply(node, map));
             }
             if bounds.late {
-                // What was still under way of the round before is lost.
+                // Messages of the previous round that are still in flight are lost.
                 go(&|world| {
                     world.nodes[node].owner.answered();
                     let request = world.ask(node);
@@ -344,7 +349,7 @@ impl World {
                     go(&|world| world.deliver(voter, node, without));
                 }
             }
-            go(&|world| world.give_back(node, without));
+            go(&|world| world.release(node, without));
             if self.crashes > 0 {
                 go(&|world| world.crash(node, without));
             }
@@ -358,8 +363,8 @@ impl World {
     }
 }
 
-/// Breadth first, so that what it finds is found on a shortest way. Returns how many states there
-/// are, and what is wrong.
+/// Searches breadth first, so that a violation is found by a shortest path. Returns the number of
+/// states, and the violation.
 fn search(
     bounds: Bounds,
     without: Without,
@@ -420,7 +425,7 @@ const CHANGES: Bounds = Bounds {
     ..FIXED
 };
 
-/// `make model` looks at more states than `make test`.
+/// `make model` explores more states than `make test`.
 fn states_max() -> usize {
     let wanted = std::env::var("SLOTMESH_MODEL_STATES").ok();
     wanted.map_or(60_000, |states| states.parse().unwrap())

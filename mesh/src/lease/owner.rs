@@ -1,4 +1,4 @@
-//! The owner's side: what voters have lent it, and for how long it may act.
+//! The owner's side of leases: what the voters have granted, and how long the owner may act.
 
 use std::collections::BTreeMap;
 
@@ -6,9 +6,9 @@ use crate::identity::{Epoch, MemberId};
 use crate::slot::SlotSet;
 use crate::time::Instant;
 
-use super::{Grant, Request, Terms};
+use super::{Assignment, Request, Terms};
 
-/// Rounds whose answers are awaited. A later answer is worth nothing: by then the lease is over.
+/// Number of rounds whose answers are still accepted. The lease of an older round has expired.
 const ROUNDS_MAX: usize = 8;
 
 /// Slots for which this member may act.
@@ -18,18 +18,18 @@ pub struct Permit {
     pub token: Epoch,
     /// The slots.
     pub slots: SlotSet,
-    /// From then on it may not act.
+    /// When the permit expires.
     pub until: Instant,
 }
 
-/// All that one member has borrowed.
+/// The leases that one member holds.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Owner {
     round: u64,
-    /// When each round was sent, and by which map.
+    /// When each round was sent, and under which map version.
     sent: BTreeMap<u64, (Instant, (u32, Epoch))>,
-    /// What each voter has lent; the time counts from when it was asked for.
-    lent: BTreeMap<MemberId, Vec<Permit>>,
+    /// What each voter has granted. Expiry counts from the time of the request.
+    granted: BTreeMap<MemberId, Vec<Permit>>,
     permits: Vec<Permit>,
 }
 
@@ -48,67 +48,71 @@ impl Owner {
         }
     }
 
-    /// Takes in what a voter lent in a round; returns whether it may act for longer now. `terms`
-    /// and `grants` are those of the newest map.
-    pub fn lent(
+    /// Records the slots that a voter granted in a round, and returns whether the permits changed.
+    /// `terms` and `assignments` are those of the newest map.
+    pub fn on_granted(
         &mut self,
         now: Instant,
         terms: &Terms,
-        grants: &[Grant],
+        assignments: &[Assignment],
         (voter, round): (MemberId, u64),
         slots: &SlotSet,
     ) -> bool {
         let Some((sent, version)) = self.sent.get(&round).copied() else {
             return false;
         };
-        // Rule 3: what a later map gave it was not lent for that.
-        let was_given = |grant: &&Grant| version.0 == terms.version.0 && grant.token <= version.1;
+        // Rule 3: the grant does not cover slots that a map after the request assigned.
+        let was_given = |assignment: &&Assignment| {
+            version.0 == terms.version.0 && assignment.token <= version.1
+        };
         // Rule 3: the time counts from sending, whenever the answer comes.
         let until = sent + terms.lease;
         self.forget(now);
-        let lent = self.lent.entry(voter).or_default();
-        for grant in grants.iter().filter(was_given) {
-            let slots = grant.slots.intersection(slots);
+        let granted = self.granted.entry(voter).or_default();
+        for assignment in assignments.iter().filter(was_given) {
+            let slots = assignment.slots.intersection(slots);
             take(
-                lent,
+                granted,
                 Permit {
-                    token: grant.token,
+                    token: assignment.token,
                     slots,
                     until,
                 },
             );
         }
         let before = self.permits.clone();
-        for grant in grants {
-            for permit in self.decided(terms, grant) {
+        for assignment in assignments {
+            for permit in self.decided(terms, assignment) {
                 take(&mut self.permits, permit);
             }
         }
         self.permits != before
     }
 
-    /// For how long a majority of the voters has lent the slots of a grant.
-    fn decided(&self, terms: &Terms, grant: &Grant) -> Vec<Permit> {
-        let loans = terms.voters.iter().map(|voter| {
-            let lent = self.lent.get(voter).into_iter().flatten();
-            lent.filter(|it| it.token == grant.token)
+    /// The permits for an assignment: for each slot, until when a majority of the voters has
+    /// granted it.
+    fn decided(&self, terms: &Terms, assignment: &Assignment) -> Vec<Permit> {
+        let leases = terms.voters.iter().map(|voter| {
+            let granted = self.granted.get(voter).into_iter().flatten();
+            granted
+                .filter(|it| it.token == assignment.token)
                 .collect::<Vec<_>>()
         });
-        let loans: Vec<Vec<&Permit>> = loans.collect();
-        let mut ends: Vec<Instant> = loans.iter().flatten().map(|loan| loan.until).collect();
+        let leases: Vec<Vec<&Permit>> = leases.collect();
+        let mut ends: Vec<Instant> = leases.iter().flatten().map(|lease| lease.until).collect();
         ends.sort_unstable();
         ends.dedup();
-        let mut left = grant.slots.clone();
+        let mut left = assignment.slots.clone();
         let mut permits = Vec::new();
         for until in ends.into_iter().rev() {
-            // For each number of voters, the slots that so many have lent at least until then.
+            // `by[n]` holds the slots that at least n voters have granted until `until` or later.
             let mut by = vec![SlotSet::empty(); terms.majority() + 1];
             if let Some(none) = by.first_mut() {
                 none.clone_from(&left);
             }
-            for voter in &loans {
-                let lasting = voter.iter().filter(|loan| loan.until >= until);
-                let slots = lasting.fold(SlotSet::empty(), |all, loan| all.union(&loan.slots));
+            for voter in &leases {
+                let lasting = voter.iter().filter(|lease| lease.until >= until);
+                let slots = lasting.fold(SlotSet::empty(), |all, lease| all.union(&lease.slots));
                 for count in (1..by.len()).rev() {
                     let more = by.get(count - 1).map(|fewer| fewer.intersection(&slots));
                     if let Some((count, more)) = by.get_mut(count).zip(more) {
@@ -119,7 +123,7 @@ impl Owner {
             let slots = by.pop().unwrap_or_default();
             if !slots.is_empty() {
                 left.remove(&slots);
-                let token = grant.token;
+                let token = assignment.token;
                 permits.push(Permit {
                     token,
                     slots,
@@ -130,18 +134,18 @@ impl Owner {
         permits
     }
 
-    /// What it may act for now.
+    /// The permits that have not expired.
     pub fn permits(&self, now: Instant) -> impl Iterator<Item = &Permit> {
         self.permits.iter().filter(move |permit| permit.until > now)
     }
 
-    /// What it still may act for although the newest map gives it to somebody else, or with another
-    /// token. Rule 4: it stops, and then calls [`Self::stopped`].
+    /// The unexpired permits for slots that the newest map assigns to another member, or under
+    /// another token. Rule 4: the owner must stop acting for them, and then call [`Self::stopped`].
     #[must_use]
-    pub fn ending(&self, now: Instant, grants: &[Grant]) -> Vec<Permit> {
+    pub fn ending(&self, now: Instant, assignments: &[Assignment]) -> Vec<Permit> {
         let ending = self.permits(now).map(|permit| {
-            let kept = grants.iter().find(|grant| grant.token == permit.token);
-            let kept = kept.map_or_else(SlotSet::empty, |grant| grant.slots.clone());
+            let kept = assignments.iter().find(|it| it.token == permit.token);
+            let kept = kept.map_or_else(SlotSet::empty, |it| it.slots.clone());
             Permit {
                 slots: permit.slots.difference(&kept),
                 ..permit.clone()
@@ -150,29 +154,29 @@ impl Owner {
         ending.filter(|permit| !permit.slots.is_empty()).collect()
     }
 
-    /// It no longer acts for these slots, and never will again with this token unless it borrows
-    /// them anew. Now they can be given back.
+    /// Drops the permits for these slots, for which the owner has stopped acting. It needs a new
+    /// grant to act with this token again, so the leases can now be released.
     pub fn stopped(&mut self, token: Epoch, slots: &SlotSet) {
-        for permits in self.lent.values_mut().chain([&mut self.permits]) {
+        for permits in self.granted.values_mut().chain([&mut self.permits]) {
             for permit in permits.iter_mut().filter(|permit| permit.token == token) {
                 permit.slots.remove(slots);
             }
             permits.retain(|permit| !permit.slots.is_empty());
         }
-        // An answer that is still under way must not bring them back.
+        // An answer that is still in flight must not restore the permits.
         self.sent.clear();
     }
 
     fn forget(&mut self, now: Instant) {
         self.permits.retain(|permit| permit.until > now);
-        self.lent.retain(|_, lent| {
-            lent.retain(|permit| permit.until > now);
-            !lent.is_empty()
+        self.granted.retain(|_, granted| {
+            granted.retain(|permit| permit.until > now);
+            !granted.is_empty()
         });
     }
 }
 
-/// Adds a permit. A newer token replaces an older one, and of one token the later end counts.
+/// Adds a permit. A newer token replaces an older one; for equal tokens the later expiry wins.
 fn take(permits: &mut Vec<Permit>, new: Permit) {
     let mut slots = new.slots;
     for known in permits.iter_mut() {
@@ -190,9 +194,9 @@ fn take(permits: &mut Vec<Permit>, new: Permit) {
 
 #[cfg(test)]
 impl Owner {
-    /// Time passes for the model.
+    /// Advances time in the model, by moving all timestamps back.
     pub(super) fn age(&mut self, now: Instant, by: std::time::Duration) {
-        for permit in self.lent.values_mut().flatten().chain(&mut self.permits) {
+        for permit in self.granted.values_mut().flatten().chain(&mut self.permits) {
             permit.until = permit.until - by;
         }
         for (sent, _) in self.sent.values_mut() {
@@ -201,14 +205,14 @@ impl Owner {
         self.forget(now);
     }
 
-    /// No answer is under way. Rounds are numbered anew, so that equal states of the model are
-    /// equal.
+    /// Resets the round numbers when no answer is in flight, so that equivalent states of the model
+    /// compare equal.
     pub(super) fn answered(&mut self) {
         self.sent.clear();
         self.round = 0;
     }
 
-    /// As if the round began now.
+    /// Sets the start of a round to `now`.
     pub(super) fn asked_now(&mut self, now: Instant, round: u64) {
         if let Some((sent, _)) = self.sent.get_mut(&round) {
             *sent = now;

@@ -1,4 +1,4 @@
-//! The voter's side: what it has lent, to whom, and until when.
+//! The voter's side of leases: which slots it has granted, to which member, and until when.
 
 use std::time::Duration;
 
@@ -8,50 +8,51 @@ use crate::identity::{Epoch, MemberId};
 use crate::slot::SlotSet;
 use crate::time::Instant;
 
-use super::{Grant, Request, Terms};
+use super::{Assignment, Request, Terms};
 
-/// Slots that are lent.
+/// A lease that this voter has granted.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
-struct Loan {
+struct Lease {
     to: MemberId,
     token: Epoch,
     slots: SlotSet,
     until: Instant,
 }
 
-/// All loans of one voter.
+/// The leases that one voter has granted.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Voter {
-    loans: Vec<Loan>,
+    leases: Vec<Lease>,
 }
 
 /// The answer to a request.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub enum Answer {
-    /// These slots are lent. If others are missing, the last of them is free after that time.
-    Lent {
+    /// The voter grants these slots, which may be fewer than requested.
+    Granted {
         /// The slots.
         slots: SlotSet,
-        /// When it is worth to ask again.
+        /// If other members hold leases on requested slots: the time until the last of these
+        /// expires.
         others_free_in: Option<Duration>,
     },
-    /// The voter has applied this map. Whoever has the older one takes the newer, and the owner
-    /// asks again at once.
+    /// The voter has applied this other map version. The side with the older map fetches the newer
+    /// one, and then the owner asks again.
     OtherMap((u32, Epoch)),
-    /// No map that both know makes this member a voter.
+    /// The member that was asked is not a voter under its map.
     NoVoter,
 }
 
 impl Voter {
-    /// Answers an owner. `terms` are those of the voter's own map, and `grants` what that map gives
-    /// to the owner.
-    pub fn lend(
+    /// Answers an owner's request. `terms` are those of the voter's own map, and `assignments` are
+    /// what that map assigns to the owner.
+    pub fn grant(
         &mut self,
         now: Instant,
         me: MemberId,
         terms: &Terms,
         to: MemberId,
-        grants: &[Grant],
+        assignments: &[Assignment],
         request: Request,
     ) -> Answer {
         self.forget(now);
@@ -63,77 +64,78 @@ impl Voter {
         if !terms.voters.contains(&me) {
             return Answer::NoVoter;
         }
-        let until = now + terms.loan;
+        let until = now + terms.grant_duration;
         let all = |sets: &mut dyn Iterator<Item = &SlotSet>| {
             sets.fold(SlotSet::empty(), |all, slots| all.union(slots))
         };
-        let wanted = all(&mut grants.iter().map(|grant| &grant.slots));
-        if self.renew(to, grants, until) {
-            return Answer::Lent {
+        let wanted = all(&mut assignments.iter().map(|it| &it.slots));
+        if self.renew(to, assignments, until) {
+            return Answer::Granted {
                 slots: wanted,
                 others_free_in: None,
             };
         }
-        // Rule 2: the slot is not lent to another member.
-        let others = self.loans.iter().filter(|loan| loan.to != to);
-        let others = others.map(|loan| (loan.until, loan.slots.intersection(&wanted)));
+        // Rule 2: no other member holds a lease on the slot.
+        let others = self.leases.iter().filter(|lease| lease.to != to);
+        let others = others.map(|lease| (lease.until, lease.slots.intersection(&wanted)));
         let others: Vec<(Instant, SlotSet)> = others.filter(|(_, it)| !it.is_empty()).collect();
-        let lent = all(&mut others.iter().map(|(_, slots)| slots));
+        let taken = all(&mut others.iter().map(|(_, slots)| slots));
         let free_at = others.iter().map(|(until, _)| *until).max();
-        let slots = wanted.difference(&lent);
-        self.take_back(|loan| loan.to == to, &slots);
-        let new = grants.iter().map(|grant| Loan {
+        let slots = wanted.difference(&taken);
+        self.remove_slots(|lease| lease.to == to, &slots);
+        let new = assignments.iter().map(|assignment| Lease {
             to,
-            token: grant.token,
-            slots: grant.slots.difference(&lent),
+            token: assignment.token,
+            slots: assignment.slots.difference(&taken),
             until,
         });
-        self.loans.extend(new.filter(|loan| !loan.slots.is_empty()));
-        Answer::Lent {
+        self.leases
+            .extend(new.filter(|lease| !lease.slots.is_empty()));
+        Answer::Granted {
             slots,
             others_free_in: free_at.map(|at| at.saturating_since(now)),
         }
     }
 
-    /// Lends for longer what it has lent already. That is almost every request, and needs no look
-    /// at the loans of others.
-    fn renew(&mut self, to: MemberId, grants: &[Grant], until: Instant) -> bool {
-        let held = self.loans.iter().filter(|loan| loan.to == to);
-        let held = held.map(|loan| (loan.token, &loan.slots));
-        let is_same = held.eq(grants.iter().map(|grant| (grant.token, &grant.slots)));
+    /// Extends the member's leases if they match its assignments exactly. This fast path serves
+    /// almost every request, and need not check the leases of other members.
+    fn renew(&mut self, to: MemberId, assignments: &[Assignment], until: Instant) -> bool {
+        let held = self.leases.iter().filter(|lease| lease.to == to);
+        let held = held.map(|lease| (lease.token, &lease.slots));
+        let is_same = held.eq(assignments.iter().map(|it| (it.token, &it.slots)));
         if is_same {
-            let held = self.loans.iter_mut().filter(|loan| loan.to == to);
-            held.for_each(|loan| loan.until = until);
+            let held = self.leases.iter_mut().filter(|lease| lease.to == to);
+            held.for_each(|lease| lease.until = until);
         }
         is_same
     }
 
-    /// An owner has stopped and gives slots back. It names the token, so that a late message ends
-    /// no newer loan.
-    pub fn returned(&mut self, from: MemberId, token: Epoch, slots: &SlotSet) {
-        self.take_back(|loan| loan.to == from && loan.token == token, slots);
+    /// Ends the leases that an owner has released. The owner names the token, so that a delayed
+    /// message cannot end a newer lease.
+    pub fn on_released(&mut self, from: MemberId, token: Epoch, slots: &SlotSet) {
+        self.remove_slots(|lease| lease.to == from && lease.token == token, slots);
     }
 
-    /// Forgets the loans that are over.
+    /// Drops expired leases.
     pub fn forget(&mut self, now: Instant) {
-        self.loans.retain(|loan| loan.until > now);
+        self.leases.retain(|lease| lease.until > now);
     }
 
-    /// Takes slots out of some loans.
-    fn take_back(&mut self, from: impl Fn(&Loan) -> bool, slots: &SlotSet) {
-        for loan in self.loans.iter_mut().filter(|loan| from(loan)) {
-            loan.slots.remove(slots);
+    /// Removes slots from the leases that match `from`.
+    fn remove_slots(&mut self, from: impl Fn(&Lease) -> bool, slots: &SlotSet) {
+        for lease in self.leases.iter_mut().filter(|lease| from(lease)) {
+            lease.slots.remove(slots);
         }
-        self.loans.retain(|loan| !loan.slots.is_empty());
+        self.leases.retain(|lease| !lease.slots.is_empty());
     }
 }
 
 #[cfg(test)]
 impl Voter {
-    /// Time passes for the model.
+    /// Advances time in the model, by moving all timestamps back.
     pub(super) fn age(&mut self, by: Duration) {
-        for loan in &mut self.loans {
-            loan.until = loan.until - by;
+        for lease in &mut self.leases {
+            lease.until = lease.until - by;
         }
     }
 }

@@ -1,11 +1,12 @@
 //! When a member asks the operator whether it is still listed.
 //!
-//! The operator removes members that are cut off, even a whole cell. When the cut heals they still
-//! hear each other, but nobody dials them, and they may have no peer with a newer map. So a member
-//! checks in when the operator has not done what it should have. One member of each group is
-//! enough: once it has joined again, the others find it dead.
+//! The operator removes members that are cut off, even a whole cell. When the partition heals they
+//! still hear each other, but nobody dials them, and they may have no peer with a newer map. So a
+//! member checks in when an expected map or connection from the operator does not come. One member
+//! of each group is enough: once it has joined again, the others find it failed and follow.
 //!
-//! A check-in also tells the operator which wire version the member speaks, which no record says.
+//! A check-in also reports the member's wire version to the operator, which the record does not
+//! store.
 
 use std::time::Duration;
 
@@ -19,11 +20,11 @@ use super::MemberMachine;
 /// Since when a member has had each reason to check in.
 #[derive(Debug, Default)]
 pub(super) struct CheckIn {
-    /// The operator should have sent a map, or connected.
+    /// Since when a map or a connection from the operator has been overdue.
     unattended_since: Option<Instant>,
-    /// An operator announced itself, and has not been told the wire version.
+    /// When a new operator announced itself that does not know this member's wire version yet.
     new_operator_since: Option<Instant>,
-    /// Answers for as long as the member has been unattended.
+    /// Check-ins that were answered since `unattended_since` was first set. Each doubles the pause.
     answers: u32,
 }
 
@@ -47,7 +48,7 @@ impl MemberMachine {
             limits::CHECK_IN_AFTER.saturating_mul(2_u32.saturating_pow(self.check_in.answers));
         let pause = pause.min(limits::CHECK_IN_PAUSE_MAX);
         let is_unattended = self.has_lasted(now, self.check_in.unattended_since, pause);
-        !self.deposed && !self.leaving && (is_unattended || self.owes_wire_version(now))
+        !self.evicted && !self.leaving && (is_unattended || self.owes_wire_version(now))
     }
 
     /// The operator answered a check-in, and still lists this member.
@@ -63,7 +64,7 @@ impl MemberMachine {
     }
 
     /// Runs at each beat.
-    pub(super) fn tend_check_in(&mut self, now: Instant) {
+    pub(super) fn update_check_in(&mut self, now: Instant) {
         // A small group reaches no verdict, so a member counts its own reports too.
         let expects_map = self.is_delegated()
             || !self.verdict.failed.is_empty()
@@ -71,7 +72,7 @@ impl MemberMachine {
                 .edges
                 .values()
                 .any(|edge| edge.state() == State::Failed)
-            || self.evidence.leaving().next().is_some();
+            || self.statements.leaving().next().is_some();
         let is_first_contact = self.graph.ring(0).first() == Some(&self.me.uid);
         if (expects_map || is_first_contact) && !self.hears_operator(now) {
             self.check_in.unattended_since.get_or_insert(now);
@@ -89,7 +90,8 @@ impl MemberMachine {
             )
     }
 
-    /// All members have the same reason at the same time, so each waits up to half as long again.
+    /// Whether `wait` plus a jitter of up to 50 % has passed since `since`. Without the jitter all
+    /// members would check in at once.
     fn has_lasted(&self, now: Instant, since: Option<Instant>, wait: Duration) -> bool {
         let [jitter, ..] = self.config.seed.to_le_bytes();
         since.is_some_and(|since| now >= since + wait + wait * u32::from(jitter) / 512)

@@ -1,17 +1,17 @@
-//! Deafness: a member's beats leave, but nothing arrives. Only the deaf member can notice this, and
-//! it says so on its beats.
+//! Deafness: a member's beats are sent, but nothing arrives. Only the deaf member can notice this,
+//! and it sets a flag on its beats.
 //!
 //! ```text
-//!               from no subject do 7 of the last 10 beats arrive
-//!   ┌─────────┐ ───────────────────────────────────────▶ ┌───────────────────────┐
-//!   │ hearing │                                          │ asking: 10 datagrams, │
-//!   └─────────┘ ◀─────────────────────────────────────── │ 40 ms apart, to every │◀─┐
-//!        ▲        an observer answered 9 of them         │ observer              │  │ after 3 beats
-//!        │                                               └───────────┬───────────┘  │
-//!        │  a subject is heard again,                 no observer    ▼              │
-//!        │  on 3 beats running                                   ┌──────┐           │
-//!        └────────────────────────────────────────────────────── │ deaf │ ──────────┘
-//!                                                                └──────┘
+//!              from no subject do 7 of the last 10 beats arrive
+//!   ┌─────────┐ ─────────────────────────────────▶ ┌───────────────────────┐
+//!   │ hearing │                                    │ trial: 10 probes,     │
+//!   └─────────┘ ◀───────────────────────────────── │ 40 ms apart, to every │◀─┐
+//!        ▲       an observer answered 9 of them    │ observer              │  │ after 3 beats
+//!        │                                         └───────────┬───────────┘  │
+//!        │  a subject is heard again,      no observer did so  ▼              │
+//!        │  on 3 consecutive beats                          ┌──────┐          │
+//!        └───────────────────────────────────────────────── │ deaf │ ─────────┘
+//!                                                           └──────┘
 //! ```
 //!
 //! A member that hears one healthy subject or observer is not deaf, however many others died. Where
@@ -35,8 +35,8 @@ pub(super) struct Deafness {
     /// Number of beats in a row at which the member heard a subject.
     heard_beats: u32,
     trial: Option<Trial>,
-    rests_until: Instant,
-    /// Until this time, the success of the last trial counts: observers answered.
+    next_trial_at: Instant,
+    /// Until this time the member counts as hearing, because an observer answered the last trial.
     hears_until: Instant,
 }
 
@@ -61,15 +61,15 @@ impl MemberMachine {
         self.deafness.deaf
     }
 
-    /// Whether the member may hold silence and loss against others, because it hears a subject or
+    /// Whether the member may report subjects for silence or loss: it hears a subject, or its
     /// observers answer it.
     pub(super) fn trusts_its_hearing(&self, now: Instant) -> bool {
         self.hears_somebody(now) || now < self.deafness.hears_until
     }
 
-    /// Whether the member hears a subject. It also counts as hearing while it does not know this of
-    /// any subject yet. Maps that drop the other members bring a deaf member new edges, and these
-    /// must not count as proof that it hears.
+    /// Whether the member hears a subject, or has no result for any subject yet. A new edge beside
+    /// one with a result does not count: maps that drop other members give a deaf member new edges,
+    /// which do not prove that it hears.
     fn hears_somebody(&self, now: Instant) -> bool {
         let mut unknown = true;
         for delivers in self.edges.values().filter_map(|edge| edge.delivers(now)) {
@@ -82,7 +82,7 @@ impl MemberMachine {
     }
 
     /// Runs at each beat.
-    pub(super) fn tend_hearing(&mut self, now: Instant) {
+    pub(super) fn update_deafness(&mut self, now: Instant) {
         let hears = self.hears_somebody(now);
         let it = &mut self.deafness;
         if hears {
@@ -92,7 +92,7 @@ impl MemberMachine {
             return;
         }
         it.heard_beats = 0;
-        if it.trial.is_none() && now >= it.rests_until {
+        if it.trial.is_none() && now >= it.next_trial_at {
             it.trial = Some(Trial {
                 rounds: Vec::with_capacity(limits::LOSS_WINDOW_BEATS as usize),
                 answers: BTreeMap::new(),
@@ -126,7 +126,7 @@ impl MemberMachine {
         } else {
             limits::STEADY_BEATS
         };
-        self.deafness.rests_until = now + interval * pause;
+        self.deafness.next_trial_at = now + interval * pause;
         if answered {
             // Long enough for another trial to end, if one is needed.
             self.deafness.hears_until = now + interval * (2 * limits::LOSS_WINDOW_BEATS);

@@ -1,4 +1,4 @@
-//! Beats, edges, self-doubt, and the verdict.
+//! Beats, the timers of edges, and the verdict.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -11,24 +11,26 @@ use crate::limits;
 use crate::machine::{ConnectionId, Disconnect, Event, Output};
 use crate::statement::Change;
 use crate::time::Instant;
-use crate::wire::{Beat, Datagram, FLAG_DEAF, FLAG_DOUBT, FLAG_HEARS_OPERATOR, FLAG_LEAVING};
+use crate::wire::{
+    Beat, Datagram, FLAG_DEAF, FLAG_HEARS_OPERATOR, FLAG_LEAVING, FLAG_LOCALLY_UNHEALTHY,
+};
 
 use super::MemberMachine;
 use super::peers::Kind;
 
-/// A beat leaves earlier or later by up to this part of the interval (a tenth), so that members do
-/// not all beat at the same moment.
+/// A beat is sent earlier or later by up to the interval divided by this, so that members do not
+/// all beat at the same moment.
 pub(super) const BEAT_JITTER_PART: u32 = 10;
 
 impl MemberMachine {
-    /// A late timer means that this process was paused, so it must not hold the silence of that
-    /// time against others. A short pause postpones all deadlines by its length; after a long one
-    /// the edges forget the silence so far.
-    pub(super) fn notice_lateness(&mut self, now: Instant, due: Instant) {
+    /// A late timer means that this process was paused, so silence during that time says nothing
+    /// about its subjects. A short pause postpones all deadlines by its length; after a long one
+    /// the edges discard the silence so far.
+    pub(super) fn handle_timer_lag(&mut self, now: Instant, due: Instant) {
         let lag = now.saturating_since(due);
         self.timer_lag = self.timer_lag.max(lag);
         if lag > self.interval() / 2 {
-            self.doubt_for_a_while(now);
+            self.note_late_timer(now);
         }
         if lag > self.interval() {
             self.counters.pauses += 1;
@@ -42,9 +44,9 @@ impl MemberMachine {
     pub(super) fn run_timers(&mut self, now: Instant) {
         if now >= self.next_beat {
             self.beat(now);
-            self.tend_peers(now);
-            self.recall_statement();
-            self.tend_check_in(now);
+            self.maintain_peers(now);
+            self.recheck_statement();
+            self.update_check_in(now);
         }
         self.ask_observers(now);
         for subject in self.edges.due(now) {
@@ -61,11 +63,11 @@ impl MemberMachine {
         let jitter = self.rng.random_range(0..=2 * tenth);
         self.next_beat =
             now + interval - Duration::from_micros(tenth) + Duration::from_micros(jitter);
-        if self.deposed {
+        if self.evicted {
             return;
         }
-        self.tend_hearing(now);
-        self.tell_doubt(now);
+        self.update_deafness(now);
+        self.update_local_health(now);
         self.beat_sequence = self.beat_sequence.wrapping_add(1);
         let bytes = Datagram::Beat(self.current_beat(now)).encode();
         self.timer_lag = Duration::ZERO;
@@ -90,14 +92,14 @@ impl MemberMachine {
     fn current_beat(&self, now: Instant) -> Beat {
         let flag = |on: bool, flag: u8| if on { flag } else { 0 };
         Beat {
-            flags: flag(self.doubt.said, FLAG_DOUBT)
+            flags: flag(self.local_health.unhealthy, FLAG_LOCALLY_UNHEALTHY)
                 | flag(self.is_deaf(), FLAG_DEAF)
                 | flag(self.hears_operator(now), FLAG_HEARS_OPERATOR)
                 | flag(self.leaving, FLAG_LEAVING),
             epoch: self.map().epoch,
             incarnation: self.me.incarnation,
             sequence: self.beat_sequence,
-            digest: self.evidence.digest(),
+            digest: self.statements.digest(),
             timer_lag_ms: u16::try_from(self.timer_lag.as_millis()).unwrap_or(u16::MAX),
             send_drops: u16::try_from(self.counters.send_drops).unwrap_or(u16::MAX),
         }
@@ -155,8 +157,8 @@ impl MemberMachine {
 
     fn hear_somebody(&mut self, now: Instant) {
         self.heard_anybody = now;
-        if std::mem::take(&mut self.doubt.alone) {
-            self.tell_doubt(now);
+        if std::mem::take(&mut self.local_health.alone) {
+            self.update_local_health(now);
         }
     }
 
@@ -176,14 +178,14 @@ impl MemberMachine {
             None => {}
             Some(Action::Probe) => {
                 self.probe(subject);
-                let heard = |edge: &Edge| edge.is_well(now) && edge.is_heard(now);
+                let heard = |edge: &Edge| edge.is_healthy(now) && edge.is_heard(now);
                 if !self.edges.values().any(heard) {
                     self.probe_observers();
                 }
             }
             Some(Action::ProbePort) => self.probe_port(subject),
             Some(Action::Conclude) => self.conclude(now, subject),
-            Some(Action::Clear) => self.statement.compare(),
+            Some(Action::Clear) => self.own_statement.mark_stale(),
         }
     }
 
@@ -193,8 +195,8 @@ impl MemberMachine {
         }
     }
 
-    /// Subjects that this member has not heard since their edge began. During this grace time their
-    /// silence does not count.
+    /// Subjects that this member has not heard since their edge began. During this grace period
+    /// their silence does not count.
     #[must_use]
     pub fn opening_edges(&self) -> usize {
         let edges = self.edges.values();
@@ -222,13 +224,17 @@ impl MemberMachine {
 
     fn conclude(&mut self, now: Instant, subject: Uid) {
         if self.is_delegated() {
-            // A member that has gone over to another cell is silent here, but well.
+            // A member that has moved to the new cell is silent in this one, but healthy.
             self.edges.change(subject, |edge| edge.forget_silence(now));
             return;
         }
-        let well = self.is_well(now);
-        if self.edges.change(subject, |edge| edge.conclude(now, well)) == Some(true) {
-            self.statement.compare();
+        let healthy = self.is_healthy(now);
+        if self
+            .edges
+            .change(subject, |edge| edge.conclude(now, healthy))
+            == Some(true)
+        {
+            self.own_statement.mark_stale();
         }
     }
 
@@ -238,11 +244,11 @@ impl MemberMachine {
     }
 
     pub(super) fn leave(&mut self) {
-        if self.leaving || self.deposed {
+        if self.leaving || self.evicted {
             return;
         }
         self.leaving = true;
-        self.statement.compare();
+        self.own_statement.mark_stale();
     }
 
     pub(super) fn hears_operator(&self, now: Instant) -> bool {
@@ -258,7 +264,7 @@ impl MemberMachine {
     /// When several members fall silent together, observers report them one after the other, within
     /// a beat or two. In between, the members not reported yet would still count as alive, and a
     /// zone that is cut off would find the real majority failed.
-    fn may_speak(&self, now: Instant, failed: &BTreeSet<MemberId>) -> bool {
+    fn may_announce(&self, now: Instant, failed: &BTreeSet<MemberId>) -> bool {
         let is_found = |uid| {
             let member = self.listed(uid);
             member.is_some_and(|member| failed.contains(&member.id()))
@@ -271,8 +277,8 @@ impl MemberMachine {
 
     /// Reaches the verdict, and announces it if it changed.
     pub(super) fn judge(&mut self, now: Instant) {
-        let rests = self.judged.rests(now);
-        if self.deposed {
+        let is_cooling_down = self.cached_verdict.is_cooling_down(now);
+        if self.evicted {
             return;
         }
         let operator = self.graph.operator_may_observe() && self.hears_operator(now);
@@ -280,35 +286,42 @@ impl MemberMachine {
         let is_calm = self.verdict.failed.is_empty()
             && self.verdict.unclaimed.is_empty()
             && self.announced.is_empty();
-        if is_calm && !self.judged.is_outdated(map, &self.evidence, operator) {
+        if is_calm
+            && !self
+                .cached_verdict
+                .is_outdated(map, &self.statements, operator)
+        {
             return;
         }
-        if rests {
+        if is_cooling_down {
             return;
         }
         let is_new = self
-            .judged
-            .on(now, map, &self.graph, &self.evidence, operator);
-        let judged = self.judged.verdict();
-        let is_withheld = self.caution.withholds(now, map, judged);
+            .cached_verdict
+            .update(now, map, &self.graph, &self.statements, operator);
+        let computed = self.cached_verdict.verdict();
+        let is_withheld = self.caution.withholds(now, map, computed);
         let nobody = BTreeSet::new();
-        let claimed = if is_withheld { &nobody } else { &judged.failed };
-        let may_speak = self.may_speak(now, claimed);
-        // While many members have failed, an input rarely changes these two results, and comparing
-        // all members would cost more than everything else here.
-        let was = self.judged_last.replace((is_withheld, may_speak));
-        if !is_new && was == self.judged_last {
+        let claimed = if is_withheld {
+            &nobody
+        } else {
+            &computed.failed
+        };
+        let may_announce = self.may_announce(now, claimed);
+        // While many members have failed, an input rarely changes `is_withheld` or `may_announce`,
+        // and comparing the sets of failed members would cost more than everything else here.
+        let was = self.last_gates.replace((is_withheld, may_announce));
+        if !is_new && was == self.last_gates {
             return;
         }
-        self.verdict.clone_from(judged);
+        self.verdict.clone_from(computed);
         if is_withheld {
             self.verdict.withhold();
         }
-        if !may_speak {
+        if !may_announce {
             self.verdict.withhold();
         }
-        // When others find this member failed, they act on it, and this member learns it from their
-        // map.
+        // A member never announces a verdict on itself. It learns of it from the next map.
         if self.verdict.failed.contains(&self.me) {
             return;
         }
@@ -324,7 +337,7 @@ impl MemberMachine {
 }
 
 impl MemberMachine {
-    /// How long this member had not heard the one of the failed members that it heard last.
+    /// The shortest time for which this member has not heard one of its failed subjects.
     fn silence_of_the_failed(&self, now: Instant) -> Option<Duration> {
         let failed = self.verdict.failed.iter();
         let edges = failed.filter_map(|failed| self.edges.get(failed.uid));
@@ -336,12 +349,12 @@ impl MemberMachine {
 /// Hints that a subject's process is gone. With them, the observer need not wait for silence.
 ///
 /// ```text
-///   port refused, after a probe at a late beat ──┬─▶ Suspect of this one edge ── 10 beats ──▶ Clear
+///   port refused, after a probe at a late beat ──┬─▶ this one edge fails ── 10 beats ──▶ clear
 ///   connection closed with "going away" ─────────┘
 /// ```
 ///
 /// A hint only makes this observer's own edge fail: a refusal can be forged or filtered, and a peer
-/// may have lost its connection but still be alive. A member that doubts itself ignores hints.
+/// may have lost its connection but still be alive. A locally unhealthy member ignores hints.
 impl MemberMachine {
     pub(super) fn probe_port(&mut self, uid: Uid) {
         if let Some(address) = self.listed(uid).map(|member| member.address) {

@@ -1,5 +1,5 @@
-//! The address at which the operator answers joins. A member keeps it, passes it on once when it is
-//! new, and sends it to each peer that connects. The address is only a help, so a lost message is
+//! The address at which the operator answers joins. A member stores it, forwards it once when it is
+//! new, and sends it to each peer that connects. The address is only a hint, so a lost message is
 //! not repeated.
 
 use crate::join_address::JoinAddress;
@@ -11,36 +11,41 @@ use super::MemberMachine;
 use super::peers::Kind;
 
 impl MemberMachine {
-    pub(super) fn on_join_address(&mut self, now: Instant, from: ConnectionId, told: JoinAddress) {
-        if !told.is_newer_than(self.join_address.as_ref()) {
+    pub(super) fn on_join_address(
+        &mut self,
+        now: Instant,
+        from: ConnectionId,
+        address: JoinAddress,
+    ) {
+        if !address.is_newer_than(self.join_address.as_ref()) {
             // If an operator sends an older address than an earlier operator did, it has to learn
             // the newer one.
             let kind = self.peers.get(from).map(|peer| peer.kind);
-            if kind == Some(Kind::Operator) && self.join_address != Some(told) {
-                self.tell_join_address(from);
+            if kind == Some(Kind::Operator) && self.join_address != Some(address) {
+                self.send_join_address(from);
             }
             return;
         }
-        if !told.is_signed(self.config.cluster, &self.config.map_keys) {
+        if !address.is_signed(self.config.cluster, &self.config.map_keys) {
             self.refuse("BadJoinAddress");
-            self.distrust(now, from, 1);
+            self.count_forged(now, from, 1);
             return;
         }
-        self.join_address = Some(told);
+        self.join_address = Some(address);
         self.check_in.on_new_operator(now);
         self.event(Event::JoinAddress {
-            address: told.address(),
+            address: address.address(),
         });
         let mut targets = self.listeners(now);
         targets.remove(&from);
         for connection in targets {
-            self.send(connection, &Frame::JoinAddress(told));
+            self.send(connection, &Frame::JoinAddress(address));
         }
     }
 
-    pub(super) fn tell_join_address(&mut self, to: ConnectionId) {
-        if let Some(told) = self.join_address {
-            self.send(to, &Frame::JoinAddress(told));
+    pub(super) fn send_join_address(&mut self, to: ConnectionId) {
+        if let Some(address) = self.join_address {
+            self.send(to, &Frame::JoinAddress(address));
         }
     }
 }

@@ -1,12 +1,12 @@
-//! The leases of a member ([`crate::lease`]): it borrows the slots of the owners on it, and lends
-//! slots if it is a voter.
+//! The leases of a member ([`crate::lease`]): it requests leases for the owners on its node, and
+//! grants leases if it is a voter.
 //!
 //! ```text
-//!   owner ── LeaseRequest ─────────────────────────▶ every voter
-//!         ◀── LeaseAnswer ──────────────────────────
-//!         ── Renewal, six times in a lease ─────────▶ a majority of the voters, in turn
-//!         ◀── Renewed ──────────────────────────────
-//!         ── LeaseReturn, when it has stopped ─────▶ every voter ── LeaseAnswer ──▶ whoever waits for these slots
+//!   owner ── LeaseRequest ────────────────────▶ every voter
+//!         ◀── LeaseAnswer ─────────────────────
+//!         ── Renewal, six times a lease ──────▶ a majority of the voters, in turn
+//!         ◀── Renewed ─────────────────────────
+//!         ── LeaseReturn, after it stopped ───▶ every voter ── LeaseAnswer ──▶ waiting members
 //! ```
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -15,7 +15,7 @@ use std::time::Duration;
 use crate::identity::{Epoch, MemberId, Uid};
 use crate::lease::owner::{Owner, Permit};
 use crate::lease::voter::{Answer, Voter};
-use crate::lease::{Grant, Request, Terms, grants};
+use crate::lease::{Assignment, Request, Terms, assignments};
 use crate::limits;
 use crate::machine::{ConnectionId, Event};
 use crate::slot::SlotSet;
@@ -24,24 +24,25 @@ use crate::wire::{Datagram, Frame};
 
 use super::MemberMachine;
 
-/// What a member has borrowed and lent.
+/// The leases that a member holds and those that it has granted.
 #[derive(Debug, Default)]
 pub(super) struct Leases {
-    /// What the map in force says; `None` where ownership is best effort.
+    /// The terms of the current map; `None` where ownership is best effort.
     terms: Option<Terms>,
-    /// What that map gives to the owners on this member.
-    grants: Vec<Grant>,
+    /// The slots that the current map assigns to the owners on this member.
+    assignments: Vec<Assignment>,
     owner: Owner,
     voter: Voter,
-    /// What the map gives to the members that have asked for it.
-    asked: BTreeMap<Uid, Vec<Grant>>,
-    /// Members that were refused slots because others have them.
+    /// A cache of the assignments of the members that have sent a request under the current map.
+    asked: BTreeMap<Uid, Vec<Assignment>>,
+    /// Members that were refused slots because other members hold leases on them.
     waiting: BTreeSet<Uid>,
-    /// Members that this one has to be connected to, because one of the two asks the other.
+    /// Members to stay connected to: this member's voters and, if it is a voter, all members with
+    /// slots.
     partners: BTreeSet<Uid>,
     asks_at: Option<Instant>,
-    /// Voters that lent all slots when they were last asked.
-    lent_all: BTreeSet<MemberId>,
+    /// Voters that granted all slots when they were last asked.
+    granted_all: BTreeSet<MemberId>,
 }
 
 impl Leases {
@@ -59,43 +60,44 @@ impl Leases {
 }
 
 impl MemberMachine {
-    /// What the owners on this member may act for, and what of that a newer map has taken away:
-    /// there they have to stop, and then the shell says [`crate::machine::Input::LeasesStopped`].
+    /// Returns the unexpired permits of the owners on this member, and those among them that a
+    /// newer map has revoked. The owners must stop acting for the latter; then the agent passes
+    /// [`crate::machine::Input::LeasesStopped`].
     #[must_use]
     pub fn permits(&self, now: Instant) -> (Vec<Permit>, Vec<Permit>) {
         let owner = &self.leases.owner;
-        let ending = owner.ending(now, &self.leases.grants);
+        let ending = owner.ending(now, &self.leases.assignments);
         (owner.permits(now).cloned().collect(), ending)
     }
 
-    /// Takes the terms of a new map.
+    /// Adopts the lease terms of a new map.
     pub(super) fn adapt_leases(&mut self, now: Instant) {
         let map = self.signed.map();
-        let terms = Terms::of(map).filter(|_| !self.deposed);
+        let terms = Terms::of(map).filter(|_| !self.evicted);
         let given = match &terms {
-            Some(_) => grants(map, self.me.uid),
+            Some(_) => assignments(map, self.me.uid),
             None => Vec::new(),
         };
         let voters = |terms: &Option<Terms>| terms.as_ref().map(|it| it.voters.clone());
         let leases = &mut self.leases;
-        let is_news = given != leases.grants || voters(&terms) != voters(&leases.terms);
+        let has_changed = given != leases.assignments || voters(&terms) != voters(&leases.terms);
         leases.partners = terms.as_ref().map_or_else(BTreeSet::new, |terms| {
-            let lends = terms.voters.contains(&self.me);
-            let owns = map.active().filter(|it| lends && !it.slots().is_empty());
+            let is_voter = terms.voters.contains(&self.me);
+            let owns = map.active().filter(|it| is_voter && !it.slots().is_empty());
             let voters = terms.voters.iter().filter(|_| !given.is_empty());
             let partners = owns.map(|it| it.uid).chain(voters.map(|it| it.uid));
             partners.filter(|uid| *uid != self.me.uid).collect()
         });
         leases.asks_at = match &terms {
-            Some(_) if is_news => Some(now),
+            Some(_) if has_changed => Some(now),
             Some(_) => leases.asks_at,
             None => None,
         };
-        if is_news {
-            leases.lent_all.clear();
+        if has_changed {
+            leases.granted_all.clear();
         }
         leases.terms = terms;
-        leases.grants = given;
+        leases.assignments = given;
         leases.asked.clear();
     }
 
@@ -105,22 +107,22 @@ impl MemberMachine {
         }
     }
 
-    /// Asks all voters for the slots that the map in force gives to this member.
+    /// Asks all voters for the slots that the current map gives to this member.
     fn ask_voters(&mut self, now: Instant) {
         let Some(terms) = self.leases.terms.clone() else {
             return;
         };
         self.leases.asks_at = Some(now + terms.renewal());
-        if self.leases.grants.is_empty() {
+        if self.leases.assignments.is_empty() {
             return;
         }
         let request = self.leases.owner.ask(now, &terms);
         let (count, majority) = (terms.voters.len(), terms.majority());
-        let lent_all = &mut self.leases.lent_all;
-        // A majority is enough, and a datagram costs less than a frame. If one of them gets lost,
-        // all voters are asked the next time, long before the lease ends. They take turns, so that
-        // every connection stays open.
-        let renews = terms.voters.iter().all(|voter| lent_all.contains(voter));
+        let granted_all = &mut self.leases.granted_all;
+        // A majority is enough for a renewal, and a datagram costs less than a frame. If a datagram
+        // is lost, all voters are asked the next time, long before the lease expires. Renewals
+        // rotate through the voters, so that every connection stays open.
+        let renews = terms.voters.iter().all(|voter| granted_all.contains(voter));
         let asked = if renews { majority } else { count };
         let first = request.round * majority as u64 + u64::from(self.me.uid.as_bytes()[0]);
         let in_turn = terms
@@ -129,9 +131,9 @@ impl MemberMachine {
             .cycle()
             .skip((first % count as u64) as usize);
         for voter in in_turn.take(asked).copied() {
-            self.leases.lent_all.remove(&voter);
+            self.leases.granted_all.remove(&voter);
             if voter == self.me {
-                let answer = self.lend(now, voter, request);
+                let answer = self.grant(now, voter, request);
                 self.on_lease_answer(now, None, voter, request.round, answer);
             } else if let Some(connection) = self.peers.of(voter.uid) {
                 if renews {
@@ -143,7 +145,7 @@ impl MemberMachine {
         }
     }
 
-    /// A connection to a voter is up: what could not be asked before is asked now.
+    /// Sends the lease request at once when a connection to a voter comes up.
     pub(super) fn ask_new_voter(&mut self, now: Instant, peer: MemberId) {
         let terms = self.leases.terms.as_ref();
         if terms.is_some_and(|terms| terms.voters.contains(&peer)) {
@@ -151,18 +153,18 @@ impl MemberMachine {
         }
     }
 
-    fn lend(&mut self, now: Instant, to: MemberId, request: Request) -> Answer {
+    fn grant(&mut self, now: Instant, to: MemberId, request: Request) -> Answer {
         let leases = &mut self.leases;
-        // Rule 7: who is no member any more has no terms, and lends nothing. Who leaves goes on
-        // until it is replaced.
+        // Rule 7: an evicted member has no terms, and grants no leases. A leaving voter goes on
+        // granting them until it is replaced.
         let Some(terms) = &leases.terms else {
             return Answer::NoVoter;
         };
         let map = self.signed.map();
         let given = leases.asked.entry(to.uid);
-        let given = given.or_insert_with(|| grants(map, to.uid));
-        let answer = leases.voter.lend(now, self.me, terms, to, given, request);
-        if let Answer::Lent {
+        let given = given.or_insert_with(|| assignments(map, to.uid));
+        let answer = leases.voter.grant(now, self.me, terms, to, given, request);
+        if let Answer::Granted {
             others_free_in: Some(_),
             ..
         } = &answer
@@ -183,9 +185,9 @@ impl MemberMachine {
         if request.version > self.map().version() {
             self.take_offer(now, connection, request.version);
         }
-        let answer = self.lend(now, from, request);
+        let answer = self.grant(now, from, request);
         let round = request.round;
-        if by_datagram && lends_all(&answer) {
+        if by_datagram && grants_all(&answer) {
             self.send_datagram(connection, Datagram::Renewed { round });
         } else {
             self.send(connection, &Frame::LeaseAnswer { round, answer });
@@ -199,7 +201,7 @@ impl MemberMachine {
         voter: MemberId,
         round: u64,
     ) {
-        let answer = Answer::Lent {
+        let answer = Answer::Granted {
             slots: SlotSet::full(),
             others_free_in: None,
         };
@@ -214,11 +216,11 @@ impl MemberMachine {
         round: u64,
         answer: Answer,
     ) {
-        if lends_all(&answer) {
-            self.leases.lent_all.insert(voter);
+        if grants_all(&answer) {
+            self.leases.granted_all.insert(voter);
         }
         match answer {
-            Answer::Lent {
+            Answer::Granted {
                 slots,
                 others_free_in,
             } => {
@@ -227,7 +229,10 @@ impl MemberMachine {
                     return;
                 };
                 let from = (voter, round);
-                let lasts_longer = leases.owner.lent(now, terms, &leases.grants, from, &slots);
+                let lasts_longer =
+                    leases
+                        .owner
+                        .on_granted(now, terms, &leases.assignments, from, &slots);
                 if let Some(wait) = others_free_in {
                     leases.ask_by(now + wait.max(limits::LEASE_PAUSE));
                 }
@@ -236,7 +241,8 @@ impl MemberMachine {
                 }
             }
             Answer::OtherMap(version) => {
-                // Whoever has the older map takes the newer one, and then it is worth to ask again.
+                // The side with the older map fetches the newer one; then a new request can
+                // succeed.
                 self.leases.ask_by(now + limits::LEASE_PAUSE_FOR_MAP);
                 if let Some(connection) = connection.filter(|_| version > self.map().version()) {
                     self.take_offer(now, connection, version);
@@ -246,8 +252,8 @@ impl MemberMachine {
         }
     }
 
-    /// The owners on this member act no longer for these slots.
-    pub(super) fn give_back(&mut self, now: Instant, token: Epoch, slots: &SlotSet) {
+    /// Releases the leases on slots for which the owners on this member have stopped acting.
+    pub(super) fn release(&mut self, now: Instant, token: Epoch, slots: &SlotSet) {
         self.leases.owner.stopped(token, slots);
         self.leases.ask_by(now);
         let Some(terms) = Terms::of(self.signed.map()) else {
@@ -255,7 +261,7 @@ impl MemberMachine {
         };
         for voter in terms.voters {
             if voter == self.me {
-                self.take_back(now, voter, token, slots);
+                self.on_released(now, voter, token, slots);
             } else if let Some(connection) = self.peers.of(voter.uid) {
                 let (owner, slots) = (self.me, slots.clone());
                 let frame = Frame::LeaseReturn {
@@ -268,20 +274,21 @@ impl MemberMachine {
         }
     }
 
-    /// A member gives slots back, perhaps after a map that no longer lists it.
-    pub(super) fn take_back(
+    /// Ends the leases that a member has released, and notifies the members that wait for slots.
+    /// The current map may no longer list the releasing member.
+    pub(super) fn on_released(
         &mut self,
         now: Instant,
         from: MemberId,
         token: Epoch,
         slots: &SlotSet,
     ) {
-        self.leases.voter.returned(from, token, slots);
+        self.leases.voter.on_released(from, token, slots);
         for uid in std::mem::take(&mut self.leases.waiting) {
             if uid == self.me.uid {
                 self.leases.ask_by(now);
             } else if let Some(connection) = self.peers.of(uid) {
-                let answer = Answer::Lent {
+                let answer = Answer::Granted {
                     slots: SlotSet::empty(),
                     others_free_in: Some(Duration::ZERO),
                 };
@@ -291,11 +298,11 @@ impl MemberMachine {
     }
 }
 
-/// Whether a voter lends all slots that its map gives to the member.
-fn lends_all(answer: &Answer) -> bool {
+/// Whether the answer grants all slots that the voter's map assigns to the member.
+fn grants_all(answer: &Answer) -> bool {
     matches!(
         answer,
-        Answer::Lent {
+        Answer::Granted {
             others_free_in: None,
             ..
         }

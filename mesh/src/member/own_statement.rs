@@ -4,14 +4,14 @@
 //! ```text
 //!              an edge failed, or is clear               the new content differs
 //!   ┌──────┐   a new map, a beat                ┌───────┐ ──────────────────────────▶ ┌────────┐
-//!   │ said │ ─────────────────────────────────▶ │ stale │                             │ signed │
+//!   │ sent │ ─────────────────────────────────▶ │ stale │                             │ signed │
 //!   └──────┘ ◀───────────────────────────────── └───────┘                             └────────┘
 //!       ▲             it says the same                                                    │
 //!       └─────────────────────────────────────────────────────────────────────────────────┘
 //! ```
 //!
-//! The statement also says what this agent found out about owners ([`crate::owners`]), as far as
-//! there is room beside the reports of members.
+//! The statement also carries this agent's probe results about owners ([`crate::owners`]), in the
+//! room that the reports of members leave.
 //!
 //! A report of a subject stands until its edge gives a new result. When a map brings the subject
 //! back, its edge is new and has no result yet.
@@ -32,89 +32,95 @@ pub(super) struct OwnStatement {
     sequence: u64,
     /// Whether the content may have changed since the last statement.
     stale: bool,
-    /// What the shell found out about owners, the most important first.
-    findings: Vec<ProbeResult>,
-    /// What the last statement said about them.
-    told: Vec<ProbeResult>,
+    /// The agent's probe results about owners, the most important first.
+    probe_results: Vec<ProbeResult>,
+    /// The probe results in the last signed statement.
+    signed_results: Vec<ProbeResult>,
 }
 
 impl OwnStatement {
     /// Notes that the content may have changed.
-    pub(super) fn compare(&mut self) {
+    pub(super) fn mark_stale(&mut self) {
         self.stale = true;
     }
 
-    /// Takes what the shell found out about owners.
-    pub(super) fn take_findings(&mut self, findings: Vec<ProbeResult>) {
-        self.findings = findings;
+    /// Replaces the agent's probe results.
+    pub(super) fn set_probe_results(&mut self, probe_results: Vec<ProbeResult>) {
+        self.probe_results = probe_results;
         self.stale = true;
     }
 
-    /// The last statement was made for another cell, so what it said about owners has to be said
-    /// again.
-    pub(super) fn repeat_findings(&mut self) {
-        self.told.clear();
+    /// Makes the next statement repeat the probe results, because the last one was signed for
+    /// another cell.
+    pub(super) fn repeat_probe_results(&mut self) {
+        self.signed_results.clear();
         self.stale = true;
     }
 
-    /// The findings for which there is room, if everybody can read them.
-    fn findings(&self, map: &Map, reported: usize) -> Vec<ProbeResult> {
+    /// The probe results that fit into the statement; none under a map of wire version 1.
+    fn probe_results(&self, map: &Map, reported: usize) -> Vec<ProbeResult> {
         let room = limits::TAGS_MAX.saturating_sub(reported);
-        let findings = self.findings.iter().filter(|_| map.ownership.is_some());
-        findings.take(room).copied().collect()
+        let probe_results = self
+            .probe_results
+            .iter()
+            .filter(|_| map.ownership.is_some());
+        probe_results.take(room).copied().collect()
     }
 }
 
 impl MemberMachine {
     /// Runs at each beat, because a new edge to a reported subject may have become armed, which
     /// ends the report.
-    pub(super) fn recall_statement(&mut self) {
-        self.statement.stale |= !self.evidence.reported_by(self.me).is_empty();
+    pub(super) fn recheck_statement(&mut self) {
+        self.own_statement.stale |= !self.statements.reported_by(self.me).is_empty();
     }
 
     /// Signs a new statement if its content has changed, and sends it to the others.
-    pub(super) fn tend_statement(&mut self, now: Instant) {
-        if !std::mem::take(&mut self.statement.stale) {
+    pub(super) fn update_statement(&mut self, now: Instant) {
+        if !std::mem::take(&mut self.own_statement.stale) {
             return;
         }
         let reported = self.to_report();
-        let said = self.evidence.reported_by(self.me);
-        let said_to_leave = self.evidence.get(self.me).is_some_and(|held| held.leaves);
-        let findings = self.statement.findings(self.signed.map(), reported.len());
-        let is_news =
-            reported != said || self.leaving != said_to_leave || findings != self.statement.told;
-        if !self.deposed && is_news {
-            self.statement.sequence += 1;
-            let about_owners = findings.iter().map(|finding| finding.id());
+        let said = self.statements.reported_by(self.me);
+        let said_to_leave = self.statements.get(self.me).is_some_and(|held| held.leaves);
+        let probe_results = self
+            .own_statement
+            .probe_results(self.signed.map(), reported.len());
+        let has_changed = reported != said
+            || self.leaving != said_to_leave
+            || probe_results != self.own_statement.signed_results;
+        if !self.evicted && has_changed {
+            self.own_statement.sequence += 1;
+            let about_owners = probe_results.iter().map(|result| result.id());
             let about: Vec<MemberId> = reported.into_iter().chain(about_owners).collect();
-            self.statement.told = findings;
-            self.state(now, &about);
+            self.own_statement.signed_results = probe_results;
+            self.sign_statement(now, &about);
         }
     }
 
     /// The members to report, in the order of the subjects.
     fn to_report(&self) -> Vec<MemberId> {
-        let said = self.evidence.reported_by(self.me);
+        let said = self.statements.reported_by(self.me);
         let reported = self.edges.to_report(said);
         reported
             .filter_map(|uid| self.listed(uid).map(Member::id))
             .collect()
     }
 
-    fn state(&mut self, now: Instant, reported: &[MemberId]) {
-        let evidence = Statement::sign(
+    fn sign_statement(&mut self, now: Instant, reported: &[MemberId]) {
+        let statement = Statement::sign(
             self.signed.map(),
             self.me,
             reported,
             self.leaving,
-            self.statement.sequence,
+            self.own_statement.sequence,
             &self.config.keypair,
         );
         self.counters.statements_signed += 1;
-        match self.evidence.insert(evidence.clone(), &self.graph) {
+        match self.statements.insert(statement.clone(), &self.graph) {
             Ok(Some(change)) => {
                 self.announce(self.me, &change);
-                self.spread_evidence(now, &[evidence], None);
+                self.spread_statements(now, &[statement], None);
             }
             // Another process uses this member's key and has signed a later statement.
             Ok(None) => self.refuse("EvidenceNotNews"),

@@ -1,12 +1,12 @@
 //! Connections: what each peer is, which peers to dial, and when to close a connection.
 //!
 //! Of two members, the one with the smaller UID dials. After a long silence the other one dials
-//! too: the first may no longer list it, and then neither would dial. A peer that has a certificate
-//! of the cluster but is not in the map is an unlisted peer. It may only exchange maps, because
-//! their signatures prove them. In this way a member that slept, or one that has just joined, gets
-//! the current map.
+//! too, because the first may no longer list it, and then neither would dial. A peer that has a
+//! certificate of the cluster but is not in the map is an unlisted peer. It may only release its
+//! leases and exchange maps, which are signed. In this way a member that was suspended, or one that
+//! has just joined, gets the current map.
 //!
-//! Each process has limits of its own, however often it connects: see [`allowance`].
+//! Each process has its own rate limits, which outlast its connections: see [`allowance`].
 
 pub(super) mod allowance;
 
@@ -21,7 +21,7 @@ use crate::machine::{CloseReason, ConnectionId, Output, PeerIdentity};
 use crate::time::Instant;
 
 use super::MemberMachine;
-use allowance::{Allowance, DepartedPeer};
+use allowance::{Allowance, DepartedPeers};
 
 /// What the peer at the other end is.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -45,7 +45,7 @@ pub(super) struct Peer {
     /// version announced to it.
     pub(super) sent: LastNotice,
     pub(super) asked: LastNotice,
-    pub(super) told: LastNotice,
+    pub(super) announced: LastNotice,
     /// What the peer's process has used up, over all its connections.
     pub(super) allowance: Allowance,
 }
@@ -67,7 +67,7 @@ pub(super) struct Peers {
     /// The connection in use for each member.
     members: BTreeMap<Uid, ConnectionId>,
     pub(super) dials: Dials,
-    departed: DepartedPeer,
+    departed: DepartedPeers,
 }
 
 impl Peers {
@@ -139,7 +139,7 @@ impl Peers {
     }
 
     pub(super) fn dial_failed(&mut self, now: Instant, uid: Uid) {
-        self.dials.rest(now, uid);
+        self.dials.back_off(now, uid);
     }
 
     fn remove(&mut self, connection: ConnectionId) -> Option<Peer> {
@@ -165,7 +165,6 @@ impl MemberMachine {
         now: Instant,
         connection: ConnectionId,
         identity: PeerIdentity,
-        _remote: std::net::SocketAddr,
         dialed: bool,
     ) {
         let kind = self.kind_of(identity);
@@ -173,7 +172,7 @@ impl MemberMachine {
             self.peers.dials.connected(uid);
         }
         if kind == Kind::Unlisted {
-            self.close_older_strangers(identity);
+            self.close_older_unlisted(identity);
         }
         if self.is_beyond_limit(kind) && !self.make_room_for(kind) {
             self.counters.refuse("ConnectionLimit");
@@ -187,7 +186,7 @@ impl MemberMachine {
             version: None,
             sent: LastNotice::default(),
             asked: LastNotice::default(),
-            told: LastNotice::default(),
+            announced: LastNotice::default(),
             allowance: self.peers.allowance_of(now, identity),
         };
         self.peers.connections.insert(connection, peer);
@@ -205,11 +204,11 @@ impl MemberMachine {
         if let Some(peer) = self.peers.remove(connection)
             && let PeerIdentity::Agent { uid, .. } = peer.identity
         {
-            self.peers.dials.rest(now, uid);
+            self.peers.dials.back_off(now, uid);
         }
     }
 
-    /// Finds the kind of each peer anew, because a new map may have changed it.
+    /// Classifies each peer again, because a new map may have changed its kind.
     pub(super) fn reclassify_peers(&mut self, now: Instant) {
         let connections: Vec<(ConnectionId, PeerIdentity, Kind)> = self
             .peers
@@ -238,11 +237,12 @@ impl MemberMachine {
         let (map, graph) = (self.signed.map(), &self.graph);
         let listed = |uid| graph.member(map, uid).is_some();
         self.peers.dials.retain(listed);
-        self.close_strangers_beyond_limit();
+        self.close_unlisted_beyond_limit();
     }
 
-    /// Closes older connections of this unlisted process, so that it takes up only one place.
-    fn close_older_strangers(&mut self, identity: PeerIdentity) {
+    /// Closes older connections of this unlisted process, so that it counts only once against the
+    /// limit.
+    fn close_older_unlisted(&mut self, identity: PeerIdentity) {
         let unlisted = self.peers.unlisted_connections();
         let same =
             |it: &ConnectionId| self.peers.get(*it).map(|peer| peer.identity) == Some(identity);
@@ -255,7 +255,7 @@ impl MemberMachine {
     /// When a map drops many members at once, all of them become unlisted peers. The newest
     /// connections stay: their peers are most likely still alive, and will see from the map why
     /// they were dropped.
-    fn close_strangers_beyond_limit(&mut self) {
+    fn close_unlisted_beyond_limit(&mut self) {
         let unlisted = self.peers.unlisted_connections();
         let beyond = unlisted.len().saturating_sub(limits::UNLISTED_MAX);
         for connection in unlisted.into_iter().take(beyond) {
@@ -265,7 +265,7 @@ impl MemberMachine {
 
     /// Closes connections of unlisted peers after a while, and connections that no edge needs.
     /// Dials the peers that are needed.
-    pub(super) fn tend_peers(&mut self, now: Instant) {
+    pub(super) fn maintain_peers(&mut self, now: Instant) {
         let wanted = self.wanted_peers();
         let mut closing = Vec::new();
         for (connection, peer) in &mut self.peers.connections {
@@ -291,7 +291,7 @@ impl MemberMachine {
     }
 
     pub(super) fn dial_wanted(&mut self, now: Instant) {
-        if self.deposed {
+        if self.evicted {
             return;
         }
         for uid in self.wanted_peers() {
@@ -314,8 +314,9 @@ impl MemberMachine {
         }
     }
 
-    /// If the operator told only one of two cells that they merge, a subject of the other does not
-    /// know that it should dial. It has to get the map before the grace of its edge ends.
+    /// If only one of two merging cells got the merged map, a subject in the other cell does not
+    /// know that it should dial. This member then dials it, so that it gets the map before its
+    /// edge's grace period ends.
     fn may_have_missed_merge(&self, now: Instant, uid: Uid) -> bool {
         let Some((merged_at, edge)) = self.merged_at.zip(self.edges.get(uid)) else {
             return false;
@@ -337,8 +338,7 @@ impl MemberMachine {
         self.outputs.push_back(Output::Close { connection, reason });
     }
 
-    /// Observers and subjects: the members with which this one shares an edge. And those with which
-    /// it shares leases.
+    /// The peers to stay connected to: observers, subjects, and the partners for leases.
     fn wanted_peers(&self) -> BTreeSet<Uid> {
         let (old, until) = &self.old_observers;
         let old = old.iter().filter(|_| *until > self.next_beat).copied();

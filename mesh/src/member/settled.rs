@@ -126,15 +126,16 @@ impl Subject {
         self.give(at(ms), Input::Datagram { connection, bytes });
     }
 
-    pub(super) fn doubts(&self) -> bool {
+    pub(super) fn is_locally_unhealthy(&self) -> bool {
         let on = Output::Event(Event::LocallyUnhealthy { on: true });
         self.said.contains(&on)
     }
 
     pub(super) fn accuses(&self) -> bool {
-        let reports = |event: &Event| matches!(event, Event::Suspected { observer, .. } if *observer == self.mesh.id());
-        let mut events = self.said.iter();
-        events.any(|output| matches!(output, Output::Event(event) if reports(event)))
+        self.said.iter().any(|output| match output {
+            Output::Event(Event::Suspected { observer, .. }) => *observer == self.mesh.id(),
+            _ => false,
+        })
     }
 
     /// The beats that the member sent, by time; one for each observer.

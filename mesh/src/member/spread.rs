@@ -1,7 +1,7 @@
-//! Sends evidence and maps on streams. When evidence arrives, a member passes it on to two
-//! neighbours on the rings, or drops it if it is known. It announces maps, and peers ask for them
-//! (`spread/maps.rs`). Beats carry a digest of the evidence and the epoch of the map. When a peer's
-//! beat shows a difference, the member sends only what is missing.
+//! Gossip of statements and maps, on streams. A member forwards a new statement to two neighbours
+//! on the rings, and drops a known one. It announces maps, and peers request them
+//! (`spread/maps.rs`). Beats carry a digest of the statements and the epoch of the map. When a
+//! peer's beat shows a difference, the member sends only what is missing.
 //!
 //! Beats never wait for any of this: they are datagrams, and when a queue is full the newest
 //! replaces the oldest. At most [`limits::FRAMES_QUEUED_MAX`] frames wait for one peer. Further
@@ -17,7 +17,7 @@ use std::collections::BTreeSet;
 use crate::identity::{Epoch, Uid};
 use crate::limits;
 use crate::machine::{CloseReason, ConnectionId, Output};
-use crate::statement::{Grounds, SignerTag, Statement, StatementError, SummaryEntry};
+use crate::statement::{SignerTag, Statement, StatementError, SummaryEntry, VerifyContext};
 use crate::time::Instant;
 use crate::wire::Frame;
 
@@ -29,10 +29,10 @@ impl MemberMachine {
     pub(super) fn greet(&mut self, connection: ConnectionId) {
         self.say_hello(connection);
         match self.peers.get(connection).map(|peer| peer.kind) {
-            Some(Kind::Member(_)) => self.tell_join_address(connection),
+            Some(Kind::Member(_)) => self.send_join_address(connection),
             Some(Kind::Operator) => {
-                let all: Vec<Statement> = self.evidence.iter().cloned().collect();
-                self.send_evidence(connection, all);
+                let all: Vec<Statement> = self.statements.iter().cloned().collect();
+                self.send_statements(connection, all);
             }
             _ => {}
         }
@@ -77,12 +77,12 @@ impl MemberMachine {
                     slots,
                 },
             ) => match self.peers.get(connection).and_then(Peer::uid) {
-                Some(uid) if uid == owner.uid => self.take_back(now, owner, token, &slots),
+                Some(uid) if uid == owner.uid => self.on_released(now, owner, token, &slots),
                 _ => self.refuse("OthersLease"),
             },
             (Kind::Unlisted, _) => self.counters.refuse("StrangersFrame"),
-            (_, Frame::JoinAddress(told)) => self.on_join_address(now, connection, told),
-            (_, Frame::Statements(evidence)) => self.on_evidence(now, connection, evidence),
+            (_, Frame::JoinAddress(address)) => self.on_join_address(now, connection, address),
+            (_, Frame::Statements(statements)) => self.on_statements(now, connection, statements),
             (Kind::Member(_), Frame::Applied { era, epoch, counts }) => {
                 self.on_applied(now, (era, epoch), counts);
             }
@@ -118,34 +118,34 @@ impl MemberMachine {
         }
     }
 
-    fn on_evidence(&mut self, now: Instant, from: ConnectionId, evidence: Vec<Statement>) {
-        let (mut news, mut changes) = (Vec::new(), Vec::new());
-        self.counters.statement_copies += evidence.len() as u64;
-        for item in evidence {
+    fn on_statements(&mut self, now: Instant, from: ConnectionId, statements: Vec<Statement>) {
+        let (mut fresh, mut changes) = (Vec::new(), Vec::new());
+        self.counters.statement_copies += statements.len() as u64;
+        for item in statements {
             let map = self.signed.map();
-            let grounds = Grounds {
+            let context = VerifyContext {
                 map,
                 graph: &self.graph,
                 operator: &self.config.map_keys,
                 interner: self.config.interner.as_ref(),
             };
-            let vetted = self.budget.vet(now, &item, &self.evidence, grounds);
-            let taken = match vetted {
-                Ok(true) => self.evidence.insert(item.clone(), &self.graph),
+            let admitted = self.budget.admit(now, &item, &self.statements, context);
+            let taken = match admitted {
+                Ok(true) => self.statements.insert(item.clone(), &self.graph),
                 Ok(false) => Ok(None),
                 Err(error) => Err(error),
             };
             match taken {
                 Ok(Some(change)) => {
                     changes.push((item.signer, change));
-                    news.push(item);
+                    fresh.push(item);
                 }
                 Ok(None) => {}
                 // Most of these errors are normal while members change from one epoch to the next.
                 // The digest on the beats shows what is missing, and it is sent again.
                 Err(error) => {
                     self.counters.refuse(error.category());
-                    if error == StatementError::BadSignature && self.distrust(now, from, 1) {
+                    if error == StatementError::BadSignature && self.count_forged(now, from, 1) {
                         // The statements before this one stay accepted.
                         break;
                     }
@@ -157,15 +157,15 @@ impl MemberMachine {
             self.announce(signer, &change);
             if change.leaves {
                 self.edges.retain(|uid| uid != signer.uid);
-                self.statement.compare();
+                self.own_statement.mark_stale();
             }
         }
-        self.spread_evidence(now, &news, Some(from));
+        self.spread_statements(now, &fresh, Some(from));
     }
 
     /// Counts an invalid message from a peer, with its weight. Returns whether the member closed
     /// the connection for it. Honest peers only pass on what they have verified.
-    pub(super) fn distrust(&mut self, now: Instant, from: ConnectionId, weight: u32) -> bool {
+    pub(super) fn count_forged(&mut self, now: Instant, from: ConnectionId, weight: u32) -> bool {
         let Some(peer) = self.peers.get_mut(from) else {
             return false;
         };
@@ -178,59 +178,60 @@ impl MemberMachine {
         if is_forger {
             self.close(from, CloseReason::ProtocolError);
             if let Kind::Member(id) = kind {
-                self.peers.dials.rest(now, id.uid);
+                self.peers.dials.back_off(now, id.uid);
             }
         }
         is_forger
     }
 
-    /// The peers that get new evidence: on each of a few rings, the next member that is connected
-    /// and seems well. So each ring remains a cycle through the living members, however many died.
-    /// If the member skips a peer by mistake, that peer's beats show later what it misses.
+    /// The peers to forward new statements to: on each of a few rings, the next member that is
+    /// connected and seems healthy. So each ring remains a cycle through the living members,
+    /// however many died. If the member skips a peer by mistake, that peer's beats later show what
+    /// it misses.
     pub(super) fn listeners(&self, now: Instant) -> BTreeSet<ConnectionId> {
-        let seems_well = |uid: Uid| {
-            let is_reported = self.evidence.tally().reporters_of(&self.graph, uid) > 0;
+        let seems_healthy = |uid: Uid| {
+            let is_reported = self.statements.tally().reporters_of(&self.graph, uid) > 0;
             !is_reported && self.edges.get(uid).is_none_or(|edge| edge.seems_alive(now))
         };
         let mut chosen = BTreeSet::new();
         for ring in 0..limits::FANOUT {
             let others = self.graph.after(self.me.uid, ring);
             let mut others = others.filter_map(|uid| Some((uid, self.peers.of(uid)?)));
-            let next = others.find(|(uid, to)| !chosen.contains(to) && seems_well(*uid));
+            let next = others.find(|(uid, to)| !chosen.contains(to) && seems_healthy(*uid));
             chosen.extend(next.map(|(_, to)| to));
         }
         chosen
     }
 
-    /// Sends new evidence to a few neighbours and to every operator. Operators send no beats, which
-    /// could show what they miss.
-    pub(super) fn spread_evidence(
+    /// Sends new statements to a few neighbours and to every operator. Operators always get them,
+    /// because they send no beats whose digest could show a gap.
+    pub(super) fn spread_statements(
         &mut self,
         now: Instant,
-        news: &[Statement],
+        fresh: &[Statement],
         from: Option<ConnectionId>,
     ) {
-        if news.is_empty() {
+        if fresh.is_empty() {
             return;
         }
-        self.last_news = now;
+        self.last_statement_at = now;
         let mut listeners = self.listeners(now);
         listeners.extend(self.peers.operators());
         for to in listeners.into_iter().filter(|to| Some(*to) != from) {
             // A statement need not go back to the member that signed it.
-            let is_news = |item: &&Statement| self.peers.of(item.signer.uid) != Some(to);
-            let told = news.iter().filter(is_news).cloned().collect();
-            self.send_evidence(to, told);
+            let is_new = |item: &&Statement| self.peers.of(item.signer.uid) != Some(to);
+            let sent = fresh.iter().filter(is_new).cloned().collect();
+            self.send_statements(to, sent);
         }
     }
 
     /// Compares the epoch and the digest on a peer's beat with this member's, and sends what is
-    /// missing. While new evidence spreads, digests differ everywhere. So the member waits for a
-    /// moment without new evidence before it treats a difference as a loss.
+    /// missing. While new statements spread, digests differ everywhere. So a difference counts as a
+    /// loss only when no new statement has arrived for a moment.
     pub(super) fn repair(&mut self, now: Instant, peer: ConnectionId, epoch: Epoch, digest: u64) {
         self.repair_map(now, peer, epoch);
-        let differs = epoch == self.map().epoch && digest != self.evidence.digest();
-        if differs && now.saturating_since(self.last_news) >= limits::RUMOUR_TIME {
+        let differs = epoch == self.map().epoch && digest != self.statements.digest();
+        if differs && now.saturating_since(self.last_statement_at) >= limits::RUMOUR_TIME {
             let sent = self.send_summary(now, peer);
             self.counters.repairs += u64::from(sent);
         }
@@ -239,7 +240,7 @@ impl MemberMachine {
     /// Does everything that is due now.
     pub(super) fn run_spread_timers(&mut self, now: Instant) {
         self.ask_for_map(now);
-        self.tell_reports(now);
+        self.send_due_reports(now);
     }
 
     /// When [`MemberMachine::run_spread_timers`] has something to do.
@@ -271,19 +272,19 @@ fn is_to_verify(frame: &Frame) -> bool {
 ///
 /// ```text
 ///   holder ── Summary (all that it holds, by signer and sequence) ──▶ peer
-///          ◀── Evidence (what is not in it) ──────────────────────────
+///          ◀── Statements (those that the summary lacks) ─────────────
 ///          ◀── Wants (what the peer lacks) ───────────────────────────
-///          ── Evidence ──────────────────────────────────────────────▶
+///          ── Statements ────────────────────────────────────────────▶
 /// ```
 ///
 /// Members of an earlier version offer single statements in the same way (Offer). This member then
 /// asks for the new ones.
 impl MemberMachine {
-    pub(super) fn send_evidence(&mut self, to: ConnectionId, mut evidence: Vec<Statement>) {
-        while !evidence.is_empty() {
-            let more = evidence.split_off(evidence.len().min(limits::STATEMENTS_PER_FRAME_MAX));
-            self.send(to, &Frame::Statements(evidence));
-            evidence = more;
+    pub(super) fn send_statements(&mut self, to: ConnectionId, mut statements: Vec<Statement>) {
+        while !statements.is_empty() {
+            let more = statements.split_off(statements.len().min(limits::STATEMENTS_PER_FRAME_MAX));
+            self.send(to, &Frame::Statements(statements));
+            statements = more;
         }
     }
 
@@ -302,7 +303,7 @@ impl MemberMachine {
             return false;
         }
         self.counters.summaries_sent += 1;
-        let entries = self.evidence.summary();
+        let entries = self.statements.summary();
         self.send(to, &Frame::Summary(entries));
         true
     }
@@ -313,7 +314,7 @@ impl MemberMachine {
         from: ConnectionId,
         entries: &[SummaryEntry],
     ) {
-        let missing = self.evidence.missing_from(entries);
+        let missing = self.statements.missing_from(entries);
         self.serve(now, from, missing);
         // A peer that sends a summary in order to catch up waits for an answer, so it gets one even
         // if nothing is missing.
@@ -330,8 +331,8 @@ impl MemberMachine {
     }
 
     fn lacking(&self, entries: &[SummaryEntry]) -> Vec<SignerTag> {
-        let news = entries.iter().filter(|entry| self.evidence.lacks(entry));
-        let signers: BTreeSet<SignerTag> = news.map(|entry| entry.signer).collect();
+        let fresh = entries.iter().filter(|entry| self.statements.lacks(entry));
+        let signers: BTreeSet<SignerTag> = fresh.map(|entry| entry.signer).collect();
         signers.into_iter().collect()
     }
 
@@ -339,7 +340,7 @@ impl MemberMachine {
         let signers: BTreeSet<SignerTag> = signers.into_iter().collect();
         let held = signers
             .iter()
-            .filter_map(|tag| self.evidence.of_signer(*tag));
+            .filter_map(|tag| self.statements.of_signer(*tag));
         let held: Vec<Statement> = held.cloned().collect();
         self.serve(now, from, held);
     }
@@ -354,7 +355,7 @@ impl MemberMachine {
             self.counters.refuse("StatementsAskedTooOften");
         }
         asked.truncate(taken);
-        self.send_evidence(to, asked);
+        self.send_statements(to, asked);
     }
 }
 

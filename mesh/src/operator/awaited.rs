@@ -1,9 +1,9 @@
 //! Which members have applied a map of their new cell, after a split or a merge. Until all have,
 //! the cell that they come from must stay on record.
 //!
-//! Usually the operator talks to a few contacts only. For this census it dials each of them once, a
-//! few at a time, sends the map, and waits for the confirmation. Members that a newer map no longer
-//! lists need not be asked.
+//! Usually the operator is connected only to a few contacts. Here it dials each awaited member
+//! once, a few at a time, sends the map, and waits for the confirmation. Members that a newer map
+//! no longer lists need not be asked.
 
 use std::collections::BTreeSet;
 
@@ -15,7 +15,7 @@ use crate::map::Map;
 #[derive(Clone, Debug, Default)]
 pub(super) struct Awaited {
     missing: BTreeSet<Uid>,
-    /// The lowest version that they must have applied.
+    /// The lowest version that the members must have applied.
     version: (u32, Epoch),
 }
 
@@ -36,24 +36,24 @@ impl Awaited {
         }
     }
 
-    /// A member reported the version that it has applied. Returns whether this was the confirmation
-    /// that was missing.
+    /// Records the version that a member has applied. Returns whether the member was awaited and
+    /// has now confirmed.
     pub(super) fn hear(&mut self, uid: Uid, version: (u32, Epoch)) -> bool {
         version >= self.version && self.missing.remove(&uid)
     }
 
-    /// A newer map came. A member that has joined since got it with its admission, and a member
-    /// that is listed as failed will get it when it joins again; so neither needs to be asked.
+    /// Stops waiting for members that are not active in a newer map. A member that is listed as
+    /// failed gets the map when it joins again.
     pub(super) fn retain_for(&mut self, map: &Map) {
-        let takes_part = |uid| map.member(uid).is_some_and(|member| !member.failed);
-        self.missing.retain(|uid| takes_part(*uid));
+        let is_active = |uid| map.member(uid).is_some_and(|member| !member.failed);
+        self.missing.retain(|uid| is_active(*uid));
     }
 
-    /// The members to be connected to now. Those that have just failed to answer do not hold up the
-    /// others.
-    pub(super) fn next(&self, rests: impl Fn(Uid) -> bool) -> Vec<Uid> {
-        let ready = self.missing.iter().filter(|uid| !rests(**uid));
-        ready.take(limits::CENSUS_DIALS).copied().collect()
+    /// The members to connect to now. Members in back-off are skipped, so that they do not hold up
+    /// the others.
+    pub(super) fn next(&self, is_backing_off: impl Fn(Uid) -> bool) -> Vec<Uid> {
+        let ready = self.missing.iter().filter(|uid| !is_backing_off(**uid));
+        ready.take(limits::POLL_DIALS_MAX).copied().collect()
     }
 
     pub(super) fn version(&self) -> (u32, Epoch) {

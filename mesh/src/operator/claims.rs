@@ -5,10 +5,10 @@
 //! backup. So the operator asks for a proof, and only a signed map counts as one.
 //!
 //! ```text
-//!   (nothing) ── Hello: newer, or other bytes ──▶ claimed ── a map that is signed ──▶ told, if it is so
-//!       ▲             MapRequest goes out            │  ▲
-//!       │                                            │  └── each REPAIR_INTERVAL: MapRequest again
-//!       └──── Hello: a map that is published ────────┘
+//!   None ── Hello: newer, or another hash ──▶ Asked ── a signed map proves it ──▶ event
+//!    ▲           MapRequest is sent           │  ▲
+//!    │                                        │  └── each REPAIR_INTERVAL: MapRequest again
+//!    └──── Hello: a published map ────────────┘
 //! ```
 
 use std::cmp::Ordering;
@@ -54,7 +54,7 @@ impl OperatorMachine {
             // The operator has asked, and the peer answers with its newest map.
             (true, Claim::Asked(_)) => {}
         }
-        self.census.hear(uid, version);
+        self.awaited.hear(uid, version);
         self.note_resigned(uid, version);
         if order == Ordering::Less {
             self.send_map(now, uid);
@@ -71,7 +71,10 @@ impl OperatorMachine {
 
     /// Asks again for maps that have not come: a frame may have been dropped.
     pub(super) fn ask_for_proofs(&mut self, now: Instant) {
-        let is_due = |claim| matches!(claim, Claim::Asked(at) if now.saturating_since(at) >= limits::REPAIR_INTERVAL);
+        let is_due = |claim| match claim {
+            Claim::Asked(at) => now.saturating_since(at) >= limits::REPAIR_INTERVAL,
+            Claim::None => false,
+        };
         let peers = self.peers.iter();
         let due: Vec<Uid> = peers
             .filter(|(_, peer)| is_due(peer.claim))
@@ -82,7 +85,8 @@ impl OperatorMachine {
         }
     }
 
-    /// The operator makes maps and accepts none, but it reads a map that it has asked for, once.
+    /// Handles a map from a peer. The operator never applies one; it decodes one only as the proof
+    /// that it requested, and only once.
     pub(super) fn on_map(&mut self, now: Instant, uid: Uid, bytes: &[u8]) {
         let claim = self.peers.get_mut(&uid).map(|peer| &mut peer.claim);
         if claim.map(std::mem::take).unwrap_or_default() == Claim::None {
@@ -98,9 +102,9 @@ impl OperatorMachine {
         }
     }
 
-    /// Whether the record explains why a member has this map of another cell: this cell's last map
-    /// sent it there, or it was admitted here a moment ago and its earlier membership has not ended
-    /// yet.
+    /// Whether the record explains why a member has this map of another cell: either this cell's
+    /// delegation moved the member there, or the member was just admitted here and its earlier
+    /// membership has not ended yet.
     fn changes_cells(&self, uid: Uid, theirs: &Map) -> bool {
         let is_admitted_anew = self
             .listed(uid)

@@ -18,29 +18,29 @@ use super::OperatorMachine;
 /// The operator's own address, and the newest one of another operator that members have instead.
 #[derive(Debug, Default)]
 pub(super) struct Announcement {
-    told: Option<JoinAddress>,
+    own: Option<JoinAddress>,
     outbid_by: Option<JoinAddress>,
 }
 
 impl OperatorMachine {
     /// Sets the address at which this operator answers joins; members get it when they connect.
     pub fn answer_joins_at(&mut self, address: SocketAddr) {
-        self.joins.told = Some(self.join_address(self.config.first_sequence, address));
+        self.joins.own = Some(self.join_address(self.config.first_sequence, address));
     }
 
     fn join_address(&self, number: u64, address: SocketAddr) -> JoinAddress {
         JoinAddress::sign(self.map().cluster, number, address, &self.config.keypair)
     }
 
-    pub(super) fn tell_join_address(&mut self, to: ConnectionId) {
-        if let Some(told) = self.joins.told {
-            self.send(to, &Frame::JoinAddress(told));
+    pub(super) fn send_join_address(&mut self, to: ConnectionId) {
+        if let Some(own) = self.joins.own {
+            self.send(to, &Frame::JoinAddress(own));
         }
     }
 
-    /// A member has the address of another operator.
+    /// Handles a member's reply that it has the address of another operator.
     pub(super) fn on_join_address(&mut self, now: Instant, from: Uid, other: JoinAddress) {
-        let known = self.joins.outbid_by.as_ref().or(self.joins.told.as_ref());
+        let known = self.joins.outbid_by.as_ref().or(self.joins.own.as_ref());
         if known.is_none() || !other.is_newer_than(known) {
             return;
         }
@@ -51,17 +51,18 @@ impl OperatorMachine {
         self.joins.outbid_by = Some(other);
     }
 
-    /// Only once at each tick: the other operator may still live and do the same.
+    /// Announces this operator's address again with a higher number. This runs only once a tick,
+    /// because the other operator may still be running and doing the same.
     pub(super) fn outbid_join_address(&mut self) {
-        let Some((other, told)) = self.joins.outbid_by.take().zip(self.joins.told) else {
+        let Some((other, own)) = self.joins.outbid_by.take().zip(self.joins.own) else {
             return;
         };
-        let told = self.join_address(other.number().saturating_add(1), told.address());
-        self.joins.told = Some(told);
+        let own = self.join_address(other.number().saturating_add(1), own.address());
+        self.joins.own = Some(own);
         let connections: Vec<ConnectionId> =
             self.peers.values().map(|peer| peer.connection).collect();
         for connection in connections {
-            self.tell_join_address(connection);
+            self.send_join_address(connection);
         }
     }
 }

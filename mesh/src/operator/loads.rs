@@ -1,8 +1,8 @@
-//! The operator's rounds through all members, in which each tells the load of its slots.
+//! Load polls: in each round the operator asks every member for the load of its slots.
 //!
-//! The operator is connected to a few contacts only. So it dials the members one after another,
-//! evenly over the round, asks, and lets go of each that has answered. A member that does not
-//! answer is left out until the next round.
+//! The operator is connected only to a few contacts. So it dials the members one after another,
+//! evenly over the round, sends the request, and disconnects after the answer. A member that does
+//! not answer is skipped until the next round.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
@@ -15,10 +15,10 @@ use crate::wire::Frame;
 
 use super::OperatorMachine;
 
-/// The rounds.
+/// The state of the load polls.
 #[derive(Debug, Default)]
 pub(super) struct Rounds {
-    /// Time between the beginnings of two rounds; `None` while nobody is asked.
+    /// Time between the starts of two rounds; `None` while polling is off.
     every: Option<Duration>,
     begun: Option<Instant>,
     members: usize,
@@ -32,7 +32,7 @@ pub(super) struct Rounds {
 }
 
 impl Rounds {
-    /// Begins a round when it is time, and calls up the members whose turn has come. Returns those.
+    /// Starts a round if one is due, and returns the members to ask now.
     fn advance(&mut self, now: Instant, members: impl FnOnce() -> Vec<Uid>) -> Vec<Uid> {
         let Some(every) = self.every else {
             return Vec::new();
@@ -48,14 +48,14 @@ impl Rounds {
             self.awaited.clear();
         }
         self.awaited
-            .retain(|_, since| now.saturating_since(*since) < limits::LOAD_PATIENCE);
-        // The last ones need time to answer.
-        let asking = every.saturating_sub(limits::LOAD_PATIENCE).max(every / 2);
+            .retain(|_, since| now.saturating_since(*since) < limits::LOAD_TIMEOUT);
+        // Ask everybody early enough that the last members have time to answer.
+        let asking = every.saturating_sub(limits::LOAD_TIMEOUT).max(every / 2);
         let passed = self.begun.map(|begun| now.saturating_since(begun));
         let passed = passed.unwrap_or_default().min(asking);
         let share = passed.as_micros() as usize * self.members / asking.as_micros().max(1) as usize;
         let due = (share + 1).saturating_sub(self.members - self.later.len());
-        let room = limits::CENSUS_DIALS.saturating_sub(self.awaited.len());
+        let room = limits::POLL_DIALS_MAX.saturating_sub(self.awaited.len());
         let called: Vec<Uid> = self
             .later
             .drain(..due.min(room).min(self.later.len()))
@@ -71,7 +71,7 @@ impl Rounds {
 }
 
 impl OperatorMachine {
-    /// Asks all members for their load, once in each such time; with `None` no longer.
+    /// Polls all members for their load at this interval; `None` stops polling.
     pub fn ask_for_load(&mut self, every: Option<Duration>) {
         if self.loads.every != every {
             self.loads = Rounds {
@@ -81,7 +81,7 @@ impl OperatorMachine {
         }
     }
 
-    /// The answers of a whole round, once.
+    /// Takes the answers of the last complete round.
     pub fn take_loads(&mut self) -> Option<BTreeMap<Uid, LoadReport>> {
         self.loads.done.take()
     }

@@ -18,19 +18,19 @@ impl OperatorMachine {
         let interval = self.interval();
         let observes = self.graph.operator_may_observe();
         let subjects = self.graph.members().filter(|_| observes);
-        self.edges.lead_to(now, interval, subjects);
+        self.edges.set_subjects(now, interval, subjects);
         self.next_tick = self.next_tick.min(now + interval);
     }
 
-    /// As in a member: while this process was asleep, it cannot blame others for their silence.
-    pub(super) fn notice_lateness(&mut self, now: Instant) {
+    /// Like a member, the operator does not count silence while its own process was paused.
+    pub(super) fn handle_timer_lag(&mut self, now: Instant) {
         let due = self.edges.deadline();
         let due = due.map_or(self.next_tick, |edge| edge.min(self.next_tick));
         let lag = now.saturating_since(due);
         if lag > self.interval() {
             self.counters.pauses += 1;
             self.edges.forget_silence(now);
-            self.second_look.forget_silence(now);
+            self.unproven.forget_silence(now);
             self.peers.values_mut().for_each(|peer| peer.heard = now);
         } else if lag > limits::TIMER_LAG_MAX {
             self.edges.postpone(lag);
@@ -42,7 +42,7 @@ impl OperatorMachine {
         if ticks {
             self.next_tick = now + self.interval();
             self.tick = self.tick.wrapping_add(1);
-            self.give_up_silent_reporters(now);
+            self.close_silent_contacts(now);
             self.ask_for_proofs(now);
             self.outbid_join_address();
             for uid in self.peers.keys().copied().collect::<Vec<_>>() {
@@ -64,38 +64,35 @@ impl OperatorMachine {
                 Some(Action::Clear | Action::ProbePort) | None => {}
             }
         }
-        self.tend_statement(now, ticks);
+        self.update_statement(now, ticks);
     }
 
-    /// All contacts may die at once, and then no member is left to report it. So the operator
-    /// replaces each contact that no longer answers. The connection itself would show it only after
-    /// ten seconds or more.
-    fn give_up_silent_reporters(&mut self, now: Instant) {
+    /// All contacts may die at once, and then none is left to report it. So the operator replaces
+    /// each contact that no longer answers. The connection's idle timeout would take ten seconds or
+    /// more.
+    fn close_silent_contacts(&mut self, now: Instant) {
         if self.graph.operator_may_observe() {
             return;
         }
-        let patience = self.interval() * limits::SILENCE_BEATS_MAX;
+        let timeout = self.interval() * limits::SILENCE_BEATS_MAX;
         let silent: Vec<(Uid, ConnectionId)> = self
             .peers
             .iter()
-            .filter(|(_, peer)| now.saturating_since(peer.heard) > patience)
+            .filter(|(_, peer)| now.saturating_since(peer.heard) > timeout)
             .map(|(uid, peer)| (*uid, peer.connection))
             .collect();
         for (uid, connection) in silent {
             self.peers.remove(&uid);
-            self.outputs.push_back(Output::Close {
-                connection,
-                reason: CloseReason::Failed,
-            });
+            self.close(connection, CloseReason::Failed);
             self.wait_before_dial(now, uid);
         }
     }
 
-    /// Something arrived on this connection; returns the member at its other end.
+    /// Records that something arrived on this connection, and returns the member at its other end.
     pub(super) fn hear(&mut self, now: Instant, connection: ConnectionId) -> Option<Uid> {
         let uid = self.uid_of(connection)?;
         self.peers.get_mut(&uid)?.heard = now;
-        self.second_look.hear(now, uid);
+        self.unproven.hear(now, uid);
         Some(uid)
     }
 
@@ -117,7 +114,7 @@ impl OperatorMachine {
         });
         match action.flatten() {
             Some(Action::Conclude) => self.conclude(now, uid),
-            // A subject that is clear again is stated at the end of the turn.
+            // `update_statement` reports a cleared subject after this input is handled.
             Some(Action::Clear | Action::Probe | Action::ProbePort) | None => {}
         }
     }
@@ -136,20 +133,20 @@ impl OperatorMachine {
         let hears_another = self
             .edges
             .iter()
-            .any(|(other, edge)| other != uid && edge.is_well(now));
+            .any(|(other, edge)| other != uid && edge.is_healthy(now));
         let conclude = |edge: &mut Edge| edge.conclude(now, hears_another);
         self.edges.change(uid, conclude);
     }
 
     /// Signs a new statement when the operator's observations have changed.
     ///
-    /// An earlier report about a member stands until this operator's edge knows better, even if an
-    /// earlier operator made it. That operator's clock may have been ahead: then its statement has
-    /// the larger sequence number, and this operator continues with a still larger one. It waits
-    /// for the next tick to do so, because the other operator may still live, and two that answer
-    /// each other would otherwise do so as fast as the network allows.
-    fn tend_statement(&mut self, now: Instant, ticks: bool) {
-        let said = self.evidence.reported_by(MemberId::OPERATOR);
+    /// An earlier report about a member stands until this operator's edge has a result, even if an
+    /// earlier operator made the report. That operator's clock may have been ahead: then its
+    /// statement has the larger sequence number, and this operator continues with a still larger
+    /// one. It waits for the next tick to do so, because the other operator may still be running,
+    /// and the two would otherwise outbid each other as fast as the network allows.
+    fn update_statement(&mut self, now: Instant, ticks: bool) {
+        let said = self.statements.reported_by(MemberId::OPERATOR);
         let reported = self.edges.to_report(said);
         let reported: Vec<MemberId> = reported
             .filter_map(|uid| self.listed(uid).map(Member::id))
@@ -157,13 +154,13 @@ impl OperatorMachine {
         if reported == said {
             return;
         }
-        let held = self.evidence.get(MemberId::OPERATOR);
+        let held = self.statements.get(MemberId::OPERATOR);
         let held = held.map_or(0, |held| held.sequence);
         if held > self.sequence && !ticks {
             return;
         }
         self.sequence = self.sequence.max(held).saturating_add(1);
-        let evidence = Statement::sign(
+        let statement = Statement::sign(
             self.signed.map(),
             MemberId::OPERATOR,
             &reported,
@@ -172,10 +169,10 @@ impl OperatorMachine {
             &self.config.keypair,
         );
         self.counters.statements_signed += 1;
-        if !self.take_in(now, evidence.clone()) {
+        if !self.take_in(now, statement.clone()) {
             return;
         }
-        let bytes = Frame::Statements(vec![evidence]).encode();
+        let bytes = Frame::Statements(vec![statement]).encode();
         for peer in self.peers.values() {
             self.outputs.push_back(Output::Frame {
                 connection: peer.connection,

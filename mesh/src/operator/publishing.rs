@@ -20,8 +20,8 @@ struct Publication {
     /// Members that the map lists.
     listed: usize,
     convergence: Convergence,
-    /// Whether the result was reported, or no member has to apply it.
-    told: bool,
+    /// Whether the result was emitted, or is not needed because no member has to apply the map.
+    emitted: bool,
 }
 
 /// The maps published last, newest first. When there are too many, the oldest is forgotten, whether
@@ -31,45 +31,48 @@ pub(super) struct Publications(VecDeque<Publication>);
 
 impl Publications {
     pub(super) fn begin(&mut self, era: u32, listed: usize, convergence: Convergence) {
-        let told = convergence.members == 0;
-        let way = Publication {
+        let emitted = convergence.members == 0;
+        let publication = Publication {
             era,
             listed,
             convergence,
-            told,
+            emitted,
         };
-        self.0.push_front(way);
+        self.0.push_front(publication);
         self.0.truncate(limits::OLDER_MAPS_MAX);
     }
 
     /// Whether this is the newest map, and its result is still open.
     pub(super) fn is_counting(&self, version: (u32, Epoch)) -> bool {
-        self.0
-            .front()
-            .is_some_and(|way| !way.told && (way.era, way.convergence.epoch) == version)
+        self.0.front().is_some_and(|publication| {
+            !publication.emitted && (publication.era, publication.convergence.epoch) == version
+        })
     }
 
     fn newest(&self) -> Option<&Convergence> {
-        self.0.front().map(|way| &way.convergence)
+        self.0.front().map(|publication| &publication.convergence)
     }
 
     fn find(&mut self, (era, epoch): (u32, Epoch)) -> Option<&mut Publication> {
-        let mut ways = self.0.iter_mut();
-        ways.find(|way| (way.era, way.convergence.epoch) == (era, epoch))
+        let mut publications = self.0.iter_mut();
+        publications
+            .find(|publication| (publication.era, publication.convergence.epoch) == (era, epoch))
     }
 
     /// A map that all members applied, or the newest one when the waiting time is over. An older
     /// map may never be complete: a member that gets the newer map first does not need it.
     fn take_due(&mut self, now: Instant) -> Option<Convergence> {
         let late =
-            |told: &Convergence| now.saturating_since(told.published) >= limits::CONVERGENCE_WAIT;
-        let mut ways = (0..).zip(&mut self.0).filter(|(_, way)| !way.told);
-        let due = ways.find(|(place, way)| {
-            way.convergence.is_complete() || (*place == 0 && late(&way.convergence))
+            |it: &Convergence| now.saturating_since(it.published) >= limits::CONVERGENCE_WAIT;
+        let mut publications = (0..)
+            .zip(&mut self.0)
+            .filter(|(_, publication)| !publication.emitted);
+        let due = publications.find(|(index, publication)| {
+            publication.convergence.is_complete() || (*index == 0 && late(&publication.convergence))
         });
-        let (_, way) = due?;
-        way.told = true;
-        Some(way.convergence)
+        let (_, publication) = due?;
+        publication.emitted = true;
+        Some(publication.convergence)
     }
 }
 
@@ -77,29 +80,29 @@ impl OperatorMachine {
     /// How far the newest map that it published has spread.
     #[must_use]
     pub fn convergence(&self) -> Option<&Convergence> {
-        self.ways.newest()
+        self.publications.newest()
     }
 
-    pub(super) fn tell_convergence(&mut self, now: Instant) {
-        while let Some(told) = self.ways.take_due(now) {
-            self.event(Event::Converged(told));
+    pub(super) fn emit_convergence(&mut self, now: Instant) {
+        while let Some(convergence) = self.publications.take_due(now) {
+            self.event(Event::Converged(convergence));
         }
     }
 
     pub(super) fn on_applied(&mut self, version: (u32, Epoch), counts: &Counts) {
-        let Some(way) = self.ways.find(version) else {
+        let Some(publication) = self.publications.find(version) else {
             return self.counters.refuse("AppliedUnknownMap");
         };
         // Each hop on the way to the operator does the same check.
-        if counts.total() > way.listed {
+        if counts.total() > publication.listed {
             return self.refuse("AppliedBeyondMembers");
         }
-        way.convergence.counts.add(counts);
+        publication.convergence.counts.add(counts);
     }
 
     /// Time since the map was published; zero for a map that an earlier operator published.
     fn age_us(&self, now: Instant) -> u64 {
-        let published = self.ways.newest().map(|told| told.published);
+        let published = self.publications.newest().map(|it| it.published);
         let age = published.map_or(Duration::ZERO, |at| now.saturating_since(at));
         u64::try_from(age.as_micros()).unwrap_or(u64::MAX)
     }
@@ -125,11 +128,12 @@ impl OperatorMachine {
         }
     }
 
-    /// The members to be connected to. In a small cell these are all. In a larger one the operator
-    /// takes one member of each zone, the lowest on ring 0 that answers, so that members need not
-    /// send a map from zone to zone. If there are few zones, it adds voters, and then any member
-    /// that answers. While no contact is connected, it dials as many more as did not answer: if
-    /// half of a cell is dead, all members of a round of three are dead in one case of eight.
+    /// The members to stay connected to. In a small cell these are all members. In a larger one the
+    /// operator takes one member of each zone, the first on ring 0 that answers, so that members
+    /// need not send a map between zones. If there are few zones, it adds tie-breakers, and then
+    /// any member that answers. While no contact is connected, it dials one more for each
+    /// unanswered dial: if half of a cell is dead, three contacts are all dead in one case of
+    /// eight.
     pub(super) fn contacts(&self, now: Instant) -> Vec<Uid> {
         if self.graph.operator_may_observe() {
             return self.graph.members().collect();
@@ -147,8 +151,12 @@ impl OperatorMachine {
         let mut zones = BTreeSet::new();
         let in_new_zone = ready().filter(|uid| zones.insert(zone(uid)));
         let mut chosen: Vec<Uid> = in_new_zone.take(limits::CONTACTS_MAX).copied().collect();
-        let voters = self.graph.voters().iter().filter(|uid| !unanswered(uid));
-        for uid in voters.chain(ready()) {
+        let tie_breakers = self
+            .graph
+            .tie_breakers()
+            .iter()
+            .filter(|uid| !unanswered(uid));
+        for uid in tie_breakers.chain(ready()) {
             if chosen.len() < wanted && !chosen.contains(uid) {
                 chosen.push(*uid);
             }
@@ -161,7 +169,7 @@ impl OperatorMachine {
         let Some(peer) = self.peers.get_mut(&uid) else {
             return;
         };
-        // Before its Hello nothing is known about the peer; the Hello leads here again.
+        // The peer's version is unknown before its Hello, whose handler calls this again.
         let Some(theirs) = peer.version.filter(|theirs| *theirs < version) else {
             return;
         };

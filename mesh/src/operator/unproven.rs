@@ -2,18 +2,18 @@
 //! operator checks these itself.
 //!
 //! ```text
-//!             found, but the rest is no majority
-//!   (nothing) ─────────────────────────────────▶ Unproven { silent_since } ──▶ told to the operator
-//!       ▲                                             │          ▲                 (how long silent)
-//!       └───── a verdict, a Clear, or a newer map ────┘          └── any answer: silent from now on
+//!            found failed, but the rest is no majority
+//!   (nothing) ───────────────────────────────────▶ silent_since ──▶ reported to the planner,
+//!       ▲                                            │     ▲        with the time of silence
+//!       └── a verdict, a clear, or a newer map ──────┘     └── any answer restarts the silence
 //! ```
 //!
-//! Where very few members survive, their reports find nobody failed. So the operator also checks on
-//! members that Kubernetes finds unready. Those count as unproven once they have had time to
+//! Where very few members survive, their reports find nobody failed. So the operator also probes
+//! members that Kubernetes reports as not ready. Those count as unproven once they have had time to
 //! answer.
 //!
 //! This module decides nothing: the operator may remove such a member when its own probes stay
-//! unanswered *and* the API says that its pod or node is not well.
+//! unanswered *and* the API server says that its pod or node is unhealthy.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -22,19 +22,19 @@ use crate::identity::{MemberId, Uid};
 use crate::limits;
 use crate::time::Instant;
 
-/// An unready member that has answered is left alone for this time.
+/// An unready member that has answered is not probed again for this time.
 const RECHECK_AFTER: Duration = Duration::from_secs(10);
 
 /// Members that the operator checks itself.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Unproven {
     silent_since: BTreeMap<MemberId, Instant>,
-    /// Unready members, each with the time from which it is asked.
+    /// Unready members, each with the time from which it is probed.
     unready: BTreeMap<Uid, (MemberId, Instant)>,
 }
 
 impl Unproven {
-    /// These members are found failed, but it cannot be claimed; the silence of new ones counts
+    /// Sets the members that are found failed without a majority. The silence of new ones counts
     /// from now.
     pub(super) fn set(&mut self, now: Instant, unclaimed: &BTreeSet<MemberId>) {
         self.silent_since.retain(|id, _| unclaimed.contains(id));
@@ -54,8 +54,8 @@ impl Unproven {
         self.unready = members.map(check).collect();
     }
 
-    /// The unready members that are being asked and are not found failed, with the time of their
-    /// silence.
+    /// The unready members that are being probed and are not found failed, with the duration of
+    /// their silence.
     pub(super) fn asked(&self, now: Instant) -> impl Iterator<Item = (MemberId, Duration)> {
         let all = self.unready.values();
         let asked =
@@ -63,7 +63,7 @@ impl Unproven {
         asked.map(move |(id, from)| (*id, now.saturating_since(*from)))
     }
 
-    /// Something arrived from that member.
+    /// Records that something arrived from that member.
     pub(super) fn hear(&mut self, now: Instant, uid: Uid) {
         if let Some((_, from)) = self.unready.get_mut(&uid) {
             *from = now + RECHECK_AFTER;
@@ -73,7 +73,7 @@ impl Unproven {
         }
     }
 
-    /// The operator itself was away, so silence in that time does not count.
+    /// Discards the silence so far, because the operator's own process was paused.
     pub(super) fn forget_silence(&mut self, now: Instant) {
         self.unready
             .values_mut()

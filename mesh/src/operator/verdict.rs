@@ -1,4 +1,5 @@
-//! The operator's verdict: it checks evidence as members do, and judges it with the same function.
+//! The operator's verdict: it verifies statements as members do, and judges them with the same
+//! function.
 
 use std::time::Duration;
 
@@ -6,7 +7,7 @@ use crate::identity::Uid;
 use crate::limits;
 use crate::machine::{CloseReason, Event, Output};
 use crate::pace::at_pace;
-use crate::statement::{Grounds, Statement, StatementError};
+use crate::statement::{Statement, StatementError, VerifyContext};
 use crate::time::Instant;
 
 use super::OperatorMachine;
@@ -21,25 +22,25 @@ use super::OperatorMachine;
 /// many members are reported but not found failed, and reports are still coming. A few broken links
 /// do not delay any death.
 #[derive(Debug, Default)]
-pub(super) struct Patience {
+pub(super) struct VerdictDelay {
     last_report: Instant,
     since: Option<Instant>,
     /// While a verdict is delayed: when the delay ends.
     until: Option<Instant>,
 }
 
-impl Patience {
-    fn waits(&mut self, now: Instant, interval: Duration, found: usize, reported: usize) -> bool {
+impl VerdictDelay {
+    fn delays(&mut self, now: Instant, interval: Duration, found: usize, reported: usize) -> bool {
         self.until = None;
         let missing = reported.saturating_sub(found);
-        if missing <= limits::UNFOUND_FEW.max(found / 3) {
+        if missing <= limits::UNDECIDED_MAX.max(found / 3) {
             self.since = None;
             return false;
         }
         let since = *self.since.get_or_insert(now);
         let quiet = at_pace(limits::REPORTS_QUIET, interval);
-        let patience = at_pace(limits::REPORTS_PATIENCE, interval);
-        let until = (self.last_report + quiet).min(since + patience);
+        let delay_max = at_pace(limits::VERDICT_DELAY_MAX, interval);
+        let until = (self.last_report + quiet).min(since + delay_max);
         self.until = (now < until).then_some(until);
         self.until.is_some()
     }
@@ -51,18 +52,18 @@ impl Patience {
 
 impl OperatorMachine {
     /// Handles statements that a peer passes on; returns how many signatures are invalid.
-    pub(super) fn on_evidence(&mut self, now: Instant, evidence: Vec<Statement>) -> u32 {
+    pub(super) fn on_statements(&mut self, now: Instant, statements: Vec<Statement>) -> u32 {
         let keys = self.keys();
         let mut forged = 0;
-        for item in evidence {
-            let grounds = Grounds {
+        for item in statements {
+            let context = VerifyContext {
                 map: self.signed.map(),
                 graph: &self.graph,
                 operator: &keys,
                 interner: None,
             };
-            let vetted = self.budget.vet(now, &item, &self.evidence, grounds);
-            match vetted {
+            let admitted = self.budget.admit(now, &item, &self.statements, context);
+            match admitted {
                 Ok(true) => {
                     self.take_in(now, item);
                 }
@@ -80,7 +81,7 @@ impl OperatorMachine {
         forged
     }
 
-    /// Hangs up on a peer that passes on invalid statements, as a member does.
+    /// Disconnects a peer that passes on invalid statements, as a member does.
     pub(super) fn count_forged(&mut self, now: Instant, uid: Uid, forged: u32) {
         let Some(peer) = self.peers.get_mut(&uid) else {
             return;
@@ -91,10 +92,7 @@ impl OperatorMachine {
         }
         let connection = peer.connection;
         self.peers.remove(&uid);
-        self.outputs.push_back(Output::Close {
-            connection,
-            reason: CloseReason::ProtocolError,
-        });
+        self.close(connection, CloseReason::ProtocolError);
         self.wait_before_dial(now, uid);
         self.dial(now);
     }
@@ -102,7 +100,7 @@ impl OperatorMachine {
     /// Stores a checked statement; returns whether it is new.
     pub(super) fn take_in(&mut self, now: Instant, item: Statement) -> bool {
         let observer = item.signer;
-        let change = match self.evidence.insert(item, &self.graph) {
+        let change = match self.statements.insert(item, &self.graph) {
             Ok(Some(change)) => change,
             Ok(None) => return false,
             Err(error) => {
@@ -112,7 +110,7 @@ impl OperatorMachine {
         };
         self.counters.statements_received += 1;
         if !change.reported.is_empty() {
-            self.patience.last_report = now;
+            self.verdict_delay.last_report = now;
         }
         let events = change.events(observer, self.signed.map());
         self.outputs.extend(events.map(Output::Event));
@@ -121,37 +119,37 @@ impl OperatorMachine {
 
     /// When to judge although nothing has arrived.
     pub(super) fn judges_at(&self) -> Option<Instant> {
-        let rest = self.judged.deadline();
-        rest.or(self.patience.deadline())
+        let cooldown = self.cached_verdict.deadline();
+        cooldown.or(self.verdict_delay.deadline())
     }
 
     pub(super) fn judge(&mut self, now: Instant) {
-        if self.judged.rests(now) {
+        if self.cached_verdict.is_cooling_down(now) {
             return;
         }
         let operator = self.graph.operator_may_observe();
         let map = self.signed.map();
-        self.judged
-            .on(now, map, &self.graph, &self.evidence, operator);
-        let mut verdict = self.judged.verdict().clone();
+        self.cached_verdict
+            .update(now, map, &self.graph, &self.statements, operator);
+        let mut verdict = self.cached_verdict.verdict().clone();
         if self.caution.withholds(now, map, &verdict) {
             verdict.withhold();
         }
-        self.second_look.set(now, &verdict.unclaimed);
+        self.unproven.set(now, &verdict.unclaimed);
         let found = verdict.failed.len() + verdict.unclaimed.len();
         let epoch = self.map().epoch;
-        let waited = self.patience.deadline().is_some();
-        let (interval, reported) = (self.interval(), self.evidence.reported());
-        let waits = self.patience.waits(now, interval, found, reported);
-        if waits {
+        let waited = self.verdict_delay.deadline().is_some();
+        let (interval, reported) = (self.interval(), self.statements.reported());
+        let delays = self.verdict_delay.delays(now, interval, found, reported);
+        if delays {
             // During the delay no member is added to the verdict, but one that is cleared is
             // removed at once.
             self.announced.keep_known(&mut verdict.failed);
         }
-        let told = self.announced.update(epoch, &verdict.failed);
-        // Each verdict event ends the announcement that more is awaited, so that is repeated.
-        let awaited = waits && (!waited || told.is_some());
-        if let Some(event) = told {
+        let event = self.announced.update(epoch, &verdict.failed);
+        // A verdict event cancels `VerdictAwaited`, so that is emitted again after each one.
+        let awaited = delays && (!waited || event.is_some());
+        if let Some(event) = event {
             self.counters.verdicts += u64::from(matches!(event, Event::Verdict { .. }));
             self.event(event);
         }

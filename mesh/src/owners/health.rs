@@ -1,5 +1,5 @@
-//! Whether an owner is healthy. This is the one answer: the planner moves slots by it, the status
-//! repeats it, and agents choose provisional owners and mark dead ones by it.
+//! The single definition of an owner's health. The planner moves slots by it, the status shows it,
+//! and agents use it to choose provisional owners and to mark dead ones.
 //!
 //! ```text
 //!               answers its probe, or is Ready
@@ -33,7 +33,7 @@ pub enum OwnerHealth {
 /// What Kubernetes says about an owner's pod.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum PodState {
-    /// Nothing that speaks for or against it. Agents never know more.
+    /// Kubernetes says nothing for or against it. Agents, which cannot read pods, always use this.
     Running,
     /// It is Ready, and no probe by an agent has to confirm that.
     Ready,
@@ -46,8 +46,8 @@ pub enum PodState {
 }
 
 impl OwnerHealth {
-    /// The health of a listed owner. Where the agent of its node is gone, `probe` is what other
-    /// members find.
+    /// The health of a listed owner. If the agent on its node is gone, `probe` is the result of the
+    /// indirect probers.
     #[must_use]
     pub fn of(
         owner: &Owner,
@@ -61,13 +61,13 @@ impl OwnerHealth {
             _ if agent_is_gone && !answers => Self::Dead,
             (_, PodState::Terminating) => Self::Terminating,
             (Some(OwnerState::Silent), _) | (_, PodState::NotReady) => Self::Unhealthy,
-            // Agents say nothing about an owner that holds slots and answers.
+            // Agents send no probe result for an owner that holds slots and answers.
             _ if answers || pod == PodState::Ready || !owner.slots.is_empty() => Self::Healthy,
             _ => Self::Starting,
         }
     }
 
-    /// Whether it does not work.
+    /// Whether the owner is unhealthy or dead.
     #[must_use]
     pub fn has_failed(self) -> bool {
         matches!(self, Self::Unhealthy | Self::Dead)

@@ -38,8 +38,8 @@ fn pod_of(member: u16, pod: u16) -> Uid {
 
 fn store(map: &Map, statements: &[(u16, &[ProbeResult])]) -> StatementStore {
     let mut store = StatementStore::default();
-    for (n, findings) in statements {
-        let ids: Vec<MemberId> = findings.iter().map(|finding| finding.id()).collect();
+    for (n, probe_results) in statements {
+        let ids: Vec<MemberId> = probe_results.iter().map(|result| result.id()).collect();
         let signer = map.members[usize::from(*n)].id();
         let statement = Statement::sign(map, signer, &ids, false, 1, &keypair(*n));
         store.insert(statement, &Graph::of(map)).unwrap();
@@ -79,7 +79,7 @@ fn an_agent_speaks_for_the_pods_on_its_node_only() {
 }
 
 #[test]
-fn deputies_speak_for_the_pods_of_a_dead_agent() {
+fn indirect_probers_report_on_the_pods_of_a_dead_agent() {
     let map = with_pods(5);
     let dead = map.members[1].id();
     let silent = ProbeResult::Owner(OwnerState::Silent, pod_of(1, 2));
@@ -96,7 +96,7 @@ fn deputies_speak_for_the_pods_of_a_dead_agent() {
 }
 
 #[test]
-fn deputies_are_others_that_nobody_reports() {
+fn indirect_probers_are_others_that_nobody_reports() {
     let map = map(6);
     for member in &map.members {
         let all = indirect_probers(&map, member.uid, |_| false);
@@ -110,7 +110,7 @@ fn deputies_are_others_that_nobody_reports() {
 }
 
 #[test]
-fn the_living_stand_in_evenly_for_the_dead() {
+fn provisional_owners_share_the_slots_of_the_dead_evenly() {
     let map = with_pods(8);
     let dead: BTreeSet<Uid> = map.members[3]
         .owners
@@ -124,7 +124,7 @@ fn the_living_stand_in_evenly_for_the_dead() {
         assert!(!dead.contains(uid));
         assert!(
             taken.intersection(slots).is_empty(),
-            "two stand in for one slot"
+            "a slot has two provisional owners"
         );
         taken = taken.union(slots);
         let fair = lost.len() / 21;
@@ -138,7 +138,7 @@ fn the_living_stand_in_evenly_for_the_dead() {
 }
 
 #[test]
-fn nobody_stands_in_for_too_many() {
+fn there_are_no_provisional_owners_when_too_many_are_dead() {
     let map = with_pods(5);
     let uids: Vec<Uid> = map.owners().map(|(_, owner)| owner.uid).collect();
     assert!(!provisional_owners(&map, &uids[..6].iter().copied().collect()).is_empty());
@@ -146,7 +146,7 @@ fn nobody_stands_in_for_too_many() {
 }
 
 #[test]
-fn a_slot_keeps_its_stand_in_when_another_owner_dies() {
+fn a_slot_keeps_its_provisional_owner_when_another_owner_dies() {
     let map = with_pods(8);
     let mut dead: BTreeSet<Uid> = [pod_of(0, 0)].into();
     let before = provisional_owners(&map, &dead);

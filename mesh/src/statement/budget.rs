@@ -1,26 +1,26 @@
 //! Limits how many statements are accepted from one signer.
 //!
-//! A signer has only one statement in force, and that counts only for the subjects that it observes
-//! ([`super::Statement::reports`]). This budget limits the rate with a leaky bucket. An honest edge
-//! needs ten beats from a report to its end, so an honest signer never fills the bucket. If a
-//! signer does fill it, evidence still converges: members ask again for a refused statement when
-//! digests differ, and accept it once the bucket has leaked.
+//! A signer has only one statement in the store, and that counts only for the subjects that it
+//! observes ([`super::Statement::reports`]). This budget limits the rate with a leaky bucket. An
+//! honest edge needs ten beats from a report to its end, so an honest signer never fills the
+//! bucket. If a signer does fill it, the stores still converge: members ask again for a refused
+//! statement when digests differ, and accept it once the bucket has leaked.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
 use crate::graph::Graph;
 use crate::identity::MemberId;
+use crate::leaky_bucket::LeakyBucket;
 use crate::limits;
 use crate::map::Map;
-use crate::statement::{Grounds, Statement, StatementError, StatementStore};
+use crate::statement::{Statement, StatementError, StatementStore, VerifyContext};
 use crate::time::Instant;
-use crate::token_bucket::TokenBucket;
 
 /// Statements that were accepted lately, by signer.
 #[derive(Clone, Debug, Default)]
 pub struct Budget {
-    spent: BTreeMap<MemberId, TokenBucket>,
+    spent: BTreeMap<MemberId, LeakyBucket>,
 }
 
 impl Budget {
@@ -44,21 +44,21 @@ impl Budget {
     /// # Errors
     /// When the budget is exhausted (checked before any signature is verified), or as
     /// [`Statement::check`].
-    pub fn vet(
+    pub fn admit(
         &mut self,
         now: Instant,
         item: &Statement,
         held: &StatementStore,
-        grounds: Grounds<'_>,
+        context: VerifyContext<'_>,
     ) -> Result<bool, StatementError> {
-        if !held.is_news(item) {
+        if !held.is_new(item) {
             return Ok(false);
         }
-        let interval = Duration::from_millis(grounds.map.protocol.heartbeat_interval_ms.into());
+        let interval = Duration::from_millis(context.map.protocol.heartbeat_interval_ms.into());
         if !self.has_room(now, item.signer, interval) {
             return Err(StatementError::Budget);
         }
-        item.check(grounds)?;
+        item.check(context)?;
         self.spend(now, item.signer);
         Ok(true)
     }
@@ -66,7 +66,7 @@ impl Budget {
     /// Charges one statement to its signer. Only for statements with a valid signature, so that no
     /// member can use up the budget of another.
     pub fn spend(&mut self, now: Instant, signer: MemberId) {
-        self.spent.entry(signer).or_default().pour(now, 1);
+        self.spent.entry(signer).or_default().add(now, 1);
     }
 
     /// Forgets signers that are no longer listed.

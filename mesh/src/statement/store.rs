@@ -1,5 +1,5 @@
-//! The evidence in force: the newest statement of each signer, and the reports that follow from it
-//! under the map in force.
+//! The current statements: the newest one of each signer, and the reports that follow from them
+//! under the current map.
 
 use std::collections::BTreeMap;
 use std::hash::Hasher;
@@ -13,7 +13,7 @@ use crate::limits;
 use crate::machine::Event;
 use crate::map::Map;
 
-/// One line of a summary or an offer: the signer and the number of a statement that a store has.
+/// One entry of a summary or an offer: the signer and the sequence number of a stored statement.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SummaryEntry {
     /// The signer.
@@ -23,12 +23,12 @@ pub struct SummaryEntry {
 }
 
 impl SummaryEntry {
-    /// The line for that statement.
+    /// The entry for that statement.
     #[must_use]
-    pub fn of(evidence: &Statement) -> Self {
+    pub fn of(statement: &Statement) -> Self {
         Self {
-            signer: SignerTag::of(evidence.signer),
-            sequence: evidence.sequence,
+            signer: SignerTag::of(statement.signer),
+            sequence: statement.sequence,
         }
     }
 }
@@ -42,12 +42,12 @@ pub struct Change {
     pub cleared: Vec<MemberId>,
     /// Whether the signer is leaving now, and was not before.
     pub leaves: bool,
-    /// Whether it says something else about owners.
+    /// Whether the signer's probe results about owners changed.
     pub judges_owners: bool,
 }
 
 impl Change {
-    /// The events for the shell. Under a map without ownership nobody speaks about owners.
+    /// The events for the driver. Under a map without ownership there are none about owners.
     pub fn events(&self, observer: MemberId, map: &Map) -> impl Iterator<Item = Event> + use<'_> {
         let suspected = move |subject: &MemberId| Event::Suspected {
             observer,
@@ -72,11 +72,11 @@ impl Change {
 struct Held {
     statement: Statement,
     fingerprint: u64,
-    /// [`Statement::reports`] under the map in force.
+    /// [`Statement::reports`] under the current map.
     reports: Vec<MemberId>,
 }
 
-/// The evidence in force: the newest statement of each signer.
+/// The newest statement of each signer.
 #[derive(Clone, Debug, Default)]
 pub struct StatementStore {
     newest: BTreeMap<MemberId, Held>,
@@ -93,38 +93,38 @@ impl StatementStore {
     /// one statement for each sequence number. If there are two, every store keeps the same one,
     /// whichever came first.
     #[must_use]
-    pub fn is_news(&self, evidence: &Statement) -> bool {
+    pub fn is_new(&self, statement: &Statement) -> bool {
         self.newest
-            .get(&evidence.signer)
-            .is_none_or(|held| rank(&held.statement) < rank(evidence))
+            .get(&statement.signer)
+            .is_none_or(|held| rank(&held.statement) < rank(statement))
     }
 
-    /// Stores a checked statement; returns what it changed, or None when it is not new.
+    /// Stores a checked statement; returns what it changed, or `None` when it is not new.
     ///
     /// # Errors
     /// When the store is full.
     pub fn insert(
         &mut self,
-        evidence: Statement,
+        statement: Statement,
         graph: &Graph,
     ) -> Result<Option<Change>, StatementError> {
-        if !self.is_news(&evidence) {
+        if !self.is_new(&statement) {
             return Ok(None);
         }
-        let signer = evidence.signer;
+        let signer = statement.signer;
         if self.newest.len() >= limits::STATEMENTS_MAX && !self.newest.contains_key(&signer) {
             return Err(StatementError::Full);
         }
         self.revision += 1;
         self.signers
-            .insert(SignerTag::of(signer), (signer, evidence.sequence));
-        let leaves = evidence.leaves;
-        let reports = take(&mut self.tally, graph, &evidence);
-        let about_others = other_tags(&evidence, &reports);
+            .insert(SignerTag::of(signer), (signer, statement.sequence));
+        let leaves = statement.leaves;
+        let reports = take(&mut self.tally, graph, &statement);
+        let about_others = other_tags(&statement, &reports);
         let held = Held {
-            fingerprint: fingerprint(&evidence),
+            fingerprint: fingerprint(&statement),
             reports: reports.clone(),
-            statement: evidence,
+            statement,
         };
         self.digest ^= held.fingerprint;
         let (said, had_left, said_about_others) = match self.newest.insert(signer, held) {
@@ -148,8 +148,8 @@ impl StatementStore {
         Ok(Some(change))
     }
 
-    /// Another map is in force: drops the statements of signers that it does not list, and computes
-    /// the reports of the others again.
+    /// Adapts the store to a new map: drops the statements of signers that the map does not list,
+    /// and recomputes the reports of the others.
     pub fn adapt_to(&mut self, map: &Map, graph: &Graph) {
         self.newest.retain(|signer, _| match *signer {
             MemberId::OPERATOR => graph.operator_may_observe(),
@@ -186,7 +186,7 @@ impl StatementStore {
         })
     }
 
-    /// The reports by places in the graph, from which a verdict is computed.
+    /// The reports by index in the graph, from which a verdict is computed.
     #[must_use]
     pub fn tally(&self) -> &Tally {
         &self.tally
@@ -218,12 +218,12 @@ impl StatementStore {
         self.newest.get(&signer).map(|held| &held.statement)
     }
 
-    /// Every statement in force.
+    /// Every statement in the store.
     pub fn iter(&self) -> impl Iterator<Item = &Statement> {
         self.newest.values().map(|held| &held.statement)
     }
 
-    /// How many statements are in force.
+    /// How many statements are stored.
     #[must_use]
     pub fn len(&self) -> usize {
         self.newest.len()
@@ -244,7 +244,7 @@ impl StatementStore {
             .collect()
     }
 
-    /// Whether that statement is newer than the stored one of its signer.
+    /// Whether the entry names a statement that is newer than the stored one of its signer.
     #[must_use]
     pub fn lacks(&self, entry: &SummaryEntry) -> bool {
         let held = self.signers.get(&entry.signer);
@@ -276,9 +276,9 @@ impl StatementStore {
 
 /// Enters the reports of a statement into the tally; returns the subjects.
 fn take(tally: &mut Tally, graph: &Graph, statement: &Statement) -> Vec<MemberId> {
-    let places = statement.reports(graph);
-    tally.set(graph, statement.signer, &places, statement.leaves);
-    places.into_iter().filter_map(|at| graph.at(at)).collect()
+    let indexes = statement.reports(graph);
+    tally.set(graph, statement.signer, &indexes, statement.leaves);
+    indexes.into_iter().filter_map(|at| graph.at(at)).collect()
 }
 
 /// The tags in a statement that name no subject of its signer.
@@ -293,19 +293,19 @@ fn other_tags(statement: &Statement, reports: &[MemberId]) -> Vec<Tag> {
         .collect()
 }
 
-fn rank(evidence: &Statement) -> impl Ord + '_ {
+fn rank(statement: &Statement) -> impl Ord + '_ {
     (
-        evidence.sequence,
-        evidence.leaves,
-        &evidence.reported,
-        evidence.epoch,
+        statement.sequence,
+        statement.leaves,
+        &statement.reported,
+        statement.epoch,
     )
 }
 
-fn fingerprint(evidence: &Statement) -> u64 {
+fn fingerprint(statement: &Statement) -> u64 {
     let mut hasher = hasher();
-    write_id(&mut hasher, evidence.signer);
-    hasher.write(&evidence.sequence.to_be_bytes());
+    write_id(&mut hasher, statement.signer);
+    hasher.write(&statement.sequence.to_be_bytes());
     hasher.finish()
 }
 

@@ -1,6 +1,6 @@
-//! Which members report which, by their places in the graph: the basis of a verdict.
+//! Which members report which, by their indexes in the graph: the basis of a verdict.
 //!
-//! It follows from the statements in force and is stored beside them, so that a verdict on
+//! It follows from the statements in the store and is stored beside them, so that a verdict on
 //! thousands of reports need not search for them.
 
 use super::Edge;
@@ -8,39 +8,39 @@ use crate::graph::Graph;
 use crate::identity::{MemberId, Uid};
 use crate::limits;
 
-/// The reports about a listed member, and what this member says itself.
+/// The reports about a listed member, and what its own statement says.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Said {
+pub struct MemberReports {
     /// The observers that report it: a bit for each, by their number in the graph.
-    pub accusers: u32,
+    pub reporters: u32,
     /// Whether the operator reports it.
     pub by_operator: bool,
     /// Whether it reports a subject itself.
-    pub speaks: bool,
+    pub reports_others: bool,
     /// Whether it said that it is leaving.
     pub leaves: bool,
 }
 
-impl Said {
+impl MemberReports {
     /// The number of observers that report it.
     #[must_use]
     pub fn count(&self) -> usize {
-        ones(self.accusers) + usize::from(self.by_operator)
+        ones(self.reporters) + usize::from(self.by_operator)
     }
 
     fn set_reporter(&mut self, number: usize, reports: bool) {
-        self.accusers &= !bit(number);
+        self.reporters &= !bit(number);
         if reports {
-            self.accusers |= bit(number);
+            self.reporters |= bit(number);
         }
     }
 }
 
-/// All reports in force under one graph.
+/// All reports in the store under one graph.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Tally {
-    /// By place in the graph.
-    said: Vec<Said>,
+    /// By index in the graph.
+    entries: Vec<MemberReports>,
     /// How many members are reported.
     reported: usize,
     /// How many of the active members are leaving.
@@ -52,57 +52,60 @@ impl Tally {
     #[must_use]
     pub fn of(graph: &Graph) -> Self {
         Self {
-            said: vec![Said::default(); graph.places()],
+            entries: vec![MemberReports::default(); graph.listed_count()],
             reported: 0,
             leaving: 0,
         }
     }
 
-    /// Replaces the reports of a signer; the places are those of [`super::Statement::reports`].
+    /// Replaces the reports of a signer; the indexes are those of [`super::Statement::reports`].
     pub(crate) fn set(&mut self, graph: &Graph, signer: MemberId, reports: &[usize], leaves: bool) {
-        self.said.resize(graph.places(), Said::default());
+        self.entries
+            .resize(graph.listed_count(), MemberReports::default());
         if signer == MemberId::OPERATOR {
-            for place in 0..graph.places() {
-                let reports = graph.operator_observes_at(place) && reports.contains(&place);
-                self.change(place, |said| said.by_operator = reports);
+            for index in 0..graph.listed_count() {
+                let reports = graph.operator_observes_at(index) && reports.contains(&index);
+                self.change(index, |entry| entry.by_operator = reports);
             }
             return;
         }
-        let Some(place) = graph.place(signer.uid) else {
+        let Some(index) = graph.index_of(signer.uid) else {
             return;
         };
-        for &(subject, number) in graph.links_at(place) {
+        for &(subject, number) in graph.links_at(index) {
             let reports = reports.contains(&subject);
-            self.change(subject, |said| said.set_reporter(number, reports));
+            self.change(subject, |entry| entry.set_reporter(number, reports));
         }
-        let takes_part = graph.takes_part_at(place);
-        self.leaving -= usize::from(takes_part && self.at(place).leaves);
-        self.leaving += usize::from(takes_part && leaves);
-        self.change(place, |said| {
-            said.speaks = !reports.is_empty();
-            said.leaves = leaves;
+        let is_active = graph.is_active_at(index);
+        self.leaving -= usize::from(is_active && self.at(index).leaves);
+        self.leaving += usize::from(is_active && leaves);
+        self.change(index, |entry| {
+            entry.reports_others = !reports.is_empty();
+            entry.leaves = leaves;
         });
     }
 
-    fn change(&mut self, place: usize, change: impl FnOnce(&mut Said)) {
-        let Some(said) = self.said.get_mut(place) else {
+    fn change(&mut self, index: usize, change: impl FnOnce(&mut MemberReports)) {
+        let Some(entry) = self.entries.get_mut(index) else {
             return;
         };
-        self.reported -= usize::from(said.count() > 0);
-        change(said);
-        self.reported += usize::from(said.count() > 0);
+        self.reported -= usize::from(entry.count() > 0);
+        change(entry);
+        self.reported += usize::from(entry.count() > 0);
     }
 
-    /// The reports about the member at a place, and what this member says itself.
+    /// The reports about the member at `index`, and what its own statement says.
     #[must_use]
-    pub fn at(&self, place: usize) -> Said {
-        self.said.get(place).copied().unwrap_or_default()
+    pub fn at(&self, index: usize) -> MemberReports {
+        self.entries.get(index).copied().unwrap_or_default()
     }
 
     /// How many observers report that member.
     #[must_use]
     pub fn reporters_of(&self, graph: &Graph, uid: Uid) -> usize {
-        graph.place(uid).map_or(0, |place| self.at(place).count())
+        graph
+            .index_of(uid)
+            .map_or(0, |index| self.at(index).count())
     }
 
     /// How many members are reported.
@@ -120,25 +123,29 @@ impl Tally {
     /// How many reports there are.
     #[must_use]
     pub fn reports(&self) -> usize {
-        self.said.iter().map(Said::count).sum()
+        self.entries.iter().map(MemberReports::count).sum()
     }
 
-    /// The reports by members whose places pass the filter, sorted.
+    /// The reports about the members whose indexes pass the filter, sorted.
     #[must_use]
     pub fn edges(&self, graph: &Graph, passes: impl Fn(usize) -> bool) -> Vec<Edge> {
         let mut edges = Vec::new();
-        let by_operator = (0..).zip(&self.said).filter(|(_, said)| said.by_operator);
-        let subjects = by_operator.filter(|(place, _)| passes(*place));
-        let subjects = subjects.filter_map(|(place, _)| graph.at(place));
+        let by_operator = (0..)
+            .zip(&self.entries)
+            .filter(|(_, entry)| entry.by_operator);
+        let subjects = by_operator.filter(|(index, _)| passes(*index));
+        let subjects = subjects.filter_map(|(index, _)| graph.at(index));
         edges.extend(subjects.map(|subject| (MemberId::OPERATOR, subject)));
-        let speakers = (0..).zip(&self.said).filter(|(_, said)| said.speaks);
-        for (place, _) in speakers {
-            let Some(observer) = graph.at(place) else {
+        let speakers = (0..)
+            .zip(&self.entries)
+            .filter(|(_, entry)| entry.reports_others);
+        for (index, _) in speakers {
+            let Some(observer) = graph.at(index) else {
                 continue;
             };
-            let links = graph.links_at(place).iter();
+            let links = graph.links_at(index).iter();
             let reported = links.filter(|(subject, number)| {
-                self.at(*subject).accusers & bit(*number) != 0 && passes(*subject)
+                self.at(*subject).reporters & bit(*number) != 0 && passes(*subject)
             });
             let subjects = reported.filter_map(|(subject, _)| graph.at(*subject));
             edges.extend(subjects.map(|subject| (observer, subject)));

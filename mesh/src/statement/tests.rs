@@ -12,13 +12,13 @@ fn suspect(map: &Map, observer: u16, subjects: &[u16], sequence: u64) -> Stateme
 }
 
 /// The subjects that it reports.
-fn reports(evidence: &Statement, graph: &Graph) -> Vec<MemberId> {
-    let places = evidence.reports(graph).into_iter();
-    places.map(|place| graph.at(place).unwrap()).collect()
+fn reports(statement: &Statement, graph: &Graph) -> Vec<MemberId> {
+    let indexes = statement.reports(graph).into_iter();
+    indexes.map(|index| graph.at(index).unwrap()).collect()
 }
 
-fn grounds<'a>(map: &'a Map, graph: &'a Graph, operator: &'a [PublicKey]) -> Grounds<'a> {
-    Grounds {
+fn context<'a>(map: &'a Map, graph: &'a Graph, operator: &'a [PublicKey]) -> VerifyContext<'a> {
+    VerifyContext {
         map,
         graph,
         operator,
@@ -27,25 +27,25 @@ fn grounds<'a>(map: &'a Map, graph: &'a Graph, operator: &'a [PublicKey]) -> Gro
 }
 
 #[test]
-fn only_sound_evidence_passes() {
+fn only_valid_statements_pass() {
     let map = map(4);
     let graph = Graph::of(&map);
-    let check = |evidence: &Statement| evidence.check(grounds(&map, &graph, &[]));
+    let check = |statement: &Statement| statement.check(context(&map, &graph, &[]));
     let good = suspect(&map, 0, &[1], 1);
     assert_eq!(check(&good), Ok(()));
 
     let mut other_cell = map.clone();
     other_cell.cell = "other".into();
     assert_eq!(
-        good.check(grounds(&other_cell, &graph, &[])),
+        good.check(context(&other_cell, &graph, &[])),
         Err(StatementError::BadSignature)
     );
     let forged = |change: fn(&mut Statement)| {
-        let mut evidence = good.clone();
-        change(&mut evidence);
-        evidence
+        let mut statement = good.clone();
+        change(&mut statement);
+        statement
     };
-    for evidence in [
+    for statement in [
         forged(|it| it.sequence = 2),
         forged(|it| it.epoch += 1),
         forged(|it| it.leaves = true),
@@ -56,19 +56,19 @@ fn only_sound_evidence_passes() {
             ..good.clone()
         },
     ] {
-        assert_eq!(check(&evidence), Err(StatementError::BadSignature));
+        assert_eq!(check(&statement), Err(StatementError::BadSignature));
     }
 
     let mut without = map.clone();
     without.members.remove(0);
     assert_eq!(
-        good.check(grounds(&without, &Graph::of(&without), &[])),
+        good.check(context(&without, &Graph::of(&without), &[])),
         Err(StatementError::UnknownSigner)
     );
     let mut restarted = map.clone();
     restarted.members[0].incarnation = 99;
     assert_eq!(
-        good.check(grounds(&restarted, &graph, &[])),
+        good.check(context(&restarted, &graph, &[])),
         Err(StatementError::UnknownSigner)
     );
 }
@@ -83,7 +83,7 @@ fn the_operator_reports_in_small_cells_only_and_never_leaves() {
         let map = map(members);
         let graph = Graph::of(&map);
         let check =
-            |evidence: &Statement| evidence.check(grounds(&map, &graph, &[operator.public()]));
+            |statement: &Statement| statement.check(context(&map, &graph, &[operator.public()]));
         assert_eq!(check(&signed(&map, false)), expected);
         assert_eq!(
             check(&signed(&map, true)),
@@ -92,7 +92,7 @@ fn the_operator_reports_in_small_cells_only_and_never_leaves() {
     }
     let map = map(3);
     assert_eq!(
-        signed(&map, false).check(grounds(&map, &Graph::of(&map), &[keypair(501).public()])),
+        signed(&map, false).check(context(&map, &Graph::of(&map), &[keypair(501).public()])),
         Err(StatementError::BadSignature)
     );
 }
@@ -109,14 +109,14 @@ fn only_current_incarnations_of_the_signers_subjects_count() {
         .collect();
     let unlisted = (1..30).find(|n| !subjects.contains(n)).unwrap();
     let named = [subjects[0], unlisted, subjects[1], 0];
-    let evidence = suspect(&map, 0, &named, 1);
+    let statement = suspect(&map, 0, &named, 1);
     let mut expected = [subjects[0], subjects[1]].map(|n| id(&map, n));
     expected.sort();
-    assert_eq!(reports(&evidence, &graph), expected);
+    assert_eq!(reports(&statement, &graph), expected);
     // After a restart a process is a different subject.
     map.members[usize::from(subjects[0])].incarnation = 99;
     assert_eq!(
-        reports(&evidence, &Graph::of(&map)),
+        reports(&statement, &Graph::of(&map)),
         [id(&map, subjects[1])]
     );
 }
@@ -128,12 +128,12 @@ fn members_listed_as_failed_are_not_reported() {
     let subject = id(&map, 1);
     let by_operator = Statement::sign(&map, MemberId::OPERATOR, &[subject], false, 1, &operator);
     let by_member = suspect(&map, 0, &[1], 1);
-    for evidence in [&by_operator, &by_member] {
-        assert_eq!(reports(evidence, &Graph::of(&map)), [subject]);
+    for statement in [&by_operator, &by_member] {
+        assert_eq!(reports(statement, &Graph::of(&map)), [subject]);
     }
     map.members[1].failed = true;
-    for evidence in [&by_operator, &by_member] {
-        assert_eq!(reports(evidence, &Graph::of(&map)), []);
+    for statement in [&by_operator, &by_member] {
+        assert_eq!(reports(statement, &Graph::of(&map)), []);
     }
 }
 
@@ -145,12 +145,12 @@ fn no_more_are_named_than_a_frame_may() {
 }
 
 #[test]
-fn golden_evidence() {
-    let evidence = suspect(&map(3), 0, &[1], 7);
+fn golden_statement() {
+    let statement = suspect(&map(3), 0, &[1], 7);
     let hex = |bytes: &[u8]| bytes.iter().map(|b| format!("{b:02x}")).collect::<String>();
-    assert_eq!(hex(evidence.reported[0].as_bytes()), "9eeb0ca7");
+    assert_eq!(hex(statement.reported[0].as_bytes()), "9eeb0ca7");
     assert_eq!(
-        hex(&evidence.signature.as_bytes()[..16]),
+        hex(&statement.signature.as_bytes()[..16]),
         "3de496f7961ed222dbff0bbbceb1fc5b"
     );
 }

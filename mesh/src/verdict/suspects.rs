@@ -6,10 +6,16 @@
 //! so the one with the smallest share is dropped first, and then all shares are computed again.
 //!
 //! ```text
-//!   F = all reported members ──▶ drop the members with the smallest share of reports from observers outside F
-//!        ▲                       until each member of F is reported by the map's `verdict_percent` of its observers,
-//!        └──── count again ──────┘ and by two observers if it reports a member itself
-//!   the rest of F has failed, if two observers report each, and if the members outside F are a majority
+//!   F = all reported members
+//!        │
+//!        ▼
+//!   drop the members with the smallest share of reports from observers outside F ◀─┐
+//!        │                                                                         │
+//!        ├── a member of F is below the map's `verdict_percent`, or reports ───────┘
+//!        │   a member itself and is reported by fewer than two observers
+//!        ▼
+//!   the rest of F has failed, if two observers report each, and the members outside F
+//!   are a majority
 //! ```
 
 use std::cmp::Ordering;
@@ -54,55 +60,55 @@ impl Share {
 pub(super) enum Claim {
     /// F has failed.
     Stands,
-    /// Nothing until more of them agree.
+    /// No verdict until more members outside F agree.
     NotYet,
-    /// Nothing, because F may be the majority.
+    /// No verdict, because F may be the majority.
     TooFew,
 }
 
-/// Members by their places in the graph.
+/// Members by their indexes in the graph.
 pub(super) struct Suspects<'a> {
     graph: &'a Graph,
     tally: &'a Tally,
     /// Whether the operator observes too.
     operator: bool,
-    standings: Vec<Mark>,
+    marks: Vec<Mark>,
 }
 
 impl<'a> Suspects<'a> {
     pub(super) fn new(graph: &'a Graph, tally: &'a Tally, operator: bool) -> Self {
         let operator = operator && graph.operator_may_observe();
-        let standing = |place| match tally.at(place) {
-            said if said.leaves => Mark::Leaving,
-            said if said.accusers != 0 || operator && said.by_operator => Mark::Suspected,
+        let mark = |index| match tally.at(index) {
+            entry if entry.leaves => Mark::Leaving,
+            entry if entry.reporters != 0 || operator && entry.by_operator => Mark::Suspected,
             _ => Mark::Outside,
         };
         Self {
             graph,
             tally,
             operator,
-            standings: (0..graph.places()).map(standing).collect(),
+            marks: (0..graph.listed_count()).map(mark).collect(),
         }
     }
 
-    fn is(&self, place: usize, standing: Mark) -> bool {
-        self.standings.get(place) == Some(&standing)
+    fn is(&self, index: usize, mark: Mark) -> bool {
+        self.marks.get(index) == Some(&mark)
     }
 
     fn suspected(&self) -> impl Iterator<Item = usize> {
-        (0..self.standings.len()).filter(|place| self.is(*place, Mark::Suspected))
+        (0..self.marks.len()).filter(|index| self.is(*index, Mark::Suspected))
     }
 
-    fn share_of(&self, place: usize) -> Share {
-        let said = self.tally.at(place);
+    fn share_of(&self, index: usize) -> Share {
+        let entry = self.tally.at(index);
         let mut share = Share {
-            reporting: usize::from(self.operator && said.by_operator),
+            reporting: usize::from(self.operator && entry.by_operator),
             observing: usize::from(self.operator),
         };
-        for (number, observer) in (0..).zip(self.graph.observers_at(place)) {
+        for (number, observer) in (0..).zip(self.graph.observers_at(index)) {
             if self.is(*observer, Mark::Outside) {
                 share.observing += 1;
-                share.reporting += usize::from(said.accusers & bit(number) != 0);
+                share.reporting += usize::from(entry.reporters & bit(number) != 0);
             }
         }
         share
@@ -112,41 +118,43 @@ impl<'a> Suspects<'a> {
     /// that percentage of its observers.
     pub(super) fn peel(&mut self, percent: u8) {
         loop {
-            let shares = self.suspected().map(|place| (place, self.share_of(place)));
-            let is_weak = |(place, share): &(usize, Share)| {
-                let speaks = self.tally.at(*place).speaks;
-                share.is_below(percent) || speaks && share.reporting < self.witnesses(*place)
+            let shares = self.suspected().map(|index| (index, self.share_of(index)));
+            let is_weak = |(index, share): &(usize, Share)| {
+                let reports_others = self.tally.at(*index).reports_others;
+                share.is_below(percent)
+                    || reports_others && share.reporting < self.witnesses(*index)
             };
             let weak: Vec<(usize, Share)> = shares.filter(is_weak).collect();
             let smallest = weak.iter().map(|(_, share)| *share).min_by(Share::compare);
             let Some(smallest) = smallest else { return };
-            for (place, _) in weak.iter().filter(|(_, it)| it.compare(&smallest).is_eq()) {
-                if let Some(standing) = self.standings.get_mut(*place) {
-                    *standing = Mark::Outside;
+            for (index, _) in weak.iter().filter(|(_, it)| it.compare(&smallest).is_eq()) {
+                if let Some(mark) = self.marks.get_mut(*index) {
+                    *mark = Mark::Outside;
                 }
             }
         }
     }
 
-    /// How many observers must report the member at a place. It needs two, because one may be
+    /// How many observers must report the member at `index`. It needs two, because one may be
     /// wrong; but where no member has more than two observers, one is enough.
-    fn witnesses(&self, place: usize) -> usize {
-        let observers = self.graph.observers_at(place).len() + usize::from(self.operator);
+    fn witnesses(&self, index: usize) -> usize {
+        let observers = self.graph.observers_at(index).len() + usize::from(self.operator);
         if observers > 2 { limits::WITNESSES } else { 1 }
     }
 
-    /// Whether the member at a place has failed.
-    pub(super) fn has_failed(&self, place: usize) -> bool {
-        let is_suspected = self.is(place, Mark::Suspected);
-        is_suspected && self.share_of(place).reporting >= self.witnesses(place)
+    /// Whether the member at `index` has failed.
+    pub(super) fn has_failed(&self, index: usize) -> bool {
+        let is_suspected = self.is(index, Mark::Suspected);
+        is_suspected && self.share_of(index).reporting >= self.witnesses(index)
     }
 
     /// Whether the members outside F may claim that F has failed. They may not if F could be the
     /// majority, from which they are cut off. Members that observe some of F and report none of
-    /// them do not support the claim: they may still report them, or revoke earlier reports.
+    /// them do not support the claim: they may be about to report them, or may have revoked earlier
+    /// reports.
     pub(super) fn claim(&self) -> Claim {
-        let is_outside = |place: usize| self.is(place, Mark::Outside);
-        if self.are_majority(|place| is_outside(place) && !self.disagrees(place)) {
+        let is_outside = |index: usize| self.is(index, Mark::Outside);
+        if self.are_majority(|index| is_outside(index) && !self.disagrees(index)) {
             Claim::Stands
         } else if self.are_majority(is_outside) {
             Claim::NotYet
@@ -159,7 +167,7 @@ impl<'a> Suspects<'a> {
         let links = self.graph.links_at(observer).iter();
         let mut suspected = links.filter(|(subject, _)| self.is(*subject, Mark::Suspected));
         let reports = |(subject, number): &(usize, usize)| {
-            self.tally.at(*subject).accusers & bit(*number) != 0
+            self.tally.at(*subject).reporters & bit(*number) != 0
         };
         let any = suspected.clone().next().is_some();
         any && !suspected.any(reports)
@@ -170,20 +178,23 @@ impl<'a> Suspects<'a> {
     /// failed.)
     fn are_majority(&self, those: impl Fn(usize) -> bool) -> bool {
         let members = self.graph.len().saturating_sub(self.tally.leaving());
-        let places = (0..self.graph.places()).filter(|place| self.graph.takes_part_at(*place));
-        let count = places.filter(|place| those(*place)).count();
+        let indexes =
+            (0..self.graph.listed_count()).filter(|index| self.graph.is_active_at(*index));
+        let count = indexes.filter(|index| those(*index)).count();
         match (count * 2).cmp(&members) {
             Ordering::Greater => true,
             Ordering::Less => false,
             Ordering::Equal if members == 2 => {
-                let by_operator = |place| self.tally.at(place).by_operator;
+                let by_operator = |index| self.tally.at(index).by_operator;
                 self.operator && self.suspected().all(by_operator)
             }
             Ordering::Equal => {
-                let voters = self.graph.voters().iter();
-                let places = voters.filter_map(|voter| self.graph.place(*voter));
-                let voters = places.filter(|place| !self.is(*place, Mark::Leaving));
-                let (living, away): (Vec<usize>, Vec<usize>) = voters.partition(|at| those(*at));
+                let tie_breakers = self.graph.tie_breakers().iter();
+                let indexes =
+                    tie_breakers.filter_map(|tie_breaker| self.graph.index_of(*tie_breaker));
+                let tie_breakers = indexes.filter(|index| !self.is(*index, Mark::Leaving));
+                let (living, away): (Vec<usize>, Vec<usize>) =
+                    tie_breakers.partition(|at| those(*at));
                 living.len() > away.len()
             }
         }

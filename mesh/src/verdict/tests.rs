@@ -1,6 +1,6 @@
-mod book;
 mod leaving;
 mod mass;
+mod reference;
 
 use proptest::prelude::*;
 use rand::{RngExt, SeedableRng};
@@ -60,29 +60,33 @@ fn the_last_reports_of_a_healed_cut_make_no_verdict() {
 }
 
 #[test]
-fn a_judge_rests_for_each_report_that_it_judged() {
+fn the_cooldown_after_a_verdict_grows_with_its_reports() {
     let map = map(8);
     let graph = Graph::of(&map);
-    let mut evidence = StatementStore::default();
+    let mut statements = StatementStore::default();
     let mut report = |observer: u16, subject: usize| {
         let (signer, subject) = (ids(&map)[usize::from(observer)], ids(&map)[subject]);
         let item = Statement::sign(&map, signer, &[subject], false, 1, &keypair(observer));
-        evidence.insert(item, &graph).unwrap();
-        evidence.clone()
+        statements.insert(item, &graph).unwrap();
+        statements.clone()
     };
-    let mut judged = Judged::default();
+    let mut cached_verdict = CachedVerdict::default();
     let now = Instant::from_micros(5);
-    assert!(!judged.rests(now));
-    assert_eq!(judged.deadline(), None);
+    assert!(!cached_verdict.is_cooling_down(now));
+    assert_eq!(cached_verdict.deadline(), None);
     let _ = report(0, 6);
     let two = report(1, 6);
-    let _ = judged.on(now, &map, &graph, &two, false);
-    let due = now + limits::REST_FOR_EACH_REPORT * 2;
-    assert_eq!(judged.deadline(), None, "no verdict is needed");
-    assert!(judged.rests(now));
-    assert_eq!(judged.deadline(), Some(due));
-    assert!(!judged.rests(due));
-    assert_eq!(judged.deadline(), None, "the needed verdict was made");
+    let _ = cached_verdict.update(now, &map, &graph, &two, false);
+    let due = now + limits::COOLDOWN_PER_REPORT * 2;
+    assert_eq!(cached_verdict.deadline(), None, "no verdict is needed");
+    assert!(cached_verdict.is_cooling_down(now));
+    assert_eq!(cached_verdict.deadline(), Some(due));
+    assert!(!cached_verdict.is_cooling_down(due));
+    assert_eq!(
+        cached_verdict.deadline(),
+        None,
+        "the needed verdict was made"
+    );
 }
 
 fn failed_of(count: u16, dead: &[usize], operator: bool) -> Vec<usize> {
@@ -118,7 +122,7 @@ fn small_cells() {
 }
 
 #[test]
-fn half_the_cell_needs_most_of_the_voters() {
+fn half_the_cell_needs_most_of_the_tie_breakers() {
     let graph = Graph::of(&map(8));
     let index = |uid: &Uid| map(8).members.iter().position(|m| m.uid == *uid).unwrap();
     let order: Vec<usize> = graph.ring(0).iter().map(index).collect();
@@ -187,7 +191,7 @@ fn a_liar_cannot_remove_anybody() {
 
 /// Every cell from two members up, with every set of dead members, with and without the operator:
 /// exactly the dead are found failed, and a majority claims it, or half of the cell with most of
-/// the voters, or in a cell of two one member with the operator.
+/// the tie-breakers, or in a cell of two one member with the operator.
 #[test]
 fn every_small_cell_and_every_set_of_dead() {
     for count in 2_u16..=9 {
@@ -201,15 +205,15 @@ fn every_small_cell_and_every_set_of_dead() {
             let expected: BTreeSet<MemberId> = dead.iter().map(|n| ids[*n]).collect();
             let found = verdict(&map, &graph, &reports_of(&map, &graph, &dead, operator));
             let living = ids.len() - dead.len();
-            let voters = graph.voters();
-            let living_voters = voters
+            let tie_breakers = graph.tie_breakers();
+            let living_voters = tie_breakers
                 .iter()
                 .filter(|v| expected.iter().all(|id| id.uid != **v));
             let claims = match (living * 2).cmp(&ids.len()) {
                 std::cmp::Ordering::Greater => true,
                 std::cmp::Ordering::Less => false,
                 std::cmp::Ordering::Equal if count == 2 => operator,
-                std::cmp::Ordering::Equal => living_voters.count() * 2 > voters.len(),
+                std::cmp::Ordering::Equal => living_voters.count() * 2 > tie_breakers.len(),
             };
             let case = format!("n = {count}, dead {dead:?}, operator {operator}");
             if claims {
@@ -279,7 +283,10 @@ fn members_listed_as_failed_claim_nothing() {
 
 proptest! {
     #[test]
-    fn order_never_matters(seed: u64, order in Just((0..24_usize).collect::<Vec<_>>()).prop_shuffle()) {
+    fn order_never_matters(
+        seed: u64,
+        order in Just((0..24_usize).collect::<Vec<_>>()).prop_shuffle(),
+    ) {
         let mut rng = Pcg64Mcg::seed_from_u64(seed);
         let map = map(12);
         let graph = Graph::of(&map);
@@ -299,7 +306,10 @@ proptest! {
 
     /// The same pods with other names, and so in another order, get the same verdict.
     #[test]
-    fn the_order_of_members_never_matters(seed: u64, names in Just((0..20_usize).collect::<Vec<_>>()).prop_shuffle()) {
+    fn the_order_of_members_never_matters(
+        seed: u64,
+        names in Just((0..20_usize).collect::<Vec<_>>()).prop_shuffle(),
+    ) {
         let mut rng = Pcg64Mcg::seed_from_u64(seed);
         let map = map(20);
         let graph = Graph::of(&map);

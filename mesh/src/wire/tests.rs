@@ -4,7 +4,7 @@ use super::*;
 use crate::load::ServerProblem;
 use slotmesh_map::fixture::{keypair, map};
 
-fn evidence() -> Statement {
+fn statement() -> Statement {
     let map = map(2);
     let (a, b) = (map.members[0].id(), map.members[1].id());
     Statement::sign(&map, a, &[b], false, 7, &keypair(0))
@@ -12,7 +12,7 @@ fn evidence() -> Statement {
 
 /// One frame of each kind.
 fn samples() -> [Frame; 15] {
-    let held = evidence();
+    let held = statement();
     let entry = SummaryEntry::of(&held);
     [
         Frame::Hello {
@@ -87,8 +87,8 @@ fn the_first_byte_is_the_kind() {
 }
 
 #[test]
-fn golden_evidence_frame() {
-    let held = evidence();
+fn golden_statement_frame() {
+    let held = statement();
     let bytes = Frame::Statements(vec![held.clone()]).encode();
     let uid = |n: u8| [&[0, n][..], &[9; 14][..]].concat();
     let expected = [
@@ -106,7 +106,7 @@ fn golden_evidence_frame() {
 #[test]
 fn golden_datagrams() {
     let beat = Beat {
-        flags: FLAG_DOUBT,
+        flags: FLAG_LOCALLY_UNHEALTHY,
         epoch: 1_790_000_412,
         incarnation: 1_790_000_400,
         sequence: 258,
@@ -172,7 +172,7 @@ fn golden_frames() {
     assert_eq!(Frame::Statements(vec![]).encode(), [4, 0]);
     let entry = SummaryEntry {
         sequence: 300,
-        ..SummaryEntry::of(&evidence())
+        ..SummaryEntry::of(&statement())
     };
     let line = [TAG_OF_SIGNER, &[0xac, 2][..]].concat();
     for (kind, frame) in [
@@ -190,7 +190,7 @@ fn golden_frames() {
 
 #[test]
 fn frames_round_trip() {
-    let entry = SummaryEntry::of(&evidence());
+    let entry = SummaryEntry::of(&statement());
     for frame in [
         Frame::Hello {
             era: 0,
@@ -201,7 +201,7 @@ fn frames_round_trip() {
             age_us: u64::MAX,
             bytes: vec![1; 1000],
         },
-        Frame::Statements(vec![evidence(); 3]),
+        Frame::Statements(vec![statement(); 3]),
         Frame::Summary(vec![entry; 5]),
     ] {
         assert_eq!(Frame::decode(&frame.encode()), Ok(frame));
@@ -210,9 +210,9 @@ fn frames_round_trip() {
 
 #[test]
 fn messages_beyond_a_limit_are_refused() {
-    let many = Frame::Statements(vec![evidence(); limits::STATEMENTS_PER_FRAME_MAX + 1]);
+    let many = Frame::Statements(vec![statement(); limits::STATEMENTS_PER_FRAME_MAX + 1]);
     assert_eq!(Frame::decode(&many.encode()), Err(WireError::Length));
-    let entry = SummaryEntry::of(&evidence());
+    let entry = SummaryEntry::of(&statement());
     let entries = vec![entry; limits::SUMMARY_ENTRIES_MAX + 1];
     let wants = Frame::Wants {
         reply: true,
@@ -255,9 +255,17 @@ proptest! {
     }
 
     #[test]
-    fn beats_round_trip(flags: u8, epoch in 0..=limits::EPOCH_MAX, age: u32, sequence: u32, digest: u64, lag: u16, drops: u16) {
+    fn beats_round_trip(
+        flags: u8,
+        epoch in 0..=limits::EPOCH_MAX,
+        age: u32,
+        sequence: u32,
+        digest: u64,
+        timer_lag_ms: u16,
+        send_drops: u16,
+    ) {
         let incarnation = epoch.saturating_sub(age.into());
-        let beat = Beat { flags, epoch, incarnation, sequence, digest, timer_lag_ms: lag, send_drops: drops };
+        let beat = Beat { flags, epoch, incarnation, sequence, digest, timer_lag_ms, send_drops };
         prop_assert_eq!(Datagram::decode(&Datagram::Beat(beat).encode()), Ok(Datagram::Beat(beat)));
     }
 

@@ -188,7 +188,7 @@ impl Actor {
             }
             _ => Frame::Statements(
                 (0..self.rng.random_range(0..40))
-                    .map(|_| self.evidence(map))
+                    .map(|_| self.statement(map))
                     .collect(),
             ),
         };
@@ -196,7 +196,7 @@ impl Actor {
         self.damaged(bytes)
     }
 
-    /// Mostly signed by the operator.
+    /// A join address, usually signed by the operator.
     fn join_address(&mut self, map: &Map) -> JoinAddress {
         let signer = match self.rng.random_ratio(3, 4) {
             true => OPERATOR,
@@ -298,7 +298,7 @@ impl Actor {
         (0..count).map(entry).collect()
     }
 
-    fn evidence(&mut self, map: &Map) -> Statement {
+    fn statement(&mut self, map: &Map) -> Statement {
         let signer = self.someone(map);
         let reported: Vec<MemberId> = (0..self.rng.random_range(0..4))
             .map(|_| self.someone(map))
@@ -309,7 +309,7 @@ impl Actor {
         Statement::sign(map, signer, &reported, leaves, sequence, &key)
     }
 
-    /// Mostly the signer's own.
+    /// Usually the signer's own key.
     fn key_of(&mut self, signer: MemberId) -> Keypair {
         if self.rng.random_ratio(1, 20) {
             return keypair(500);

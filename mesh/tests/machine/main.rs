@@ -58,7 +58,7 @@ impl Subject for MemberMachine {
             ("connections", loads.connections, all),
             ("unlisted", loads.unlisted, limits::UNLISTED_MAX),
             ("departed", loads.departed, limits::DEPARTED_PEERS_MAX),
-            ("evidence", loads.statements, limits::STATEMENTS_MAX),
+            ("statements", loads.statements, limits::STATEMENTS_MAX),
             ("edges", loads.edges, limits::OBSERVERS_MAX.into()),
             ("offers of maps", loads.offers, all),
         ]
@@ -223,7 +223,7 @@ fn member(first: SignedMap, now: Instant) -> MemberMachine {
     MemberMachine::new(config, first, now).unwrap()
 }
 
-fn watch(first: SignedMap, now: Instant) -> OperatorMachine {
+fn operator_machine(first: SignedMap, now: Instant) -> OperatorMachine {
     let config = OperatorConfig {
         keypair: keypair(OPERATOR),
         first_sequence: 1,
@@ -290,5 +290,5 @@ fn a_member_survives_random_inputs() {
 
 #[test]
 fn the_operators_machine_survives_random_inputs() {
-    play_all("watch", watch);
+    play_all("watch", operator_machine);
 }

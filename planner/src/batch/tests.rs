@@ -14,11 +14,11 @@ fn a_death_waits_while_more_deaths_are_being_reported() {
     batch.on_member_gone(at(100));
     assert_eq!(batch.ends(), Some(at(100) + BATCH));
     batch.hold_for_deaths(at(150), USUAL);
-    assert_eq!(batch.ends(), Some(at(150) + limits::REPORTS_PATIENCE));
+    assert_eq!(batch.ends(), Some(at(150) + limits::VERDICT_DELAY_MAX));
     batch.on_member_gone(at(200));
     assert_eq!(
         batch.ends(),
-        Some(at(150) + limits::REPORTS_PATIENCE),
+        Some(at(150) + limits::VERDICT_DELAY_MAX),
         "a pod is gone as well"
     );
     batch.release();
@@ -59,7 +59,7 @@ fn where_beats_are_slow_a_verdict_waits_longer() {
         batch.hold_for_deaths(at(300), interval);
         assert_eq!(
             batch.ends(),
-            Some(at(300) + limits::REPORTS_PATIENCE * factor)
+            Some(at(300) + limits::VERDICT_DELAY_MAX * factor)
         );
         batch.hold_for_deaths(at(100 + 1400 * u64::from(factor)), interval);
         assert_eq!(batch.ends(), Some(at(100) + WINDOW_MAX * factor));

@@ -37,7 +37,7 @@ fn a_move_names_neither_uid_nor_key() {
 }
 
 #[test]
-fn a_member_that_fails_and_stays_listed_is_sent_as_a_place() {
+fn a_member_that_fails_and_stays_listed_is_sent_as_an_index() {
     let base = map(5);
     let mut next = base.clone();
     next.epoch += 1;
@@ -55,7 +55,7 @@ fn a_member_that_fails_and_stays_listed_is_sent_as_a_place() {
 }
 
 #[test]
-fn places_that_do_not_exist_are_refused() {
+fn indexes_that_do_not_exist_are_refused() {
     let base = map(3);
     for (member, owner) in [(3, 0), (0, 1), (u16::MAX, 0)] {
         let mut difference = between(&base, &base);
@@ -78,11 +78,11 @@ fn places_that_do_not_exist_are_refused() {
 }
 
 /// One change of a map; the result need not be valid.
-fn change(map: &mut Map, (kind, place, slot): (u8, usize, u16)) {
+fn change(map: &mut Map, (kind, index, slot): (u8, usize, u16)) {
     let count = map.members.len().max(1);
     let slot = Slot::new(slot).unwrap();
-    match (kind, map.members.get_mut(place % count)) {
-        (0, Some(_)) => drop(map.members.remove(place % count)),
+    match (kind, map.members.get_mut(index % count)) {
+        (0, Some(_)) => drop(map.members.remove(index % count)),
         (1, Some(member)) => member.owners[0].slots.insert(slot),
         (2, Some(member)) => {
             let gone: SlotSet = [(slot.number(), u16::MAX)].into_iter().collect();
@@ -97,7 +97,7 @@ fn change(map: &mut Map, (kind, place, slot): (u8, usize, u16)) {
         }
         (6, _) => map.slots = [(0, slot.number())].into_iter().collect(),
         _ => {
-            let number = 500 + u16::try_from(place).unwrap();
+            let number = 500 + u16::try_from(index).unwrap();
             if map
                 .members
                 .iter()

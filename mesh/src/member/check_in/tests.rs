@@ -57,7 +57,7 @@ fn members_check_in_when_the_map_that_is_due_does_not_come() {
 }
 
 #[test]
-fn each_operator_is_told_once_that_members_speak_more_than_the_map() {
+fn each_operator_learns_once_that_members_speak_more_than_the_map() {
     let mut map = cell("a", 100, 0..6);
     map.protocol.wire_version = 2;
     let mut network = Network::of(&[&map]);

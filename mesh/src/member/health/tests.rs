@@ -49,7 +49,7 @@ fn a_member_that_beats_at_a_longer_interval_is_not_late() {
     take_interval(&mut subject, SETTLED_MS, 101, LONG_MS);
     let later = SETTLED_MS + 15 * LONG_MS;
     pass_slowly(&mut subject, SETTLED_MS..later, |_| true);
-    assert!(!subject.accuses() && !subject.doubts());
+    assert!(!subject.accuses() && !subject.is_locally_unhealthy());
     pass_slowly(&mut subject, later..later + 5 * LONG_MS, |other| other != 1);
     assert!(subject.accuses(), "and who dies is found");
 }
@@ -71,8 +71,8 @@ fn a_shorter_interval_applies_at_once() {
     assert!(subject.accuses());
 }
 
-fn hear(subject: &mut Subject, ms: u64, evidence: Vec<Statement>) {
-    let (connection, bytes) = (connection(1), Frame::Statements(evidence).encode());
+fn hear(subject: &mut Subject, ms: u64, statements: Vec<Statement>) {
+    let (connection, bytes) = (connection(1), Frame::Statements(statements).encode());
     subject.give(at(ms), Input::Frame { connection, bytes });
 }
 
@@ -128,10 +128,10 @@ fn a_silent_member_not_reported_yet_does_not_count_for_the_majority() {
         let (mut subject, ms) = two_fall_silent(|ms| ms == SETTLED_MS, leaving);
         assert!(!finds_somebody_failed(&subject), "{leaving} leave");
         // No statement arrives; the member only hears the sixth again.
-        let evidence = subject.mesh.evidence.revision();
+        let revision = subject.mesh.statements.revision();
         subject.hear_beat(ms, 5);
         assert!(finds_somebody_failed(&subject), "{leaving} leave");
-        assert_eq!(subject.mesh.evidence.revision(), evidence);
+        assert_eq!(subject.mesh.statements.revision(), revision);
     }
 }
 
@@ -187,7 +187,10 @@ fn a_short_pause_moves_all_deadlines_by_its_length() {
     assert_eq!(subject.probes(), 0);
     subject.give(at(SETTLED_MS + 410), Input::Timer);
     assert_eq!(subject.probes(), 0, "it was late by more than 20 ms");
-    assert!(!subject.doubts(), "and by less than half an interval");
+    assert!(
+        !subject.is_locally_unhealthy(),
+        "and by less than half an interval"
+    );
     subject.give(at(SETTLED_MS + 480), Input::Timer);
     assert!(subject.probes() > 0);
 }

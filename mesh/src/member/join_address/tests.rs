@@ -19,13 +19,13 @@ fn connect(mesh: &mut MemberMachine, connection: ConnectionId, peer: PeerIdentit
     mesh.handle(Instant::ZERO, connected(connection, peer));
 }
 
-fn told(number: u64, last: u8, key: &Keypair) -> JoinAddress {
+fn address(number: u64, last: u8, key: &Keypair) -> JoinAddress {
     let at = SocketAddr::from(([10, 0, 0, last], 7401));
     JoinAddress::sign(map(2).cluster, number, at, key)
 }
 
-fn hear(mesh: &mut MemberMachine, connection: ConnectionId, told: JoinAddress) {
-    let bytes = Frame::JoinAddress(told).encode();
+fn hear(mesh: &mut MemberMachine, connection: ConnectionId, address: JoinAddress) {
+    let bytes = Frame::JoinAddress(address).encode();
     mesh.handle(Instant::ZERO, Input::Frame { connection, bytes });
 }
 
@@ -35,8 +35,8 @@ fn said(mesh: &mut MemberMachine) -> (Vec<JoinAddress>, Vec<SocketAddr>) {
     while let Some(output) = mesh.poll_output() {
         match output {
             Output::Frame { connection, bytes } if connection == PEER => {
-                if let Ok(Frame::JoinAddress(told)) = Frame::decode(&bytes) {
-                    frames.push(told);
+                if let Ok(Frame::JoinAddress(address)) = Frame::decode(&bytes) {
+                    frames.push(address);
                 }
             }
             Output::Event(Event::JoinAddress { address }) => events.push(address),
@@ -52,23 +52,23 @@ fn a_new_address_is_reported_and_passed_on_once() {
     connect(&mut mesh, OPERATOR, PeerIdentity::Operator);
     connect(&mut mesh, PEER, agent(1));
     assert_eq!(said(&mut mesh), (vec![], vec![]));
-    let news = told(5, 7, &operator());
-    hear(&mut mesh, OPERATOR, news);
-    assert_eq!(said(&mut mesh), (vec![news], vec![news.address()]));
-    hear(&mut mesh, OPERATOR, news);
-    hear(&mut mesh, OPERATOR, told(4, 6, &operator()));
-    assert_eq!(said(&mut mesh), (vec![], vec![]), "it is no news any more");
+    let fresh = address(5, 7, &operator());
+    hear(&mut mesh, OPERATOR, fresh);
+    assert_eq!(said(&mut mesh), (vec![fresh], vec![fresh.address()]));
+    hear(&mut mesh, OPERATOR, fresh);
+    hear(&mut mesh, OPERATOR, address(4, 6, &operator()));
+    assert_eq!(said(&mut mesh), (vec![], vec![]), "it is known by now");
 }
 
 #[test]
 fn a_peer_that_connects_gets_the_address() {
     let mut mesh = member(0);
     connect(&mut mesh, OPERATOR, PeerIdentity::Operator);
-    let news = told(5, 7, &operator());
-    hear(&mut mesh, OPERATOR, news);
+    let fresh = address(5, 7, &operator());
+    hear(&mut mesh, OPERATOR, fresh);
     said(&mut mesh);
     connect(&mut mesh, PEER, agent(1));
-    assert_eq!(said(&mut mesh).0, [news]);
+    assert_eq!(said(&mut mesh).0, [fresh]);
 }
 
 #[test]
@@ -76,15 +76,15 @@ fn members_pass_the_address_on_but_cannot_invent_one() {
     let mut mesh = member(0);
     connect(&mut mesh, PEER, agent(1));
     said(&mut mesh);
-    hear(&mut mesh, PEER, told(9, 9, &keypair(1)));
+    hear(&mut mesh, PEER, address(9, 9, &keypair(1)));
     assert_eq!(said(&mut mesh).1, []);
-    let news = told(5, 7, &operator());
-    hear(&mut mesh, PEER, news);
-    assert_eq!(said(&mut mesh), (vec![], vec![news.address()]));
+    let fresh = address(5, 7, &operator());
+    hear(&mut mesh, PEER, fresh);
+    assert_eq!(said(&mut mesh), (vec![], vec![fresh.address()]));
 
     // A member ignores the address when an unlisted peer sends it.
     connect(&mut mesh, ConnectionId(3), agent(40));
-    hear(&mut mesh, ConnectionId(3), told(6, 8, &operator()));
+    hear(&mut mesh, ConnectionId(3), address(6, 8, &operator()));
     assert_eq!(said(&mut mesh).1, []);
 }
 
@@ -93,12 +93,12 @@ fn members_pass_the_address_on_but_cannot_invent_one() {
 fn an_operator_with_an_older_address_gets_the_newer_one() {
     let mut mesh = member(0);
     connect(&mut mesh, PEER, agent(1));
-    let newest = told(9, 7, &operator());
+    let newest = address(9, 7, &operator());
     hear(&mut mesh, PEER, newest);
     connect(&mut mesh, OPERATOR, PeerIdentity::Operator);
     said(&mut mesh);
-    let mut answers = |told| {
-        hear(&mut mesh, OPERATOR, told);
+    let mut answers = |address| {
+        hear(&mut mesh, OPERATOR, address);
         let outputs = std::iter::from_fn(|| mesh.poll_output());
         let to_it = outputs.filter_map(|output| match output {
             Output::Frame { connection, bytes } if connection == OPERATOR => Some(bytes),
@@ -107,7 +107,7 @@ fn an_operator_with_an_older_address_gets_the_newer_one() {
         to_it.collect::<Vec<_>>()
     };
     let frame = Frame::JoinAddress(newest).encode();
-    assert_eq!(answers(told(5, 8, &operator())), [frame]);
+    assert_eq!(answers(address(5, 8, &operator())), [frame]);
     assert_eq!(answers(newest), [[0; 0]; 0]);
-    assert_eq!(answers(told(10, 8, &operator())), [[0; 0]; 0]);
+    assert_eq!(answers(address(10, 8, &operator())), [[0; 0]; 0]);
 }

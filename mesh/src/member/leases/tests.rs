@@ -7,7 +7,7 @@ use slotmesh_map::fixture;
 
 const MEMBERS: u16 = 4;
 
-/// A map in which the first three of four members lend slots.
+/// A map in which the first three of four members are voters.
 fn exclusive() -> Map {
     let mut map = fixture::map(MEMBERS);
     map.protocol.mode = Mode::Exclusive;
@@ -45,7 +45,7 @@ fn after_a_move(before: &Map, slot: &SlotSet) -> Map {
 /// another has the other's number.
 struct Cell {
     members: Vec<MemberMachine>,
-    /// One that is cut off: it hears nothing, and nobody hears it.
+    /// A member that is cut off: it hears nothing, and nobody hears it.
     cut: Option<usize>,
     /// Whether renewals and their answers get lost.
     loses_renewals: bool,
@@ -160,7 +160,7 @@ fn every_owner_may_act_for_its_slots_as_long_as_it_asks() {
 }
 
 #[test]
-fn what_was_lent_is_renewed_by_datagrams_and_by_frames_when_these_get_lost() {
+fn leases_are_renewed_by_datagrams_and_by_frames_when_these_get_lost() {
     let map = exclusive();
     let mut cell = Cell::new(&map);
     let everybody_acts = |cell: &mut Cell, from: u64, to: u64| {
@@ -183,7 +183,7 @@ fn what_was_lent_is_renewed_by_datagrams_and_by_frames_when_these_get_lost() {
 }
 
 #[test]
-fn a_slot_goes_over_as_soon_as_its_owner_has_stopped() {
+fn a_slot_moves_as_soon_as_its_owner_has_stopped() {
     let map = exclusive();
     let mut cell = Cell::new(&map);
     let slot = map.members[0].slots().lowest(1);
@@ -219,14 +219,14 @@ fn slots_of_a_member_that_fell_silent_wait_for_the_end_of_its_lease() {
         cell.pass(*ms);
         cell.acts(3, *ms) == next.members[3].slots()
     });
-    // The last loan began with the first request, and is longer than the lease by a hundredth.
+    // The last grant began with the first request, and is longer than the lease by a hundredth.
     let since = since.unwrap();
     assert!((3020..3100).contains(&since), "after {since} ms");
     assert_eq!(cell.acts(0, since), SlotSet::empty());
 }
 
 #[test]
-fn an_owner_with_the_slowest_clock_stops_before_a_voter_with_the_fastest_lends_again() {
+fn an_owner_with_the_slowest_clock_stops_before_a_voter_with_the_fastest_grants_again() {
     for seconds in [2, 3, 60] {
         let named = Duration::from_secs(seconds);
         let mut map = exclusive();
@@ -235,7 +235,7 @@ fn an_owner_with_the_slowest_clock_stops_before_a_voter_with_the_fastest_lends_a
         let (permits, _) = cell.members[3].permits(at(0));
         let acts = permits[0].until.saturating_since(at(0));
         assert!(
-            acts * 12 / 11 < terms.loan * 12 / 13,
+            acts * 12 / 11 < terms.grant_duration * 12 / 13,
             "{acts:?} of {named:?}"
         );
         assert!(acts > terms.renewal() + named * 2 / 3, "time for work");

@@ -30,7 +30,7 @@ fn report_of_another(subject: &mut Subject, ms: u64, reported: &[u16]) {
 /// The members that the member under test reports, and the number of statements that it signed.
 fn stated(subject: &Subject) -> (Vec<MemberId>, u64) {
     let mesh = &subject.mesh;
-    let reported = mesh.evidence.reported_by(mesh.me).to_vec();
+    let reported = mesh.statements.reported_by(mesh.me).to_vec();
     (reported, mesh.counters.statements_signed)
 }
 
@@ -93,7 +93,14 @@ fn a_report_stands_until_the_new_edge_has_a_result() {
 fn a_leaving_member_keeps_reporting() {
     let mut subject = Subject::settled();
     subject.give(at(SETTLED_MS), Input::Leave);
-    let own = |subject: &Subject| subject.mesh.evidence.get(subject.mesh.me).cloned().unwrap();
+    let own = |subject: &Subject| {
+        subject
+            .mesh
+            .statements
+            .get(subject.mesh.me)
+            .cloned()
+            .unwrap()
+    };
     assert!(own(&subject).leaves && own(&subject).reported.is_empty());
     for ms in (SETTLED_MS..SETTLED_MS + 2000).step_by(20) {
         subject.pass(ms, |other| other != 1);
@@ -113,6 +120,7 @@ fn another_process_that_uses_the_members_key_is_noticed() {
     for ms in (SETTLED_MS..SETTLED_MS + 2000).step_by(20) {
         subject.pass(ms, |other| other != 1);
     }
-    let refused = |output: &Output| matches!(output, Output::Event(Event::Refused { cause }) if *cause == "EvidenceNotNews");
+    let cause = "EvidenceNotNews";
+    let refused = |output: &Output| *output == Output::Event(Event::Refused { cause });
     assert!(subject.said.iter().any(refused));
 }

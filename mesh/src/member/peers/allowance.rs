@@ -1,37 +1,34 @@
-//! Limits what one process can cost this one, by recording how much of each resource it used
-//! recently.
+//! Rate limits for each peer process, which bound the work that it can cause this member.
 //!
-//! An allowance belongs to the process at the other end, not to the connection. A process that
-//! disconnects and connects again continues with what it had used up, less what has been given back
-//! meanwhile. For a process that is not connected, the allowance is kept until all of it has been
-//! given back.
+//! An allowance belongs to the process at the other end, not to the connection, so reconnecting
+//! does not reset it. The allowance of a disconnected process is kept until it has fully refilled.
 
 use std::collections::VecDeque;
 use std::time::Duration;
 
+use crate::leaky_bucket::LeakyBucket;
 use crate::limits;
 use crate::machine::PeerIdentity;
 use crate::time::Instant;
-use crate::token_bucket::TokenBucket;
 
-/// Room that a difference takes up, and room of a whole map.
+/// The cost of a difference, and of a whole map, in the allowance for sent maps.
 pub(in crate::member) const DIFFERENCE: u32 = 1;
 pub(in crate::member) const WHOLE_MAP: u32 = limits::DIFFERENCES_FOR_A_MAP;
-/// Room for all maps that one process gets at once.
+/// The total cost of the maps that one process may get in a burst.
 const MAPS_SENT: u32 = limits::MAPS_AT_ONCE * WHOLE_MAP;
 
-/// What one process has used up.
+/// How much of each rate limit one process has used.
 #[derive(Clone, Debug, Default)]
 pub(in crate::member) struct Allowance {
-    /// Statements that it got because it asked.
-    served: TokenBucket,
-    /// Maps that it got.
-    sent: TokenBucket,
-    /// Maps from it that this member read.
-    read: TokenBucket,
-    /// Invalid messages that it sent.
-    forged: TokenBucket,
-    /// When it last got a summary.
+    /// Statements sent to the process on request.
+    served: LeakyBucket,
+    /// Maps sent to the process.
+    sent: LeakyBucket,
+    /// Maps from the process that this member decoded.
+    read: LeakyBucket,
+    /// Invalid messages from the process.
+    forged: LeakyBucket,
+    /// When the process was last sent a summary.
     summarized: Option<Instant>,
 }
 
@@ -41,11 +38,11 @@ impl Allowance {
         let each = limits::SERVED_REFILL / limits::SERVED_BURST;
         let room = limits::SERVED_BURST.saturating_sub(self.served.level(now, each));
         let taken = u32::try_from(asked).map_or(room, |asked| asked.min(room));
-        self.served.pour(now, taken);
+        self.served.add(now, taken);
         usize::try_from(taken).unwrap_or(usize::MAX)
     }
 
-    /// Whether the process may get maps that take up this much room.
+    /// Whether the process may be sent maps of this cost.
     pub(in crate::member) fn has_room_for_map(&mut self, now: Instant, room: u32) -> bool {
         let level = self.sent.level(now, limits::REPAIR_INTERVAL / WHOLE_MAP);
         level.saturating_add(room) <= MAPS_SENT
@@ -53,23 +50,23 @@ impl Allowance {
 
     /// Counts maps that the process gets.
     pub(in crate::member) fn send_map(&mut self, now: Instant, room: u32) {
-        self.sent.pour(now, room);
+        self.sent.add(now, room);
     }
 
     /// Whether to read one more map from the process; if so, counts it.
     pub(in crate::member) fn read_map(&mut self, now: Instant) -> bool {
         let has_room = self.read.level(now, limits::MAPS_READ_PAUSE) < limits::MAPS_READ_MAX;
         if has_room {
-            self.read.pour(now, 1);
+            self.read.add(now, 1);
         }
         has_room
     }
 
     /// Counts an invalid message from the process, with its weight.
     pub(in crate::member) fn forge(&mut self, now: Instant, weight: u32) {
-        // First gives back what is due since the last time.
+        // Drain the bucket up to `now` before adding to it.
         self.forged.level(now, limits::FORGED_PAUSE);
-        self.forged.pour(now, weight);
+        self.forged.add(now, weight);
     }
 
     /// Whether to ignore all messages from the process that would have to be verified.
@@ -91,7 +88,7 @@ impl Allowance {
         self.summarized.is_some_and(recently)
     }
 
-    /// Whether the whole allowance has been given back.
+    /// Whether the allowance has fully refilled.
     fn is_whole(&mut self, now: Instant) -> bool {
         let levels = [
             (
@@ -104,16 +101,16 @@ impl Allowance {
         ];
         let are_empty = levels
             .into_iter()
-            .all(|(bucket, each): (&mut TokenBucket, Duration)| bucket.level(now, each) == 0);
+            .all(|(bucket, each): (&mut LeakyBucket, Duration)| bucket.level(now, each) == 0);
         are_empty && !self.was_summarized_lately(now)
     }
 }
 
 /// Processes that disconnected recently, the oldest first.
 #[derive(Debug, Default)]
-pub(super) struct DepartedPeer(VecDeque<(PeerIdentity, Allowance)>);
+pub(super) struct DepartedPeers(VecDeque<(PeerIdentity, Allowance)>);
 
-impl DepartedPeer {
+impl DepartedPeers {
     /// Remembers a process that is no longer connected. Operators are not remembered, because all
     /// of them have the same identity.
     pub(super) fn remember(&mut self, identity: PeerIdentity, allowance: Allowance) {
@@ -129,11 +126,11 @@ impl DepartedPeer {
     /// The allowance of a process that connects again.
     pub(super) fn recall(&mut self, now: Instant, identity: PeerIdentity) -> Allowance {
         self.0.retain_mut(|(_, allowance)| !allowance.is_whole(now));
-        let place = self
+        let index = self
             .0
             .iter()
             .position(|(departed, _)| *departed == identity);
-        let departed = place.and_then(|place| self.0.remove(place));
+        let departed = index.and_then(|index| self.0.remove(index));
         departed.map(|(_, allowance)| allowance).unwrap_or_default()
     }
 

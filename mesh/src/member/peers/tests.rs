@@ -58,7 +58,7 @@ fn pass(mesh: &mut MemberMachine, until: Instant) -> (Vec<(Instant, CloseReason)
     (closed, dialed)
 }
 
-/// This holds however long the connections were needed before.
+/// The connection lingers for the same time, however long it was needed before.
 #[test]
 fn a_connection_that_is_no_longer_needed_stays_for_a_while() {
     let mut mesh = connected();
@@ -140,7 +140,7 @@ fn a_needed_peer_replaces_one_that_is_no_longer_needed() {
     assert!(needed.iter().all(|uid| mesh.peers.of(*uid).is_some()));
 }
 
-/// A process that the map does not list takes up only one of the places for unlisted peers.
+/// A process that the map does not list counts only once against the limit for unlisted peers.
 #[test]
 fn an_unlisted_process_has_one_connection() {
     let mut mesh = connected();

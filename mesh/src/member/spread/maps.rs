@@ -72,7 +72,7 @@ impl MemberMachine {
                 self.counters.refuse(error.category());
                 // An honest peer may now and then send a format that this version cannot read.
                 let is_unread = error != MapError::WrongBase;
-                if !(is_unread && self.distrust(now, from, 1)) {
+                if !(is_unread && self.count_forged(now, from, 1)) {
                     self.send(from, &Frame::MapRequest);
                 }
             }
@@ -91,8 +91,8 @@ impl MemberMachine {
             Ok(map) => map,
             Err(error) => {
                 self.refuse(error.category());
-                if proves_nothing(&error) {
-                    self.distrust(now, from, limits::FORGED_MAP_WEIGHT);
+                if is_forged(&error) {
+                    self.count_forged(now, from, limits::FORGED_MAP_WEIGHT);
                 }
                 return;
             }
@@ -126,18 +126,18 @@ impl MemberMachine {
     }
 
     fn apply(&mut self, now: Instant, from: ConnectionId, age_us: u64, map: SignedMap) {
-        // The age of the map grows by the way back, which takes half of the time since the request.
+        // Add the transit time to the map's age: half of the time since the request.
         let asked = self.pull.asked_at(from);
-        let way = asked.map_or(Duration::ZERO, |at| now.saturating_since(at) / 2);
+        let transit = asked.map_or(Duration::ZERO, |at| now.saturating_since(at) / 2);
         self.install(now, map);
-        if !self.deposed {
-            self.report_applied(now, from, Duration::from_micros(age_us) + way);
+        if !self.evicted {
+            self.report_applied(now, from, Duration::from_micros(age_us) + transit);
         }
         self.settle(now);
-        self.separate_if_early(now);
+        self.change_cell_if_early(now);
     }
 
-    /// Puts a map in force, and updates everything that depends on the map alone.
+    /// Makes a map the current one, and updates everything that depends on the map alone.
     pub(in crate::member) fn install(&mut self, now: Instant, map: SignedMap) {
         let old_observers = self.graph.observers(self.me.uid).to_vec();
         let (map, graph) = self.config.with_graph(map);
@@ -148,7 +148,7 @@ impl MemberMachine {
         self.counters.maps_applied += 1;
         // Another incarnation with the same key comes from a check-in, and is a new member with a
         // machine of its own.
-        self.deposed |= Self::find(self.signed.map(), &self.config) != Some(self.me);
+        self.evicted |= Self::find(self.signed.map(), &self.config) != Some(self.me);
         if !self.map().merged_in(older.map()).is_empty() {
             self.merged_at = Some(now);
         }
@@ -160,12 +160,12 @@ impl MemberMachine {
         });
         self.older.push_front(older);
         self.older.truncate(limits::OLDER_MAPS_MAX);
-        self.evidence.adapt_to(self.signed.map(), &self.graph);
-        self.statement.compare();
+        self.statements.adapt_to(self.signed.map(), &self.graph);
+        self.own_statement.mark_stale();
         self.budget.retain_for(self.signed.map(), &self.graph);
         self.old_observers = (old_observers, now + limits::OLD_EDGE_LINGER);
         self.announced.clear();
-        self.judged_last = None;
+        self.last_gates = None;
         self.adapt_leases(now);
     }
 
@@ -175,11 +175,11 @@ impl MemberMachine {
         self.rebuild_edges(now);
         let epoch = self.map().epoch;
         self.event(Event::MapApplied { epoch });
-        if self.deposed {
+        if self.evicted {
             self.event(Event::Evicted { epoch });
         }
         self.announce_map(now);
-        // Operators count which members have applied which map.
+        // An operator learns from the Hello which map this member has applied.
         for operator in self.peers.operators() {
             self.say_hello(operator);
         }
@@ -190,31 +190,31 @@ impl MemberMachine {
     /// because they may have no other peer to ask.
     fn announce_map(&mut self, now: Instant) {
         let version = self.map().version();
-        let neighbours = self.neighbours.to_tell();
+        let neighbours = self.neighbours.to_notify();
         let connections: Vec<ConnectionId> =
             neighbours.filter_map(|uid| self.peers.of(uid)).collect();
         for connection in connections {
-            self.tell_version(now, connection, version);
+            self.announce_version(now, connection, version);
         }
         for connection in self.peers.unlisted_connections() {
             self.send_map(now, connection);
         }
     }
 
-    /// Announces the version of the current map, unless the peer has it or heard of it a moment
-    /// ago.
-    fn tell_version(&mut self, now: Instant, to: ConnectionId, version: (u32, Epoch)) {
+    /// Announces the version of the current map, unless the peer has it or was just sent the
+    /// announcement.
+    fn announce_version(&mut self, now: Instant, to: ConnectionId, version: (u32, Epoch)) {
         let Some(peer) = self.peers.get_mut(to) else {
             return;
         };
         let has_it = peer.version.is_some_and(|theirs| theirs >= version);
-        if !has_it && peer.told.is_due(now, version) {
+        if !has_it && peer.announced.is_due(now, version) {
             self.say_hello(to);
         }
     }
 
-    /// Notes that a peer has a newer map, to ask for it. If the peer is in another zone, the member
-    /// waits a little first.
+    /// Records that a peer has a newer map, in order to request it. If the peer is in another zone,
+    /// the request is delayed.
     pub(in crate::member) fn take_offer(
         &mut self,
         now: Instant,
@@ -223,7 +223,7 @@ impl MemberMachine {
     ) {
         let Some(Kind::Member(id)) = self.peers.get(from).map(|peer| peer.kind) else {
             // Operators and unlisted peers send their map as soon as they have read this member's
-            // greeting.
+            // Hello.
             return;
         };
         if self.conflict {
@@ -232,11 +232,11 @@ impl MemberMachine {
         let due = if self.neighbours.is_near(id.uid) {
             now
         } else {
-            let most = u64::try_from(limits::FAR_PATIENCE_SPREAD.as_micros()).unwrap_or(1);
-            // The time is random, so that the first member of a zone that asks outside can announce
-            // the map to the others in time.
+            let most = u64::try_from(limits::CROSS_ZONE_JITTER.as_micros()).unwrap_or(1);
+            // The delay is random, so that the first member of a zone to fetch the map can announce
+            // it to the others before they ask too.
             let spread = Duration::from_micros(self.rng.random_range(0..most.max(1)));
-            now + limits::FAR_PATIENCE + spread
+            now + limits::CROSS_ZONE_DELAY + spread
         };
         self.pull.offer(version, from, due);
         self.ask_for_map(now);
@@ -262,7 +262,7 @@ impl MemberMachine {
                     peer.version = Some((era, epoch));
                 }
                 if order == std::cmp::Ordering::Less {
-                    self.tell_version(now, peer, (era, mine));
+                    self.announce_version(now, peer, (era, mine));
                 }
             }
         }
@@ -374,11 +374,10 @@ impl MemberMachine {
     }
 }
 
-/// Whether a map with this error cannot come from the operator through honest peers. The check for
-/// inconsistent content comes after the signature was found valid, so such a map does come from the
-/// operator. Two honest peers with different current maps can cause the errors that a map is not
-/// newer, or that its difference has another base.
-fn proves_nothing(error: &MapError) -> bool {
+/// Whether this error shows that the peer forged the map, or forwarded it unverified. Inconsistent
+/// content is detected only after the signature was found valid, so such a map does come from the
+/// operator. `NotNewer` and `WrongBase` occur between honest peers with different current maps.
+fn is_forged(error: &MapError) -> bool {
     match error {
         MapError::Malformed(_)
         | MapError::Limit { .. }

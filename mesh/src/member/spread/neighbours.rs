@@ -18,7 +18,7 @@ pub(crate) struct Neighbours {
     /// Neighbours in this member's zone, subjects first.
     near: Vec<Uid>,
     /// Neighbours in other zones that have few neighbours in their own zone.
-    lonely: Vec<Uid>,
+    isolated: Vec<Uid>,
     /// All neighbours in other zones.
     far: Vec<Uid>,
 }
@@ -29,24 +29,24 @@ impl Neighbours {
         let mine = zone(&me);
         let all = each_once(graph, me);
         let (near, far): (Vec<Uid>, Vec<Uid>) = all.into_iter().partition(|uid| zone(uid) == mine);
-        let is_lonely = |uid: &Uid| {
+        let is_isolated = |uid: &Uid| {
             let own = zone(uid);
             let around = each_once(graph, *uid);
-            around.iter().filter(|other| zone(other) == own).count() < limits::LONELY_BELOW
+            around.iter().filter(|other| zone(other) == own).count() < limits::ZONE_NEIGHBOURS_MIN
         };
         Self {
-            lonely: far.iter().copied().filter(is_lonely).collect(),
+            isolated: far.iter().copied().filter(is_isolated).collect(),
             near,
             far,
         }
     }
 
     /// The neighbours to which this member announces a new map.
-    pub(crate) fn to_tell(&self) -> impl Iterator<Item = Uid> + '_ {
+    pub(crate) fn to_notify(&self) -> impl Iterator<Item = Uid> + '_ {
         let (first, others) = if self.near.is_empty() {
             (&self.far, &[][..])
         } else {
-            (&self.near, self.lonely.as_slice())
+            (&self.near, self.isolated.as_slice())
         };
         let first = first.iter().take(limits::ANNOUNCED_MAX);
         first.chain(others).copied()

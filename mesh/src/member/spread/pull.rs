@@ -82,7 +82,7 @@ impl Pull {
         (asked == peer).then_some(at)
     }
 
-    /// Drops the offers that the map now in force has made useless.
+    /// Drops the offers that are not newer than the map that was just applied.
     pub(crate) fn settle(&mut self, version: Version) {
         self.offers.retain(|offer| offer.version > version);
         self.asked = None;

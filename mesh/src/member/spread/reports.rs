@@ -1,5 +1,5 @@
-//! A member reports to the peer that sent it a map: that it applied the map, and what it heard from
-//! the peers to which it passed the map on ([`crate::convergence`]).
+//! Convergence reports ([`crate::convergence`]). A member reports to the peer that sent it a map
+//! when it applied the map, together with the counts from the peers to which it forwarded the map.
 //!
 //! The member collects counts for a moment, so that many become one message. It remembers the last
 //! few maps; when there are more, it sends the counts of the oldest one early. If the connection to
@@ -30,7 +30,7 @@ struct Report {
 pub(crate) struct Reports {
     /// One for each map, the newest first.
     reports: VecDeque<Report>,
-    /// The age of the current map when the member applied it, and the time of that.
+    /// The age of the current map when the member applied it, and when that was.
     age: Option<(Duration, Instant)>,
 }
 
@@ -80,11 +80,11 @@ impl MemberMachine {
         if self.reports.reports.len() > limits::OLDER_MAPS_MAX
             && let Some(oldest) = self.reports.reports.pop_back()
         {
-            self.tell(oldest);
+            self.send_report(oldest);
         }
     }
 
-    /// Takes in the counts from a peer to which the member passed the map on.
+    /// Adds the counts from a peer to which the member forwarded the map.
     pub(super) fn on_applied(&mut self, now: Instant, version: (u32, Epoch), counts: Counts) {
         if counts.total() > self.map().members.len() {
             return self.refuse("AppliedBeyondMembers");
@@ -97,13 +97,13 @@ impl MemberMachine {
         report.due = report.due.or(Some(now + limits::CONVERGENCE_PAUSE));
     }
 
-    pub(super) fn tell_reports(&mut self, now: Instant) {
+    pub(super) fn send_due_reports(&mut self, now: Instant) {
         while let Some(report) = self.reports.take_due(now) {
-            self.tell(report);
+            self.send_report(report);
         }
     }
 
-    fn tell(&mut self, report: Report) {
+    fn send_report(&mut self, report: Report) {
         if report.counts.is_empty() {
             return;
         }

@@ -3,14 +3,14 @@ use slotmesh_map::fixture::{map, uid};
 
 #[test]
 fn every_member_has_to_confirm_the_map() {
-    let mut census = Awaited::of(&map(3));
-    assert!(!census.hear(uid(0), (0, 99)), "an older map");
-    assert!(census.hear(uid(0), (0, 100)));
-    assert!(!census.hear(uid(0), (0, 101)), "once is enough");
-    assert!(census.hear(uid(1), (1, 1)));
-    assert_eq!(census.missing(), 1);
-    census.retain_for(&map(2));
-    assert_eq!(census.missing(), 0);
+    let mut awaited = Awaited::of(&map(3));
+    assert!(!awaited.hear(uid(0), (0, 99)), "an older map");
+    assert!(awaited.hear(uid(0), (0, 100)));
+    assert!(!awaited.hear(uid(0), (0, 101)), "once is enough");
+    assert!(awaited.hear(uid(1), (1, 1)));
+    assert_eq!(awaited.missing(), 1);
+    awaited.retain_for(&map(2));
+    assert_eq!(awaited.missing(), 0);
 }
 
 #[test]
@@ -25,10 +25,10 @@ fn failed_members_are_not_waited_for() {
 
 #[test]
 fn a_few_members_are_asked_at_a_time_and_silent_ones_do_not_delay_others() {
-    let census = Awaited::of(&map(40));
-    let first = census.next(|_| false);
-    assert_eq!(first.len(), limits::CENSUS_DIALS);
-    let others = census.next(|uid| first.contains(&uid));
+    let awaited = Awaited::of(&map(40));
+    let first = awaited.next(|_| false);
+    assert_eq!(first.len(), limits::POLL_DIALS_MAX);
+    let others = awaited.next(|uid| first.contains(&uid));
     assert!(others.iter().all(|uid| !first.contains(uid)));
-    assert_eq!(others.len(), limits::CENSUS_DIALS);
+    assert_eq!(others.len(), limits::POLL_DIALS_MAX);
 }

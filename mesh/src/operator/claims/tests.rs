@@ -5,7 +5,7 @@ use crate::identity::Keypair;
 use crate::machine::{CloseReason, ConnectionId, Input, Machine, Output, PeerIdentity};
 use crate::operator::OperatorConfig;
 
-const REPORTER: ConnectionId = ConnectionId(7);
+const CONTACT: ConnectionId = ConnectionId(7);
 
 const fn at(ms: u64) -> Instant {
     Instant::from_micros(ms * 1000)
@@ -16,26 +16,26 @@ fn operator() -> Keypair {
 }
 
 /// A machine for a cell of three, connected to one of the members.
-fn watch() -> OperatorMachine {
+fn machine() -> OperatorMachine {
     let config = OperatorConfig {
         keypair: operator(),
         first_sequence: 1,
         await_members: false,
     };
-    let mut watch = OperatorMachine::new(config, signed(0, &operator()), at(0));
+    let mut machine = OperatorMachine::new(config, signed(0, &operator()), at(0));
     let peer = PeerIdentity::Agent {
         uid: uid(0),
         key: keypair(0).public(),
     };
     let connected = Input::Connected {
-        connection: REPORTER,
+        connection: CONTACT,
         peer,
         remote: "127.0.0.1:1".parse().unwrap(),
         dialed: true,
     };
-    watch.handle(at(0), connected);
-    said(&mut watch);
-    watch
+    machine.handle(at(0), connected);
+    said(&mut machine);
+    machine
 }
 
 /// The map so many epochs later.
@@ -53,9 +53,9 @@ fn other(later: Epoch) -> SignedMap {
     SignedMap::sign(map, &operator()).unwrap()
 }
 
-fn hear(watch: &mut OperatorMachine, ms: u64, frame: &Frame) {
-    let (connection, bytes) = (REPORTER, frame.encode());
-    watch.handle(at(ms), Input::Frame { connection, bytes });
+fn hear(machine: &mut OperatorMachine, ms: u64, frame: &Frame) {
+    let (connection, bytes) = (CONTACT, frame.encode());
+    machine.handle(at(ms), Input::Frame { connection, bytes });
 }
 
 fn hello(map: &SignedMap) -> Frame {
@@ -71,9 +71,9 @@ fn whole(map: &SignedMap) -> Frame {
 }
 
 /// How often it asked for the map, and its alarms.
-fn said(watch: &mut OperatorMachine) -> (usize, Vec<Event>) {
+fn said(machine: &mut OperatorMachine) -> (usize, Vec<Event>) {
     let (mut asked, mut alarms) = (0, Vec::new());
-    while let Some(output) = watch.poll_output() {
+    while let Some(output) = machine.poll_output() {
         match output {
             Output::Frame { bytes, .. } if Frame::decode(&bytes) == Ok(Frame::MapRequest) => {
                 asked += 1;
@@ -89,29 +89,32 @@ fn said(watch: &mut OperatorMachine) -> (usize, Vec<Event>) {
 
 #[test]
 fn a_newer_map_is_an_alarm_once_it_is_seen_with_a_signature() {
-    let (mut watch, newer) = (watch(), signed(5, &operator()));
-    hear(&mut watch, 1, &hello(&newer));
-    assert_eq!(said(&mut watch), (1, vec![]));
-    hear(&mut watch, 2, &whole(&newer));
+    let (mut machine, newer) = (machine(), signed(5, &operator()));
+    hear(&mut machine, 1, &hello(&newer));
+    assert_eq!(said(&mut machine), (1, vec![]));
+    hear(&mut machine, 2, &whole(&newer));
     let version = newer.map().version();
-    assert_eq!(said(&mut watch), (0, vec![Event::NewerMapSeen { version }]));
+    assert_eq!(
+        said(&mut machine),
+        (0, vec![Event::NewerMapSeen { version }])
+    );
 }
 
 #[test]
 fn another_signed_map_of_the_same_epoch_raises_the_alarm_once() {
-    let (mut watch, other) = (watch(), other(0));
+    let (mut machine, other) = (machine(), other(0));
     let epoch = other.map().epoch;
     for (ms, alarms) in [(1, vec![Event::MapConflict { epoch }]), (3, vec![])] {
-        hear(&mut watch, ms, &hello(&other));
-        hear(&mut watch, ms + 1, &whole(&other));
-        assert_eq!(said(&mut watch), (1, alarms));
+        hear(&mut machine, ms, &hello(&other));
+        hear(&mut machine, ms + 1, &whole(&other));
+        assert_eq!(said(&mut machine), (1, alarms));
     }
 }
 
 /// A Hello costs its sender nothing. If the operator believed it, it would never make a map again.
 #[test]
 fn a_claim_without_proof_is_no_alarm_however_often_it_is_repeated() {
-    let mut watch = watch();
+    let mut machine = machine();
     let far = Frame::Hello {
         era: u32::MAX,
         epoch: Epoch::MAX,
@@ -119,44 +122,44 @@ fn a_claim_without_proof_is_no_alarm_however_often_it_is_repeated() {
     };
     let pause = limits::REPAIR_INTERVAL.as_millis() as u64;
     for ms in 1..pause {
-        hear(&mut watch, ms, &far);
+        hear(&mut machine, ms, &far);
     }
-    assert_eq!(said(&mut watch), (1, vec![]));
+    assert_eq!(said(&mut machine), (1, vec![]));
     // The operator asks again, because the answer may have been lost.
     for ms in (pause..=2 * pause).step_by(50) {
-        watch.handle(at(ms), Input::Timer);
+        machine.handle(at(ms), Input::Timer);
     }
-    assert_eq!(said(&mut watch), (1, vec![]));
+    assert_eq!(said(&mut machine), (1, vec![]));
     // An older map instead of the proof proves nothing.
-    hear(&mut watch, 2 * pause + 1, &whole(&signed(0, &operator())));
-    assert_eq!(said(&mut watch), (0, vec![]));
+    hear(&mut machine, 2 * pause + 1, &whole(&signed(0, &operator())));
+    assert_eq!(said(&mut machine), (0, vec![]));
 }
 
 #[test]
 fn a_member_that_has_the_published_map_is_no_longer_asked() {
-    let (mut watch, newer) = (watch(), signed(5, &operator()));
-    hear(&mut watch, 1, &hello(&newer));
-    watch.publish(at(2), newer.clone());
-    hear(&mut watch, 3, &hello(&newer));
+    let (mut machine, newer) = (machine(), signed(5, &operator()));
+    hear(&mut machine, 1, &hello(&newer));
+    machine.publish(at(2), newer.clone());
+    hear(&mut machine, 3, &hello(&newer));
     for ms in (10..5000).step_by(100) {
-        watch.handle(at(ms), Input::Timer);
+        machine.handle(at(ms), Input::Timer);
     }
-    assert_eq!(said(&mut watch), (1, vec![]));
+    assert_eq!(said(&mut machine), (1, vec![]));
 }
 
 #[test]
 fn forged_proofs_are_no_alarm_and_end_the_connection() {
-    let (mut watch, forged) = (watch(), signed(5, &keypair(9)));
+    let (mut machine, forged) = (machine(), signed(5, &keypair(9)));
     let mut closed = false;
     for ms in 0..u64::from(limits::FORGED_MAX) {
         assert!(!closed, "after {ms} of them");
-        hear(&mut watch, ms, &hello(&forged));
-        hear(&mut watch, ms, &whole(&forged));
-        while let Some(output) = watch.poll_output() {
+        hear(&mut machine, ms, &hello(&forged));
+        hear(&mut machine, ms, &whole(&forged));
+        while let Some(output) = machine.poll_output() {
             assert!(!matches!(output, Output::Event(Event::NewerMapSeen { .. })));
             closed |= output
                 == Output::Close {
-                    connection: REPORTER,
+                    connection: CONTACT,
                     reason: CloseReason::ProtocolError,
                 };
         }
@@ -167,12 +170,12 @@ fn forged_proofs_are_no_alarm_and_end_the_connection() {
 /// If a peer sends maps without being asked, the operator does not even decode one.
 #[test]
 fn an_unrequested_map_is_refused() {
-    let (mut watch, newer) = (watch(), signed(5, &operator()));
-    hear(&mut watch, 1, &whole(&newer));
-    assert_eq!(said(&mut watch), (0, vec![]));
-    hear(&mut watch, 2, &hello(&newer));
-    hear(&mut watch, 3, &whole(&newer));
-    hear(&mut watch, 4, &whole(&newer));
-    assert_eq!(said(&mut watch).1.len(), 1);
-    assert_eq!(watch.counters().refused["MapForTheOperator"], 2);
+    let (mut machine, newer) = (machine(), signed(5, &operator()));
+    hear(&mut machine, 1, &whole(&newer));
+    assert_eq!(said(&mut machine), (0, vec![]));
+    hear(&mut machine, 2, &hello(&newer));
+    hear(&mut machine, 3, &whole(&newer));
+    hear(&mut machine, 4, &whole(&newer));
+    assert_eq!(said(&mut machine).1.len(), 1);
+    assert_eq!(machine.counters().refused["MapForTheOperator"], 2);
 }

@@ -17,29 +17,29 @@ fn other(number: u64, key: &Keypair) -> JoinAddress {
     JoinAddress::sign(map(3).cluster, number, address(2), key)
 }
 
-fn hear(watch: &mut OperatorMachine, told: JoinAddress) {
-    let (connection, bytes) = (MEMBER, Frame::JoinAddress(told).encode());
-    watch.handle(Instant::ZERO, Input::Frame { connection, bytes });
+fn hear(machine: &mut OperatorMachine, sent: JoinAddress) {
+    let (connection, bytes) = (MEMBER, Frame::JoinAddress(sent).encode());
+    machine.handle(Instant::ZERO, Input::Frame { connection, bytes });
 }
 
 /// Numbers of the addresses that it sent.
-fn told(watch: &mut OperatorMachine) -> Vec<u64> {
+fn sent(machine: &mut OperatorMachine) -> Vec<u64> {
     let mut numbers = Vec::new();
-    while let Some(output) = watch.poll_output() {
+    while let Some(output) = machine.poll_output() {
         let Output::Frame { bytes, .. } = output else {
             continue;
         };
-        if let Ok(Frame::JoinAddress(told)) = Frame::decode(&bytes) {
-            assert_eq!(told.address(), address(1));
-            assert!(told.is_signed(map(3).cluster, &[keypair(500).public()]));
-            numbers.push(told.number());
+        if let Ok(Frame::JoinAddress(sent)) = Frame::decode(&bytes) {
+            assert_eq!(sent.address(), address(1));
+            assert!(sent.is_signed(map(3).cluster, &[keypair(500).public()]));
+            numbers.push(sent.number());
         }
     }
     numbers
 }
 
 /// It has sent address 1, with number 100, to one member.
-fn watch() -> OperatorMachine {
+fn machine() -> OperatorMachine {
     let key = keypair(500);
     let config = OperatorConfig {
         keypair: key.clone(),
@@ -47,9 +47,9 @@ fn watch() -> OperatorMachine {
         await_members: false,
     };
     let first = SignedMap::sign(map(3), &key).unwrap();
-    let mut watch = OperatorMachine::new(config, first, Instant::ZERO);
-    watch.handle(Instant::ZERO, Input::Timer);
-    watch.answer_joins_at(address(1));
+    let mut machine = OperatorMachine::new(config, first, Instant::ZERO);
+    machine.handle(Instant::ZERO, Input::Timer);
+    machine.answer_joins_at(address(1));
     let connected = Input::Connected {
         connection: MEMBER,
         peer: PeerIdentity::Agent {
@@ -59,40 +59,40 @@ fn watch() -> OperatorMachine {
         remote: "127.0.0.1:1".parse().unwrap(),
         dialed: true,
     };
-    watch.handle(Instant::ZERO, connected);
-    assert_eq!(told(&mut watch), [100]);
-    watch
+    machine.handle(Instant::ZERO, connected);
+    assert_eq!(sent(&mut machine), [100]);
+    machine
 }
 
 /// The previous operator's clock was ahead.
 #[test]
 fn an_earlier_operators_higher_number_is_outbid_with_the_next_tick() {
-    let (mut watch, key) = (watch(), keypair(500));
+    let (mut machine, key) = (machine(), keypair(500));
     // Addresses with lower numbers, and forged ones, change nothing.
-    hear(&mut watch, other(99, &key));
-    hear(&mut watch, other(7000, &keypair(9)));
-    assert_eq!(watch.counters().refused["BadJoinAddress"], 1);
-    hear(&mut watch, other(5000, &key));
-    hear(&mut watch, other(4000, &key));
-    assert_eq!(told(&mut watch), [0; 0]);
-    let tick = watch.next_deadline().unwrap();
-    watch.handle(tick, Input::Timer);
-    assert_eq!(told(&mut watch), [5001]);
-    let tick = watch.next_deadline().unwrap();
-    watch.handle(tick, Input::Timer);
-    assert_eq!(told(&mut watch), [0; 0]);
+    hear(&mut machine, other(99, &key));
+    hear(&mut machine, other(7000, &keypair(9)));
+    assert_eq!(machine.counters().refused["BadJoinAddress"], 1);
+    hear(&mut machine, other(5000, &key));
+    hear(&mut machine, other(4000, &key));
+    assert_eq!(sent(&mut machine), [0; 0]);
+    let tick = machine.next_deadline().unwrap();
+    machine.handle(tick, Input::Timer);
+    assert_eq!(sent(&mut machine), [5001]);
+    let tick = machine.next_deadline().unwrap();
+    machine.handle(tick, Input::Timer);
+    assert_eq!(sent(&mut machine), [0; 0]);
 }
 
 #[test]
-fn the_operator_hangs_up_on_a_peer_that_sends_forged_addresses() {
-    let mut watch = watch();
+fn the_operator_disconnects_a_peer_that_sends_forged_addresses() {
+    let mut machine = machine();
     let closed = Output::Close {
         connection: MEMBER,
         reason: CloseReason::ProtocolError,
     };
     for number in 1..=limits::FORGED_MAX {
-        hear(&mut watch, other(7000, &keypair(9)));
-        let said: Vec<Output> = std::iter::from_fn(|| watch.poll_output()).collect();
+        hear(&mut machine, other(7000, &keypair(9)));
+        let said: Vec<Output> = std::iter::from_fn(|| machine.poll_output()).collect();
         assert_eq!(said.contains(&closed), number == limits::FORGED_MAX);
     }
 }

@@ -11,8 +11,8 @@ const fn at(ms: u64) -> Instant {
     Instant::from_micros(ms * 1000)
 }
 
-fn cleared(watch: &mut OperatorMachine) -> Vec<MemberId> {
-    let outputs = std::iter::from_fn(|| watch.poll_output());
+fn cleared(machine: &mut OperatorMachine) -> Vec<MemberId> {
+    let outputs = std::iter::from_fn(|| machine.poll_output());
     let cleared = outputs.filter_map(|output| match output {
         Output::Event(Event::Cleared { subject, .. }) => Some(subject),
         _ => None,
@@ -34,7 +34,7 @@ fn watch_over(map: &Map) -> OperatorMachine {
 /// The connection to the second member.
 const CONNECTION: ConnectionId = ConnectionId(1);
 
-fn connect(watch: &mut OperatorMachine, ms: u64, member: &Member) {
+fn connect(machine: &mut OperatorMachine, ms: u64, member: &Member) {
     let connected = Input::Connected {
         connection: CONNECTION,
         peer: PeerIdentity::Agent {
@@ -44,14 +44,17 @@ fn connect(watch: &mut OperatorMachine, ms: u64, member: &Member) {
         remote: member.address,
         dialed: true,
     };
-    watch.handle(at(ms), connected);
+    machine.handle(at(ms), connected);
 }
 
-/// It answers the last probe.
-fn answer(watch: &mut OperatorMachine, ms: u64) {
-    let bytes = Datagram::Answer { nonce: watch.tick }.encode();
+/// The member answers the last probe.
+fn answer(machine: &mut OperatorMachine, ms: u64) {
+    let bytes = Datagram::Answer {
+        nonce: machine.tick,
+    }
+    .encode();
     let connection = CONNECTION;
-    watch.handle(at(ms), Input::Datagram { connection, bytes });
+    machine.handle(at(ms), Input::Datagram { connection, bytes });
 }
 
 /// An earlier operator reported a member. The next operator keeps that report until the member
@@ -60,19 +63,19 @@ fn answer(watch: &mut OperatorMachine, ms: u64) {
 fn an_earlier_operators_report_stands_until_the_member_answers() {
     let (map, operator) = (map(3), keypair(500));
     let id = map.members[1].id();
-    let mut watch = watch_over(&map);
+    let mut machine = watch_over(&map);
     let said = Statement::sign(&map, MemberId::OPERATOR, &[id], false, 7, &operator);
-    watch.on_evidence(at(0), vec![said]);
+    machine.on_statements(at(0), vec![said]);
     for ms in (0..1000).step_by(100) {
-        watch.handle(at(ms), Input::Timer);
+        machine.handle(at(ms), Input::Timer);
     }
-    assert_eq!(watch.evidence.reported_by(MemberId::OPERATOR), [id]);
-    assert_eq!(cleared(&mut watch), []);
+    assert_eq!(machine.statements.reported_by(MemberId::OPERATOR), [id]);
+    assert_eq!(cleared(&mut machine), []);
 
-    connect(&mut watch, 1000, &map.members[1]);
-    answer(&mut watch, 1001);
-    assert_eq!(cleared(&mut watch), [id]);
-    let stated = watch.evidence.get(MemberId::OPERATOR).unwrap();
+    connect(&mut machine, 1000, &map.members[1]);
+    answer(&mut machine, 1001);
+    assert_eq!(cleared(&mut machine), [id]);
+    let stated = machine.statements.get(MemberId::OPERATOR).unwrap();
     assert!(stated.sequence > 1000 && stated.reported.is_empty());
 }
 
@@ -82,27 +85,27 @@ fn an_earlier_operators_report_stands_until_the_member_answers() {
 fn statements_get_higher_numbers_than_those_of_an_operator_whose_clock_was_ahead() {
     let (map, operator) = (map(3), keypair(500));
     let ids: Vec<MemberId> = map.members.iter().map(Member::id).collect();
-    let mut watch = watch_over(&map);
+    let mut machine = watch_over(&map);
     let ahead = 30_000_000;
     let said = Statement::sign(&map, MemberId::OPERATOR, &[ids[1]], false, ahead, &operator);
-    watch.on_evidence(at(0), vec![said]);
-    connect(&mut watch, 10, &map.members[1]);
+    machine.on_statements(at(0), vec![said]);
+    connect(&mut machine, 10, &map.members[1]);
     // The reported member answers, so it lives, contrary to the report. The others never answer.
     let mut signed = Vec::new();
     for ms in (10..6000).step_by(10) {
-        answer(&mut watch, ms);
-        let stated = watch.evidence.get(MemberId::OPERATOR).unwrap();
+        answer(&mut machine, ms);
+        let stated = machine.statements.get(MemberId::OPERATOR).unwrap();
         if signed.last() != Some(&stated.sequence) {
             signed.push(stated.sequence);
         }
     }
-    let stated = watch.evidence.get(MemberId::OPERATOR).unwrap();
-    let reported = watch.evidence.reported_by(MemberId::OPERATOR);
+    let stated = machine.statements.get(MemberId::OPERATOR).unwrap();
+    let reported = machine.statements.reported_by(MemberId::OPERATOR);
     assert_eq!(reported, [ids[0], ids[2]]);
     assert!(stated.sequence > ahead);
     // It signs each statement once, and not again for each input.
     assert_eq!(
-        watch.counters().statements_signed as usize,
+        machine.counters().statements_signed as usize,
         signed.len() - 1
     );
     assert!(signed.len() <= 4, "{signed:?}");
@@ -114,20 +117,20 @@ fn statements_get_higher_numbers_than_those_of_an_operator_whose_clock_was_ahead
 fn another_operators_statement_is_answered_at_the_next_tick() {
     let (map, operator) = (map(3), keypair(500));
     let id = map.members[1].id();
-    let mut watch = watch_over(&map);
-    connect(&mut watch, 0, &map.members[1]);
+    let mut machine = watch_over(&map);
+    connect(&mut machine, 0, &map.members[1]);
     let mut ticks = 0;
     for ms in 1..2000 {
-        let before = watch.tick;
-        let held = watch.evidence.get(MemberId::OPERATOR);
+        let before = machine.tick;
+        let held = machine.statements.get(MemberId::OPERATOR);
         let sequence = held.map_or(5000, |held| held.sequence + 1);
         let said = Statement::sign(&map, MemberId::OPERATOR, &[id], false, sequence, &operator);
-        answer(&mut watch, ms);
+        answer(&mut machine, ms);
         let (connection, bytes) = (CONNECTION, Frame::Statements(vec![said]).encode());
-        watch.handle(at(ms), Input::Frame { connection, bytes });
-        ticks += u64::from(watch.tick != before);
+        machine.handle(at(ms), Input::Frame { connection, bytes });
+        ticks += u64::from(machine.tick != before);
     }
-    let signed = watch.counters().statements_signed;
+    let signed = machine.counters().statements_signed;
     assert!(signed > 0 && signed <= ticks, "{signed} in {ticks} ticks");
 }
 
@@ -135,15 +138,15 @@ fn another_operators_statement_is_answered_at_the_next_tick() {
 fn an_unready_member_that_nobody_reports_is_unproven_unless_it_answers() {
     let map = map(30);
     let (living, dead) = (&map.members[1], map.members[2].id());
-    let mut watch = watch_over(&map);
-    watch.check_on(at(0), &[living.id(), dead]);
-    connect(&mut watch, 0, living);
+    let mut machine = watch_over(&map);
+    machine.check_on(at(0), &[living.id(), dead]);
+    connect(&mut machine, 0, living);
     for ms in (0..2000).step_by(100) {
-        watch.handle(at(ms), Input::Timer);
-        assert_eq!(watch.unproven(at(ms)), []);
+        machine.handle(at(ms), Input::Timer);
+        assert_eq!(machine.unproven(at(ms)), []);
     }
     assert_eq!(
-        watch.unproven(at(2000)),
+        machine.unproven(at(2000)),
         [(dead, limits::HANDSHAKE_TIMEOUT)]
     );
 }

@@ -7,7 +7,7 @@ use crate::signed::SignedMap;
 use crate::statement::Statement;
 
 /// A machine for a cell of 24 members, distributed over so many zones.
-fn watch(zones: usize) -> OperatorMachine {
+fn machine(zones: usize) -> OperatorMachine {
     let mut map = map(24);
     for (number, member) in map.members.iter_mut().enumerate() {
         member.zone = format!("zone-{}", number % zones);
@@ -21,57 +21,65 @@ fn watch(zones: usize) -> OperatorMachine {
     OperatorMachine::new(config, signed, at(0))
 }
 
-fn zones_of(watch: &OperatorMachine, contacts: &[Uid]) -> BTreeSet<String> {
-    let zone = |uid: &Uid| watch.listed(*uid).unwrap().zone.clone();
+fn zones_of(machine: &OperatorMachine, contacts: &[Uid]) -> BTreeSet<String> {
+    let zone = |uid: &Uid| machine.listed(*uid).unwrap().zone.clone();
     contacts.iter().map(zone).collect()
 }
 
 #[test]
-fn there_is_a_reporter_in_each_zone() {
+fn there_is_a_contact_in_each_zone() {
     for (zones, contacts) in [(1, 3), (2, 3), (3, 3), (5, 5), (8, 8), (12, 8)] {
-        let watch = watch(zones);
-        let chosen = watch.contacts(at(0));
+        let machine = machine(zones);
+        let chosen = machine.contacts(at(0));
         assert_eq!(chosen.len(), contacts, "{zones} zones");
-        assert_eq!(zones_of(&watch, &chosen).len(), zones.min(contacts));
+        assert_eq!(zones_of(&machine, &chosen).len(), zones.min(contacts));
     }
 }
 
 #[test]
 fn a_silent_contact_is_replaced_by_another_member_of_its_zone() {
-    let mut watch = watch(5);
-    let silent = watch.contacts(at(0))[2];
-    watch.wait_before_dial(at(0), silent);
-    let chosen = watch.contacts(at(1));
+    let mut machine = machine(5);
+    let silent = machine.contacts(at(0))[2];
+    machine.wait_before_dial(at(0), silent);
+    let chosen = machine.contacts(at(1));
     assert!(!chosen.contains(&silent));
     assert_eq!(chosen.len(), 5);
-    assert_eq!(zones_of(&watch, &chosen).len(), 5);
+    assert_eq!(zones_of(&machine, &chosen).len(), 5);
 }
 
 /// All contacts may have died: the operator must dial others long before the first dials have timed
 /// out.
 #[test]
 fn others_are_dialed_beside_those_that_do_not_answer_at_once() {
-    let mut watch = watch(1);
-    let first = watch.contacts(at(0));
-    assert!(first.iter().all(|uid| !watch.dials.may_begin(at(0), *uid)));
-    let patience = limits::DIAL_PATIENCE.as_millis() as u64;
-    assert_eq!(watch.contacts(at(patience - 1)), first);
-    watch.handle(at(patience), Input::Timer);
-    let others = watch.contacts(at(patience));
+    let mut machine = machine(1);
+    let first = machine.contacts(at(0));
+    assert!(
+        first
+            .iter()
+            .all(|uid| !machine.dials.may_begin(at(0), *uid))
+    );
+    let verdict_delay = limits::SLOW_DIAL_AFTER.as_millis() as u64;
+    assert_eq!(machine.contacts(at(verdict_delay - 1)), first);
+    machine.handle(at(verdict_delay), Input::Timer);
+    let others = machine.contacts(at(verdict_delay));
     assert!(others.iter().all(|uid| !first.contains(uid)));
-    assert!(others.iter().all(|uid| !watch.dials.may_begin(at(0), *uid)));
+    assert!(
+        others
+            .iter()
+            .all(|uid| !machine.dials.may_begin(at(0), *uid))
+    );
     assert_eq!(others.len(), 2 * limits::CONTACTS);
     // By then nine have not answered.
-    let more = watch.contacts(at(2 * patience));
+    let more = machine.contacts(at(2 * verdict_delay));
     assert_eq!(more.len(), limits::CONTACTS_MAX);
     // One connection is enough to return to the usual number.
     let one = (0..24).find(|n| others.contains(&uid(*n))).unwrap();
-    connect(&mut watch, 7, one);
-    let chosen = watch.contacts(at(2 * patience));
+    connect(&mut machine, 7, one);
+    let chosen = machine.contacts(at(2 * verdict_delay));
     assert_eq!(chosen.len(), limits::CONTACTS);
 }
 
-fn connect(watch: &mut OperatorMachine, connection: u64, number: u16) {
+fn connect(machine: &mut OperatorMachine, connection: u64, number: u16) {
     let connected = Input::Connected {
         connection: ConnectionId(connection),
         peer: PeerIdentity::Agent {
@@ -81,29 +89,29 @@ fn connect(watch: &mut OperatorMachine, connection: u64, number: u16) {
         remote: "127.0.0.1:1".parse().unwrap(),
         dialed: true,
     };
-    watch.handle(at(0), connected);
+    machine.handle(at(0), connected);
 }
 
-fn outputs(watch: &mut OperatorMachine) -> Vec<Output> {
-    std::iter::from_fn(|| watch.poll_output()).collect()
+fn outputs(machine: &mut OperatorMachine) -> Vec<Output> {
+    std::iter::from_fn(|| machine.poll_output()).collect()
 }
 
 /// A member's container restarts, and the map lists it with a new key before its old connection has
 /// timed out.
 #[test]
-fn a_connection_to_a_process_that_was_replaced_is_let_go_of() {
-    let mut watch = watch(1);
-    let contact = (0..24).find(|n| watch.contacts(at(0)).contains(&uid(*n)));
+fn a_connection_to_a_process_that_was_replaced_is_closed() {
+    let mut machine = machine(1);
+    let contact = (0..24).find(|n| machine.contacts(at(0)).contains(&uid(*n)));
     let (one, other) = (contact.unwrap(), 24);
-    connect(&mut watch, 7, one);
-    outputs(&mut watch);
-    let mut map = watch.map().clone();
+    connect(&mut machine, 7, one);
+    outputs(&mut machine);
+    let mut map = machine.map().clone();
     map.epoch += 1;
     let member = map.members.iter_mut().find(|it| it.uid == uid(one));
     let member = member.unwrap();
     (member.key, member.incarnation) = (keypair(other).public(), map.epoch);
-    watch.publish(at(1), SignedMap::sign(map, &keypair(500)).unwrap());
-    let said = outputs(&mut watch);
+    machine.publish(at(1), SignedMap::sign(map, &keypair(500)).unwrap());
+    let said = outputs(&mut machine);
     let closed = Output::Close {
         connection: ConnectionId(7),
         reason: CloseReason::Replaced,
@@ -116,45 +124,45 @@ fn a_connection_to_a_process_that_was_replaced_is_let_go_of() {
 
 #[test]
 fn a_map_that_is_asked_for_again_and_again_is_sent_once_in_a_while() {
-    let mut watch = watch(1);
-    connect(&mut watch, 7, 0);
-    outputs(&mut watch);
+    let mut machine = machine(1);
+    connect(&mut machine, 7, 0);
+    outputs(&mut machine);
     let pause = limits::REPAIR_INTERVAL.as_millis() as u64;
     for (ms, sent) in [(1, true), (2, false), (pause, false), (1 + pause, true)] {
         let (connection, bytes) = (ConnectionId(7), Frame::MapRequest.encode());
-        watch.handle(at(ms), Input::Frame { connection, bytes });
+        machine.handle(at(ms), Input::Frame { connection, bytes });
         let is_map = |output: &Output| match output {
             Output::Frame { bytes, .. } => matches!(Frame::decode(bytes), Ok(Frame::Map { .. })),
             _ => false,
         };
-        assert_eq!(outputs(&mut watch).iter().any(is_map), sent, "at {ms} ms");
+        assert_eq!(outputs(&mut machine).iter().any(is_map), sent, "at {ms} ms");
     }
-    assert_eq!(watch.counters().refused["MapRequestAgain"], 2);
+    assert_eq!(machine.counters().refused["MapRequestAgain"], 2);
 }
 
 /// The operator is one process for many cells, so one bad peer must not keep it busy.
 #[test]
-fn the_operator_hangs_up_on_a_peer_that_passes_on_forged_statements() {
-    let mut watch = watch(1);
-    let one = (0..24).find(|n| watch.contacts(at(0)).contains(&uid(*n)));
-    connect(&mut watch, 7, one.unwrap());
-    outputs(&mut watch);
+fn the_operator_disconnects_a_peer_that_passes_on_forged_statements() {
+    let mut machine = machine(1);
+    let one = (0..24).find(|n| machine.contacts(at(0)).contains(&uid(*n)));
+    connect(&mut machine, 7, one.unwrap());
+    outputs(&mut machine);
     let by = map(24).members[4].id();
     let forged = |sequence| Statement::sign(&map(24), by, &[], false, sequence, &keypair(5));
     let forged: Vec<Statement> = (1..=100).map(forged).collect();
     let bytes = Frame::Statements(forged).encode();
     let connection = ConnectionId(7);
-    watch.handle(at(1), Input::Frame { connection, bytes });
+    machine.handle(at(1), Input::Frame { connection, bytes });
     let closed = Output::Close {
         connection,
         reason: CloseReason::ProtocolError,
     };
-    let said = outputs(&mut watch);
+    let said = outputs(&mut machine);
     assert!(said.contains(&closed));
     let dialed = |output: &&Output| matches!(output, Output::Dial { .. });
-    // One to replace it, and one more because no member is connected any more.
+    // One dial replaces the peer, and there is one more because no member is connected any more.
     assert_eq!(said.iter().filter(dialed).count(), 2);
-    let refused = watch.counters().refused["EvidenceBadSignature"];
+    let refused = machine.counters().refused["EvidenceBadSignature"];
     assert_eq!(refused, u64::from(limits::FORGED_MAX));
 }
 
@@ -171,9 +179,9 @@ fn of(epoch: Epoch, members: usize) -> Convergence {
     }
 }
 
-fn apply(ways: &mut Publications, epoch: Epoch) {
-    if let Some(told) = ways.find((0, epoch)) {
-        told.convergence
+fn apply(publications: &mut Publications, epoch: Epoch) {
+    if let Some(it) = publications.find((0, epoch)) {
+        it.convergence
             .counts
             .add(&Counts::one(Duration::from_millis(3)));
     }
@@ -181,54 +189,60 @@ fn apply(ways: &mut Publications, epoch: Epoch) {
 
 #[test]
 fn the_result_of_a_map_is_reported_once_when_all_have_applied_it() {
-    let mut ways = Publications::default();
-    ways.begin(0, 9, of(7, 2));
-    apply(&mut ways, 7);
-    assert_eq!(ways.take_due(at(5)), None);
-    apply(&mut ways, 7);
-    assert_eq!(ways.take_due(at(5)).map(|told| told.applied()), Some(2));
-    assert_eq!(ways.take_due(at(20_000)), None);
+    let mut publications = Publications::default();
+    publications.begin(0, 9, of(7, 2));
+    apply(&mut publications, 7);
+    assert_eq!(publications.take_due(at(5)), None);
+    apply(&mut publications, 7);
+    assert_eq!(publications.take_due(at(5)).map(|it| it.applied()), Some(2));
+    assert_eq!(publications.take_due(at(20_000)), None);
 }
 
 #[test]
 fn only_the_newest_map_is_reported_before_it_is_complete() {
-    let mut ways = Publications::default();
-    ways.begin(0, 9, of(7, 2));
-    ways.begin(0, 9, of(8, 2));
-    assert_eq!(ways.take_due(at(14_999)), None);
-    assert_eq!(ways.take_due(at(15_000)).map(|told| told.epoch), Some(8));
-    assert_eq!(ways.take_due(at(15_000)), None);
-    (0..2).for_each(|_| apply(&mut ways, 7));
-    assert_eq!(ways.take_due(at(16_000)).map(|told| told.epoch), Some(7));
+    let mut publications = Publications::default();
+    publications.begin(0, 9, of(7, 2));
+    publications.begin(0, 9, of(8, 2));
+    assert_eq!(publications.take_due(at(14_999)), None);
+    assert_eq!(
+        publications.take_due(at(15_000)).map(|it| it.epoch),
+        Some(8)
+    );
+    assert_eq!(publications.take_due(at(15_000)), None);
+    (0..2).for_each(|_| apply(&mut publications, 7));
+    assert_eq!(
+        publications.take_due(at(16_000)).map(|it| it.epoch),
+        Some(7)
+    );
 }
 
 #[test]
 fn a_map_that_no_member_has_to_apply_is_not_reported() {
-    let mut ways = Publications::default();
-    ways.begin(0, 9, of(7, 0));
-    assert_eq!(ways.take_due(at(20_000)), None);
+    let mut publications = Publications::default();
+    publications.begin(0, 9, of(7, 0));
+    assert_eq!(publications.take_due(at(20_000)), None);
 }
 
 #[test]
 fn few_maps_are_remembered() {
-    let mut ways = Publications::default();
-    (1..100).for_each(|epoch| ways.begin(0, 9, of(epoch, 1)));
-    assert_eq!(ways.0.len(), limits::OLDER_MAPS_MAX);
-    assert!(ways.find((0, 1)).is_none() && ways.find((0, 99)).is_some());
+    let mut publications = Publications::default();
+    (1..100).for_each(|epoch| publications.begin(0, 9, of(epoch, 1)));
+    assert_eq!(publications.0.len(), limits::OLDER_MAPS_MAX);
+    assert!(publications.find((0, 1)).is_none() && publications.find((0, 99)).is_some());
 }
 
 #[test]
 fn counts_of_more_members_than_the_map_lists_are_refused() {
-    let mut watch = watch(1);
-    let mut map = watch.map().clone();
+    let mut machine = machine(1);
+    let mut map = machine.map().clone();
     map.epoch += 1;
     let version = map.version();
-    watch.publish(at(1), SignedMap::sign(map, &keypair(500)).unwrap());
+    machine.publish(at(1), SignedMap::sign(map, &keypair(500)).unwrap());
     let mut counts = Counts::default();
     (0..25).for_each(|_| counts.add(&Counts::one(Duration::ZERO)));
-    watch.on_applied(version, &counts);
-    assert_eq!(watch.counters().refused["AppliedBeyondMembers"], 1);
-    assert_eq!(watch.convergence().unwrap().applied(), 0);
-    watch.on_applied(version, &Counts::one(Duration::ZERO));
-    assert_eq!(watch.convergence().unwrap().applied(), 1);
+    machine.on_applied(version, &counts);
+    assert_eq!(machine.counters().refused["AppliedBeyondMembers"], 1);
+    assert_eq!(machine.convergence().unwrap().applied(), 0);
+    machine.on_applied(version, &Counts::one(Duration::ZERO));
+    assert_eq!(machine.convergence().unwrap().applied(), 1);
 }

@@ -12,7 +12,7 @@ fn at(seconds: u64) -> Instant {
 }
 
 #[test]
-fn silence_counts_from_the_finding_and_starts_afresh_with_an_answer() {
+fn silence_counts_from_the_verdict_and_restarts_with_an_answer() {
     let mut look = Unproven::default();
     look.set(at(10), &BTreeSet::from([id(1), id(2)]));
     look.set(at(12), &BTreeSet::from([id(1), id(2)]));
@@ -36,7 +36,7 @@ fn a_member_that_is_no_longer_found_failed_is_no_longer_probed() {
 }
 
 #[test]
-fn an_operator_that_slept_holds_nothing_against_anybody() {
+fn a_pause_of_the_operator_does_not_count_as_silence() {
     let mut look = Unproven::default();
     look.set(at(0), &BTreeSet::from([id(1)]));
     look.forget_silence(at(60));
@@ -44,7 +44,7 @@ fn an_operator_that_slept_holds_nothing_against_anybody() {
 }
 
 #[test]
-fn no_more_are_looked_at_than_the_limit() {
+fn no_more_are_probed_than_the_limit() {
     let mut look = Unproven::default();
     let many = |from: u8| (from..200).map(id).collect::<BTreeSet<_>>();
     look.set(at(0), &many(0));

@@ -67,7 +67,7 @@ fn the_used_budget_is_forgotten_with_the_signer() {
 #[test]
 fn a_forged_statement_is_not_charged_to_the_named_signer() -> Result<(), StatementError> {
     let (map, [signer, subject]) = (map(2), members());
-    let grounds = Grounds {
+    let context = VerifyContext {
         map: &map,
         graph: &Graph::of(&map),
         operator: &[],
@@ -80,9 +80,9 @@ fn a_forged_statement_is_not_charged_to_the_named_signer() -> Result<(), Stateme
     };
     for sequence in 1..=2 * u64::from(limits::STATEMENTS_BURST) {
         let forged = signed(sequence, 1);
-        let vetted = budget.vet(at(0), &forged, &held, grounds);
-        assert_eq!(vetted, Err(StatementError::BadSignature));
+        let admitted = budget.admit(at(0), &forged, &held, context);
+        assert_eq!(admitted, Err(StatementError::BadSignature));
     }
-    assert!(budget.vet(at(0), &signed(1, 0), &held, grounds)?);
+    assert!(budget.admit(at(0), &signed(1, 0), &held, context)?);
     Ok(())
 }

@@ -16,8 +16,8 @@ fn suspect(map: &Map, observer: u16, subjects: &[usize], sequence: u64) -> State
     Statement::sign(map, signer, &subjects, false, sequence, &key)
 }
 
-fn insert(store: &mut StatementStore, map: &Map, evidence: Statement) -> Option<Change> {
-    store.insert(evidence, &Graph::of(map)).unwrap()
+fn insert(store: &mut StatementStore, map: &Map, statement: Statement) -> Option<Change> {
+    store.insert(statement, &Graph::of(map)).unwrap()
 }
 
 #[test]
@@ -124,8 +124,8 @@ fn summaries_find_missing_statements() {
     let (to_b, to_a) = (a.missing_from(&b.summary()), b.missing_from(&a.summary()));
     assert_eq!((to_b.len(), to_a.len()), (2, 1));
     for (store, missing) in [(&mut b, to_b), (&mut a, to_a)] {
-        for evidence in missing {
-            assert!(insert(store, &map, evidence).is_some());
+        for statement in missing {
+            assert!(insert(store, &map, statement).is_some());
         }
     }
     assert_eq!(a.digest(), b.digest());
@@ -169,8 +169,8 @@ fn a_full_store_is_repaired_part_by_part_and_takes_no_more() {
     while full.digest() != behind.digest() {
         let part = full.missing_from(&behind.summary());
         assert!(!part.is_empty() && part.len() <= limits::STATEMENTS_PER_FRAME_MAX);
-        for evidence in part {
-            let taken = behind.insert(evidence, &graph).unwrap();
+        for statement in part {
+            let taken = behind.insert(statement, &graph).unwrap();
             assert!(taken.is_some(), "only what was missing");
         }
         parts += 1;
@@ -207,7 +207,10 @@ proptest! {
     /// Whatever the order of statements and maps is, the counts match the statements in the store.
     #[test]
     fn counts_follow_from_what_is_held(
-        steps in prop::collection::vec((0..6_u16, prop::collection::vec(0..6_usize, 0..4), 0..20_u64, 3..=6_usize), 1..40),
+        steps in prop::collection::vec(
+            (0..6_u16, prop::collection::vec(0..6_usize, 0..4), 0..20_u64, 3..=6_usize),
+            1..40,
+        ),
     ) {
         let whole = map(6);
         let mut store = StatementStore::default();

@@ -40,9 +40,9 @@ proptest! {
             let edges: Vec<Edge> = store.reports().collect();
             prop_assert_eq!(&tally.edges(&graph, |_| true), &edges);
             prop_assert_eq!(tally.reports(), edges.len());
-            for place in 0..graph.places() {
-                let (said, id) = (tally.at(place), graph.at(place).unwrap());
-                prop_assert_eq!(said.speaks, !store.reported_by(id).is_empty());
+            for index in 0..graph.listed_count() {
+                let (said, id) = (tally.at(index), graph.at(index).unwrap());
+                prop_assert_eq!(said.reports_others, !store.reported_by(id).is_empty());
                 prop_assert_eq!(said.leaves, store.leaving().any(|leaving| leaving == id));
             }
         }

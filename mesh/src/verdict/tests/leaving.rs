@@ -51,11 +51,11 @@ fn at_most_one_side_of_a_cut_claims_a_verdict_while_members_leave() {
                 members.map(|n| n as usize).collect()
             };
             let leaving = of(2);
-            let speaks = |others: u32| {
+            let reports_others = |others: u32| {
                 let reports = reports_while(&map, &graph, &of(others), &leaving);
                 !verdict(&map, &graph, &reports).failed.is_empty()
             };
-            let (one, other) = (speaks(1), speaks(0));
+            let (one, other) = (reports_others(1), reports_others(0));
             assert!(!(one && other), "{:?} and {:?} of {count}", of(0), of(1));
             spoke += u32::from(one || other);
         }

@@ -49,7 +49,7 @@ impl QueuesWithinLimits {
             ),
             (
                 "evidence",
-                &mut largest.evidence,
+                &mut largest.statements,
                 loads.statements,
                 limits::STATEMENTS_MAX,
             ),

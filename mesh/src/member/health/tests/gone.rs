@@ -126,11 +126,11 @@ fn only_the_end_of_the_connection_in_use_counts() {
 
 /// The member may have caused the end of the connection itself.
 #[test]
-fn a_member_that_doubts_itself_ignores_hints() {
+fn a_locally_unhealthy_member_ignores_hints() {
     let mut subject = Subject::settled();
     // The process slept until now.
     let woken = SETTLED_MS + 1000;
     subject.give(at(woken), Input::Timer);
     end(&mut subject, woken, connection(1), Disconnect::GoneAway);
-    assert!(subject.doubts() && !subject.accuses());
+    assert!(subject.is_locally_unhealthy() && !subject.accuses());
 }

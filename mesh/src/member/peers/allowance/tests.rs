@@ -5,7 +5,7 @@ const NOW: Instant = at(1000);
 
 #[test]
 fn a_used_up_allowance_is_kept_and_given_back_over_time() {
-    let mut departed = DepartedPeer::default();
+    let mut departed = DepartedPeers::default();
     let mut allowance = departed.recall(NOW, agent(1));
     let all = limits::SERVED_BURST as usize;
     assert_eq!(allowance.serve(NOW, all), all);
@@ -31,7 +31,7 @@ fn a_process_is_forgotten_when_its_allowance_is_whole_again() {
         |it| assert!(it.summarize(NOW)),
     ];
     for (number, use_up) in (1..).zip(use_up) {
-        let (mut departed, mut allowance) = (DepartedPeer::default(), Allowance::default());
+        let (mut departed, mut allowance) = (DepartedPeers::default(), Allowance::default());
         use_up(&mut allowance);
         departed.remember(agent(number), allowance);
         let _ = departed.recall(NOW, agent(99));
@@ -45,7 +45,7 @@ fn a_process_is_forgotten_when_its_allowance_is_whole_again() {
 
 #[test]
 fn the_number_of_remembered_processes_is_limited_and_excludes_operators() {
-    let mut departed = DepartedPeer::default();
+    let mut departed = DepartedPeers::default();
     let mut used = Allowance::default();
     used.forge(NOW, limits::FORGED_MAX);
     departed.remember(PeerIdentity::Operator, used.clone());

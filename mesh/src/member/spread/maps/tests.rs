@@ -10,10 +10,10 @@ use crate::machine::{CloseReason, Input, Machine, PeerIdentity};
 use crate::member::settled::{agent, connected, operator};
 
 /// A process that the map does not list.
-const STRANGER: ConnectionId = ConnectionId(40);
+const UNLISTED: ConnectionId = ConnectionId(40);
 const OPERATOR: ConnectionId = ConnectionId(9);
 
-/// A greeting from a peer with an old map that the member no longer has.
+/// A Hello from a peer with an old map that the member no longer has.
 const BEHIND: Frame = Frame::Hello {
     era: 0,
     epoch: 90,
@@ -26,7 +26,7 @@ const MAPS: usize = (limits::FORGED_MAX / limits::FORGED_MAP_WEIGHT) as usize;
 /// Member 2 of eight, with peers of all kinds.
 fn with_all() -> MemberMachine {
     let mut mesh = member();
-    mesh.handle(at(1), connected(STRANGER, agent(40)));
+    mesh.handle(at(1), connected(UNLISTED, agent(40)));
     mesh.handle(at(1), connected(OPERATOR, PeerIdentity::Operator));
     said(&mut mesh);
     mesh
@@ -48,7 +48,7 @@ fn changed(bytes: Vec<u8>) -> Frame {
 
 /// How many times a peer can send this frame before the member closes the connection; tries up to a
 /// hundred times.
-fn until_hung_up(mesh: &mut MemberMachine, from: ConnectionId, frame: &Frame) -> usize {
+fn until_disconnected(mesh: &mut MemberMachine, from: ConnectionId, frame: &Frame) -> usize {
     let sent = (1..=100).find(|_| {
         hear(mesh, at(10), from, frame);
         mesh.peers.get(from).is_none()
@@ -63,9 +63,13 @@ fn a_peer_that_sends_invalid_maps_is_disconnected() {
         changed(invented().difference_from(&of_epoch(100))),
         whole(vec![1, 2, 3]),
     ];
-    for (frame, from) in forged.iter().zip([ONE, STRANGER, ONE]) {
+    for (frame, from) in forged.iter().zip([ONE, UNLISTED, ONE]) {
         let mut mesh = with_all();
-        assert_eq!(until_hung_up(&mut mesh, from, frame), MAPS, "{frame:?}");
+        assert_eq!(
+            until_disconnected(&mut mesh, from, frame),
+            MAPS,
+            "{frame:?}"
+        );
         let closed = Output::Close {
             connection: from,
             reason: CloseReason::ProtocolError,
@@ -81,7 +85,7 @@ fn a_peer_that_sends_invalid_maps_is_disconnected() {
 #[test]
 fn unreadable_differences_count_less() {
     let mut mesh = with_all();
-    let sent = until_hung_up(&mut mesh, ONE, &changed(vec![1, 2, 3]));
+    let sent = until_disconnected(&mut mesh, ONE, &changed(vec![1, 2, 3]));
     assert_eq!(sent, limits::FORGED_MAX as usize);
     let asked = said(&mut mesh);
     let asked = asked.iter().filter(|it| **it == (ONE, Frame::MapRequest));
@@ -93,7 +97,7 @@ fn invalid_addresses_of_the_operator_count_as_well() {
     let mut mesh = with_all();
     let address = "10.0.0.1:7401".parse().unwrap();
     let forged = JoinAddress::sign(map(8).cluster, 7, address, &keypair(9));
-    let sent = until_hung_up(&mut mesh, ONE, &Frame::JoinAddress(forged));
+    let sent = until_disconnected(&mut mesh, ONE, &Frame::JoinAddress(forged));
     assert_eq!(sent, limits::FORGED_MAX as usize);
 }
 
@@ -103,7 +107,7 @@ fn differences_to_another_map_and_second_copies_do_not_disconnect_a_peer() {
     for honest in [difference(102, 103, 0), difference(100, 101, 0)] {
         let mut mesh = with_all();
         hear(&mut mesh, at(10), THREE, &difference(100, 101, 0));
-        assert_eq!(until_hung_up(&mut mesh, ONE, &honest), usize::MAX);
+        assert_eq!(until_disconnected(&mut mesh, ONE, &honest), usize::MAX);
     }
 }
 
@@ -112,7 +116,7 @@ fn differences_to_another_map_and_second_copies_do_not_disconnect_a_peer() {
 fn an_operator_is_not_disconnected_for_an_invalid_map() {
     let mut mesh = with_all();
     let forged = whole(invented().encode());
-    assert_eq!(until_hung_up(&mut mesh, OPERATOR, &forged), usize::MAX);
+    assert_eq!(until_disconnected(&mut mesh, OPERATOR, &forged), usize::MAX);
     hear(&mut mesh, at(10), OPERATOR, &whole(of_epoch(101).encode()));
     assert_eq!(mesh.signed_map(), &of_epoch(101));
 }
@@ -122,11 +126,11 @@ fn an_operator_is_not_disconnected_for_an_invalid_map() {
 #[test]
 fn a_disconnected_peer_that_returns_at_once_is_ignored_for_a_while() {
     let mut mesh = with_all();
-    until_hung_up(&mut mesh, ONE, &whole(invented().encode()));
+    until_disconnected(&mut mesh, ONE, &whole(invented().encode()));
     let refused = |mesh: &MemberMachine| mesh.counters().refused.get("BadMapSignature").copied();
     let back = ConnectionId(50);
     mesh.handle(at(11), connected(back, agent(1)));
-    until_hung_up(&mut mesh, back, &whole(invented().encode()));
+    until_disconnected(&mut mesh, back, &whole(invented().encode()));
     assert!(mesh.peers.get(back).is_some());
     assert_eq!(refused(&mesh), Some(MAPS as u64), "none was looked at");
     assert_eq!(mesh.counters().refused["ForgersFrame"], 100);
@@ -230,7 +234,7 @@ fn after_two_maps_of_one_epoch_no_newer_map_is_applied() {
         let conflict = Output::Event(Event::MapConflict { epoch: 100 });
         outputs.filter(|output| *output == conflict).count()
     };
-    // A greeting alone proves no conflict, so the member asks for the map.
+    // A Hello alone proves no conflict, so the member asks for the map.
     hear(&mut mesh, at(10), ONE, &hello(&other));
     assert_eq!(said(&mut mesh), [(ONE, Frame::MapRequest)]);
     hear(&mut mesh, at(10), ONE, &whole(other.encode()));

@@ -16,7 +16,7 @@ fn without_zones_all_members_count_as_near() {
     let map = map(50);
     let neighbours = Neighbours::of(&map, &Graph::of(&map), uid(0));
     assert!(neighbours.far.is_empty() && neighbours.near.len() >= 10);
-    assert_eq!(neighbours.to_tell().count(), limits::ANNOUNCED_MAX);
+    assert_eq!(neighbours.to_notify().count(), limits::ANNOUNCED_MAX);
 }
 
 #[test]
@@ -29,13 +29,14 @@ fn maps_are_announced_within_the_zone_and_to_members_with_few_neighbours() {
         let zone = |uid: Uid| &map.member(uid).unwrap().zone;
         assert!(neighbours.near.iter().all(|uid| *zone(*uid) == member.zone));
         let outside = neighbours
-            .to_tell()
+            .to_notify()
             .filter(|uid| *zone(*uid) != member.zone);
         for uid in outside.filter(|_| !neighbours.near.is_empty()) {
             told_outside += 1;
             let around = each_once(&graph, uid).into_iter();
             assert!(
-                around.filter(|other| zone(*other) == zone(uid)).count() < limits::LONELY_BELOW
+                around.filter(|other| zone(*other) == zone(uid)).count()
+                    < limits::ZONE_NEIGHBOURS_MIN
             );
         }
     }
@@ -49,6 +50,6 @@ fn maps_are_announced_within_the_zone_and_to_members_with_few_neighbours() {
 fn a_member_alone_in_its_zone_announces_and_asks_everywhere() {
     let map = zoned(4, 4);
     let neighbours = Neighbours::of(&map, &Graph::of(&map), uid(2));
-    assert_eq!(neighbours.to_tell().count(), 3);
+    assert_eq!(neighbours.to_notify().count(), 3);
     assert!(neighbours.is_near(uid(0)));
 }

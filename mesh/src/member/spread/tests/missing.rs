@@ -13,7 +13,7 @@ const OPERATOR: ConnectionId = ConnectionId(MEMBERS as u64);
 const MEMBERS: u16 = 31;
 
 /// A statement in which this signer reports this many of its subjects, but none of the members that
-/// take part in the test; and its line in an offer.
+/// take part in the test; and its entry in an offer.
 fn statement(signer: u16, reports: usize, sequence: u64) -> (Statement, SummaryEntry) {
     let map = map(MEMBERS);
     let id = |n: u16| map.members[usize::from(n)].id();
@@ -45,13 +45,13 @@ fn new_statements_go_to_a_few_members_and_every_operator() {
         let (said, _) = statement(4, 2, sequence);
         let frame = Frame::Statements(vec![said]);
         hear(mesh, now, ONE, &frame);
-        let told = frames(mesh);
-        assert!(told.iter().all(|(_, it)| *it == frame), "{told:?}");
-        let to: Vec<ConnectionId> = told.iter().map(|(to, _)| *to).collect();
+        let sent = frames(mesh);
+        assert!(sent.iter().all(|(_, it)| *it == frame), "{sent:?}");
+        let to: Vec<ConnectionId> = sent.iter().map(|(to, _)| *to).collect();
         assert!(to.contains(&OPERATOR) && !to.contains(&ONE), "{to:?}");
         assert!((2..=1 + limits::FANOUT).contains(&to.len()), "{to:?}");
         hear(mesh, now, ONE, &frame);
-        assert_eq!(frames(mesh), [], "it is no news any more");
+        assert_eq!(frames(mesh), [], "it is known by now");
     }
 }
 
@@ -105,16 +105,16 @@ fn the_number_of_statements_sent_on_request_is_limited() {
         &Frame::Statements(vec![said.clone()]),
     );
     frames(&mut mesh);
-    let told = |mesh: &mut MemberMachine, now| {
+    let sent = |mesh: &mut MemberMachine, now| {
         hear(mesh, now, THREE, &wants(false, &[entry]));
         frames(mesh).contains(&(THREE, Frame::Statements(vec![said.clone()])))
     };
     let burst = limits::SERVED_BURST;
-    let sent = (0..2 * burst).filter(|_| told(&mut mesh, at(100)));
-    assert_eq!(sent.count(), burst as usize);
+    let served = (0..2 * burst).filter(|_| sent(&mut mesh, at(100)));
+    assert_eq!(served.count(), burst as usize);
     let refused = &mesh.counters().refused;
     assert_eq!(refused["StatementsAskedTooOften"], u64::from(burst));
-    assert!(told(&mut mesh, at(100) + limits::SERVED_REFILL));
+    assert!(sent(&mut mesh, at(100) + limits::SERVED_REFILL));
 }
 
 /// The process connects again and again, and asks for everything each time.

@@ -1,4 +1,4 @@
-//! A member that has a reason to doubt itself.
+//! A member that is locally unhealthy.
 
 use slotmesh_map::fixture::{keypair, map, uid};
 
@@ -6,11 +6,11 @@ use crate::machine::{Event, Input, Output};
 use crate::member::settled::{BEAT_MS, MEMBERS, SETTLED_MS, Subject, at, connection, operator};
 use crate::signed::SignedMap;
 use crate::statement::Statement;
-use crate::wire::{FLAG_DEAF, FLAG_DOUBT, Frame};
+use crate::wire::{FLAG_DEAF, FLAG_LOCALLY_UNHEALTHY, Frame};
 
-/// The member sends the flag to every observer, for as long as it doubts itself.
+/// The member sends the flag to every observer for as long as it is locally unhealthy.
 #[test]
-fn a_member_that_doubts_itself_says_so_on_its_beats() {
+fn a_locally_unhealthy_member_says_so_on_its_beats() {
     let mut subject = Subject::settled();
     // The process slept until now.
     let woken = SETTLED_MS + 1000;
@@ -18,18 +18,18 @@ fn a_member_that_doubts_itself_says_so_on_its_beats() {
     for ms in (woken..woken + 2000).step_by(20) {
         subject.pass(ms, |_| true);
     }
-    let doubting = |flags: u8| flags & FLAG_DOUBT != 0;
+    let is_unhealthy = |flags: u8| flags & FLAG_LOCALLY_UNHEALTHY != 0;
     let flags: Vec<bool> = subject
         .beats()
         .iter()
-        .map(|it| doubting(it.flags))
+        .map(|it| is_unhealthy(it.flags))
         .collect();
     let observers = usize::from(MEMBERS - 1);
-    let in_doubt = flags.iter().take_while(|on| **on).count();
-    // The doubt lasts three beats, and a fourth may be sent just before it ends.
-    assert!([3, 4].contains(&(in_doubt / observers)), "{flags:?}");
-    assert_eq!(in_doubt % observers, 0, "all observers are told the same");
-    assert!(flags.iter().skip(in_doubt).all(|on| !on), "{flags:?}");
+    let unhealthy = flags.iter().take_while(|on| **on).count();
+    // The member is unhealthy for three beats, and a fourth may be sent just before that ends.
+    assert!([3, 4].contains(&(unhealthy / observers)), "{flags:?}");
+    assert_eq!(unhealthy % observers, 0, "all observers get the same beats");
+    assert!(flags.iter().skip(unhealthy).all(|on| !on), "{flags:?}");
     assert!(flags.len() > 8 * observers);
 }
 
@@ -42,24 +42,23 @@ fn a_member_that_hears_no_other_says_so_until_it_hears_again() {
     for ms in (SETTLED_MS..deaf_until).step_by(20) {
         subject.pass(ms, |_| false);
     }
-    let both = FLAG_DOUBT | FLAG_DEAF;
+    let both = FLAG_LOCALLY_UNHEALTHY | FLAG_DEAF;
     assert_eq!(subject.beats().last().unwrap().flags, both);
-    assert!(subject.doubts() && !subject.accuses());
+    assert!(subject.is_locally_unhealthy() && !subject.accuses());
     for ms in (deaf_until..deaf_until + 3000).step_by(20) {
         subject.pass(ms, |_| true);
     }
     assert_eq!(subject.beats().last().unwrap().flags, 0);
 }
 
-/// The process slept, so it must not hold the silence of that time against others, and it need not
-/// probe them.
+/// The process was paused, so silence during that time does not count, and no probes are needed.
 #[test]
 fn after_a_pause_silence_counts_from_its_end() {
     let mut subject = Subject::settled();
     let woken = SETTLED_MS + 5000;
     subject.give(at(woken), Input::Timer);
     assert_eq!(subject.mesh.counters().pauses, 1);
-    assert!(subject.mesh.is_locally_unhealthy() || subject.doubts());
+    assert!(subject.mesh.is_locally_unhealthy() || subject.is_locally_unhealthy());
     for ms in (woken + 20..woken + 500).step_by(20) {
         subject.pass(ms, |_| false);
     }
@@ -113,7 +112,10 @@ fn a_member_does_not_announce_a_verdict_about_itself() {
         subject.give(at(SETTLED_MS), input);
     }
     let mut reports = subject.said.iter();
-    let about_me = |output: &Output| matches!(output, Output::Event(Event::Suspected { subject, .. }) if *subject == me);
+    let about_me = |output: &Output| match output {
+        Output::Event(Event::Suspected { subject, .. }) => *subject == me,
+        _ => false,
+    };
     assert!(reports.any(about_me), "the reports were taken in");
     subject.pass(SETTLED_MS + 20, |_| true);
     let verdict = |output: &Output| matches!(output, Output::Event(Event::Verdict { .. }));

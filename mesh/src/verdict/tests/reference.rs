@@ -4,14 +4,14 @@
 use super::*;
 
 /// The input of the rule.
-struct Book<'a> {
+struct Reference<'a> {
     graph: &'a Graph,
     edges: &'a [Edge],
     operator: bool,
     suspected: BTreeSet<Uid>,
 }
 
-impl Book<'_> {
+impl Reference<'_> {
     fn observers(&self, subject: Uid) -> Vec<Uid> {
         let mut all = self.graph.observers(subject).to_vec();
         if self.operator {
@@ -40,11 +40,11 @@ impl Book<'_> {
 
     fn is_weak(&self, subject: Uid) -> bool {
         let (reporting, all) = self.count(subject);
-        let speaks = self
+        let reports_others = self
             .edges
             .iter()
             .any(|(observer, _)| observer.uid == subject);
-        10 * reporting < 7 * all || speaks && reporting < self.least(subject)
+        10 * reporting < 7 * all || reports_others && reporting < self.least(subject)
     }
 
     fn failed(mut self) -> BTreeSet<Uid> {
@@ -71,7 +71,11 @@ impl Book<'_> {
 
 proptest! {
     #[test]
-    fn the_rule_matches_the_simple_implementation(seed: u64, count in 2_u16..60, with_operator: bool) {
+    fn the_rule_matches_the_simple_implementation(
+        seed: u64,
+        count in 2_u16..60,
+        with_operator: bool,
+    ) {
         let mut rng = Pcg64Mcg::seed_from_u64(seed);
         let map = map(count);
         let graph = Graph::of(&map);
@@ -82,10 +86,15 @@ proptest! {
             mass::third_dead(&map, &mut rng)
         };
         let suspected = edges.iter().map(|(_, subject)| subject.uid).collect();
-        let expected = Book { graph: &graph, edges: &edges, operator, suspected }.failed();
-        let reports = Reports { edges: edges.clone(), operator: with_operator, ..Reports::default() };
+        let expected = Reference { graph: &graph, edges: &edges, operator, suspected }.failed();
+        let reports = Reports {
+            edges: edges.clone(),
+            operator: with_operator,
+            ..Reports::default()
+        };
         let verdict = verdict(&map, &graph, &reports);
-        let found = verdict.failed.union(&verdict.unclaimed).map(|id| id.uid).collect::<BTreeSet<_>>();
+        let found = verdict.failed.union(&verdict.unclaimed);
+        let found: BTreeSet<_> = found.map(|id| id.uid).collect();
         // Or there is no verdict yet.
         prop_assert!(found == expected || found.is_empty());
         let degraded: BTreeSet<Edge> = verdict.degraded.into_iter().collect();

@@ -21,7 +21,7 @@ fn assert_merged_quietly(network: &mut Network, merged: &Map) {
 }
 
 #[test]
-fn the_operator_takes_a_census_of_the_members_that_a_merge_brings() {
+fn the_operator_awaits_the_members_that_a_merge_brings() {
     let (a, b) = (cell("a", 100, 20..24), cell("b", 110, 0..20));
     let mut network = Network::of(&[&a, &b]);
     network.start_operator(&a);
@@ -39,18 +39,18 @@ fn the_operator_takes_a_census_of_the_members_that_a_merge_brings() {
 #[test]
 fn one_member_with_the_merged_map_is_enough_and_no_delegation_is_needed() {
     for (border, all) in [(1, 2), (1, 5), (4, 5), (12, 24)] {
-        for told in [0, all - 1] {
+        for events in [0, all - 1] {
             let (a, b) = (cell("a", 100, 0..border), cell("b", 100, border..all));
             let mut network = Network::of(&[&a, &b]);
             let merged = cell("a", 102, 0..all);
-            network.hand(told.try_into().unwrap(), &merged);
+            network.hand(events.try_into().unwrap(), &merged);
             assert_merged_quietly(&mut network, &merged);
         }
     }
 }
 
 #[test]
-fn members_that_go_over_alarm_no_operator_and_repeat_their_findings() {
+fn members_that_change_cells_alarm_no_operator_and_repeat_their_probe_results() {
     let (a, b) = (cell("a", 100, 0..3), cell("b", 100, 3..6));
     let mut network = Network::of(&[&a, &b]);
     network.give(
@@ -68,7 +68,7 @@ fn members_that_go_over_alarm_no_operator_and_repeat_their_findings() {
 }
 
 #[test]
-fn a_member_ignores_an_older_map_and_is_deposed_by_one_that_lists_it_as_failed() {
+fn a_member_ignores_an_older_map_and_is_evicted_by_one_that_lists_it_as_failed() {
     let mut network = Network::of(&[&cell("b", 110, 0..2)]);
     network.hand(0, &cell("a", 109, 0..4));
     assert_eq!(network.members[&0].map().cell, "b");

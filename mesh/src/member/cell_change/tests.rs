@@ -75,7 +75,7 @@ fn hand(mesh: &mut MemberMachine, map: &SignedMap) -> Vec<Event> {
     events(mesh)
 }
 
-fn separated() -> Event {
+fn cell_changed() -> Event {
     Event::CellChanged {
         from: "sessions-bcdfg".into(),
         to: "a".into(),
@@ -83,12 +83,12 @@ fn separated() -> Event {
 }
 
 #[test]
-fn a_member_goes_over_to_the_part_that_lists_it() {
+fn a_member_moves_to_the_part_that_lists_it() {
     let mut mesh = member();
     hand(&mut mesh, &delegated());
     assert!(mesh.is_delegated());
     assert_eq!(hand(&mut mesh, &signed(part("b", 4..8))), []);
-    assert!(hand(&mut mesh, &signed(part("a", 0..4))).contains(&separated()));
+    assert!(hand(&mut mesh, &signed(part("a", 0..4))).contains(&cell_changed()));
     assert_eq!(mesh.signed_map().map().cell, "a");
     assert!(!mesh.is_delegated() && !mesh.is_evicted());
     assert_eq!(mesh.id(), map(8).members[2].id(), "the same incarnation");
@@ -102,17 +102,17 @@ fn the_map_of_the_part_may_arrive_before_the_split() {
     let mut mesh = member();
     assert_eq!(hand(&mut mesh, &signed(part("a", 0..4))), []);
     assert_eq!(mesh.signed_map().map().cell, "sessions-bcdfg");
-    assert!(hand(&mut mesh, &delegated()).contains(&separated()));
+    assert!(hand(&mut mesh, &delegated()).contains(&cell_changed()));
     assert_eq!(mesh.signed_map().map().cell, "a");
 }
 
 #[test]
-fn a_member_also_goes_over_with_a_later_map_of_its_part() {
+fn a_member_also_moves_with_a_later_map_of_its_part() {
     let mut mesh = member();
     hand(&mut mesh, &delegated());
     let mut later = part("a", 0..4);
     later.epoch += 1;
-    assert!(hand(&mut mesh, &signed(later)).contains(&separated()));
+    assert!(hand(&mut mesh, &signed(later)).contains(&cell_changed()));
 }
 
 #[test]
@@ -136,9 +136,9 @@ fn a_map_that_contradicts_the_delegation_is_refused() {
 }
 
 /// The operator sends the split only to a few members. A member that missed it gets it from one
-/// that has already gone over.
+/// that has already moved.
 #[test]
-fn a_member_that_missed_the_split_gets_it_from_one_that_went_over() {
+fn a_member_that_missed_the_split_gets_it_from_one_that_has_moved() {
     let part_a = signed(part("a", 0..4));
     let (mut over, mut behind) = (member(), member_number(3));
     hand(&mut over, &delegated());
@@ -148,12 +148,12 @@ fn a_member_that_missed_the_split_gets_it_from_one_that_went_over() {
     let link = ConnectionId(2);
     connect(&mut over, link, agent(3));
     connect(&mut behind, link, agent(2));
-    let mut told = Vec::new();
+    let mut events = Vec::new();
     for _ in 0..4 {
-        carry(&mut over, &mut behind, link, &mut told);
-        carry(&mut behind, &mut over, link, &mut told);
+        carry(&mut over, &mut behind, link, &mut events);
+        carry(&mut behind, &mut over, link, &mut events);
     }
-    assert!(told.contains(&separated()), "{told:?}");
+    assert!(events.contains(&cell_changed()), "{events:?}");
     assert_eq!(behind.signed_map().map().cell, "a");
     assert!(behind.counters().refused.is_empty());
 }
@@ -164,7 +164,7 @@ fn carry(
     from: &mut MemberMachine,
     to: &mut MemberMachine,
     link: ConnectionId,
-    told: &mut Vec<Event>,
+    events: &mut Vec<Event>,
 ) {
     for output in std::iter::from_fn(|| from.poll_output()) {
         match output {
@@ -172,7 +172,7 @@ fn carry(
                 let frame = Input::Frame { connection, bytes };
                 to.handle(Instant::from_micros(3), frame);
             }
-            Output::Event(event) => told.push(event),
+            Output::Event(event) => events.push(event),
             _ => {}
         }
     }

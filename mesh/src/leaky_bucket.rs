@@ -6,12 +6,12 @@ use crate::time::Instant;
 
 /// The level of the bucket, and the time since which it has had that level.
 #[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct TokenBucket {
+pub(crate) struct LeakyBucket {
     level: u32,
     since: Instant,
 }
 
-impl TokenBucket {
+impl LeakyBucket {
     /// The level at `now`, when one unit leaks out in each time `each`.
     pub(crate) fn level(&mut self, now: Instant, each: Duration) -> u32 {
         let leaks = now.saturating_since(self.since).as_micros() / each.as_micros().max(1);
@@ -26,7 +26,7 @@ impl TokenBucket {
     }
 
     /// Adds units. The leaking of an empty bucket starts at `now`.
-    pub(crate) fn pour(&mut self, now: Instant, more: u32) {
+    pub(crate) fn add(&mut self, now: Instant, more: u32) {
         if self.level == 0 {
             self.since = now;
         }
@@ -42,12 +42,12 @@ mod tests {
     fn it_leaks_one_at_a_time_and_loses_no_part_of_a_time() {
         let each = Duration::from_millis(10);
         let at = |ms: u64| Instant::from_micros(7_000_000 + ms * 1000);
-        let mut bucket = TokenBucket::default();
-        bucket.pour(at(0), 3);
+        let mut bucket = LeakyBucket::default();
+        bucket.add(at(0), 3);
         for (ms, left) in [(9, 3), (14, 2), (19, 2), (20, 1), (30, 0)] {
             assert_eq!(bucket.level(at(ms), each), left, "after {ms} ms");
         }
-        bucket.pour(at(500), 1);
+        bucket.add(at(500), 1);
         assert_eq!(bucket.level(at(509), each), 1, "it was empty before");
     }
 }

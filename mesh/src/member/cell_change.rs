@@ -1,22 +1,22 @@
-//! A split or a merge: each member goes over to the cell that lists it.
+//! A split or a merge: each member moves to the cell that lists it.
 //!
 //! ```text
 //!                  first map of a part, not yet known to be one
 //!   in the parent ───────────────────────────────────────────────▶ kept (the newest one only)
 //!     │    │                                                         │ the delegation arrives
 //!     │    └── the delegation, then a map of the part that lists us ─┴─▶ in the part
-//!     └─ the delegation: findings about this cell no longer count, no member is reported
+//!     └─ the delegation: failed edges in this cell no longer count, no member is reported
 //! ```
 //!
-//! The operator's signature is valid for the part for the same reason as for the parent. The
-//! delegation says which parts there are, at which epoch each begins, and which first map is the
-//! right one. A member drops its evidence when it goes over, because that is about edges of another
-//! graph. It keeps the delegation: the operator sends it only to a few contacts, so a member that
-//! missed it can only get it from members that have gone over.
+//! The same operator key signs the maps of the parent and of its parts. The delegation names the
+//! parts, the epoch at which each begins, and the hash of each first map. A member drops its
+//! statements when it changes cells, because they are about edges of another graph. It keeps the
+//! delegation: the operator sends that only to a few contacts, so a member that missed it can only
+//! get it from members that have already moved.
 //!
-//! From wire version 3 a member does not wait for the delegation. The operator lists a process in
-//! one cell at a time, so a newer map that lists it is proof enough. After a merge no peer may be
-//! left that has the delegation.
+//! From wire version 3 a member does not wait for the delegation, because after a merge no peer may
+//! be left that has it. The operator lists a process in one cell at a time, so a newer map that
+//! lists the process is proof enough.
 
 use std::time::Duration;
 
@@ -32,7 +32,7 @@ use super::MemberMachine;
 /// How a map of another cell relates to this member.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Relation {
-    /// It is a map of the cell to which this member goes over.
+    /// It is a map of the cell to which this member moves.
     Ours,
     /// It is a map of another part, or of another cell of the cluster.
     Others,
@@ -55,7 +55,7 @@ impl MemberMachine {
         source: Option<(ConnectionId, Duration)>,
     ) {
         match self.relation(&map) {
-            Relation::Ours => self.separate(now, map, source),
+            Relation::Ours => self.change_cell(now, map, source),
             Relation::Others => {}
             Relation::Early => self.early = Some(map),
             Relation::Foreign => self.refuse("WrongCell"),
@@ -73,8 +73,8 @@ impl MemberMachine {
         {
             return Relation::WrongFirstMap;
         }
-        // A process that is listed as failed, or was admitted anew, goes over too, and so learns
-        // that it is deposed.
+        // A process that is listed as failed, or with a newer incarnation, changes cells too, and
+        // so learns that it is evicted.
         let is_us = |it: &Member| {
             it.incarnation >= self.me.incarnation && it.key == self.config.keypair.public()
         };
@@ -102,8 +102,8 @@ impl MemberMachine {
         !self.map().delegation.is_empty()
     }
 
-    /// Goes over to a part if the part's map arrived before the map that was just applied.
-    pub(super) fn separate_if_early(&mut self, now: Instant) {
+    /// After a delegation was applied, moves to the new cell if that cell's map arrived first.
+    pub(super) fn change_cell_if_early(&mut self, now: Instant) {
         if self.is_delegated()
             && let Some(map) = self.early.take()
         {
@@ -111,7 +111,12 @@ impl MemberMachine {
         }
     }
 
-    fn separate(&mut self, now: Instant, map: SignedMap, source: Option<(ConnectionId, Duration)>) {
+    fn change_cell(
+        &mut self,
+        now: Instant,
+        map: SignedMap,
+        source: Option<(ConnectionId, Duration)>,
+    ) {
         let (from_cell, to_cell) = (self.map().cell.clone(), map.map().cell.clone());
         self.early = None;
         self.delegation = self.is_delegated().then(|| self.signed.clone());
@@ -119,12 +124,13 @@ impl MemberMachine {
         // There are no differences between maps of two cells.
         self.older.clear();
         self.reports.clear();
-        // The operator counts who applied the map of a merge, but not the first map of a part.
-        if let Some((from, age)) = source.filter(|_| self.merged_at == Some(now) && !self.deposed) {
+        // The operator measures convergence for the map of a merge, but not for the first map of a
+        // part.
+        if let Some((from, age)) = source.filter(|_| self.merged_at == Some(now) && !self.evicted) {
             self.report_applied(now, from, age);
         }
-        self.evidence = StatementStore::default();
-        self.statement.repeat_findings();
+        self.statements = StatementStore::default();
+        self.own_statement.repeat_probe_results();
         self.verdict = crate::verdict::Verdict::default();
         self.caution = crate::verdict::Caution::default();
         self.settle(now);
@@ -137,7 +143,7 @@ impl MemberMachine {
         }
     }
 
-    /// The delegation, if a peer with a map of this version needs it to go over to this part.
+    /// The delegation, if a peer with a map of this version needs it to move to this part.
     pub(super) fn missed_delegation(&self, theirs: (u32, Epoch)) -> Option<&SignedMap> {
         let delegation = self.delegation.as_ref();
         delegation.filter(|last| theirs < last.map().version())

@@ -1,0 +1,56 @@
+//! Local health: a member that may be unhealthy itself reports no others, and sets a flag on its
+//! beats.
+//!
+//! ```text
+//!   a timer half an interval late ────┬─▶ unhealthy for three more beats ─┐
+//!   no beat or answer arrives ────────┼─▶ until one arrives ──────────────┼─▶ healthy again
+//!   deaf ([`super::deafness`]) ───────┘   until it hears ─────────────────┘
+//! ```
+//!
+//! As long as a member hears one peer, the silence of many others does not make it locally
+//! unhealthy. Source: Dadgar, Phillips and Currey, "Lifeguard" (2018): most false verdicts come
+//! from members that are slow themselves.
+
+use crate::edge::probe_interval;
+use crate::limits;
+use crate::machine::Event;
+use crate::time::Instant;
+
+use super::MemberMachine;
+
+/// The reasons for which a member is locally unhealthy.
+#[derive(Debug, Default)]
+pub(super) struct LocalHealth {
+    /// The member is unhealthy until this time, three beats after its last late timer.
+    until: Instant,
+    /// The member heard no other when one of its edges was about to fail.
+    pub(super) alone: bool,
+    /// The current state, as last emitted in [`Event::LocallyUnhealthy`].
+    pub(super) unhealthy: bool,
+}
+
+impl MemberMachine {
+    /// Notes that this process was late by more than half an interval.
+    pub(super) fn note_late_timer(&mut self, now: Instant) {
+        self.local_health.until = now + self.interval() * limits::STEADY_BEATS;
+    }
+
+    /// Whether this member is reliable enough to let one of its edges fail.
+    pub(super) fn is_healthy(&mut self, now: Instant) -> bool {
+        let train = probe_interval(self.interval()) * u32::from(limits::PROBES);
+        let since = now - (train + self.interval() * 2);
+        self.local_health.alone = self.heard_anybody < since;
+        self.update_local_health(now);
+        !self.local_health.unhealthy && self.trusts_its_hearing(now)
+    }
+
+    pub(super) fn update_local_health(&mut self, now: Instant) {
+        let on = self.local_health.alone || now < self.local_health.until || self.is_deaf();
+        if std::mem::replace(&mut self.local_health.unhealthy, on) != on {
+            self.event(Event::LocallyUnhealthy { on });
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests;
