@@ -1,9 +1,10 @@
-//! Carries out what a [`Machine`] decides. One task owns the machine, and QUIC does the rest.
+//! Runs a [`Machine`] over QUIC. One task owns the machine, feeds it inputs and executes its
+//! outputs.
 //!
 //! ```text
-//!   endpoint ─ accept ─┐                                   ┌─▶ dial, close
-//!   connection tasks ──┼─▶ Happening ─▶ Machine ─▶ Output ─┼─▶ datagrams, frames (bounded queues)
-//!   timer, commands ───┘                                   └─▶ events (bounded)
+//!   endpoint ─ accept ─┐                                      ┌─▶ dial, close
+//!   connection tasks ──┼─▶ NetworkEvent ─▶ Machine ─▶ Output ─┼─▶ datagrams, frames (bounded)
+//!   timer, commands ───┘                                      └─▶ events (bounded)
 //! ```
 
 mod connection;
@@ -13,10 +14,11 @@ mod traffic;
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
-use std::sync::{Arc, PoisonError, RwLock};
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use parking_lot::RwLock;
 use quinn::{ClientConfig, Connection, Endpoint, VarInt};
 use slotmesh_mesh::identity::Uid;
 use slotmesh_mesh::machine::{
@@ -24,26 +26,26 @@ use slotmesh_mesh::machine::{
 };
 use thiserror::Error;
 use tokio::sync::{Semaphore, mpsc, oneshot};
-use tokio::task::JoinHandle;
+use tokio_util::task::AbortOnDropHandle;
 
 use crate::clock;
 use crate::refusal::{Refusal, Refusals};
-use connection::{Frames, Happening};
+use connection::{Frames, NetworkEvent};
 use handshake::Dial;
 use traffic::Traffic;
 
 pub use traffic::Sums as TrafficSums;
 
-/// Happenings that wait for the machine. When the queue is full, the tasks that read connections
-/// wait, but the network never does.
-const HAPPENINGS_MAX: usize = 4096;
-/// Happenings that the machine handles before the driver carries out its outputs.
+/// Capacity of the queue of network events. When it is full, the tasks that read connections wait,
+/// but QUIC itself keeps running.
+const NETWORK_EVENTS_MAX: usize = 4096;
+/// Network events that the machine handles before the driver executes its outputs.
 const BATCH_MAX: usize = 64;
 /// Events that wait for the agent or the operator.
 const EVENTS_MAX: usize = 4096;
 /// Commands that wait for the machine.
 const COMMANDS_MAX: usize = 64;
-/// Time for the messages that close connections to leave the machine.
+/// Time for the packets that close connections to be sent.
 const CLOSE_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// Error when the driver has stopped.
@@ -67,14 +69,13 @@ pub struct DriverConfig {
 pub struct Dialer(Arc<RwLock<ClientConfig>>);
 
 impl Dialer {
-    /// Shows this certificate on new connections from now on.
+    /// Presents this certificate on new connections from now on.
     pub fn set(&self, client: ClientConfig) {
-        *self.0.write().unwrap_or_else(PoisonError::into_inner) = client;
+        *self.0.write() = client;
     }
 
     fn get(&self) -> ClientConfig {
-        let client = self.0.read().unwrap_or_else(PoisonError::into_inner);
-        client.clone()
+        self.0.read().clone()
     }
 }
 
@@ -85,9 +86,9 @@ type Command<M> = Box<dyn FnOnce(&mut M) + Send>;
 #[derive(Debug)]
 pub struct Driver<M> {
     commands: mpsc::Sender<Command<M>>,
-    stop: Option<oneshot::Sender<()>>,
-    task: JoinHandle<()>,
-    acceptor: JoinHandle<()>,
+    stop: oneshot::Sender<()>,
+    task: AbortOnDropHandle<()>,
+    acceptor: AbortOnDropHandle<()>,
     endpoint: Endpoint,
     dialer: Dialer,
     traffic: Arc<Traffic>,
@@ -140,9 +141,9 @@ impl<M: Machine + Send + 'static> Driver<M> {
     /// Starts to drive a machine. The receiver delivers its events.
     #[must_use]
     pub fn start(machine: M, config: DriverConfig) -> (Self, mpsc::Receiver<Event>) {
-        let (happenings, inbox) = mpsc::channel(HAPPENINGS_MAX);
+        let (network_events, inbox) = mpsc::channel(NETWORK_EVENTS_MAX);
         let (events, outbox) = mpsc::channel(EVENTS_MAX);
-        let (commands, orders) = mpsc::channel(COMMANDS_MAX);
+        let (commands, command_queue) = mpsc::channel(COMMANDS_MAX);
         let (stop, stopped) = oneshot::channel();
         let endpoint = config.endpoint.clone();
         let dialer = Dialer(Arc::new(RwLock::new(config.client.clone())));
@@ -151,7 +152,7 @@ impl<M: Machine + Send + 'static> Driver<M> {
         let acceptor = tokio::spawn(handshake::accept(
             endpoint.clone(),
             config.cluster,
-            happenings.clone(),
+            network_events.clone(),
             refusals.clone(),
         ));
         let worker = Worker {
@@ -161,19 +162,19 @@ impl<M: Machine + Send + 'static> Driver<M> {
             endpoint: config.endpoint,
             cluster: config.cluster,
             dialer: dialer.clone(),
-            happenings,
+            network_events,
             events,
             connections: BTreeMap::new(),
             next_connection: 0,
             port_probes: Arc::new(Semaphore::new(port_probe::PROBES_MAX)),
         };
-        let task = tokio::spawn(worker.run(inbox, orders, stopped));
+        let task = tokio::spawn(worker.run(inbox, command_queue, stopped));
         (
             Self {
                 commands,
-                stop: Some(stop),
-                task,
-                acceptor,
+                stop,
+                task: AbortOnDropHandle::new(task),
+                acceptor: AbortOnDropHandle::new(acceptor),
                 endpoint,
                 dialer,
                 traffic,
@@ -191,7 +192,7 @@ impl<M: Machine + Send + 'static> Driver<M> {
         }
     }
 
-    /// Lets the caller change the certificate that the driver shows when it dials.
+    /// Lets the caller change the certificate that the driver presents when it dials.
     #[must_use]
     pub fn dialer(&self) -> Dialer {
         self.dialer.clone()
@@ -209,25 +210,16 @@ impl<M: Machine + Send + 'static> Driver<M> {
         self.refusals.counts()
     }
 
-    /// Closes every connection, tells the peers that this process goes away, and ends. Another
+    /// Closes every connection with [`CloseReason::GoingAway`], and stops the machine. Another
     /// driver can then use the endpoint.
-    pub async fn stop(mut self) {
-        if let Some(stop) = self.stop.take() {
-            let _ = stop.send(());
-        }
+    pub async fn stop(self) {
+        let _ = self.stop.send(());
         self.acceptor.abort();
         self.traffic
             .close_all(VarInt::from_u32(CloseReason::GoingAway.code()));
-        // Does not wait longer for peers that do not answer.
+        // The timeout bounds the wait for peers that do not answer.
         let _ = tokio::time::timeout(CLOSE_TIMEOUT, self.endpoint.wait_idle()).await;
-        let _ = (&mut self.task).await;
-    }
-}
-
-impl<M> Drop for Driver<M> {
-    fn drop(&mut self) {
-        self.acceptor.abort();
-        self.task.abort();
+        let _ = self.task.await;
     }
 }
 
@@ -243,7 +235,7 @@ struct Worker<M> {
     endpoint: Endpoint,
     cluster: Uid,
     dialer: Dialer,
-    happenings: mpsc::Sender<Happening>,
+    network_events: mpsc::Sender<NetworkEvent>,
     events: mpsc::Sender<Event>,
     connections: BTreeMap<ConnectionId, Link>,
     next_connection: u64,
@@ -253,11 +245,11 @@ struct Worker<M> {
 impl<M: Machine + Send + 'static> Worker<M> {
     async fn run(
         mut self,
-        mut inbox: mpsc::Receiver<Happening>,
-        mut orders: mpsc::Receiver<Command<M>>,
+        mut inbox: mpsc::Receiver<NetworkEvent>,
+        mut command_queue: mpsc::Receiver<Command<M>>,
         mut stopped: oneshot::Receiver<()>,
     ) {
-        self.carry_out();
+        self.execute_outputs();
         loop {
             let wait = self
                 .machine
@@ -265,84 +257,47 @@ impl<M: Machine + Send + 'static> Worker<M> {
                 .map(|deadline| deadline.saturating_since(clock::now()));
             tokio::select! {
                 _ = &mut stopped => return,
-                Some(happening) = inbox.recv() => {
-                    self.take_in(happening);
+                Some(event) = inbox.recv() => {
+                    self.on_network_event(event);
                     for _ in 1..BATCH_MAX {
-                        let Ok(happening) = inbox.try_recv() else { break };
-                        self.take_in(happening);
+                        let Ok(event) = inbox.try_recv() else { break };
+                        self.on_network_event(event);
                     }
                 }
-                Some(command) = orders.recv() => command(&mut self.machine),
+                Some(command) = command_queue.recv() => command(&mut self.machine),
                 () = sleep(wait) => self.machine.handle(clock::now(), Input::Timer),
             }
-            self.carry_out();
+            self.execute_outputs();
         }
     }
 
-    fn take_in(&mut self, happening: Happening) {
+    fn on_network_event(&mut self, event: NetworkEvent) {
         let now = clock::now();
-        match happening {
-            Happening::Up {
+        let input = match event {
+            NetworkEvent::Up {
                 connection,
                 peer,
                 dialed,
-            } => {
-                let id = self.register(&connection);
-                let remote = connection.remote_address();
-                self.machine.handle(
-                    now,
-                    Input::Connected {
-                        connection: id,
-                        peer,
-                        remote,
-                        dialed,
-                    },
-                );
-            }
-            Happening::DialFailed { uid } => self.machine.handle(now, Input::DialFailed { uid }),
-            Happening::Refused { uid } => self.machine.handle(now, Input::PortRefused { uid }),
-            Happening::Down { id, reason } => {
-                if self.connections.remove(&id).is_some() {
-                    self.traffic.ended(id);
-                    self.machine.handle(
-                        now,
-                        Input::Disconnected {
-                            connection: id,
-                            reason,
-                        },
-                    );
-                }
-            }
-            Happening::Datagram { id, bytes } if self.connections.contains_key(&id) => {
-                self.machine.handle(
-                    now,
-                    Input::Datagram {
-                        connection: id,
-                        bytes: bytes.into(),
-                    },
-                );
-            }
-            Happening::Frame { id, bytes } if self.connections.contains_key(&id) => {
-                self.machine.handle(
-                    now,
-                    Input::Frame {
-                        connection: id,
-                        bytes,
-                    },
-                );
-            }
-            Happening::Unread { id, why } if self.connections.contains_key(&id) => {
-                self.machine.handle(
-                    now,
-                    Input::Unread {
-                        connection: id,
-                        why,
-                    },
-                );
-            }
+            } => Input::Connected {
+                connection: self.register(&connection),
+                peer,
+                remote: connection.remote_address(),
+                dialed,
+            },
             // The connection has already ended, so the machine no longer needs this.
-            Happening::Datagram { .. } | Happening::Frame { .. } | Happening::Unread { .. } => {}
+            NetworkEvent::Input(
+                Input::Disconnected { connection, .. }
+                | Input::Datagram { connection, .. }
+                | Input::Frame { connection, .. }
+                | Input::Unread { connection, .. },
+            ) if !self.connections.contains_key(&connection) => return,
+            NetworkEvent::Input(input) => input,
+        };
+        if let Input::Disconnected { connection, .. } = input {
+            self.connections.remove(&connection);
+            self.traffic.ended(connection);
         }
+        self.machine.handle(now, input);
     }
 
     fn register(&mut self, connection: &Connection) -> ConnectionId {
@@ -351,7 +306,7 @@ impl<M: Machine + Send + 'static> Worker<M> {
         let frames = connection::start(
             id,
             connection.clone(),
-            self.happenings.clone(),
+            self.network_events.clone(),
             self.refusals.clone(),
         );
         self.traffic.began(id, connection.clone());
@@ -365,7 +320,7 @@ impl<M: Machine + Send + 'static> Worker<M> {
         id
     }
 
-    fn carry_out(&mut self) {
+    fn execute_outputs(&mut self) {
         while let Some(output) = self.machine.poll_output() {
             match output {
                 Output::Dial { uid, address, key } => {
@@ -377,7 +332,7 @@ impl<M: Machine + Send + 'static> Worker<M> {
                         endpoint: self.endpoint.clone(),
                         client: self.dialer.get(),
                     };
-                    tokio::spawn(dial.run(self.happenings.clone(), self.refusals.clone()));
+                    tokio::spawn(dial.run(self.network_events.clone(), self.refusals.clone()));
                 }
                 Output::Close { connection, reason } => {
                     if let Some(link) = self.connections.remove(&connection) {
@@ -399,7 +354,7 @@ impl<M: Machine + Send + 'static> Worker<M> {
                 }
                 Output::Event(event) => {
                     if let Err(error) = self.events.try_send(event) {
-                        tracing::error!(%error, "an event was lost: the shell does not keep up");
+                        tracing::error!(%error, "an event was lost: its receiver does not keep up");
                     }
                 }
             }
@@ -410,11 +365,12 @@ impl<M: Machine + Send + 'static> Worker<M> {
         let Ok(permit) = self.port_probes.clone().try_acquire_owned() else {
             return;
         };
-        let happenings = self.happenings.clone();
+        let network_events = self.network_events.clone();
         tokio::spawn(async move {
             if port_probe::is_refused(address).await {
                 // If the driver has stopped, the result is not needed.
-                let _ = happenings.send(Happening::Refused { uid }).await;
+                let refused = NetworkEvent::Input(Input::PortRefused { uid });
+                let _ = network_events.send(refused).await;
             }
             drop(permit);
         });

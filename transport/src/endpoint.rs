@@ -55,8 +55,8 @@ pub fn bind(address: SocketAddr) -> Result<Endpoint, EndpointError> {
     endpoint(address, EndpointConfig::default(), None)
 }
 
-/// An agent's endpoint when there may have been an earlier agent in the same pod. It tells that
-/// agent's peers that the process at the other end of their connections is gone.
+/// Binds an agent's endpoint where an earlier agent may have run in the same pod. The endpoint
+/// answers that agent's connections with stateless resets, so its peers learn that it is gone.
 ///
 /// # Errors
 /// When the address cannot be bound.

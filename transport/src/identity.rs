@@ -54,13 +54,13 @@ pub fn operator_uri(cluster: Uid) -> String {
     format!("{TRUST_DOMAIN}{cluster}/operator")
 }
 
-/// Name in the TLS greeting, by which one port tells clusters apart.
+/// The TLS server name (SNI), by which one port distinguishes clusters.
 #[must_use]
 pub fn server_name(cluster: Uid) -> String {
     format!("{cluster}.slotmesh.dev")
 }
 
-/// The cluster that a name in the TLS greeting stands for.
+/// The cluster that a TLS server name identifies.
 #[must_use]
 pub fn cluster_of_server_name(name: &str) -> Option<Uid> {
     name.strip_suffix(".slotmesh.dev")?.parse().ok()

@@ -1,16 +1,17 @@
 //! The join stream. An agent without a certificate connects to the operator, and verifies the
 //! operator's certificate against the CA in the trust ConfigMap. One port serves many clusters: the
-//! agent names its cluster in the TLS greeting, and the operator shows the certificate of that
-//! cluster. An operator that does not lead points to the one that does
+//! agent names its cluster in the TLS server name, and the operator presents the certificate of
+//! that cluster. An operator that is not the leader redirects to the leader
 //! ([`crate::leader_redirect`]).
 
 mod reach;
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
-use std::sync::{Arc, RwLock};
+use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::RwLock;
 use quinn::crypto::rustls::HandshakeData;
 use quinn::{Connection, Endpoint, EndpointConfig, RecvStream, SendStream, VarInt};
 use rustls::pki_types::CertificateDer;
@@ -22,7 +23,7 @@ use slotmesh_mesh::limits;
 use slotmesh_mesh::machine::PeerIdentity;
 use thiserror::Error;
 use tokio::sync::{Semaphore, mpsc, watch};
-use tokio::task::JoinHandle;
+use tokio_util::task::AbortOnDropHandle;
 
 use crate::endpoint::{self, Credentials, EndpointError};
 use crate::identity::{cluster_of_server_name, peer_of};
@@ -37,9 +38,9 @@ const JOINS_MAX: usize = 1024;
 const REQUESTS_MAX: usize = 256;
 /// Time for an agent to send its request.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
-/// Time for the messages that close connections to leave the machine.
+/// Time for the packets that close connections to be sent.
 const CLOSE_TIMEOUT: Duration = Duration::from_millis(500);
-/// Time between two responses. The operator answers much earlier, or says when to retry.
+/// Timeout for each response. The operator answers much earlier, or says when to retry.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Why a join failed.
@@ -60,12 +61,12 @@ pub enum JoinError {
         /// The cause.
         reason: String,
     },
-    /// The operator that answers does not lead. It may know the one that does.
+    /// The operator that answered is not the leader, and redirects to it.
     #[error("the operator at {address} does not lead; {leader} does")]
     NotLeader {
         /// The address of this operator.
         address: SocketAddr,
-        /// The address to which it points. This is only a hint, because nothing proves it.
+        /// The leader's address. This is only a hint, because it is not authenticated.
         leader: SocketAddr,
     },
     /// The stream ended too early.
@@ -95,8 +96,8 @@ impl Joining {
         Self::start_with_first_of(local, &[operator], roots, request).await
     }
 
-    /// Joins with the first operator that leads. It tries several at the same time, and begins with
-    /// the first in the list.
+    /// Joins through the first operator that proves to be the leader. The addresses are tried
+    /// concurrently, with staggered starts in the order of the list.
     ///
     /// # Errors
     /// When no operator can be reached that leads.
@@ -179,8 +180,8 @@ pub struct Request {
     pub responder: Responder,
 }
 
-/// Answers one request. Dropping it closes the connection, so that an agent takes up its place no
-/// longer than needed.
+/// Answers one request. Dropping it closes the connection, so that a join counts against the limit
+/// no longer than needed.
 #[derive(Debug)]
 pub struct Responder {
     stream: SendStream,
@@ -228,9 +229,9 @@ impl Drop for Responder {
 #[derive(Debug, Default)]
 pub struct Certificates {
     by_cluster: RwLock<BTreeMap<Uid, Arc<CertifiedKey>>>,
-    /// The operator shows this to agents that ask for any other cluster.
+    /// The redirect certificate, presented to agents that ask for any other cluster.
     redirect: RwLock<Option<Arc<CertifiedKey>>>,
-    /// The operator shows this to other operators, which watch whether it leads.
+    /// Presented to the standby operators, which watch whether this one leads.
     leader: Option<LeaderCertificate>,
 }
 
@@ -252,10 +253,7 @@ impl Certificates {
         let key = rustls::crypto::aws_lc_rs::sign::any_supported_type(&credentials.key())
             .map_err(endpoint::tls_error)?;
         let certified = Arc::new(CertifiedKey::new(credentials.chain.clone(), key));
-        self.by_cluster
-            .write()
-            .unwrap_or_else(std::sync::PoisonError::into_inner)
-            .insert(cluster, certified);
+        self.by_cluster.write().insert(cluster, certified);
         Ok(())
     }
 
@@ -264,20 +262,14 @@ impl Certificates {
     /// # Errors
     /// When the certificate for this cannot be created.
     pub fn point_to(&self, leader: Option<SocketAddr>) -> Result<(), EndpointError> {
-        let post = leader.map(leader_redirect::certificate).transpose()?;
-        *self
-            .redirect
-            .write()
-            .unwrap_or_else(std::sync::PoisonError::into_inner) = post.map(Arc::new);
+        let redirect = leader.map(leader_redirect::certificate).transpose()?;
+        *self.redirect.write() = redirect.map(Arc::new);
         Ok(())
     }
 
     /// Stops serving a cluster.
     pub fn remove(&self, cluster: Uid) {
-        self.by_cluster
-            .write()
-            .unwrap_or_else(std::sync::PoisonError::into_inner)
-            .remove(&cluster);
+        self.by_cluster.write().remove(&cluster);
     }
 }
 
@@ -288,18 +280,8 @@ impl ResolvesServerCert for Certificates {
             return self.leader.as_ref().map(|leader| leader.certified.clone());
         }
         let cluster = cluster_of_server_name(name)?;
-        let ours = self
-            .by_cluster
-            .read()
-            .unwrap_or_else(std::sync::PoisonError::into_inner)
-            .get(&cluster)
-            .cloned();
-        ours.or_else(|| {
-            self.redirect
-                .read()
-                .unwrap_or_else(std::sync::PoisonError::into_inner)
-                .clone()
-        })
+        let ours = self.by_cluster.read().get(&cluster).cloned();
+        ours.or_else(|| self.redirect.read().clone())
     }
 }
 
@@ -309,7 +291,7 @@ pub struct Listener {
     requests: mpsc::Receiver<Request>,
     leads: watch::Sender<bool>,
     address: SocketAddr,
-    task: JoinHandle<()>,
+    _task: AbortOnDropHandle<()>,
     endpoint: Endpoint,
 }
 
@@ -342,7 +324,7 @@ impl Listener {
             requests,
             leads,
             address: bound,
-            task,
+            _task: AbortOnDropHandle::new(task),
             endpoint,
         })
     }
@@ -353,7 +335,7 @@ impl Listener {
         self.address
     }
 
-    /// Sets whether this process leads. Operators that stand by are informed of it.
+    /// Sets whether this process is the leader. Standby operators get beats only while it is.
     pub fn set_leading(&self, leads: bool) {
         self.leads.send_replace(leads);
     }
@@ -372,7 +354,6 @@ impl Listener {
 
 impl Drop for Listener {
     fn drop(&mut self) {
-        self.task.abort();
         self.endpoint.close(VarInt::from_u32(0), b"going away");
     }
 }
@@ -395,7 +376,7 @@ async fn listen(
             match tokio::time::timeout(REQUEST_TIMEOUT, receive(incoming)).await {
                 Ok(Ok(Greeting::Watches(connection))) => {
                     drop(permit);
-                    if let Ok(_place) = watchers.try_acquire() {
+                    if let Ok(_permit) = watchers.try_acquire() {
                         leadership::beat(connection, leading).await;
                     }
                     return;

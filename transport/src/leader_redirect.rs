@@ -1,15 +1,15 @@
 //! An operator that does not lead redirects agents to the one that does.
 //!
-//! Such an operator holds no key of any cluster, so it cannot prove to an agent who it is, and does
-//! not try. Its certificate is signed by itself, and contains no identity, only the leader's
-//! address. An agent refuses it like that of any stranger, before it has sent a token, and keeps
-//! the address as a hint. The process at that address then has to prove that it is the operator. So
-//! the worst effect of a forged redirect is one failed handshake (an agent follows only a few in a
-//! row).
+//! Such an operator holds no key of any cluster, so it cannot prove its identity to an agent. Its
+//! certificate is self-signed, and contains only the leader's address. An agent refuses it like any
+//! untrusted certificate, before it has sent its token, and keeps the address as a hint. The
+//! process at that address then has to prove that it is the operator. So the worst effect of a
+//! forged redirect is one failed handshake (an agent follows only a few in a row).
 
 use std::net::SocketAddr;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
+use parking_lot::Mutex;
 use rcgen::{CertificateParams, DistinguishedName, KeyPair, SanType};
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, PrivatePkcs8KeyDer, ServerName, UnixTime};
@@ -38,7 +38,7 @@ pub(crate) fn certificate(leader: SocketAddr) -> Result<CertifiedKey, EndpointEr
     Ok(CertifiedKey::new(vec![certificate.der().clone()], key))
 }
 
-/// The leader that a certificate names. None if the certificate is no such redirect, or if the
+/// The leader that a certificate names. `None` if the certificate is no such redirect, or if the
 /// address cannot be dialed.
 fn read(leaf: &CertificateDer<'_>) -> Option<SocketAddr> {
     let (_, parsed) = X509Certificate::from_der(leaf).ok()?;
@@ -69,7 +69,7 @@ impl Reader {
 
     /// The leader's address, if the peer answered with a redirect.
     pub(crate) fn seen(&self) -> Option<SocketAddr> {
-        *self.seen.lock().unwrap_or_else(PoisonError::into_inner)
+        *self.seen.lock()
     }
 }
 
@@ -90,7 +90,7 @@ impl ServerCertVerifier for Reader {
             now,
         );
         if verified.is_err() {
-            *self.seen.lock().unwrap_or_else(PoisonError::into_inner) = read(end_entity);
+            *self.seen.lock() = read(end_entity);
         }
         verified
     }
@@ -137,12 +137,12 @@ mod tests {
     fn only_a_redirect_names_a_leader() {
         for address in ["10.0.0.7:7401", "[fd00::7]:7401"] {
             let leader: SocketAddr = address.parse().unwrap();
-            let post = certificate(leader).unwrap();
-            assert_eq!(read(post.end_entity_cert().unwrap()), Some(leader));
+            let redirect = certificate(leader).unwrap();
+            assert_eq!(read(redirect.end_entity_cert().unwrap()), Some(leader));
         }
         for nowhere in ["0.0.0.0:7401", "10.0.0.7:0", "224.0.0.1:7401"] {
-            let post = certificate(nowhere.parse().unwrap()).unwrap();
-            assert_eq!(read(post.end_entity_cert().unwrap()), None, "{nowhere}");
+            let redirect = certificate(nowhere.parse().unwrap()).unwrap();
+            assert_eq!(read(redirect.end_entity_cert().unwrap()), None, "{nowhere}");
         }
         let member = credentials(&authority(), 1);
         assert_eq!(read(member.chain.first().unwrap()), None);

@@ -1,10 +1,10 @@
-//! Operators that stand by notice within a second when the leader is gone.
+//! Lets standby operators notice within a second that the leader is gone.
 //!
-//! Each of them keeps a connection to the join port of the leader. While the leader leads, it sends
-//! a beat on this connection every 200 ms. When no beats arrive, the operator that stands by tries
-//! one more connection; if that fails too, the leader is gone. This works without any cluster's
-//! keys: the leader's Lease contains the fingerprint of the only certificate that counts, so trust
-//! in this certificate rests on the right to write the Lease.
+//! Each standby operator keeps a connection to the leader's join port, on which the leader sends a
+//! beat every 200 ms. When no beats arrive, the standby operator tries one more connection; if that
+//! fails too, the leader is gone. This works without any cluster's keys: the Lease contains the
+//! fingerprint of the only accepted certificate, so trust in this certificate rests on the
+//! permission to write the Lease.
 //!
 //! A wrong conclusion does no harm, because leaders write by compare-and-swap.
 
@@ -30,17 +30,17 @@ use crate::identity::{IdentityError, certificate_key, parameters, private_key_de
 use crate::settings;
 use crate::verifier::provider;
 
-/// Name in the TLS greeting of an operator that watches the leader.
+/// Name in the TLS ClientHello of an operator that watches the leader.
 pub(crate) const SERVER_NAME: &str = "leader.slotmesh.dev";
 const URI: &str = "spiffe://slotmesh.dev/leader";
 /// Time between two beats.
 const BEAT_INTERVAL: Duration = Duration::from_millis(200);
 /// Silence after which an operator tries another connection: four beats.
 const SILENCE_MAX: Duration = Duration::from_millis(800);
-/// Time for that connection and its first beat.
+/// Timeout for the second connection and its first beat.
 const SECOND_TRY: Duration = Duration::from_millis(300);
-/// If a wait took longer than asked for by this much, this process was paused, and the leader was
-/// not silent.
+/// If a timeout fires later than planned by this much, this process was paused, and the silence
+/// does not count against the leader.
 const STALL: Duration = Duration::from_millis(200);
 /// Pause between two tries to reach a leader that this process has never heard.
 const PAUSE: Duration = Duration::from_secs(1);

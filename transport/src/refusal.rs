@@ -1,12 +1,12 @@
-//! Why a handshake failed, in a few stable words for logs and metrics.
+//! Why a handshake failed, as stable categories for logs and metrics.
 //!
 //! Both sides know the same TLS alert, because one sends it and the other receives it. The codes
 //! are those of RFC 8446, section 6.2, which QUIC carries as 0x100 + alert (RFC 9001, section 4.8).
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
-use std::sync::{Mutex, PoisonError};
 
+use parking_lot::Mutex;
 use quinn::ConnectionError;
 
 /// Why a handshake failed.
@@ -76,8 +76,9 @@ impl Refusal {
         }
     }
 
-    /// The same for a connection that seemed to be up: in TLS 1.3 the dialing side finishes before
-    /// the other side has checked its certificate. None if the handshake was not the cause.
+    /// Like [`Self::of`], for a connection that seemed to be up: in TLS 1.3 the dialing side
+    /// finishes before the other side has checked its certificate. `None` if the handshake was not
+    /// the cause.
     #[must_use]
     pub fn after_handshake(error: &ConnectionError) -> Option<Self> {
         tls_alert(error).map(Self::of_alert)
@@ -118,7 +119,7 @@ impl Refusals {
     /// 2nd, 4th, 8th and so on.
     pub(crate) fn count(&self, refusal: Refusal, peer: SocketAddr, reason: &str) {
         let times = {
-            let mut counts = self.counts.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut counts = self.counts.lock();
             let times = counts.entry(refusal).or_default();
             *times += 1;
             *times
@@ -132,7 +133,6 @@ impl Refusals {
     }
 
     pub(crate) fn counts(&self) -> BTreeMap<Refusal, u64> {
-        let counts = self.counts.lock().unwrap_or_else(PoisonError::into_inner);
-        counts.clone()
+        self.counts.lock().clone()
     }
 }

@@ -11,8 +11,8 @@ use socket2::{Domain, Protocol, Socket, Type};
 
 /// ALPN of the mesh; the number is the version of the wire format.
 pub const ALPN_MESH: &[u8] = b"slotmesh/1";
-/// ALPN of the join endpoint, by the newest wire version that the agent speaks. The messages are
-/// the same.
+/// ALPNs of the join endpoint, each with the newest wire version of an agent that offers it. The
+/// messages are the same for all.
 pub const ALPN_JOIN: [(&[u8], u16); 3] = [
     (b"slotmesh-join/3", 3),
     (b"slotmesh-join/2", 2),
@@ -38,12 +38,12 @@ const DATAGRAMS_SEND: usize = 1500;
 const CRYPTO_BUFFER: usize = 8192;
 /// With this buffer, 250 handshakes at once take 0.25 s; with the default they take 3 to 7 s.
 const RECEIVE_BUFFER: usize = 2 << 20;
-/// First packets that wait until they are accepted. An endpoint may be open before its driver
+/// Incoming connections that may wait to be accepted. An endpoint may be open before its driver
 /// accepts connections.
 const INCOMING: usize = 1024;
-/// Bytes that may follow a first packet meanwhile: the rest of one greeting.
+/// Bytes buffered for one waiting connection after its first packet: the rest of a ClientHello.
 const INCOMING_BUFFER: u64 = 16 * 1024;
-/// The same for all of them.
+/// Bytes buffered for all waiting connections together.
 const INCOMING_BUFFER_TOTAL: u64 = 4 << 20;
 
 /// Settings of every connection of the mesh. The beats keep a connection alive, so no other packets

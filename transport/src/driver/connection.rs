@@ -3,45 +3,23 @@
 
 use std::sync::Arc;
 
-use bytes::Bytes;
 use quinn::{Connection, ConnectionError, ReadToEndError, RecvStream};
-use slotmesh_mesh::identity::Uid;
 use slotmesh_mesh::limits;
-use slotmesh_mesh::machine::{ConnectionId, Disconnect, PeerIdentity, Unread};
+use slotmesh_mesh::machine::{ConnectionId, Input, PeerIdentity, Unread};
 use tokio::sync::{Semaphore, mpsc};
 
 use crate::refusal::{Refusal, Refusals};
 use crate::settings;
 
-/// Events on the network.
-pub(super) enum Happening {
+/// What the network tasks send to the task that owns the machine.
+pub(super) enum NetworkEvent {
+    /// A handshake succeeded. The connection has no ID yet.
     Up {
         connection: Connection,
         peer: PeerIdentity,
         dialed: bool,
     },
-    DialFailed {
-        uid: Uid,
-    },
-    Refused {
-        uid: Uid,
-    },
-    Down {
-        id: ConnectionId,
-        reason: Disconnect,
-    },
-    Datagram {
-        id: ConnectionId,
-        bytes: Bytes,
-    },
-    Frame {
-        id: ConnectionId,
-        bytes: Vec<u8>,
-    },
-    Unread {
-        id: ConnectionId,
-        why: Unread,
-    },
+    Input(Input),
 }
 
 /// Messages that wait to be sent to one peer.
@@ -60,13 +38,13 @@ impl Frames {
 pub(super) fn start(
     id: ConnectionId,
     connection: Connection,
-    happenings: mpsc::Sender<Happening>,
+    network_events: mpsc::Sender<NetworkEvent>,
     refusals: Arc<Refusals>,
 ) -> Frames {
     let (queue, waiting) = mpsc::channel(limits::FRAMES_QUEUED_MAX);
     tokio::spawn(write(connection.clone(), waiting));
     tokio::spawn(async move {
-        let Some(error) = read(id, &connection, &happenings).await else {
+        let Some(error) = read(id, &connection, &network_events).await else {
             return;
         };
         if let Some(refusal) = Refusal::after_handshake(&error) {
@@ -74,7 +52,11 @@ pub(super) fn start(
         }
         let reason = super::disconnect(&error);
         // If the driver has stopped, the result is not needed.
-        let _ = happenings.send(Happening::Down { id, reason }).await;
+        let down = Input::Disconnected {
+            connection: id,
+            reason,
+        };
+        let _ = network_events.send(NetworkEvent::Input(down)).await;
     });
     Frames { queue }
 }
@@ -101,26 +83,29 @@ async fn write(connection: Connection, mut waiting: mpsc::Receiver<Vec<u8>>) {
     }
 }
 
-/// Reads until the connection ends, and returns the cause; none if the driver stopped before.
+/// Reads until the connection ends, and returns the cause; `None` if the driver stopped first.
 async fn read(
     id: ConnectionId,
     connection: &Connection,
-    happenings: &mpsc::Sender<Happening>,
+    network_events: &mpsc::Sender<NetworkEvent>,
 ) -> Option<ConnectionError> {
     // QUIC does not let a peer open more streams.
     let readers = Arc::new(Semaphore::new(limits::STREAMS as usize));
     loop {
         tokio::select! {
             datagram = connection.read_datagram() => match datagram {
-                Ok(bytes) => happenings.send(Happening::Datagram { id, bytes }).await.ok()?,
+                Ok(bytes) => {
+                    let input = Input::Datagram { connection: id, bytes: bytes.into() };
+                    network_events.send(NetworkEvent::Input(input)).await.ok()?;
+                }
                 Err(error) => return Some(error),
             },
             stream = connection.accept_uni() => match stream {
                 Ok(stream) => {
                     let permit = readers.clone().acquire_owned().await.ok()?;
-                    let happenings = happenings.clone();
+                    let network_events = network_events.clone();
                     tokio::spawn(async move {
-                        read_frame(id, stream, &happenings).await;
+                        read_frame(id, stream, &network_events).await;
                         drop(permit);
                     });
                 }
@@ -133,21 +118,24 @@ async fn read(
 async fn read_frame(
     id: ConnectionId,
     mut stream: RecvStream,
-    happenings: &mpsc::Sender<Happening>,
+    network_events: &mpsc::Sender<NetworkEvent>,
 ) {
     let whole = stream.read_to_end(limits::FRAME_BYTES_MAX);
-    let why = match tokio::time::timeout(settings::FRAME_TIMEOUT, whole).await {
-        Ok(Ok(bytes)) => {
-            let _ = happenings.send(Happening::Frame { id, bytes }).await;
-            return;
-        }
-        Ok(Err(ReadToEndError::TooLong)) => Unread::TooLong,
-        // The peer gave up the message, or the connection ended, which the reader of datagrams
-        // reports.
+    let unread = |why| Input::Unread {
+        connection: id,
+        why,
+    };
+    let input = match tokio::time::timeout(settings::FRAME_TIMEOUT, whole).await {
+        Ok(Ok(bytes)) => Input::Frame {
+            connection: id,
+            bytes,
+        },
+        Ok(Err(ReadToEndError::TooLong)) => unread(Unread::TooLong),
+        // The peer reset the stream, or the connection ended; `read` reports the latter.
         Ok(Err(ReadToEndError::Read(error))) => {
             return tracing::debug!(%error, "a message was not read");
         }
-        Err(_) => Unread::TooSlow,
+        Err(_) => unread(Unread::TooSlow),
     };
-    let _ = happenings.send(Happening::Unread { id, why }).await;
+    let _ = network_events.send(NetworkEvent::Input(input)).await;
 }

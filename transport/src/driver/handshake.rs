@@ -1,5 +1,5 @@
-//! Handshakes in both directions. A successful one becomes a happening; a failed one is counted by
-//! its cause.
+//! Handshakes in both directions. A successful one becomes a network event; a failed one is counted
+//! by its cause.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -8,21 +8,21 @@ use quinn::{ClientConfig, Connection, Endpoint, Incoming, VarInt};
 use rustls::pki_types::CertificateDer;
 use slotmesh_mesh::identity::{PublicKey, Uid};
 use slotmesh_mesh::limits;
-use slotmesh_mesh::machine::{CloseReason, PeerIdentity};
+use slotmesh_mesh::machine::{CloseReason, Input, PeerIdentity};
 use tokio::sync::{Semaphore, mpsc};
 
-use super::connection::Happening;
+use super::connection::NetworkEvent;
 use crate::identity::{peer_of, server_name};
 use crate::refusal::{Refusal, Refusals};
 
-/// Handshakes at once that other processes began.
+/// Limit of concurrent incoming handshakes.
 const HANDSHAKES_MAX: usize = 256;
 
 /// A connection that this side opens.
 pub(super) struct Dial {
     /// UID of the pod that has to answer.
     pub(super) uid: Uid,
-    /// The key that it has to show.
+    /// The key that the peer must present.
     pub(super) key: PublicKey,
     pub(super) address: SocketAddr,
     pub(super) cluster: Uid,
@@ -31,22 +31,26 @@ pub(super) struct Dial {
 }
 
 impl Dial {
-    pub(super) async fn run(self, happenings: mpsc::Sender<Happening>, refusals: Arc<Refusals>) {
+    pub(super) async fn run(
+        self,
+        network_events: mpsc::Sender<NetworkEvent>,
+        refusals: Arc<Refusals>,
+    ) {
         let (uid, address) = (self.uid, self.address);
         let outcome = tokio::time::timeout(limits::HANDSHAKE_TIMEOUT, self.connect()).await;
-        let happening = match outcome.unwrap_or(Err((Refusal::NoAnswer, String::new()))) {
-            Ok((connection, peer)) => Happening::Up {
+        let event = match outcome.unwrap_or(Err((Refusal::NoAnswer, String::new()))) {
+            Ok((connection, peer)) => NetworkEvent::Up {
                 connection,
                 peer,
                 dialed: true,
             },
             Err((refusal, reason)) => {
                 refusals.count(refusal, address, &reason);
-                Happening::DialFailed { uid }
+                NetworkEvent::Input(Input::DialFailed { uid })
             }
         };
         // If the driver has stopped, the result is not needed.
-        let _ = happenings.send(happening).await;
+        let _ = network_events.send(event).await;
     }
 
     async fn connect(self) -> Result<(Connection, PeerIdentity), (Refusal, String)> {
@@ -77,7 +81,7 @@ impl Dial {
 pub(super) async fn accept(
     endpoint: Endpoint,
     cluster: Uid,
-    happenings: mpsc::Sender<Happening>,
+    network_events: mpsc::Sender<NetworkEvent>,
     refusals: Arc<Refusals>,
 ) {
     let handshakes = Arc::new(Semaphore::new(HANDSHAKES_MAX));
@@ -86,19 +90,19 @@ pub(super) async fn accept(
             incoming.refuse();
             continue;
         };
-        let (happenings, refusals) = (happenings.clone(), refusals.clone());
+        let (network_events, refusals) = (network_events.clone(), refusals.clone());
         tokio::spawn(async move {
             let remote = incoming.remote_address();
             let outcome = accept_one(incoming, cluster).await;
             drop(permit);
             match outcome {
                 Ok((connection, peer)) => {
-                    let up = Happening::Up {
+                    let up = NetworkEvent::Up {
                         connection,
                         peer,
                         dialed: false,
                     };
-                    let _ = happenings.send(up).await;
+                    let _ = network_events.send(up).await;
                 }
                 Err((refusal, reason)) => refusals.count(refusal, remote, &reason),
             }

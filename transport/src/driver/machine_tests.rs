@@ -16,18 +16,18 @@ mod slow;
 
 /// Gives the outputs that the test sets.
 #[derive(Default)]
-struct Puppet {
-    told: Vec<(Instant, Input)>,
+struct FakeMachine {
+    await_input: Vec<(Instant, Input)>,
     wants: VecDeque<Output>,
     deadline: Option<Instant>,
 }
 
-impl Machine for Puppet {
+impl Machine for FakeMachine {
     fn handle(&mut self, now: Instant, input: Input) {
         if matches!(input, Input::Timer) {
             self.deadline = None;
         }
-        self.told.push((now, input));
+        self.await_input.push((now, input));
     }
 
     fn poll_output(&mut self) -> Option<Output> {
@@ -40,7 +40,7 @@ impl Machine for Puppet {
 }
 
 struct Party {
-    driver: Driver<Puppet>,
+    driver: Driver<FakeMachine>,
     events: mpsc::Receiver<Event>,
     address: SocketAddr,
 }
@@ -53,7 +53,7 @@ fn party(authority: &crate::authority::Authority, n: u8) -> Party {
         client,
         cluster: cluster(),
     };
-    let (driver, events) = Driver::start(Puppet::default(), config);
+    let (driver, events) = Driver::start(FakeMachine::default(), config);
     Party {
         driver,
         events,
@@ -71,7 +71,7 @@ impl Party {
     }
 
     /// Waits for the first input that fits, and returns it.
-    async fn told<R: Send + 'static>(
+    async fn await_input<R: Send + 'static>(
         &self,
         fits: impl Fn(&Input) -> Option<R> + Clone + Send + 'static,
     ) -> R {
@@ -79,21 +79,30 @@ impl Party {
         let search = async {
             loop {
                 let fits = fits.clone();
-                let found = handle
-                    .with(move |puppet| puppet.told.iter().find_map(|(_, input)| fits(input)));
+                let found = handle.with(move |puppet| {
+                    puppet.await_input.iter().find_map(|(_, input)| fits(input))
+                });
                 if let Some(found) = found.await.unwrap() {
                     return found;
                 }
                 tokio::time::sleep(Duration::from_millis(5)).await;
             }
         };
-        tokio::time::timeout(DEADLINE, search).await.expect("told")
+        tokio::time::timeout(DEADLINE, search)
+            .await
+            .expect("no such input")
     }
 
     async fn count(&self, fits: impl Fn(&Input) -> bool + Send + 'static) -> usize {
         let handle = self.driver.handle();
         handle
-            .with(move |puppet| puppet.told.iter().filter(|(_, input)| fits(input)).count())
+            .with(move |puppet| {
+                puppet
+                    .await_input
+                    .iter()
+                    .filter(|(_, input)| fits(input))
+                    .count()
+            })
             .await
             .unwrap()
     }
@@ -150,9 +159,9 @@ async fn pair() -> [(Party, ConnectionId); 2] {
     let authority = authority();
     let (one, two) = (party(&authority, 1), party(&authority, 2));
     one.dial(two.address, 2, keypair(2).public()).await;
-    let (at_one, peer, dialed) = one.told(up).await;
+    let (at_one, peer, dialed) = one.await_input(up).await;
     assert_eq!((peer, dialed), (agent(2), true));
-    let (at_two, peer, dialed) = two.told(up).await;
+    let (at_two, peer, dialed) = two.await_input(up).await;
     assert_eq!((peer, dialed), (agent(1), false));
     [(one, at_one), (two, at_two)]
 }
@@ -176,7 +185,7 @@ async fn datagrams_and_messages_arrive_whole() {
         },
     ])
     .await;
-    let datagram = two.told(move |input| match input {
+    let datagram = two.await_input(move |input| match input {
         Input::Datagram { connection, bytes } if *connection == at_two => Some(bytes.clone()),
         _ => None,
     });
@@ -189,8 +198,8 @@ async fn datagrams_and_messages_arrive_whole() {
             _ => None,
         }
     };
-    assert!(two.told(frame(false)).await == large);
-    assert!(two.told(frame(true)).await.is_empty());
+    assert!(two.await_input(frame(false)).await == large);
+    assert!(two.await_input(frame(true)).await.is_empty());
 }
 
 #[tokio::test]
@@ -202,17 +211,17 @@ async fn a_message_beyond_the_limit_is_dropped_but_the_next_one_arrives() {
     };
     one.wants(vec![frame(vec![1; FRAME_BYTES_MAX + 1]), frame(vec![2])])
         .await;
-    let next = two.told(|input| match input {
+    let next = two.await_input(|input| match input {
         Input::Frame { bytes, .. } => Some(bytes.clone()),
         _ => None,
     });
     assert_eq!(next.await, [2]);
     assert_eq!(two.count(|input| down(input).is_some()).await, 0);
-    let told = two.told(|input| match input {
+    let await_input = two.await_input(|input| match input {
         Input::Unread { why, .. } => Some(*why),
         _ => None,
     });
-    assert_eq!(told.await, Unread::TooLong);
+    assert_eq!(await_input.await, Unread::TooLong);
 }
 
 #[tokio::test]
@@ -226,14 +235,14 @@ async fn a_full_queue_is_reported_for_each_lost_message() {
     // The driver carries out all outputs without a pause, so the writer takes none from the queue
     // meanwhile.
     one.wants(vec![frame; FRAMES_QUEUED_MAX + more]).await;
-    let told = one.count(|input| matches!(input, Input::SendDropped { .. }));
-    assert_eq!(told.await, more);
+    let await_input = one.count(|input| matches!(input, Input::SendDropped { .. }));
+    assert_eq!(await_input.await, more);
     let handle = two.driver.handle();
     let all = async {
         loop {
             let frames = handle.with(|puppet| {
                 let frame = |(_, input): &&(Instant, Input)| matches!(input, Input::Frame { .. });
-                puppet.told.iter().filter(frame).count()
+                puppet.await_input.iter().filter(frame).count()
             });
             if frames.await.unwrap() == FRAMES_QUEUED_MAX {
                 return;
@@ -254,7 +263,7 @@ async fn a_datagram_that_cannot_be_sent_is_reported() {
         bytes: vec![0; 60_000],
     }])
     .await;
-    let dropped = one.told(|input| match input {
+    let dropped = one.await_input(|input| match input {
         Input::SendDropped { connection } => Some(*connection),
         _ => None,
     });
@@ -276,7 +285,10 @@ async fn a_close_is_reported_to_the_peer_but_not_to_the_side_that_closed() {
         },
     ])
     .await;
-    assert_eq!(two.told(down).await, (at_two, Disconnect::ClosedByPeer));
+    assert_eq!(
+        two.await_input(down).await,
+        (at_two, Disconnect::ClosedByPeer)
+    );
     assert_eq!(one.count(|input| down(input).is_some()).await, 0);
     assert_eq!(
         one.count(|input| matches!(input, Input::SendDropped { .. }))
@@ -290,7 +302,7 @@ async fn a_driver_that_stops_reports_it_to_its_peers() {
     let [(one, _), (two, at_two)] = pair().await;
     let handle = one.driver.handle();
     one.driver.stop().await;
-    assert_eq!(two.told(down).await, (at_two, Disconnect::GoneAway));
+    assert_eq!(two.await_input(down).await, (at_two, Disconnect::GoneAway));
     assert_eq!(handle.with(|_| ()).await, Err(Stopped));
 }
 
@@ -300,7 +312,7 @@ async fn a_dial_fails_unless_the_peer_has_the_pod_and_key_of_the_map() {
     let (one, two) = (party(&authority, 1), party(&authority, 2));
     for (pod, key) in [(3, 2), (2, 3)] {
         one.dial(two.address, pod, keypair(key).public()).await;
-        let failed = one.told(move |input| match input {
+        let failed = one.await_input(move |input| match input {
             Input::DialFailed { uid: who } if *who == uid(pod) => Some(()),
             _ => None,
         });
@@ -316,18 +328,18 @@ async fn a_dial_fails_unless_the_peer_has_the_pod_and_key_of_the_map() {
 #[tokio::test]
 async fn a_peer_of_another_authority_is_refused_in_both_directions() {
     let (ours, theirs) = (authority(), authority());
-    let (member, stranger) = (party(&ours, 1), party(&theirs, 2));
-    member.dial(stranger.address, 2, keypair(2).public()).await;
+    let (member, outsider) = (party(&ours, 1), party(&theirs, 2));
+    member.dial(outsider.address, 2, keypair(2).public()).await;
     member
-        .told(|input| matches!(input, Input::DialFailed { .. }).then_some(()))
+        .await_input(|input| matches!(input, Input::DialFailed { .. }).then_some(()))
         .await;
     member.refused(Refusal::UnknownAuthority).await;
-    stranger.refused(Refusal::UnknownAuthority).await;
-    stranger.dial(member.address, 1, keypair(1).public()).await;
-    stranger
-        .told(|input| matches!(input, Input::DialFailed { .. }).then_some(()))
+    outsider.refused(Refusal::UnknownAuthority).await;
+    outsider.dial(member.address, 1, keypair(1).public()).await;
+    outsider
+        .await_input(|input| matches!(input, Input::DialFailed { .. }).then_some(()))
         .await;
-    for party in [member, stranger] {
+    for party in [member, outsider] {
         assert_eq!(party.count(|input| up(input).is_some()).await, 0);
     }
 }
@@ -340,7 +352,7 @@ async fn a_dial_without_an_answer_fails_in_time() {
     let asked = clock::now();
     one.dial(silent.local_addr().unwrap(), 2, keypair(2).public())
         .await;
-    one.told(|input| matches!(input, Input::DialFailed { .. }).then_some(()))
+    one.await_input(|input| matches!(input, Input::DialFailed { .. }).then_some(()))
         .await;
     assert!(clock::now().saturating_since(asked) >= slotmesh_mesh::limits::HANDSHAKE_TIMEOUT);
     assert_eq!(
@@ -358,15 +370,15 @@ async fn the_timer_comes_once_and_not_too_early() {
         .with(move |puppet| puppet.deadline = Some(due))
         .await
         .unwrap();
-    one.told(|input| matches!(input, Input::Timer).then_some(()))
+    one.await_input(|input| matches!(input, Input::Timer).then_some(()))
         .await;
-    let told = handle.with(|puppet| {
-        let at: Vec<Instant> = puppet.told.iter().map(|(at, _)| *at).collect();
+    let await_input = handle.with(|puppet| {
+        let at: Vec<Instant> = puppet.await_input.iter().map(|(at, _)| *at).collect();
         at
     });
-    let told = told.await.unwrap();
-    assert_eq!(told.len(), 1);
-    assert!(told[0] >= due);
+    let await_input = await_input.await.unwrap();
+    assert_eq!(await_input.len(), 1);
+    assert!(await_input[0] >= due);
 }
 
 #[tokio::test]
@@ -396,7 +408,7 @@ async fn traffic_of_ended_connections_still_counts() {
         reason: CloseReason::NotNeeded,
     }])
     .await;
-    two.told(down).await;
+    two.await_input(down).await;
     let after = one.driver.traffic();
     assert!(after.sent_bytes >= before.sent_bytes && after.received_bytes >= before.received_bytes);
     assert!(after.sent_datagrams >= before.sent_datagrams);
@@ -428,7 +440,7 @@ async fn a_refused_port_probe_is_reported_and_an_unanswered_one_is_not() {
         Input::PortRefused { uid } => Some(*uid),
         _ => None,
     };
-    assert_eq!(one.told(refused).await, uid(3));
+    assert_eq!(one.await_input(refused).await, uid(3));
     // QUIC drops the probe's byte without reading it, so the connection goes on.
     let bytes = vec![7];
     one.wants(vec![Output::Datagram {
@@ -436,7 +448,7 @@ async fn a_refused_port_probe_is_reported_and_an_unanswered_one_is_not() {
         bytes,
     }])
     .await;
-    two.told(|input| matches!(input, Input::Datagram { .. }).then_some(()))
+    two.await_input(|input| matches!(input, Input::Datagram { .. }).then_some(()))
         .await;
     tokio::time::sleep(Duration::from_millis(250)).await;
     let count = one.count(|input| matches!(input, Input::PortRefused { .. }));

@@ -3,8 +3,8 @@
 //! the kernel there refuses the byte, and this socket reports the refusal in less than a
 //! millisecond. If the process is alive, QUIC drops the single byte without reading it.
 //!
-//! The probe does not use `IP_RECVERR` on QUIC's own socket, because then errors of one peer would
-//! cost packets of others.
+//! The probe does not use `IP_RECVERR` on QUIC's own socket, because then an error from one peer
+//! would make packets to other peers fail.
 
 use std::io::ErrorKind;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
@@ -12,14 +12,14 @@ use std::time::Duration;
 
 use tokio::net::UdpSocket;
 
-/// Most probes at once. Beyond that, the member just waits for late beats.
+/// Limit of concurrent probes. Beyond it, the member just waits for the late beats.
 pub(super) const PROBES_MAX: usize = 32;
 /// Time to wait for a refusal.
-const PATIENCE: Duration = Duration::from_millis(200);
+const TIMEOUT: Duration = Duration::from_millis(200);
 
 /// Whether the port refuses the byte. Any other result proves nothing.
 pub(super) async fn is_refused(address: SocketAddr) -> bool {
-    let refused = tokio::time::timeout(PATIENCE, probe(address)).await;
+    let refused = tokio::time::timeout(TIMEOUT, probe(address)).await;
     matches!(refused, Ok(Err(error)) if error.kind() == ErrorKind::ConnectionRefused)
 }
 

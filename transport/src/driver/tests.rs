@@ -214,7 +214,7 @@ async fn the_operator_reaches_the_same_verdict_and_its_map_spreads() {
     let config = OperatorConfig {
         keypair: keypair(250),
         first_sequence: 1,
-        poll_loads: false,
+        await_members: false,
     };
     let watch = OperatorMachine::new(config, signed, clock::now());
     let (watch, mut events) = Driver::start(
@@ -253,16 +253,23 @@ async fn the_operator_reaches_the_same_verdict_and_its_map_spreads() {
     tokio::time::timeout(DEADLINE, everywhere)
         .await
         .expect("the map reaches everybody");
-    let told = async {
+    let convergence = async {
         loop {
-            if let Some(Event::Converged(told)) = events.recv().await {
-                return told;
+            if let Some(Event::Converged(convergence)) = events.recv().await {
+                return convergence;
             }
         }
     };
-    let told = tokio::time::timeout(DEADLINE, told).await;
-    let told = told.expect("the operator hears who applied it");
-    assert_eq!((told.epoch, told.members, told.applied()), (11, 4, 4));
-    assert!(told.reached(100).is_some(), "{told:?}");
+    let convergence = tokio::time::timeout(DEADLINE, convergence).await;
+    let convergence = convergence.expect("the operator hears who applied it");
+    assert_eq!(
+        (
+            convergence.epoch,
+            convergence.members,
+            convergence.applied()
+        ),
+        (11, 4, 4)
+    );
+    assert!(convergence.reached(100).is_some(), "{convergence:?}");
     watch.stop().await;
 }

@@ -1,8 +1,8 @@
 //! UDP traffic of all connections, including those that have ended.
 
 use std::collections::BTreeMap;
-use std::sync::{Mutex, PoisonError};
 
+use parking_lot::Mutex;
 use quinn::{Connection, VarInt};
 use slotmesh_mesh::machine::ConnectionId;
 
@@ -21,7 +21,7 @@ pub struct Sums {
 }
 
 #[derive(Debug, Default)]
-struct Books {
+struct Totals {
     live: BTreeMap<ConnectionId, Connection>,
     ended: Sums,
 }
@@ -29,37 +29,33 @@ struct Books {
 /// The traffic counters of one driver.
 #[derive(Debug, Default)]
 pub(super) struct Traffic {
-    books: Mutex<Books>,
+    totals: Mutex<Totals>,
 }
 
 impl Traffic {
     pub(super) fn began(&self, id: ConnectionId, connection: Connection) {
-        self.books
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
-            .live
-            .insert(id, connection);
+        self.totals.lock().live.insert(id, connection);
     }
 
     pub(super) fn ended(&self, id: ConnectionId) {
-        let mut books = self.books.lock().unwrap_or_else(PoisonError::into_inner);
-        if let Some(connection) = books.live.remove(&id) {
-            books.ended = add(books.ended, &connection);
+        let mut totals = self.totals.lock();
+        if let Some(connection) = totals.live.remove(&id) {
+            totals.ended = add(totals.ended, &connection);
         }
     }
 
     /// Closes every live connection.
     pub(super) fn close_all(&self, code: VarInt) {
-        let books = self.books.lock().unwrap_or_else(PoisonError::into_inner);
-        books
+        let totals = self.totals.lock();
+        totals
             .live
             .values()
             .for_each(|connection| connection.close(code, b""));
     }
 
     pub(super) fn sums(&self) -> Sums {
-        let books = self.books.lock().unwrap_or_else(PoisonError::into_inner);
-        books.live.values().fold(books.ended, add)
+        let totals = self.totals.lock();
+        totals.live.values().fold(totals.ended, add)
     }
 }
 

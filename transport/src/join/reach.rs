@@ -1,4 +1,4 @@
-//! Finds the operator that leads, when there are several addresses to try.
+//! Finds the leader among several addresses of operators.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -17,8 +17,8 @@ use crate::leader_redirect::Reader;
 use crate::settings;
 use crate::verifier::{PeerVerifier, provider};
 
-/// Time between the first tries of two addresses. A dead address gives no answer for the whole time
-/// of a handshake, and does not delay the next one by more than this.
+/// Delay between the connection attempts to two addresses. A dead address stays silent until the
+/// handshake times out, but delays the next attempt only by this.
 const HEAD_START: Duration = Duration::from_millis(250);
 
 /// Connects to the first operator that proves that it leads. The search ends early if an operator
@@ -51,7 +51,7 @@ pub(super) async fn first_of(
         }
         if failure
             .as_ref()
-            .is_none_or(|known| says_more(&error, known))
+            .is_none_or(|known| is_more_informative(&error, known))
         {
             failure = Some(error);
         }
@@ -59,9 +59,9 @@ pub(super) async fn first_of(
     Err(failure.unwrap_or_else(|| JoinError::BrokenOff("no address of an operator".into())))
 }
 
-/// Whether an error helps a person more than another one. Of several errors, the most helpful one
-/// is returned.
-fn says_more(error: &JoinError, than: &JoinError) -> bool {
+/// Whether `error` is more informative for a person than `than`. Of several errors, the most
+/// informative one is returned.
+fn is_more_informative(error: &JoinError, than: &JoinError) -> bool {
     let weight = |error: &JoinError| match error {
         JoinError::NotTrusted { .. } => 2,
         JoinError::NotLeader { .. } => 1,

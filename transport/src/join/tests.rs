@@ -190,7 +190,7 @@ async fn a_request_that_gets_no_answer_is_disconnected() {
         .await
         .unwrap();
     // The operator drops this request without an answer. The agent's side stays open, and would
-    // otherwise keep its place.
+    // otherwise count against the limit of joins.
     drop(listener.next().await.unwrap());
     let closed = tokio::time::timeout(DEADLINE, joining.connection.closed()).await;
     assert!(

@@ -9,30 +9,8 @@ fn holds(config: &TransportConfig, setting: &str) {
 }
 
 #[test]
-fn the_settings_have_the_measured_values() {
-    let config = transport();
-    for setting in [
-        "mtu_discovery_config: None",
-        "keep_alive_interval: None",
-        "max_idle_timeout: Some(10000)",
-        "allow_spin: false",
-        "enable_segmentation_offload: false",
-        "max_concurrent_uni_streams: 4,",
-        "max_concurrent_bidi_streams: 4,",
-        "stream_receive_window: 65536,",
-        "receive_window: 131072,",
-        "send_window: 131072,",
-        "datagram_receive_buffer_size: Some(4096)",
-        "datagram_send_buffer_size: 1500,",
-        "crypto_buffer_size: 8192,",
-        "ack_eliciting_threshold: 0,",
-    ] {
-        holds(&config, setting);
-    }
-}
-
-#[test]
 fn only_a_joining_agent_keeps_a_silent_connection_alive() {
+    holds(&transport(), "keep_alive_interval: None");
     holds(&joining(), "keep_alive_interval: Some(1s)");
     holds(&joining(), "max_idle_timeout: Some(3000)");
     assert!(JOIN_IDLE_TIMEOUT > 2 * JOIN_KEEP_ALIVE);

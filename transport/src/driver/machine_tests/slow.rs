@@ -24,14 +24,14 @@ async fn unfinished_messages_delay_nothing_and_are_given_up() {
     let no_more = tokio::time::timeout(Duration::from_millis(200), slow.open_uni());
     assert!(no_more.await.is_err(), "no stream beyond the limit");
     slow.send_datagram(vec![9; 30].into()).unwrap();
-    let beat = one.told(|input| match input {
+    let beat = one.await_input(|input| match input {
         Input::Datagram { bytes, .. } => Some(bytes.clone()),
         _ => None,
     });
     assert_eq!(beat.await, [9; 30]);
 
     two.dial(one.address, 1, keypair(1).public()).await;
-    let (connection, ..) = two.told(up).await;
+    let (connection, ..) = two.await_input(up).await;
     let bytes = vec![7; 1000];
     two.wants(vec![Output::Frame { connection, bytes }]).await;
     let frame = |length: usize| {
@@ -40,19 +40,22 @@ async fn unfinished_messages_delay_nothing_and_are_given_up() {
             _ => None,
         }
     };
-    one.told(frame(1000)).await;
+    one.await_input(frame(1000)).await;
     let given_up = |input: &Input| match input {
         Input::Unread { why, .. } => Some(*why),
         _ => None,
     };
-    assert_eq!(one.told(given_up).await, Unread::TooSlow);
+    assert_eq!(one.await_input(given_up).await, Unread::TooSlow);
     for stream in begun {
-        assert!(stream.stopped().await.unwrap().is_some(), "told to stop");
+        assert!(
+            stream.stopped().await.unwrap().is_some(),
+            "the stream was not stopped"
+        );
     }
     let mut stream = slow.open_uni().await.unwrap();
     stream.write_all(&[4; 10]).await.unwrap();
     stream.finish().unwrap();
-    one.told(frame(10)).await;
+    one.await_input(frame(10)).await;
 }
 
 /// A peer that does not read a map still gets the next message.
@@ -64,7 +67,7 @@ async fn a_long_message_does_not_delay_those_behind_it() {
     let name = server_name(cluster());
     let slow = endpoint.connect_with(client, one.address, &name).unwrap();
     let slow = slow.await.unwrap();
-    let (connection, ..) = one.told(up).await;
+    let (connection, ..) = one.await_input(up).await;
     let frame = |bytes| Output::Frame { connection, bytes };
     let long = STREAM_WINDOW_BYTES as usize + 1000;
     one.wants(vec![frame(vec![1; long]), frame(vec![7])]).await;
