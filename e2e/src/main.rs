@@ -12,7 +12,6 @@ use slotmesh_e2e::chart_docs;
 use slotmesh_e2e::control_plane::ControlPlane;
 use slotmesh_e2e::demo::{self, Demo};
 use slotmesh_e2e::deploy;
-use slotmesh_e2e::monitoring::trial;
 use slotmesh_e2e::process::{self, until_signal};
 use slotmesh_e2e::real_nodes::{self, console};
 use slotmesh_e2e::release;
@@ -29,10 +28,10 @@ Ctrl-C; what a crash leaves behind is cleaned at the next start, or by `slotmesh
 
   slotmesh-e2e demo --keep        run the demo, then leave it running
   slotmesh-e2e up                 only the control plane: point kubectl at the KUBECONFIG it prints
-  RUST_LOG=debug slotmesh-e2e up  the same, and say more";
+  RUST_LOG=debug slotmesh-e2e up  the same, with more logs";
 
-/// A real Kubernetes on this machine, without Docker: for the demo of SlotMesh, its tests, and to
-/// run.
+/// A real Kubernetes on this machine, without Docker: for the demo of SlotMesh, its tests, its
+/// benchmarks, and experiments.
 #[derive(Debug, Parser)]
 #[command(name = "slotmesh-e2e", version, after_help = HELP)]
 struct Arguments {
@@ -54,13 +53,6 @@ enum What {
         #[command(subcommand)]
         what: Bench,
     },
-    /// Runs the example workload under Prometheus, calm and then with deaths, and draws the
-    /// dashboards into docs/plots; exit code 1 when an alert fires while all is calm.
-    Dashboards {
-        /// How long nothing happens at first.
-        #[arg(long, default_value_t = 0)]
-        calm_minutes: u32,
-    },
     /// Injects random faults into real nodes under three workloads; exit code 1 when a promise is
     /// broken.
     Chaos(chaos::Options),
@@ -69,7 +61,8 @@ enum What {
     ChaosPod(chaos::pod::Options),
     /// Starts a control plane and keeps it until Ctrl-C.
     Up,
-    /// Starts real nodes with SlotMesh of this build on them, and takes orders: off, cut, kill, ...
+    /// Starts real nodes with SlotMesh of this build on them, and reads commands: off, cut, kill,
+    /// ...
     #[command(after_help = console::HELP)]
     Nodes {
         /// How many.
@@ -87,7 +80,7 @@ enum What {
     Manifests,
     /// Builds the images of agent and operator for this machine, as archives.
     Images,
-    /// Builds what a release consists of.
+    /// Builds the chart, images and binaries of a release.
     Release,
     /// Ends and removes what crashed runs left behind.
     Clean,
@@ -135,12 +128,6 @@ async fn run(command: What) -> Result<bool> {
             all_met
         }
         What::Bench { what } => Ok(until_signal(bench::run(&what)).await?.unwrap_or(false)),
-        What::Dashboards { calm_minutes } => {
-            let run = Arc::new(RunFolder::create()?);
-            let done = until_signal(trial::run(run.clone(), calm_minutes)).await;
-            keep_logs_if(done.is_err(), &run);
-            Ok(done?.unwrap_or(false))
-        }
         What::Chaos(options) => Ok(until_signal(chaos::run(&options)).await?.unwrap_or(false)),
         What::ChaosPod(options) => chaos::pod::run(&options).await.map(|()| true),
         What::Up => {

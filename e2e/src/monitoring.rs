@@ -4,8 +4,6 @@
 
 pub mod dashboards;
 mod discovery;
-mod draw;
-pub mod trial;
 
 use std::collections::BTreeMap;
 use std::net::{Ipv4Addr, TcpListener};
@@ -22,15 +20,15 @@ use crate::test_cluster::TestCluster;
 use crate::wait;
 use discovery::Discovery;
 
-/// The folder with all that a Prometheus is given.
+/// The folder with the scrape configuration, the rules and the dashboards.
 pub const FOLDER: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../deploy/monitoring");
-/// What to do where the program is missing.
+/// The message for a machine without Prometheus.
 pub const MISSING: &str = "it needs the program prometheus: apt-get install prometheus";
-const START: Duration = Duration::from_secs(60);
-/// Most points of a line in an answer: no picture is wider.
-const POINTS: f64 = 120.0;
+const START_TIMEOUT: Duration = Duration::from_secs(60);
+/// Most points of a series in the answer to a range query.
+const POINTS_MAX: f64 = 120.0;
 
-/// A running Prometheus. Dropping it ends it.
+/// A running Prometheus. Dropping it stops the process.
 #[derive(Debug)]
 pub struct Prometheus {
     process: Process,
@@ -43,7 +41,7 @@ pub struct Prometheus {
 pub struct Line {
     /// Its labels; the name of the metric is `__name__`.
     pub labels: BTreeMap<String, String>,
-    /// Unix time and value, without those that are no number.
+    /// Unix time and value of each sample, except NaN and infinite ones.
     pub points: Vec<(f64, f64)>,
 }
 
@@ -61,20 +59,7 @@ pub struct Rule {
     pub last_error: String,
 }
 
-impl Line {
-    /// Its newest value.
-    fn last(&self) -> f64 {
-        self.points.last().map_or(f64::NAN, |point| point.1)
-    }
-
-    /// A label, or nothing.
-    #[must_use]
-    pub fn label(&self, name: &str) -> &str {
-        self.labels.get(name).map_or("", String::as_str)
-    }
-}
-
-/// The program on this machine.
+/// Finds `prometheus` on `PATH`.
 #[must_use]
 pub fn program() -> Option<PathBuf> {
     let folders = std::env::var_os("PATH")?;
@@ -83,7 +68,8 @@ pub fn program() -> Option<PathBuf> {
 }
 
 impl Prometheus {
-    /// Starts it, and waits until it answers. It scrapes, and evaluates the rules, each second.
+    /// Starts Prometheus, and waits until it answers. It scrapes, and evaluates the rules, each
+    /// second.
     ///
     /// # Errors
     /// When the program is missing, or refuses its configuration.
@@ -121,7 +107,7 @@ impl Prometheus {
             _discovery: discovery,
         };
         let ready = format!("{}/-/ready", started.url);
-        wait::until("Prometheus to be ready", START, async || {
+        wait::until("Prometheus to be ready", START_TIMEOUT, async || {
             if started.process.has_ended() {
                 return Ok(Some(false));
             }
@@ -131,37 +117,37 @@ impl Prometheus {
         .then_some(started)
         .with_context(|| {
             format!(
-                "it ended:\n{}",
+                "Prometheus ended:\n{}",
                 test_cluster.log("prometheus").unwrap_or_default()
             )
         })
     }
 
-    /// What a query gives now.
+    /// Evaluates an instant query.
     ///
     /// # Errors
-    /// When it is no query, with Prometheus's message.
+    /// When the query is invalid, with Prometheus's message.
     pub async fn query(&self, query: &str) -> Result<Vec<Line>> {
         self.lines(&format!("/api/v1/query?query={}", encoded(query)))
             .await
     }
 
-    /// What a query has given since then.
+    /// Evaluates a range query, from `begun` until now.
     ///
     /// # Errors
-    /// When it is no query, with Prometheus's message.
+    /// When the query is invalid, with Prometheus's message.
     pub async fn since(&self, begun: SystemTime, query: &str) -> Result<Vec<Line>> {
         let (start, end) = (unix(begun)?, unix(SystemTime::now())?);
-        let step = step(end - start);
+        let step = ((end - start) / POINTS_MAX).max(1.0);
         let query = encoded(query);
         let path = format!("/api/v1/query_range?start={start}&end={end}&step={step}&query={query}");
         self.lines(&path).await
     }
 
-    /// The alerts that it evaluates.
+    /// The alerting rules that Prometheus evaluates.
     ///
     /// # Errors
-    /// When it does not answer.
+    /// When Prometheus does not answer.
     pub async fn alerts(&self) -> Result<Vec<Rule>> {
         #[derive(Deserialize)]
         struct Rules {
@@ -225,11 +211,6 @@ fn configuration(jobs: &[Value]) -> Value {
         "rule_files": [Path::new(FOLDER).join("rules.yaml")],
         "scrape_configs": jobs,
     })
-}
-
-/// Seconds between two points of an answer about so many seconds.
-fn step(seconds: f64) -> f64 {
-    (seconds / POINTS).max(1.0)
 }
 
 fn unix(time: SystemTime) -> Result<f64> {

@@ -1,19 +1,17 @@
 //! The dashboards in `deploy/monitoring/dashboards/`: their panels and queries, with values for
 //! Grafana's variables.
 
-use std::collections::BTreeMap;
 use std::path::Path;
 
 use anyhow::{Context, Result, ensure};
 use serde::Deserialize;
-use serde_json::Value;
 
 use super::FOLDER;
 use crate::rooms;
 use crate::test_cluster::NAMESPACE;
 
-/// What stands for Grafana's variables: the example workload, and times that fit a scrape each
-/// second. Where a variable can be All, it is.
+/// Values for Grafana's variables: the example workload, and times that fit a scrape each
+/// second. A variable that offers "All" gets that value.
 const VARIABLES: [(&str, &str); 5] = [
     ("cluster", ""),
     ("namespace", NAMESPACE),
@@ -22,15 +20,12 @@ const VARIABLES: [(&str, &str); 5] = [
     ("__range", "15m"),
 ];
 
-/// A dashboard.
+/// The parts of a dashboard that contain queries and variables.
 #[derive(Clone, Debug, Deserialize)]
 pub struct Dashboard {
-    /// Its id in Grafana, which is also the name of its file.
-    pub uid: String,
-    /// Its panels, and the titles above each row of them.
-    pub panels: Vec<Panel>,
+    panels: Vec<Panel>,
     templating: List<Variable>,
-    annotations: List<Mark>,
+    annotations: List<Annotation>,
 }
 
 #[derive(Clone, Debug, Deserialize)]
@@ -46,136 +41,31 @@ struct Variable {
 }
 
 #[derive(Clone, Debug, Deserialize)]
-struct Mark {
+struct Annotation {
     name: String,
     target: Target,
 }
 
-/// A panel.
 #[derive(Clone, Debug, Deserialize)]
-pub struct Panel {
-    /// Its title.
-    pub title: String,
-    /// Its queries.
+struct Panel {
+    title: String,
     #[serde(default)]
-    pub targets: Vec<Target>,
-    #[serde(rename = "type")]
-    pub(super) kind: String,
-    #[serde(rename = "gridPos")]
-    pub(super) place: Place,
-    #[serde(default, rename = "fieldConfig")]
-    fields: Fields,
+    targets: Vec<Target>,
 }
 
-/// A query of a panel.
 #[derive(Clone, Debug, Deserialize)]
-pub struct Target {
-    /// The query.
+struct Target {
     #[serde(rename = "expr")]
-    pub query: String,
-    /// Only the newest value is shown.
-    #[serde(default)]
-    pub(super) instant: bool,
-    #[serde(default, rename = "legendFormat")]
-    legend: String,
-}
-
-/// In columns, of which there are 24, and rows.
-#[derive(Clone, Copy, Debug, Deserialize)]
-pub(super) struct Place {
-    pub x: f64,
-    pub y: f64,
-    pub w: f64,
-    pub h: f64,
-}
-
-#[derive(Clone, Debug, Default, Deserialize)]
-struct Fields {
-    defaults: Look,
-}
-
-/// How a panel shows values.
-#[derive(Clone, Debug, Default, Deserialize)]
-#[serde(default)]
-pub(super) struct Look {
-    pub unit: String,
-    #[serde(rename = "noValue")]
-    pub nothing: String,
-    thresholds: Thresholds,
-    mappings: Vec<Mapping>,
-    custom: Custom,
-}
-
-#[derive(Clone, Debug, Default, Deserialize)]
-struct Thresholds {
-    steps: Vec<Step>,
-}
-
-#[derive(Clone, Debug, Deserialize)]
-struct Step {
-    value: Option<f64>,
-    color: String,
-}
-
-#[derive(Clone, Debug, Deserialize)]
-struct Mapping {
-    options: BTreeMap<String, Value>,
-}
-
-#[derive(Clone, Debug, Default, Deserialize)]
-#[serde(default)]
-struct Custom {
-    #[serde(rename = "drawStyle")]
-    style: String,
-}
-
-impl Panel {
-    pub(super) fn look(&self) -> &Look {
-        &self.fields.defaults
-    }
-}
-
-impl Look {
-    pub(super) fn bars(&self) -> bool {
-        self.custom.style == "bars"
-    }
-
-    /// Colour of a quantity.
-    pub(super) fn color(&self, value: f64) -> &str {
-        let steps = self.thresholds.steps.iter().rev();
-        let mut reached = steps.filter(|step| step.value.is_none_or(|from| value >= from));
-        reached.next().map_or("text", |step| &step.color)
-    }
-
-    /// Colour and name of a value that is no quantity.
-    pub(super) fn state(&self, value: f64) -> Option<(&str, &str)> {
-        let value = value.to_string();
-        let state = self.mappings.iter().find_map(|it| it.options.get(&value))?;
-        Some((state.get("color")?.as_str()?, state.get("text")?.as_str()?))
-    }
-}
-
-impl Target {
-    /// The name of a line in the legend.
-    pub(super) fn name(&self, labels: &BTreeMap<String, String>) -> String {
-        if self.legend == "__auto" {
-            let texts: Vec<&str> = labels.values().map(String::as_str).collect();
-            return texts.join(" ");
-        }
-        let fill = |name: String, (label, text): (&String, &String)| {
-            name.replace(&format!("{{{{{label}}}}}"), text)
-        };
-        labels.iter().fold(self.legend.clone(), fill)
-    }
+    query: String,
 }
 
 impl Dashboard {
-    /// Its queries, each with the title of what shows it.
+    /// Its queries, each with the title of its panel or annotation.
     pub fn queries(&self) -> impl Iterator<Item = (&str, &str)> {
         let panels = self.panels.iter();
         let of_panels = panels.flat_map(|it| it.targets.iter().map(move |of| (&it.title, of)));
-        let marks = self.annotations.list.iter();
-        let all = of_panels.chain(marks.map(|it| (&it.name, &it.target)));
+        let annotations = self.annotations.list.iter();
+        let all = of_panels.chain(annotations.map(|it| (&it.name, &it.target)));
         all.map(|(title, target)| (title.as_str(), target.query.as_str()))
     }
 
@@ -189,12 +79,12 @@ impl Dashboard {
             .panels
             .iter_mut()
             .flat_map(|panel| &mut panel.targets);
-        let marks = dashboard
+        let annotations = dashboard
             .annotations
             .list
             .iter_mut()
-            .map(|mark| &mut mark.target);
-        for target in targets.chain(marks) {
+            .map(|it| &mut it.target);
+        for target in targets.chain(annotations) {
             for (name, value) in &values {
                 target.query = target.query.replace(&format!("${name}"), value);
             }
@@ -208,10 +98,10 @@ impl Dashboard {
     }
 }
 
-/// Reads all of them, in the order of their names.
+/// Reads all dashboards.
 ///
 /// # Errors
-/// When there is none, or a file is no dashboard.
+/// When there is none, or a file cannot be parsed.
 pub fn read() -> Result<Vec<Dashboard>> {
     let folder = Path::new(FOLDER).join("dashboards");
     let mut dashboards = Vec::new();
@@ -225,7 +115,6 @@ pub fn read() -> Result<Vec<Dashboard>> {
         "no dashboard in {}",
         folder.display()
     );
-    dashboards.sort_by(|a, b| a.uid.cmp(&b.uid));
     Ok(dashboards)
 }
 
@@ -237,7 +126,10 @@ mod tests {
     fn each_query_has_values_for_its_variables() {
         let dashboards = read().unwrap();
         let mut queries = dashboards.iter().flat_map(Dashboard::queries);
-        let wanted = r#"max(slotmesh_cluster_failed_members{cluster="", namespace="default", gossipcluster="rooms"})"#;
+        let wanted = concat!(
+            r#"max(slotmesh_cluster_failed_members{cluster="", "#,
+            r#"namespace="default", gossipcluster="rooms"})"#
+        );
         assert!(queries.any(|(title, query)| (title, query) == ("Failed members", wanted)));
     }
 }

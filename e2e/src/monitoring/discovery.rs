@@ -1,6 +1,6 @@
-//! Finds pods for Prometheus. Debian's build of it cannot ask Kubernetes, so this does: it writes
-//! what `kubernetes_sd_configs` of the role `pod` finds, as far as `scrape.yaml` uses it, into
-//! files that Prometheus watches.
+//! Finds pods for Prometheus. Debian's build of it has no Kubernetes service discovery, so this
+//! module writes what `kubernetes_sd_configs` of the role `pod` finds, as far as `scrape.yaml` uses
+//! it, into files that Prometheus watches.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -11,16 +11,18 @@ use k8s_openapi::api::core::v1::{ContainerPort, Pod};
 use kube::api::ListParams;
 use kube::{Api, Client, ResourceExt};
 use serde_json::{Value, json};
-use tokio::task::JoinHandle;
+use tokio_util::task::AbortOnDropHandle;
 
 use crate::node::write_whole;
 
-/// Pause between two looks at the pods.
-const LOOK: Duration = Duration::from_millis(500);
+/// Pause between two lists of the pods.
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
-/// Looks for pods until it is dropped.
+/// Polls the pods until it is dropped.
 #[derive(Debug)]
-pub(super) struct Discovery(JoinHandle<()>);
+pub(super) struct Discovery {
+    _task: AbortOnDropHandle<()>,
+}
 
 /// A job, and the pods that it selects.
 struct Job {
@@ -29,35 +31,33 @@ struct Job {
 }
 
 impl Discovery {
-    /// Replaces the way in which each job finds its pods, and starts to look for them.
+    /// Replaces each job's `kubernetes_sd_configs` by a file, and starts to poll the pods.
     pub(super) fn start(client: Client, jobs: &mut [Value], folder: &Path) -> Result<Self> {
         let mut all = Vec::new();
         for (index, job) in jobs.iter_mut().enumerate() {
             let job = job.as_object_mut().context("a job is an object")?;
-            let ways = job.remove("kubernetes_sd_configs").unwrap_or_default();
-            let selector = ways.pointer("/0/selectors/0/label").and_then(Value::as_str);
+            let configs = job.remove("kubernetes_sd_configs").unwrap_or_default();
+            let selector = configs
+                .pointer("/0/selectors/0/label")
+                .and_then(Value::as_str);
             let selector = selector.context("a job selects no pods")?.to_owned();
             let file = folder.join(format!("pods-{index}.json"));
             job.insert("file_sd_configs".into(), json!([{"files": [file]}]));
             all.push(Job { file, selector });
         }
-        Ok(Self(tokio::spawn(look(client, all))))
+        Ok(Self {
+            _task: AbortOnDropHandle::new(tokio::spawn(poll(client, all))),
+        })
     }
 }
 
-impl Drop for Discovery {
-    fn drop(&mut self) {
-        self.0.abort();
-    }
-}
-
-async fn look(client: Client, jobs: Vec<Job>) {
+async fn poll(client: Client, jobs: Vec<Job>) {
     let pods: Api<Pod> = Api::all(client);
     let mut written = vec![Vec::new(); jobs.len()];
     loop {
         for (job, written) in jobs.iter().zip(&mut written) {
             let selected = ListParams::default().labels(&job.selector);
-            // While the API server is away, Prometheus goes on with the pods that it knows.
+            // While the API server is away, Prometheus keeps its last targets.
             let Ok(found) = pods.list(&selected).await else {
                 continue;
             };
@@ -68,11 +68,11 @@ async fn look(client: Client, jobs: Vec<Job>) {
                 *written = targets;
             }
         }
-        tokio::time::sleep(LOOK).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
 
-/// One for each port of each container.
+/// One target for each port of each container.
 fn targets(pod: &Pod) -> Vec<Value> {
     let status = pod.status.clone().unwrap_or_default();
     let (Some(spec), Some(address)) = (&pod.spec, status.pod_ip) else {
