@@ -132,43 +132,42 @@ chaos-mutant: quick ## the same with an agent that lacks a safety rule; succeeds
 	$(MUTANT)/slotmesh-e2e $(CHAOS) --output $(MUTANT) | tee $(MUTANT)/log
 	grep -q 'BROKEN: TwoActors' $(MUTANT)/log
 
-bench-main: build ## measure what is promised, about 40 min; with ARGS=--all the demo and CI in clean clones too, about 65 min more (ARGS="--help" lists the parts, ARGS="--only kills" runs one)
+bench-main: build ## measure detection, moves and cost of agents, about 35 min; with ARGS=--all the demo and CI in clean clones too (ARGS="--help" lists the parts, ARGS="--only kills" runs one)
 	@$(E2E) bench main $(ARGS)
 
-bench-apps: build ## measure what an application notices whose pods own the slots, about 20 min (ARGS as above)
+bench-apps: build ## measure fail-over where pods own the slots, about 12 min (ARGS as above)
 	@$(E2E) bench apps $(ARGS)
 
-bench-router: build ## measure the router beside nginx and HAProxy, about 5 min (ARGS as above)
+bench-router: build ## measure the router beside nginx and HAProxy, about 7 min (ARGS as above)
 	@$(E2E) bench router $(ARGS)
 
-bench-balance: build ## measure how slots are divided, by number, by load and under an autoscaler, about 10 min (ARGS as above)
+bench-balance: build ## measure the planner in a simulated day of an autoscaler, about 3 min (ARGS as above)
 	@$(CARGO) build --release --locked $(PROGRAMS) -p slotmesh-sim --bin autoscaler-day
 	@$(E2E) bench balance $(ARGS)
 
-bench-valkey: build ## measure what stock clients of a Valkey cluster notice, about 15 min (ARGS as above)
+bench-valkey: build ## measure what stock clients of a Valkey cluster notice, about 11 min (ARGS as above)
 	@$(E2E) bench valkey $(ARGS)
 
-bench-ownership: build ## measure how long nobody acts for a slot where at most one pod may, about 20 min (ARGS as above)
+bench-ownership: build ## measure how long no pod acts for a slot in mode Exclusive, about 20 min (ARGS as above)
 	@$(E2E) bench ownership $(ARGS)
 
-bench-operator: build ## measure the product on Kubernetes, about 30 min; with ARGS=--all CI in a clean clone too, about 50 min more (ARGS="--help" lists the parts, ARGS="--only split" runs one)
+bench-operator: build ## measure the operator on Kubernetes, about 15 min; with ARGS=--all CI in a clean clone too (ARGS as above)
 	@$(E2E) bench operator $(ARGS)
 
-# With ARGS the live parts that they name, else the simulated rows as well. The results are written whatever is
-# missed or fails, and the last failure is the exit code.
-bench-mesh: build ## measure the health mesh, live beside its peers (about 75 min) and simulated (about 6 hours); write docs/benchmarks.json (ARGS as above)
+# With ARGS the live parts that they name, else the simulated ones as well. Both run whatever the other misses, and the
+# last failure is the exit code.
+bench-mesh: build ## measure failure detection, live beside its peers (about 70 min) and simulated (about 5 hours); write target/report/mesh.json (ARGS as above)
 	@trap 'exit 130' INT; code=0; $(E2E) bench mesh $(ARGS) || code=$$?; \
-	$(if $(ARGS),,$(SIM) bench || code=$$?;) \
-	$(if $(filter --help -h,$(ARGS)),,$(SIM) plots || code=$$?;) exit $$code
+	$(if $(ARGS),,$(SIM) bench || code=$$?;) exit $$code
 
-bench-nodes: build ## measure the product on real nodes, about 22 min (root); with ARGS=--all the first `make demo` in a clean clone too (ARGS as above)
+bench-nodes: build ## measure power cuts of real nodes, about 18 min (root); with ARGS=--all the first `make demo` in a clean clone too (ARGS as above)
 	@$(E2E) bench nodes $(ARGS)
 
 model: ## explore what members can do with leases: at most one may act for a slot (STATES=5000000 of each setting, SEEDS=10000 of random faults)
 	SLOTMESH_MODEL_STATES=$(or $(STATES),5000000) $(CARGO) test --release --locked -p slotmesh-mesh --lib lease::model -- --nocapture
 	SLOTMESH_LEASE_SEEDS=$(or $(SEEDS),10000) $(CARGO) test --release --locked -p slotmesh-mesh --lib lease::faults
 
-mesh-sim: ## build the simulator's tool; ARGS runs it, e.g. ARGS="sweep crash-100", ARGS="bench --only P1" (ARGS="--help")
+mesh-sim: ## build the simulator's tool; ARGS runs it, e.g. ARGS="sweep crash-100", ARGS="bench --only crash" (ARGS="--help")
 	$(SIM) $(or $(ARGS),list)
 
 soak: ## arbitrary inputs (CASES=20000 to member and watch, PROPERTIES=5000 of each property, with a random SEED), random faults (FAULTS=300), lives of clusters (LIVES=10000), every scenario (SEEDS=4 of each): about 2 hours

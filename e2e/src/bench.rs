@@ -1,88 +1,123 @@
-//! `slotmesh-e2e bench` measures on this machine, part by part, what SlotMesh promises.
+//! `slotmesh-e2e bench` measures SlotMesh on this machine.
 //!
-//! Each part has a test cluster of its own, so no part depends on what another one left behind. Its
-//! rows are written to `target/report/<table>.json` as soon as it is done.
+//! Each `make bench-NAME` is a table of parts. A part starts its own test cluster, so it does not
+//! depend on what another part left behind. To add a part, write a function that adds rows to a
+//! report, and list it in the `TABLE` of its family.
 
 mod apps;
 mod balance;
-mod checkout;
+mod basics;
+mod busy_threads;
+mod clean_clone;
 mod cost;
 mod figures;
 mod fixture;
 mod go;
 mod kills;
-mod load;
 mod mesh;
-mod moves;
 mod nodes;
 mod operator;
 mod ownership;
-mod promises;
 mod quiet;
 mod resources;
 mod router;
 mod table;
 mod valkey;
-mod writes;
 
 use anyhow::Result;
-use clap::Subcommand;
+use clap::error::ErrorKind;
+use clap::{ArgMatches, Command, FromArgMatches, Subcommand};
 
-/// What can be measured.
-#[derive(Debug, Subcommand)]
-pub enum Bench {
-    /// Measures every promise of the README, and prints the result beside the promise.
-    #[command(after_help = promises::HELP)]
-    Main(promises::Arguments),
-    /// Measures what an application notices whose pods own the slots.
-    #[command(after_help = apps::HELP)]
-    Apps(apps::Arguments),
-    /// Measures the router beside nginx and HAProxy.
-    #[command(after_help = router::HELP)]
-    Router(router::Arguments),
-    /// Measures how slots are divided, by number and by load.
-    #[command(after_help = balance::HELP)]
-    Balance(balance::Arguments),
-    /// Measures what clients of Valkey notice when servers and nodes are lost.
-    #[command(after_help = valkey::HELP)]
-    Valkey(valkey::Arguments),
-    /// Measures how long nobody acts for a slot where at most one pod may.
-    #[command(after_help = ownership::HELP)]
-    Ownership(ownership::Arguments),
-    /// Measures what SlotMesh promises on Kubernetes: operator, roll-outs, splits, floods.
-    #[command(after_help = operator::HELP)]
-    Operator(operator::Arguments),
-    /// Compares the health mesh with memberlist and Redis's bus, live on this machine.
-    #[command(after_help = mesh::HELP)]
-    Mesh(mesh::Arguments),
-    /// Measures what SlotMesh promises on real nodes: power cuts, roll-outs, the Service.
-    #[command(after_help = nodes::HELP)]
-    Nodes(nodes::Arguments),
+use table::{Options, Table};
+
+const TABLES: [Table; 9] = [
+    basics::TABLE,
+    apps::TABLE,
+    router::TABLE,
+    balance::TABLE,
+    valkey::TABLE,
+    ownership::TABLE,
+    operator::TABLE,
+    mesh::TABLE,
+    nodes::TABLE,
+];
+
+/// A table, and the parts of it that the command line selects.
+#[derive(Debug)]
+pub struct Bench {
+    table: Table,
+    options: Options,
 }
 
-/// Runs it; returns whether every part finished and met its aims.
+/// Measures the selected parts; returns whether they met all their aims.
 ///
 /// # Errors
-/// When the table cannot be read or written, or a part did not finish.
+/// When the table's file cannot be read or written, or a part did not finish.
 pub async fn run(bench: &Bench) -> Result<bool> {
-    match bench {
-        Bench::Main(arguments) => table::run(arguments).await,
-        Bench::Apps(arguments) => table::run(arguments).await,
-        Bench::Router(arguments) => table::run(arguments).await,
-        Bench::Balance(arguments) => table::run(arguments).await,
-        Bench::Valkey(arguments) => table::run(arguments).await,
-        Bench::Ownership(arguments) => table::run(arguments).await,
-        Bench::Operator(arguments) => table::run(arguments).await,
-        Bench::Mesh(arguments) => table::run(arguments).await,
-        Bench::Nodes(arguments) => table::run(arguments).await,
+    bench.table.run(&bench.options).await
+}
+
+impl Subcommand for Bench {
+    fn augment_subcommands(command: Command) -> Command {
+        command.subcommands(TABLES.iter().map(Table::command))
+    }
+
+    fn augment_subcommands_for_update(command: Command) -> Command {
+        Self::augment_subcommands(command)
+    }
+
+    fn has_subcommand(name: &str) -> bool {
+        TABLES.iter().any(|table| table.name == name)
     }
 }
 
-/// "45 s" or "6 min".
-fn duration(seconds: f64) -> String {
-    if seconds < 99.5 {
-        format!("{seconds:.0} s")
-    } else {
-        format!("{:.0} min", seconds / 60.0)
+impl FromArgMatches for Bench {
+    fn from_arg_matches(matches: &ArgMatches) -> Result<Self, clap::Error> {
+        let named = |table: Table| Some((table, matches.subcommand_matches(table.name)?));
+        let found = TABLES.into_iter().find_map(named);
+        let (table, matches) = found.ok_or(clap::Error::new(ErrorKind::MissingSubcommand))?;
+        let options = Options::from_arg_matches(matches)?;
+        Ok(Self { table, options })
+    }
+
+    fn update_from_arg_matches(&mut self, matches: &ArgMatches) -> Result<(), clap::Error> {
+        *self = Self::from_arg_matches(matches)?;
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn parts(line: &str) -> Result<Vec<&'static str>, clap::Error> {
+        let command = Bench::augment_subcommands(Command::new("bench"));
+        let bench = Bench::from_arg_matches(&command.try_get_matches_from(line.split(' '))?)?;
+        let selected = bench.table.selected(&bench.options);
+        Ok(selected.map(|part| part.name).collect())
+    }
+
+    #[test]
+    fn long_parts_run_only_on_request() {
+        assert!(!parts("bench main").unwrap().contains(&"ci"));
+        assert!(parts("bench main --all").unwrap().contains(&"ci"));
+        assert_eq!(parts("bench main --only ci").unwrap(), ["ci"]);
+    }
+
+    #[test]
+    fn parts_run_in_the_order_of_their_table() {
+        let line = "bench main --only cost --only kills --kills 4";
+        assert_eq!(parts(line).unwrap(), ["kills", "cost"]);
+        assert!(parts("bench main --only nothing").is_err());
+    }
+
+    #[test]
+    fn every_command_in_the_manual_is_valid() {
+        let page = include_str!("../../docs/benchmarks.md").replace("--only PART", "--all");
+        let commands = page.split('`').filter_map(|it| it.strip_prefix("make bench-"));
+        for command in commands {
+            let line = format!("bench {}", command.replace("ARGS=", "").replace('"', ""));
+            assert!(!parts(&line).expect(&line).is_empty());
+        }
     }
 }

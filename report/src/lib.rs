@@ -1,10 +1,9 @@
 //! Tables of what was measured: printed, and written as JSON under `target/report/`.
 //!
-//! A table can be measured in parts, at different times: a row then takes the place of the older
-//! one of its case, except that a shortened run never takes the place of a whole one.
+//! A table can be measured in parts, at different times: a new row replaces the older row of its
+//! case, except that a shortened run never replaces a full one.
 
 pub mod origin;
-pub mod series;
 
 use std::path::{Path, PathBuf};
 
@@ -12,7 +11,7 @@ use anyhow::{Context, Result};
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 
-/// Seconds that stand for what never happened: above every aim.
+/// The time that is recorded for an event that never happened. It exceeds every aim.
 pub const NEVER_SECONDS: u64 = 999;
 
 /// One measured figure beside its aim.
@@ -26,32 +25,38 @@ pub struct Row {
     pub unit: String,
     /// What was promised, in words; empty when nothing was.
     pub aim: String,
-    /// Whether it is met; none when nothing was promised, or when too little was done to say so.
+    /// Whether the aim is met; None without an aim, or when a shortened run cannot show it.
     pub aim_met: Option<bool>,
-    /// When.
+    /// When it was measured.
     pub measured_at: Timestamp,
-    /// How, where that matters for its meaning; empty else.
+    /// Conditions that matter for reading the figure; may be empty.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub note: String,
-    /// Less was done than the aim asks for.
+    /// Whether the run had fewer rounds or minutes than the aim asks for.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub shortened: bool,
-    /// The single figures that it comes from, in its unit and in the order in which they were
-    /// measured.
+    /// The samples behind the figure, in its unit and in the order of measurement.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub samples: Vec<f64>,
-    /// Of what; empty when unknown.
+    /// The commit that was measured; empty when unknown.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub commit: String,
-    /// On what: cores, CPU, memory; empty when unknown.
+    /// The machine: cores, CPU, memory; empty when unknown.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub machine: String,
-    /// Measures it again; empty when unknown.
+    /// The command that measures it again; empty when unknown.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub command: String,
 }
 
 impl Row {
+    fn figure(&self) -> String {
+        if self.unit == "s" && (self.value - NEVER_SECONDS as f64).abs() < f64::EPSILON {
+            return "never".to_owned();
+        }
+        format!("{:.3}", self.value)
+    }
+
     fn shorten(&mut self, how: &str) {
         self.shortened = true;
         self.aim_met = self.aim_met.filter(|met| !met);
@@ -68,42 +73,27 @@ pub struct Report {
     pub rows: Vec<Row>,
 }
 
-impl Row {
-    /// Whether it is a time, of something that never happened.
-    #[must_use]
-    pub fn is_never(&self) -> bool {
-        self.unit == "s" && (self.value - NEVER_SECONDS as f64).abs() < f64::EPSILON
-    }
-
-    fn figure(&self) -> String {
-        match self.is_never() {
-            true => "never".to_owned(),
-            false => format!("{:.3}", self.value),
-        }
-    }
-}
-
 impl Report {
-    /// A figure that must not exceed its aim.
+    /// Adds a figure that must not exceed its aim.
     pub fn at_most(&mut self, case: impl Into<String>, value: f64, unit: &str, aim: f64) {
         let promised = format!("<= {aim} {unit}");
         self.push(case.into(), value, unit, promised, Some(value <= aim));
     }
 
-    /// A figure that must reach its aim.
+    /// Adds a figure that must reach its aim.
     pub fn at_least(&mut self, case: impl Into<String>, value: f64, unit: &str, aim: f64) {
         let promised = format!(">= {aim} {unit}");
         self.push(case.into(), value, unit, promised, Some(value >= aim));
     }
 
-    /// A figure that must be exactly its aim.
+    /// Adds a figure that must be exactly its aim.
     pub fn exactly(&mut self, case: impl Into<String>, value: f64, unit: &str, aim: f64) {
         let promised = format!("= {aim} {unit}");
         let met = (value - aim).abs() < f64::EPSILON;
         self.push(case.into(), value, unit, promised, Some(met));
     }
 
-    /// A figure without an aim.
+    /// Adds a figure without an aim.
     pub fn plain(&mut self, case: impl Into<String>, value: f64, unit: &str) {
         self.push(case.into(), value, unit, String::new(), None);
     }
@@ -125,21 +115,21 @@ impl Report {
         });
     }
 
-    /// Says more of the row that was added last.
+    /// Sets the note of the row that was added last.
     pub fn note(&mut self, note: impl Into<String>) {
         if let Some(row) = self.rows.last_mut() {
             row.note = note.into();
         }
     }
 
-    /// The single figures that the row that was added last comes from.
+    /// Sets the samples of the row that was added last.
     pub fn samples(&mut self, samples: Vec<f64>) {
         if let Some(row) = self.rows.last_mut() {
             row.samples = samples;
         }
     }
 
-    /// All of it is from a shortened run: an aim can be missed by it, but not met.
+    /// Marks all rows as from a shortened run, which can miss an aim but not meet it.
     pub fn shorten(&mut self, how: &str) {
         self.rows.iter_mut().for_each(|row| row.shorten(how));
     }
@@ -150,7 +140,8 @@ impl Report {
         self.rows.iter().all(|row| row.aim_met != Some(false))
     }
 
-    /// Takes in newer rows; those that did not get in because a whole run's row is there.
+    /// Merges newer rows. Returns the rows of a shortened run that were rejected in favour of a
+    /// full run's.
     pub fn merge(&mut self, newer: Self) -> Vec<Row> {
         let mut refused = Vec::new();
         for row in newer.rows {
@@ -163,14 +154,17 @@ impl Report {
         refused
     }
 
-    /// Takes in rows that were measured later than those of the same case, as [`Self::merge`] does.
-    pub fn merge_newer(&mut self, other: Self) -> Vec<Row> {
-        let is_newer = |row: &Row| {
-            let mut held = self.rows.iter().filter(|held| held.case == row.case);
-            held.all(|held| held.measured_at < row.measured_at)
-        };
-        let rows = other.rows.into_iter().filter(is_newer).collect();
-        self.merge(Self { rows })
+    /// Merges the rows into `target/report/<name>.json`, and prints those that were rejected.
+    ///
+    /// # Errors
+    /// When the file cannot be read or written.
+    pub fn merge_into_file(self, name: &str) -> Result<PathBuf> {
+        let mut table = Self::read(name)?;
+        for row in table.merge(self) {
+            let (case, value, unit) = (row.case, row.value, row.unit);
+            println!("  {case}: {value:.3} {unit}; not written, the file has a full run's row");
+        }
+        table.write(name)
     }
 
     /// Prints the table. Rows from before `since` say when they were measured.
@@ -213,38 +207,27 @@ impl Report {
         self.print_since(Timestamp::MIN);
     }
 
-    /// Writes it as `target/report/<name>.json`.
+    /// Writes the table to `target/report/<name>.json`.
     ///
     /// # Errors
-    /// When it cannot be written.
+    /// When the file cannot be written.
     pub fn write(&self, name: &str) -> Result<PathBuf> {
-        self.write_in(&folder(), name)
-    }
-
-    /// Writes it as `<folder>/<name>.json`.
-    ///
-    /// # Errors
-    /// When it cannot be written.
-    pub fn write_in(&self, folder: &Path, name: &str) -> Result<PathBuf> {
-        let path = folder.join(format!("{name}.json"));
-        write_whole(&path, &serde_json::to_vec_pretty(self)?)?;
+        let path = path(name);
+        std::fs::create_dir_all(path.parent().context("no folder")?)?;
+        // The file holds the rows of earlier runs, so it is replaced atomically.
+        let part = path.with_extension("part");
+        std::fs::write(&part, serde_json::to_vec_pretty(self)?)
+            .and_then(|()| std::fs::rename(&part, &path))
+            .with_context(|| format!("cannot write {}", path.display()))?;
         Ok(path)
     }
 
-    /// What `target/report/<name>.json` holds; nothing when it is not there.
+    /// Reads `target/report/<name>.json`; the table is empty when there is no such file.
     ///
     /// # Errors
-    /// When it is no table.
+    /// When the file cannot be read or parsed.
     pub fn read(name: &str) -> Result<Self> {
-        Self::read_in(&folder(), name)
-    }
-
-    /// What `<folder>/<name>.json` holds; nothing when it is not there.
-    ///
-    /// # Errors
-    /// When it is no table.
-    pub fn read_in(folder: &Path, name: &str) -> Result<Self> {
-        let path = folder.join(format!("{name}.json"));
+        let path = path(name);
         let text = match std::fs::read(&path) {
             Err(error) if error.kind() == std::io::ErrorKind::NotFound => {
                 return Ok(Self::default());
@@ -260,26 +243,17 @@ impl Report {
     }
 }
 
-/// The top of the clone that this was built from.
+/// The root folder of the clone that this was built from.
 #[must_use]
 pub fn clone_folder() -> PathBuf {
     let own = Path::new(env!("CARGO_MANIFEST_DIR"));
     own.parent().unwrap_or(own).to_owned()
 }
 
-/// Where tables are: `target/report`.
+/// The file of a table: `target/report/<name>.json`.
 #[must_use]
-pub fn folder() -> PathBuf {
-    clone_folder().join("target/report")
-}
-
-/// Whole or not at all: what earlier runs wrote is in it.
-fn write_whole(path: &Path, bytes: &[u8]) -> Result<()> {
-    std::fs::create_dir_all(path.parent().context("no folder")?)?;
-    let part = path.with_extension("part");
-    std::fs::write(&part, bytes)
-        .and_then(|()| std::fs::rename(&part, path))
-        .with_context(|| format!("cannot write {}", path.display()))
+pub fn path(name: &str) -> PathBuf {
+    clone_folder().join(format!("target/report/{name}.json"))
 }
 
 #[cfg(test)]

@@ -5,10 +5,10 @@ use std::process::{Command, Stdio};
 
 use crate::{Report, clone_folder};
 
-/// Of what, and on what, rows are measured.
+/// The commit and the machine of a measurement.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Origin {
-    /// As `git describe` has it, `-dirty` when files differ from it; empty outside a repository.
+    /// The output of `git describe --dirty`; empty outside a repository.
     pub commit: String,
     /// Cores, name of the CPU, memory, e.g. `2 cores of Some CPU, 7.8 GiB`.
     pub machine: String,
@@ -28,7 +28,7 @@ impl Origin {
 }
 
 impl Report {
-    /// Says of all rows where they come from, and what measures them again.
+    /// Sets the origin of all rows, and the command that measures them again.
     pub fn stamp(&mut self, origin: &Origin, command: &str) {
         for row in &mut self.rows {
             row.commit.clone_from(&origin.commit);
@@ -53,7 +53,7 @@ fn commit(folder: &Path) -> String {
     }
 }
 
-/// In words. Not every architecture names its CPU.
+/// Describes the machine. Not every architecture names its CPU.
 fn machine(cores: usize, cpuinfo: &str, meminfo: &str) -> String {
     let field = |text: &str, name: &str| {
         let lines = text.lines().filter_map(|line| line.split_once(':'));

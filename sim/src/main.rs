@@ -3,14 +3,11 @@
 mod bench;
 mod costs;
 mod lives;
-mod peers;
-mod plots;
 mod run;
 mod scenarios;
 mod sweep;
 mod trace;
 
-use std::path::PathBuf;
 use std::process::ExitCode;
 
 use anyhow::Result;
@@ -101,9 +98,9 @@ enum Command {
     /// Rows above 1000 members need `RUSTFLAGS="--cfg beyond_record"` when mesh-sim is built: `make
     /// mesh-sim` does that.
     Bench {
-        /// Only this row, e.g. P3, or a part of it, e.g. P3/out; may be given several times.
-        #[arg(long)]
-        only: Vec<String>,
+        /// Run this part only; may be given several times.
+        #[arg(long, value_name = "PART")]
+        only: Vec<bench::Part>,
         /// Fewer seeds and smaller cells: a row can then show that an aim is missed, but not that
         /// it is met.
         #[arg(long)]
@@ -112,21 +109,6 @@ enum Command {
         /// not that it is met.
         #[arg(long, value_parser = clap::value_parser!(u64).range(1..))]
         seeds: Option<u64>,
-    },
-    /// Writes docs/benchmarks.json and docs/plots/*.svg from the measurements.
-    ///
-    /// Rows come from mesh.json: `make bench-mesh` measures all of them, `mesh-sim bench` the
-    /// simulated ones. A plot is drawn from series/NAME.json, which its row writes; when that file
-    /// is missing, the command for that row is printed. The same input gives the same bytes. Exit
-    /// code 0, also when aims are missed: that is a result; 2 for input that cannot be read, and
-    /// then nothing is written.
-    Plots {
-        /// Folder of mesh.json and series/; target/report of this clone when not given.
-        #[arg(long, value_name = "FOLDER")]
-        report: Option<PathBuf>,
-        /// Folder of benchmarks.json and of plots/; docs of this clone when not given.
-        #[arg(long, value_name = "FOLDER")]
-        docs: Option<PathBuf>,
     },
     /// Measures what signatures and maps cost on this machine, and prints the cost that the
     /// simulator assumes beside it.
@@ -173,7 +155,6 @@ fn execute(command: Command) -> Result<bool> {
         Command::Lives { seeds, first, jobs } => lives::sweep(first, seeds, jobs),
         Command::Life { seed } => lives::replay(seed),
         Command::Bench { only, quick, seeds } => bench::bench(&only, quick, seeds),
-        Command::Plots { report, docs } => plots::plots(&plots::Folders::new(report, docs)),
         Command::Costs => costs::costs(),
     }
 }

@@ -25,7 +25,6 @@ pub mod invariants;
 mod network;
 mod node;
 mod operator;
-pub mod parts;
 mod port_probe;
 pub mod processor;
 mod run;
@@ -53,7 +52,7 @@ use invariants::{Invariants, View, Violation};
 use network::Network;
 use node::Node;
 use operator::Operator;
-use schedule::Schedule;
+pub(crate) use schedule::Schedule;
 use trace::Trace;
 
 pub use connection::FROZEN_INPUTS_MAX;
@@ -262,7 +261,7 @@ impl Simulation {
             settings,
             cluster,
             now: Instant::ZERO,
-            schedule: Schedule::new(),
+            schedule: Schedule::default(),
             network,
             nodes,
             by_uid,

@@ -2,11 +2,11 @@
 
 use std::collections::BTreeSet;
 use std::io::{IsTerminal, Write};
-use std::sync::Mutex;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
 use anyhow::Result;
+use parking_lot::Mutex;
 use slotmesh_sim::mesh::scenario::{self, Outcome, Scenario, State};
 
 /// Number of violations that are printed for each seed.
@@ -74,8 +74,7 @@ pub fn on_all_cores<T: Send>(
             }
             let result = work(number)?;
             let mut done = done
-                .lock()
-                .unwrap_or_else(std::sync::PoisonError::into_inner);
+                .lock();
             done.push((number, result));
             let failed = || done.iter().filter(|(_, result)| is_failed(result)).count();
             progress.show(done.len(), failed);
@@ -92,8 +91,7 @@ pub fn on_all_cores<T: Send>(
     })?;
     progress.clear();
     let mut done = done
-        .into_inner()
-        .unwrap_or_else(std::sync::PoisonError::into_inner);
+        .into_inner();
     done.sort_by_key(|(number, _)| *number);
     Ok(done.into_iter().map(|(_, result)| result).collect())
 }
@@ -119,7 +117,7 @@ fn summary(name: &str, scenario: &Scenario, outcomes: &[Outcome], took: Duration
             format!("{} seeds FAILED", failed.len())
         }
     );
-    say_broken(outcomes);
+    print_violations(outcomes);
     if let Some(outcome) = failed.first() {
         println!("  again: mesh-sim replay {name} --seed {}", outcome.seed);
     }
@@ -130,7 +128,7 @@ fn summary(name: &str, scenario: &Scenario, outcomes: &[Outcome], took: Duration
 }
 
 /// Prints the violations of each seed, if there were any.
-pub fn say_broken(outcomes: &[Outcome]) {
+pub fn print_violations(outcomes: &[Outcome]) {
     for outcome in outcomes {
         for broken in outcome.broken.iter().take(BROKEN_SHOWN) {
             println!("  seed {:<6} {broken}", outcome.seed);
@@ -163,8 +161,7 @@ impl<'a> Progress<'a> {
     fn show(&self, done: usize, failed: impl FnOnce() -> usize) {
         let mut shown = self
             .shown
-            .lock()
-            .unwrap_or_else(std::sync::PoisonError::into_inner);
+            .lock();
         if !self.terminal && shown.elapsed() < PROGRESS_PACE {
             return;
         }

@@ -1,33 +1,52 @@
-//! What many measured figures come to.
+//! Statistics of samples.
 
-/// The figures, smallest first.
-pub(super) fn sorted(figures: impl IntoIterator<Item = f64>) -> Vec<f64> {
-    let mut figures: Vec<f64> = figures.into_iter().collect();
-    figures.sort_by(f64::total_cmp);
-    figures
+use slotmesh_report::Report;
+
+/// An upper limit for a statistic of times, in seconds.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Aim {
+    Median(f64),
+    Slowest(f64),
 }
 
-/// The upper one of two in the middle.
-pub(super) fn median(sorted: &[f64]) -> f64 {
+/// Adds two rows for the times of some rounds: their median and their maximum.
+pub(super) fn add_times(report: &mut Report, case: &str, seconds: Vec<f64>, aims: &[Aim]) {
+    let (mut median_aim, mut slowest_aim) = (None, None);
+    for aim in aims {
+        match *aim {
+            Aim::Median(limit) => median_aim = Some(limit),
+            Aim::Slowest(limit) => slowest_aim = Some(limit),
+        }
+    }
+    for (case, value, aim) in [
+        (format!("{case}: median"), median(&seconds), median_aim),
+        (format!("{case}: slowest"), largest(&seconds), slowest_aim),
+    ] {
+        match aim {
+            Some(aim) => report.at_most(case, value, "s", aim),
+            None => report.plain(case, value, "s"),
+        }
+    }
+    report.note(format!("of {}", seconds.len()));
+    report.samples(seconds);
+}
+
+/// The middle sample; of two in the middle, the larger one.
+pub(super) fn median(samples: &[f64]) -> f64 {
+    let mut sorted = samples.to_vec();
+    sorted.sort_by(f64::total_cmp);
     sorted.get(sorted.len() / 2).copied().unwrap_or_default()
 }
 
-/// The smallest figure that 99 of 100 do not exceed: of fewer than 100 the largest.
-pub(super) fn percentile_99(sorted: &[f64]) -> f64 {
-    let beyond = sorted.len() / 100;
-    let place = sorted.len().saturating_sub(beyond + 1);
-    sorted.get(place).copied().unwrap_or_default()
+pub(super) fn largest(samples: &[f64]) -> f64 {
+    samples.iter().copied().fold(0.0, f64::max)
 }
 
-pub(super) fn largest(figures: &[f64]) -> f64 {
-    figures.iter().copied().fold(0.0, f64::max)
+pub(super) fn mean(samples: &[f64]) -> f64 {
+    samples.iter().sum::<f64>() / count(samples.len()).max(1.0)
 }
 
-pub(super) fn mean(figures: &[f64]) -> f64 {
-    figures.iter().sum::<f64>() / count(figures.len()).max(1.0)
-}
-
-/// A number of things, as a figure.
+/// Converts a count to the value of a row.
 pub(super) fn count(number: impl TryInto<u32>) -> f64 {
     f64::from(number.try_into().unwrap_or(u32::MAX))
 }
@@ -37,18 +56,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_median_is_one_that_was_measured() {
-        assert!((median(&[1.0, 2.0, 3.0]) - 2.0).abs() < f64::EPSILON);
-        assert!((median(&[1.0, 3.0]) - 3.0).abs() < f64::EPSILON);
-        assert!(median(&[]).abs() < f64::EPSILON);
-    }
-
-    #[test]
-    fn one_of_a_hundred_may_exceed_the_99th_percentile() {
-        let hundred = sorted((1..=100).map(f64::from));
-        assert!((percentile_99(&hundred) - 99.0).abs() < f64::EPSILON);
-        let fewer = sorted([3.0, 1.0, 2.0]);
-        assert!((percentile_99(&fewer) - 3.0).abs() < f64::EPSILON);
-        assert!(percentile_99(&[]).abs() < f64::EPSILON);
+    fn each_aim_applies_to_its_own_row() {
+        let mut report = Report::default();
+        let aims = [Aim::Slowest(3.5), Aim::Median(3.0)];
+        add_times(&mut report, "a", vec![4.0, 1.0, 3.0, 2.0], &aims);
+        let rows = report.rows.iter().map(|row| (row.value, row.aim_met));
+        assert!(rows.eq([(3.0, Some(true)), (4.0, Some(false))]));
     }
 }

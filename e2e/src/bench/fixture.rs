@@ -1,24 +1,26 @@
-//! A test cluster with one cluster, and what most parts do with it.
+//! The test clusters on which parts run.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use anyhow::Result;
+use anyhow::{Result, bail};
 use serde_json::{Value, json};
 
 use crate::assets::Assets;
 use crate::control_plane::Options;
+use crate::network::{self, Form};
 use crate::node::Nodes;
 use crate::record::Record;
+use crate::rooms::Pod;
 use crate::run_folder::RunFolder;
-use crate::test_cluster::{Agent, TestCluster};
+use crate::test_cluster::{Agent, NAMESPACE, TestCluster};
 use crate::{http, wait};
 
 pub(super) const CLUSTER: &str = "bench";
 const DEADLINE: Duration = Duration::from_secs(120);
 
-/// A running cluster.
+/// A GossipCluster named [`CLUSTER`], with an agent on each node.
 #[derive(Debug)]
 pub(super) struct Fixture<'a> {
     pub(super) test_cluster: &'a mut TestCluster,
@@ -26,28 +28,84 @@ pub(super) struct Fixture<'a> {
     pub(super) agents: Vec<Agent>,
 }
 
-/// Runs something on a new test cluster with SlotMesh installed; when it fails, the logs are kept.
+/// How a pod dies.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Death {
+    /// Its process is killed and kept down.
+    Process,
+    /// Its node loses power.
+    Node,
+}
+
+impl Death {
+    pub(super) fn name(self) -> &'static str {
+        match self {
+            Self::Process => "process killed",
+            Self::Node => "node lost",
+        }
+    }
+
+    pub(super) fn inject(self, nodes: &Nodes, pod: &Pod) -> Result<()> {
+        match self {
+            Self::Process => nodes.hold(NAMESPACE, &pod.name),
+            Self::Node => nodes.power_off(&pod.node),
+        }
+    }
+
+    pub(super) async fn undo(self, nodes: &Nodes, pod: &Pod) -> Result<()> {
+        match self {
+            Self::Process => nodes.return_pod(NAMESPACE, &pod.name),
+            Self::Node => nodes.return_node(&pod.node).await.map(drop),
+        }
+    }
+}
+
+/// Runs `body` with a new run folder, and keeps the folder's logs if `body` fails.
+pub(super) async fn with_run<T>(body: impl AsyncFnOnce(&Arc<RunFolder>) -> Result<T>) -> Result<T> {
+    let run = Arc::new(RunFolder::create()?);
+    body(&run).await.inspect_err(|_| run.keep_and_name_logs())
+}
+
+/// Runs `body` on a new test cluster that has SlotMesh installed, and no nodes for agents yet.
 pub(super) async fn with_test_cluster<T>(
     options: Options,
     body: impl AsyncFnOnce(&mut TestCluster) -> Result<T>,
 ) -> Result<T> {
-    let run = Arc::new(RunFolder::create()?);
-    let result = async {
+    with_run(async |run| {
         let assets = Assets::ensure(|line| println!("  {line}")).await?;
         let mut test_cluster = TestCluster::start_with(assets, run.clone(), options).await?;
         test_cluster.install().await?;
         let result = body(&mut test_cluster).await;
         test_cluster.stop().await;
         result
-    }
-    .await;
-    if result.is_err() {
-        run.keep_and_name_logs();
-    }
-    result
+    })
+    .await
 }
 
-/// Runs something with a cluster on that many nodes; when it fails, the logs are kept.
+/// Runs `body` on a new test cluster whose nodes have network namespaces, so that they can lose
+/// power. This process leaves the machine's network for good.
+pub(super) async fn with_isolated_nodes(
+    count: u8,
+    body: impl AsyncFnOnce(&TestCluster, &Nodes) -> Result<()>,
+) -> Result<()> {
+    let assets = Assets::ensure(|line| println!("  {line}")).await?;
+    let form = network::enter();
+    if let Form::Loopback(why) = &form {
+        bail!("{why}");
+    }
+    with_run(async |run| {
+        let mut test_cluster = TestCluster::start_on(assets, run.clone(), &form).await?;
+        test_cluster.install().await?;
+        let nodes = test_cluster.add_isolated_nodes("worker", count).await?;
+        let result = body(&test_cluster, &nodes).await;
+        nodes.remove().await;
+        test_cluster.stop().await;
+        result
+    })
+    .await
+}
+
+/// Runs `body` with a Ready GossipCluster that has default settings, on `count` nodes.
 pub(super) async fn with_cluster<T>(
     count: u8,
     options: Options,
@@ -56,7 +114,7 @@ pub(super) async fn with_cluster<T>(
     with_cluster_of(count, &json!({}), options, body).await
 }
 
-/// The same with a cluster of the given spec.
+/// Like [`with_cluster`], for a GossipCluster with the given spec.
 pub(super) async fn with_cluster_of<T>(
     count: u8,
     spec: &Value,
@@ -101,7 +159,7 @@ impl<'a> Fixture<'a> {
         Ok(record)
     }
 
-    /// Metrics of every agent, by its place in `agents`.
+    /// Metrics of every agent, in the order of `agents`.
     pub(super) async fn metrics(&self) -> Result<Vec<BTreeMap<String, f64>>> {
         let mut all = Vec::new();
         for agent in &self.agents {

@@ -1,304 +1,191 @@
-//! The table `ownership` measures how long nobody acts for a slot, in a cluster where at most one
-//! pod may: the example `examples/jobs` on nodes in network namespaces of their own.
+//! The table `ownership`: how long no pod acts for a slot in mode Exclusive. It runs the example
+//! `examples/jobs` on 6 nodes.
 
 mod cost;
 mod peer;
 
-use std::sync::Arc;
+use std::time::Duration;
 
-use anyhow::{Result, bail, ensure};
-use clap::{Args, ValueEnum};
-use k8s_openapi::api::core::v1::Pod as ApiPod;
+use anyhow::{Result, ensure};
 use kube::Api;
 use kube::api::DeleteParams;
 use slotmesh_report::Report;
 
-use super::figures::{count, largest, median, sorted};
-use super::table::{self, Chosen, Table};
-use crate::assets::Assets;
+use super::figures::{Aim, add_times, count};
+use super::fixture::{Death, with_isolated_nodes};
+use super::table::{Part, Table};
 use crate::jobs::{self, Jobs, NAME};
-use crate::network::{self, Form};
 use crate::node::Nodes;
 use crate::rooms::Pod;
-use crate::run_folder::RunFolder;
-use crate::test_cluster::{NAMESPACE, TestCluster};
+use crate::test_cluster::{NAMESPACE, TestCluster, python};
 
 const NODES: u8 = 6;
-const ROUNDS: u32 = 40;
-/// Jobs, and how often a second each is due: that is as exact as the times can be.
+/// The number of jobs, and how often a second each is due. That rate limits the precision of the
+/// measured times.
 const JOBS: (u64, u64) = (12, 20);
 
-/// Printed below `--help`.
-pub(super) const HELP: &str = "\
-Parts, and how long they take on 2 cores:
-  nodes      a node goes silent, 40 times: until another pod acts                     about 4 min
-  ends       a pod terminates, or its process is killed, as often                     about 5 min
-  frozen     a pod's process is frozen, as often                                      about 6 min
-  leases     a death beside it, with a Kubernetes Lease for each shard (needs Go)     about 2 min
-  rollouts   agents and Deployment are rolled: the longest time in which nobody acts  about 1 min
-  cost       what it costs an agent to hold leases, and to vote                       about 3 min
+pub(super) const TABLE: Table = Table {
+    name: "ownership",
+    description: "Measures how long no pod acts for a slot in mode Exclusive, and checks that two \
+                  never do (needs python3 and network namespaces)",
+    parts: &[
+        Part::new(
+            "nodes",
+            "a node is lost: until another pod acts",
+            4,
+            |report, rounds| Box::pin(faults(report, &[Fault::Dies(Death::Node)], rounds)),
+        )
+        .rounds(40),
+        Part::new(
+            "ends",
+            "a pod is deleted, or its process is killed: until another pod acts",
+            5,
+            |report, rounds| {
+                let both = &[Fault::Deleted, Fault::Dies(Death::Process)];
+                Box::pin(faults(report, both, rounds))
+            },
+        )
+        .rounds(40),
+        Part::new(
+            "frozen",
+            "a pod's process is frozen: until another pod acts",
+            6,
+            |report, rounds| Box::pin(faults(report, &[Fault::Frozen], rounds)),
+        )
+        .rounds(40),
+        Part::new(
+            "leases",
+            "for comparison, a process dies that has a Kubernetes Lease for each shard (needs Go)",
+            2,
+            |report, _| Box::pin(peer::measure(report)),
+        )
+        .prepare(|| Box::pin(async { peer::build().await.map(drop) })),
+        Part::new(
+            "rollouts",
+            "roll-outs of the agents and of the pods: the longest time in which no pod acts",
+            1,
+            |report, _| Box::pin(rollouts(report)),
+        ),
+        Part::new(
+            "cost",
+            "the traffic and CPU that leases add to an agent",
+            3,
+            |report, _| Box::pin(cost::measure(report)),
+        ),
+    ],
+};
 
-In each part, two pods must never act for one job. It needs network namespaces (root, or a user namespace) and
-python3. The rows are written to target/report/ownership.json after each part, and those of parts that were run
-earlier stay there. Exit code 1 when a part failed or missed an aim.
-
-  slotmesh-e2e bench ownership                             everything
-  slotmesh-e2e bench ownership --only nodes --rounds 5     try one part, quickly
-  make bench-ownership ARGS=\"--only rollouts\"              the same through make";
-
-/// Which parts, and how much of each.
-#[derive(Clone, Debug, Args)]
-pub struct Arguments {
-    #[command(flatten)]
-    chosen: Chosen<Part>,
-    /// Deaths of the parts nodes, ends and frozen; with fewer than 40 the rows have no aim.
-    #[arg(long, default_value_t = ROUNDS, value_parser = clap::value_parser!(u32).range(1..=1000))]
-    rounds: u32,
-}
-
-/// A part of the table.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
-pub enum Part {
-    Nodes,
-    Ends,
+/// What happens to the pod that runs a job.
+#[derive(Clone, Copy, Debug)]
+enum Fault {
+    Dies(Death),
+    Deleted,
     Frozen,
-    Leases,
-    Rollouts,
-    Cost,
 }
 
-impl table::Part for Part {
-    fn is_long(self) -> bool {
-        false
+impl Fault {
+    fn name_and_aims(self) -> (&'static str, &'static [Aim]) {
+        match self {
+            Self::Dies(Death::Node) => (Death::Node.name(), &[Aim::Slowest(3.5)]),
+            Self::Dies(Death::Process) => (Death::Process.name(), &[]),
+            Self::Deleted => ("pod deleted", &[Aim::Median(0.3)]),
+            Self::Frozen => ("process frozen", &[Aim::Slowest(6.0)]),
+        }
+    }
+
+    async fn inject(self, test_cluster: &TestCluster, nodes: &Nodes, pod: &Pod) -> Result<()> {
+        match self {
+            Self::Dies(death) => death.inject(nodes, pod),
+            Self::Frozen => nodes.freeze(NAMESPACE, &pod.name),
+            Self::Deleted => {
+                let pods: Api<k8s_openapi::api::core::v1::Pod> =
+                    Api::namespaced(test_cluster.plane.client(), NAMESPACE);
+                pods.delete(&pod.name, &DeleteParams::default()).await?;
+                Ok(())
+            }
+        }
+    }
+
+    async fn undo(self, nodes: &Nodes, pod: &Pod) -> Result<()> {
+        match self {
+            Self::Dies(death) => death.undo(nodes, pod).await,
+            Self::Frozen => nodes.return_pod(NAMESPACE, &pod.name),
+            Self::Deleted => Ok(()),
+        }
     }
 }
 
-impl Table for Arguments {
-    type Part = Part;
-    const NAME: &'static str = "ownership";
-
-    fn chosen(&self) -> &Chosen<Part> {
-        &self.chosen
+async fn faults(report: &mut Report, faults: &[Fault], rounds: u32) -> Result<()> {
+    for fault in faults {
+        let (name, aims) = fault.name_and_aims();
+        with_jobs(report, name, async |report, test_cluster, nodes, jobs| {
+            let mut times = Vec::new();
+            for round in 1..=rounds {
+                let (job, owner) = jobs.victim(test_cluster).await?;
+                let since = jobs::boot_seconds();
+                fault.inject(test_cluster, nodes, &owner).await?;
+                let seconds = jobs.taken_over(&job, &owner, since).await?;
+                println!("  {round} of {rounds}, {name}: another pod acts after {seconds:.2} s");
+                times.push(seconds);
+                fault.undo(nodes, &owner).await?;
+                settled(test_cluster, jobs).await?;
+            }
+            let case = format!("{name}, leases of 3 s, until another pod acts");
+            add_times(report, &case, times, aims);
+            Ok(())
+        })
+        .await?;
     }
+    Ok(())
+}
 
-    async fn fetch(&self, part: Part) -> Result<()> {
-        if part == Part::Leases {
-            peer::build().await?;
+async fn rollouts(report: &mut Report) -> Result<()> {
+    let patch =
+        r#"{"spec":{"agent":{"podOverrides":{"metadata":{"annotations":{"rolled":"once"}}}}}}"#;
+    let agents = [
+        format!("patch gossip {NAME} --type=merge -p {patch}"),
+        format!("rollout status daemonset/{NAME}-agent"),
+    ];
+    let pods = ["restart", "status"].map(|verb| format!("rollout {verb} deployment/jobs"));
+    with_jobs(report, "rollouts", async |report, test_cluster, _, jobs| {
+        for (what, commands) in [("agents", agents), ("pods", pods)] {
+            let since = jobs::boot_seconds();
+            for command in commands {
+                let words: Vec<&str> = command.split(' ').chain(["-n", NAMESPACE]).collect();
+                test_cluster.plane.kubectl(&words).await?;
+                // The controller takes a moment to notice the change.
+                tokio::time::sleep(Duration::from_secs(1)).await;
+            }
+            settled(test_cluster, jobs).await?;
+            let case = format!("roll-out of the {what}: longest time in which no pod ran a job");
+            report.plain(case, jobs.longest_gap(since).await?, "s");
         }
         Ok(())
-    }
-
-    async fn measure(&self, part: Part, report: &mut Report) -> Result<()> {
-        let rounds = self.rounds;
-        match part {
-            Part::Nodes => {
-                with_jobs(report, part, async |it, report| {
-                    it.nodes(report, rounds).await
-                })
-                .await
-            }
-            Part::Ends => {
-                with_jobs(report, part, async |it, report| {
-                    it.ends(report, rounds).await
-                })
-                .await
-            }
-            Part::Frozen => {
-                with_jobs(report, part, async |it, report| {
-                    it.frozen(report, rounds).await
-                })
-                .await
-            }
-            Part::Leases => peer::measure(report).await,
-            Part::Rollouts => {
-                with_jobs(report, part, async |it, report| it.rollouts(report).await).await
-            }
-            Part::Cost => cost::measure(report).await,
-        }
-    }
+    })
+    .await
 }
 
-/// The running example.
-struct Fixture {
-    test_cluster: TestCluster,
-    nodes: Nodes,
-    jobs: Jobs,
-}
-
-/// Runs something with the example, and counts what must never happen.
+/// Runs `body` beside the example, and then adds a row for violations of exclusive ownership.
 async fn with_jobs(
     report: &mut Report,
-    part: Part,
-    body: impl AsyncFnOnce(&Fixture, &mut Report) -> Result<()>,
+    case: &str,
+    body: impl AsyncFnOnce(&mut Report, &TestCluster, &Nodes, &Jobs) -> Result<()>,
 ) -> Result<()> {
-    ensure!(
-        crate::test_cluster::python().is_some(),
-        "python3 is missing on PATH"
-    );
-    let assets = Assets::ensure(|line| println!("  {line}")).await?;
-    let form = network::enter();
-    if let Form::Loopback(why) = &form {
-        bail!("{why}");
-    }
-    let run = Arc::new(RunFolder::create()?);
-    let result = async {
-        let mut test_cluster = TestCluster::start_on(assets, run.clone(), &form).await?;
-        test_cluster.install().await?;
-        let nodes = test_cluster.add_isolated_nodes("worker", NODES).await?;
-        let jobs = Jobs::apply(&test_cluster, NODES.into(), JOBS).await?;
-        println!("  {} pods on {NODES} nodes run all jobs", jobs::PODS);
-        let fixture = Fixture {
-            test_cluster,
-            nodes,
-            jobs,
-        };
-        let result = body(&fixture, report).await;
-        let runs = fixture.jobs.runs().await?;
-        let wrong = runs.overlaps + runs.tokens_that_went_back;
-        let part = table::Part::name(part);
-        report.exactly(
-            format!("{part}: runs at once, and tokens that went back"),
-            count(wrong),
-            "",
-            0.0,
-        );
-        report.note(format!("{runs}"));
-        fixture.nodes.remove().await;
-        fixture.test_cluster.stop().await;
+    ensure!(python().is_some(), "python3 is missing on PATH");
+    with_isolated_nodes(NODES, async |test_cluster, nodes| {
+        let jobs = Jobs::apply(test_cluster, NODES.into(), JOBS).await?;
+        let result = body(report, test_cluster, nodes, &jobs).await;
+        let runs = jobs.runs().await?;
+        let violations = count(runs.overlaps + runs.tokens_that_went_back);
+        let case = format!("{case}: overlapping runs, and tokens that went back");
+        report.exactly(case, violations, "", 0.0);
+        report.note(runs.to_string());
         result
-    }
-    .await;
-    if result.is_err() {
-        run.keep_and_name_logs();
-    }
-    result
+    })
+    .await
 }
 
-impl Fixture {
-    async fn settled(&self) -> Result<()> {
-        self.test_cluster.wait_ready(NAME, NODES.into()).await?;
-        self.jobs.all_run(&self.test_cluster).await
-    }
-
-    async fn kubectl(&self, arguments: &str) -> Result<()> {
-        let words: Vec<&str> = arguments.split(' ').chain(["-n", NAMESPACE]).collect();
-        self.test_cluster.plane.kubectl(&words).await.map(drop)
-    }
-
-    /// Ends the owner of a job, so many times; returns the seconds until another pod acted.
-    async fn deaths(
-        &self,
-        rounds: u32,
-        what: &str,
-        end: impl AsyncFn(&Pod) -> Result<()>,
-        bring_back: impl AsyncFn(&Pod) -> Result<()>,
-    ) -> Result<Vec<f64>> {
-        let mut all = Vec::new();
-        for round in 1..=rounds {
-            let (job, owner) = self.jobs.victim(&self.test_cluster).await?;
-            let since = jobs::boot_seconds();
-            end(&owner).await?;
-            let seconds = self.jobs.taken_over(&job, &owner, since).await?;
-            println!("  {round} of {rounds}, {what}: another pod acts after {seconds:.2} s");
-            all.push(seconds);
-            bring_back(&owner).await?;
-            self.settled().await?;
-        }
-        Ok(all)
-    }
-
-    async fn nodes(&self, report: &mut Report, rounds: u32) -> Result<()> {
-        let end = async |owner: &Pod| self.nodes.power_off(&owner.node);
-        let back = async |owner: &Pod| self.nodes.return_node(&owner.node).await.map(drop);
-        let all = self.deaths(rounds, "a node goes silent", end, back).await?;
-        let case = "node goes silent, leases of 3 s: until another pod acts";
-        report.at_most(format!("{case}: slowest"), largest(&all), "s", 3.5);
-        report.note(format!("{rounds} times"));
-        report.samples(all.clone());
-        report.plain(format!("{case}: median"), median(&sorted(all)), "s");
-        shorten(report, rounds);
-        Ok(())
-    }
-
-    async fn frozen(&self, report: &mut Report, rounds: u32) -> Result<()> {
-        let end = async |owner: &Pod| self.nodes.freeze(NAMESPACE, &owner.name);
-        let back = async |owner: &Pod| self.nodes.return_pod(NAMESPACE, &owner.name);
-        let all = self.deaths(rounds, "a pod is frozen", end, back).await?;
-        let case = "pod frozen, leases of 3 s: until another pod acts";
-        report.at_most(format!("{case}: slowest"), largest(&all), "s", 6.0);
-        let median = median(&sorted(all.iter().copied()));
-        report.note(format!("{rounds} times, median {median:.2} s"));
-        report.samples(all);
-        shorten(report, rounds);
-        Ok(())
-    }
-
-    async fn ends(&self, report: &mut Report, rounds: u32) -> Result<()> {
-        let pods: Api<ApiPod> = Api::namespaced(self.test_cluster.plane.client(), NAMESPACE);
-        let end = async |owner: &Pod| {
-            let told = pods.delete(&owner.name, &DeleteParams::default()).await;
-            Ok(told.map(drop)?)
-        };
-        let all = self
-            .deaths(rounds, "a pod is deleted", end, async |_| Ok(()))
-            .await?;
-        let case = "pod told to end: until another pod acts";
-        report.at_most(
-            format!("{case}: median"),
-            median(&sorted(all.iter().copied())),
-            "s",
-            0.3,
-        );
-        report.note(format!("{rounds} times, slowest {:.2} s", largest(&all)));
-        report.samples(all);
-        shorten(report, rounds);
-
-        let end = async |owner: &Pod| self.nodes.hold(NAMESPACE, &owner.name);
-        let back = async |owner: &Pod| self.nodes.return_pod(NAMESPACE, &owner.name);
-        let all = self
-            .deaths(rounds, "a process is killed", end, back)
-            .await?;
-        let case = "process of a pod killed: until another pod acts";
-        report.plain(
-            format!("{case}: median"),
-            median(&sorted(all.iter().copied())),
-            "s",
-        );
-        report.note(format!("{rounds} times, slowest {:.2} s", largest(&all)));
-        report.samples(all);
-        Ok(())
-    }
-
-    async fn rollouts(&self, report: &mut Report) -> Result<()> {
-        let patch =
-            r#"{"spec":{"agent":{"podOverrides":{"metadata":{"annotations":{"rolled":"once"}}}}}}"#;
-        let agents = format!("patch gossip {NAME} --type=merge -p {patch}");
-        let status = format!("rollout status daemonset/{NAME}-agent");
-        let pods = [
-            "rollout restart deployment/jobs",
-            "rollout status deployment/jobs",
-        ];
-        for (what, steps) in [
-            ("agents", [agents.as_str(), status.as_str()]),
-            ("Deployment", pods),
-        ] {
-            let since = jobs::boot_seconds();
-            for step in steps {
-                self.kubectl(step).await?;
-                // The controller takes a moment to notice the change.
-                tokio::time::sleep(std::time::Duration::from_secs(1)).await;
-            }
-            self.settled().await?;
-            let case =
-                format!("rolling update of the {what}: longest time in which nobody ran some job");
-            report.plain(case, self.jobs.longest_gap(since).await?, "s");
-        }
-        Ok(())
-    }
-}
-
-fn shorten(report: &mut Report, rounds: u32) {
-    if rounds < ROUNDS {
-        report.shorten(&format!("{rounds} times instead of {ROUNDS}"));
-    }
+async fn settled(test_cluster: &TestCluster, jobs: &Jobs) -> Result<()> {
+    test_cluster.wait_ready(NAME, NODES.into()).await?;
+    jobs.all_run(test_cluster).await
 }

@@ -36,7 +36,7 @@ impl Usage {
     pub(super) fn cpu_percent_since(&self, before: &Self) -> Result<f64> {
         ensure!(
             before.pid == self.pid,
-            "it restarted during the measurement; its log says why"
+            "the process restarted during the measurement; its log says why"
         );
         let used = self.cpu_seconds - before.cpu_seconds;
         Ok(used / self.seconds_since(before) * 100.0)
@@ -48,7 +48,7 @@ fn read(pid: u32, file: &str) -> Result<String> {
     fs::read_to_string(&path).with_context(|| format!("cannot read {path}"))
 }
 
-/// CPU time of all our children that have ended, and of theirs.
+/// CPU time of all child processes that have ended, including their children.
 pub(super) fn ended_children_seconds() -> Result<f64> {
     seconds(&read(std::process::id(), "stat")?, 16)
 }
@@ -58,21 +58,25 @@ fn cpu_seconds(stat: &str) -> Result<f64> {
     seconds(stat, 14)
 }
 
-/// User and system time in /proc/PID/stat, from a field's number in its manual on.
+/// The sum of two fields of /proc/PID/stat, user and system time. `field` is the number of the
+/// first in proc(5).
 fn seconds(stat: &str, field: usize) -> Result<f64> {
-    // The process name before them may contain anything, parentheses too.
-    let (_, fields) = stat.rsplit_once(") ").context("a strange /proc/PID/stat")?;
+    // The process name before the fields may contain anything, parentheses too.
+    let (_, fields) = stat
+        .rsplit_once(") ")
+        .context("a malformed /proc/PID/stat")?;
     let ticks: Vec<f64> = fields
         .split(' ')
         .skip(field.saturating_sub(3))
         .take(2)
         .map(str::parse)
         .collect::<Result<_, _>>()?;
-    ensure!(ticks.len() == 2, "a strange /proc/PID/stat");
+    ensure!(ticks.len() == 2, "a malformed /proc/PID/stat");
     Ok(ticks.iter().sum::<f64>() / TICKS_PER_SECOND)
 }
 
-/// VmRSS of /proc/PID/status: with the pages of the binary, which all agents of a machine share.
+/// VmRSS of /proc/PID/status. It includes the pages of the binary, which all agents of a machine
+/// share.
 fn resident_mib(status: &str) -> Result<f64> {
     let line = status.lines().find_map(|line| line.strip_prefix("VmRSS:"));
     let number = line.and_then(|line| line.split_whitespace().next());

@@ -1,144 +1,214 @@
-//! A table that is measured part by part.
+//! A table of benchmarks: its parts, the command line that is derived from them, and the runner.
 
 use std::time::Instant;
 
 use anyhow::{Result, bail};
-use clap::{Args, ValueEnum};
+use clap::builder::{PossibleValue, PossibleValuesParser};
+use clap::{Args, Command};
+use futures::future::LocalBoxFuture;
 use jiff::Timestamp;
-
 use slotmesh_report::Report;
 use slotmesh_report::origin::Origin;
 
-/// What a table consists of.
-pub(super) trait Table {
-    /// Its parts.
-    type Part: Part;
-    /// Its file is `target/report/<NAME>.json`.
-    const NAME: &'static str;
+/// Measures a part. The number is the part's [`Size`]: its rounds or minutes. Rows that were added
+/// before an error are kept.
+type Measure = fn(&mut Report, u32) -> LocalBoxFuture<'_, Result<()>>;
+/// Downloads or builds what a part needs.
+type Prepare = fn() -> LocalBoxFuture<'static, Result<()>>;
 
-    /// Which parts were asked for.
-    fn chosen(&self) -> &Chosen<Self::Part>;
-
-    /// Downloads what a part needs. This is called before any part is measured, because a part that
-    /// has left the machine's network cannot come back.
-    async fn fetch(&self, _part: Self::Part) -> Result<()> {
-        Ok(())
-    }
-
-    /// Measures one part. Rows that were added before a failure still count.
-    async fn measure(&self, part: Self::Part, report: &mut Report) -> Result<()>;
+/// What one `make bench-NAME` measures.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Table {
+    /// Names the subcommand, the `make` target and the file in `target/report/`.
+    pub(super) name: &'static str,
+    pub(super) description: &'static str,
+    /// The parts, in the order in which they run.
+    pub(super) parts: &'static [Part],
 }
 
-/// A part of a table.
-pub(super) trait Part: ValueEnum + Copy + PartialEq + Send + Sync + 'static {
-    /// Whether the part takes so long that it runs only when the user names it.
-    fn is_long(self) -> bool;
-
-    /// As the command line has it.
-    fn name(self) -> String {
-        let value = self.to_possible_value();
-        value.map_or_else(String::new, |value| value.get_name().to_owned())
-    }
+/// One benchmark.
+#[derive(Debug)]
+pub(super) struct Part {
+    pub(super) name: &'static str,
+    description: &'static str,
+    /// How long it takes on 2 cores, for the help.
+    takes_minutes: u32,
+    measure: Measure,
+    size: Size,
+    prepare: Option<Prepare>,
+    on_request: bool,
 }
 
-/// Which parts to run.
-#[derive(Clone, Debug, Args)]
-pub struct Chosen<P: ValueEnum + Send + Sync + 'static> {
+/// How much a full run of a part measures. A flag can change it.
+#[derive(Clone, Copy, Debug)]
+enum Size {
+    Fixed,
+    Rounds(u32),
+    Minutes(u32),
+}
+
+#[derive(Debug, Args)]
+pub(super) struct Options {
     /// Run this part only; may be given several times.
-    #[arg(long, value_enum, value_name = "PART", conflicts_with = "all")]
-    only: Vec<P>,
-    /// Run every part, also those that run only when named.
+    #[arg(long, value_name = "PART", conflicts_with = "all")]
+    only: Vec<String>,
+    /// Run every part, also those that run only on request.
     #[arg(long)]
     all: bool,
+    /// Rounds of each part that has rounds.
+    #[arg(long, visible_aliases = ["kills", "trials"])]
+    #[arg(value_parser = clap::value_parser!(u32).range(1..=10_000))]
+    rounds: Option<u32>,
+    /// Length of each part that watches for some minutes.
+    #[arg(long, value_parser = clap::value_parser!(u32).range(1..=10_000))]
+    minutes: Option<u32>,
 }
 
-impl<P: Part> Chosen<P> {
-    /// Parts that do not run because the user did not name them.
-    fn left_out(&self) -> Vec<String> {
-        let run = self.parts();
-        let others = P::value_variants().iter();
-        let others = others.filter(|part| self.only.is_empty() && !run.contains(part));
-        others.map(|part| part.name()).collect()
-    }
-
-    /// In the order of the table.
-    pub(super) fn parts(&self) -> Vec<P> {
-        let all = P::value_variants().iter().copied();
-        all.filter(|part| match self.only.is_empty() {
-            true => self.all || !part.is_long(),
-            false => self.only.contains(part),
-        })
-        .collect()
-    }
-}
-
-/// Runs the chosen parts; returns whether every one finished and met its aims.
-pub(super) async fn run<T: Table>(table: &T) -> Result<bool> {
-    let begun = Timestamp::now();
-    let origin = Origin::here();
-    // Reads the table first, so that an unreadable file is found now and not after an hour.
-    Report::read(T::NAME)?;
-    let (mut well, mut failed) = (true, Vec::new());
-    let mut parts = Vec::new();
-    for part in table.chosen().parts() {
-        parts.push((part, table.fetch(part).await));
-    }
-    for (part, fetched) in parts {
-        println!("part {}", part.name());
-        let clock = Instant::now();
-        let mut measured = Report::default();
-        let outcome = match fetched {
-            Ok(()) => table.measure(part, &mut measured).await,
-            failed => failed,
-        };
-        let again = format!("make bench-{} ARGS=\"--only {}\"", T::NAME, part.name());
-        measured.stamp(&origin, &again);
-        well &= measured.all_met();
-        keep::<T>(measured)?;
-        let minutes = clock.elapsed().as_secs_f64() / 60.0;
-        match outcome {
-            Ok(()) => println!("part {}: done in {minutes:.1} min", part.name()),
-            Err(error) => {
-                eprintln!(
-                    "part {}: FAILED after {minutes:.1} min: {error:#}",
-                    part.name()
-                );
-                failed.push(part.name());
-            }
+impl Part {
+    pub(super) const fn new(
+        name: &'static str,
+        description: &'static str,
+        takes_minutes: u32,
+        measure: Measure,
+    ) -> Self {
+        Self {
+            name,
+            description,
+            takes_minutes,
+            measure,
+            size: Size::Fixed,
+            prepare: None,
+            on_request: false,
         }
     }
-    println!();
-    let report = Report::read(T::NAME)?;
-    report.print_since(begun);
-    println!("written to {}", report.write(T::NAME)?.display());
-    let left_out = table.chosen().left_out();
-    if !left_out.is_empty() {
-        println!(
-            "not measured now: {}; each takes long and runs only when named, e.g. make bench-{} \
-             ARGS=\"--only {}\"",
-            left_out.join(", "),
-            T::NAME,
-            left_out.join(" --only ")
-        );
+
+    /// The part takes `--rounds`, with this default.
+    pub(super) const fn rounds(mut self, default: u32) -> Self {
+        self.size = Size::Rounds(default);
+        self
     }
-    if !failed.is_empty() {
-        bail!(
-            "parts that did not come to their end: {}; what went wrong stands above, beginning \
-             with `part NAME: FAILED`",
-            failed.join(", ")
-        );
+
+    /// The part takes `--minutes`, with this default.
+    pub(super) const fn minutes(mut self, default: u32) -> Self {
+        self.size = Size::Minutes(default);
+        self
     }
-    Ok(well)
+
+    /// Runs `prepare` before any part is measured: once a part has entered a network namespace, the
+    /// process can no longer download anything.
+    pub(super) const fn prepare(mut self, prepare: Prepare) -> Self {
+        self.prepare = Some(prepare);
+        self
+    }
+
+    /// The part runs only with `--all`, or when `--only` names it.
+    pub(super) const fn on_request(mut self) -> Self {
+        self.on_request = true;
+        self
+    }
+
+    fn help(&self) -> PossibleValue {
+        let detail = match self.size {
+            _ if self.on_request => ", only on request".to_owned(),
+            Size::Fixed => String::new(),
+            Size::Rounds(rounds) => format!(" with --rounds {rounds}"),
+            Size::Minutes(minutes) => format!(" with --minutes {minutes}"),
+        };
+        let help = format!("{} ({} min{detail})", self.description, self.takes_minutes);
+        PossibleValue::new(self.name).help(help)
+    }
+
+    async fn run(&self, options: &Options, report: &mut Report) -> Result<()> {
+        let (asked, default, unit) = match self.size {
+            Size::Fixed => (None, 0, ""),
+            Size::Rounds(default) => (options.rounds, default, "rounds"),
+            Size::Minutes(default) => (options.minutes, default, "min"),
+        };
+        let size = asked.unwrap_or(default);
+        let outcome = (self.measure)(report, size).await;
+        if outcome.is_err() {
+            report.shorten("ended by an error");
+        } else if size < default {
+            report.shorten(&format!("{size} {unit} instead of {default}"));
+        }
+        outcome
+    }
 }
 
-/// Puts new rows into the file.
-fn keep<T: Table>(measured: Report) -> Result<()> {
-    let mut table = Report::read(T::NAME)?;
-    for row in table.merge(measured) {
-        println!(
-            "  {}: {:.3} {} in this shortened run; the row of a whole run stays in the table",
-            row.case, row.value, row.unit
+impl Table {
+    pub(super) fn command(&self) -> Command {
+        let name = self.name;
+        let notes = format!(
+            "Times are for 2 cores; nothing else should run on the machine meanwhile.\n\
+             Rows are written to target/report/{name}.json after each part, beside those of \
+             earlier runs.\n\
+             A run with fewer rounds or minutes can miss an aim but not meet it, and replaces no \
+             row of a full run.\n\
+             Exit code 1 when a part failed or missed an aim.\n\n  \
+             make bench-{name} ARGS=\"--only PART\""
         );
+        let parts = PossibleValuesParser::new(self.parts.iter().map(Part::help));
+        let sizes = || self.parts.iter().map(|part| part.size);
+        let has_rounds = sizes().any(|size| matches!(size, Size::Rounds(_)));
+        let has_minutes = sizes().any(|size| matches!(size, Size::Minutes(_)));
+        Options::augment_args(Command::new(name))
+            .about(self.description)
+            .after_help(notes)
+            .mut_arg("only", |flag| flag.value_parser(parts))
+            .mut_arg("rounds", |flag| flag.hide(!has_rounds))
+            .mut_arg("minutes", |flag| flag.hide(!has_minutes))
     }
-    table.write(T::NAME).map(drop)
+
+    pub(super) fn selected(&self, options: &Options) -> impl Iterator<Item = &'static Part> {
+        self.parts.iter().filter(|part| {
+            let by_default = options.only.is_empty() && !part.on_request;
+            by_default || options.all || options.only.iter().any(|name| name == part.name)
+        })
+    }
+
+    /// Runs the selected parts; returns whether they met all their aims.
+    pub(super) async fn run(&self, options: &Options) -> Result<bool> {
+        let begun = Timestamp::now();
+        let origin = Origin::here();
+        // Reads the file first, so that an unreadable one is found now and not after an hour.
+        Report::read(self.name)?;
+        let mut parts = Vec::new();
+        for part in self.selected(options) {
+            let prepared = match part.prepare {
+                Some(prepare) => prepare().await,
+                None => Ok(()),
+            };
+            parts.push((part, prepared));
+        }
+        let (mut all_met, mut failed) = (true, Vec::new());
+        for (part, prepared) in parts {
+            let name = part.name;
+            println!("part {name}");
+            let clock = Instant::now();
+            let mut report = Report::default();
+            let outcome = match prepared {
+                Ok(()) => part.run(options, &mut report).await,
+                error => error,
+            };
+            let command = format!("make bench-{} ARGS=\"--only {name}\"", self.name);
+            report.stamp(&origin, &command);
+            all_met &= report.all_met();
+            report.merge_into_file(self.name)?;
+            let minutes = clock.elapsed().as_secs_f64() / 60.0;
+            match outcome {
+                Ok(()) => println!("part {name}: done in {minutes:.1} min"),
+                Err(error) => {
+                    eprintln!("part {name}: FAILED after {minutes:.1} min: {error:#}");
+                    failed.push(name);
+                }
+            }
+        }
+        println!();
+        Report::read(self.name)?.print_since(begun);
+        println!("written to {}", slotmesh_report::path(self.name).display());
+        if !failed.is_empty() {
+            bail!("these parts FAILED, see above: {}", failed.join(", "));
+        }
+        Ok(all_met)
+    }
 }

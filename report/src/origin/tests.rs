@@ -2,7 +2,7 @@
 use super::*;
 
 #[test]
-fn a_machine_is_told_by_its_cores_cpu_and_memory() {
+fn a_machine_is_described_by_its_cores_cpu_and_memory() {
     let cpuinfo =
         "processor\t: 0\nmodel name\t: Some CPU @ 2 GHz\n\nprocessor\t: 1\nmodel name\t: other\n";
     let meminfo = "MemTotal:        8174920 kB\nMemFree:         1 kB\n";
@@ -28,11 +28,11 @@ fn every_row_says_where_it_comes_from() {
         commit: "abc".into(),
         machine: "1 core".into(),
     };
-    report.stamp(&origin, "mesh-sim bench --only P1");
+    report.stamp(&origin, "mesh-sim bench --only crash");
     for row in &report.rows {
         assert_eq!(
             [&row.commit, &row.machine, &row.command],
-            ["abc", "1 core", "mesh-sim bench --only P1"]
+            ["abc", "1 core", "mesh-sim bench --only crash"]
         );
     }
 }

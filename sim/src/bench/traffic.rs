@@ -1,85 +1,76 @@
-//! The row about traffic, and the data for its plot.
+//! What members send: at rest, and when the map changes.
 
-use anyhow::Result;
-use slotmesh_report::series::{Line, Series};
+use anyhow::{Context, Result};
+use slotmesh_map::fixture::{after_a_death, realistic};
+use slotmesh_mesh::identity::Keypair;
+use slotmesh_mesh::machine::Event;
+use slotmesh_mesh::signed::SignedMap;
+use slotmesh_sim::mesh::OPERATOR;
+use slotmesh_sim::mesh::scenario::run;
 
-use super::{Bench, NETWORK};
+use super::{Bench, NETWORK, NEVER, outcomes, percentile, scenario};
 
-/// P5: traffic of a cell without changes or faults.
 pub(super) fn at_rest(bench: &mut Bench) -> Result<()> {
-    let mut first = None;
-    let mut line = Line {
-        label: "SlotMesh, mean of the members".to_owned(),
-        points: Vec::new(),
-    };
     for n in bench.sizes(&[100, 1000, 5000]) {
-        let text = format!("title P5, n = {n}\nnodes {n}\n{NETWORK}run 10s\n");
-        let outcomes = bench.outcomes(&text, 1)?;
-        let mean = outcomes
-            .first()
-            .map_or(0.0, |outcome| outcome.traffic_mean as f64)
-            / 1000.0;
-        let most = outcomes
-            .first()
-            .map_or(0.0, |outcome| outcome.traffic_most as f64)
-            / 1000.0;
-        let note = format!("headers counted; the busiest {most:.2}");
-        bench.table.at_most(
-            format!("P5 sent by a member, simulated, n = {n}"),
-            mean,
-            "KB/s",
-            9.0,
-        );
-        bench.table.note(note);
-        line.points.push((f64::from(n), mean));
-        let small = *first.get_or_insert(mean);
-        if n > 100 {
-            bench.table.plain(
-                format!("P5 traffic at n = {n} over that at 100"),
-                mean / small,
-                "times",
-            );
+        let text = format!("title {n} at rest\nnodes {n}\n{NETWORK}run 10s\n");
+        let outcome = outcomes(&text, 1)?.pop().context("no outcome")?;
+        let [mean, most] = [outcome.traffic_mean, outcome.traffic_most].map(|it| it as f64 / 1e3);
+        let case = format!("{n} simulated members at rest: bytes out, with headers");
+        bench.table.at_most(case, mean, "KB/s", 9.0);
+        bench.table.note(format!("mean; the most {most:.2}"));
+    }
+    Ok(())
+}
+
+pub(super) fn maps(bench: &mut Bench) -> Result<()> {
+    let key = Keypair::from_seed([42; 32]);
+    let map = SignedMap::sign(realistic(1000, 1), &key)?;
+    let next = SignedMap::sign(after_a_death(map.map(), 500), &key)?;
+    for (what, bytes, aim) in [
+        ("whole", map.encode(), 96.0),
+        ("difference after a death", next.difference_from(&map), 2.0),
+    ] {
+        let (case, kib) = (format!("map of 1000, {what}"), bytes.len() as f64 / 1024.0);
+        bench.table.at_most(case, kib, "KiB", aim);
+    }
+    spread(bench, 1, 25.0)?;
+    spread(bench, 5, 250.0)
+}
+
+/// A member leaves, and the map without it spreads over three zones.
+fn spread(bench: &mut Bench, loss_percent: u32, aim_ms: f64) -> Result<()> {
+    let n: usize = if bench.quick { 100 } else { 1000 };
+    let seeds = bench.seeds(10, 2);
+    let scenario = scenario(&format!(
+        "title map change\nnodes {n}\nrun 4s\nat 0s leave some 1\n\
+         network latency 200us jitter 100us loss {loss_percent}%\n"
+    ))?;
+    let (mut times, mut copies, mut between_zones) = (Vec::new(), 0, 0);
+    for seed in 1..=seeds {
+        let (_, simulation) = run(&scenario, seed)?;
+        let change = simulation.map_changes().first().context("no new map")?;
+        let epoch = change.epoch;
+        let events = simulation.events().iter().filter(|it| it.node != OPERATOR);
+        let applied = events.filter(|it| it.event == Event::MapApplied { epoch });
+        let after = applied.map(|record| record.at.saturating_since(change.at));
+        let mut after: Vec<_> = after.collect();
+        after.resize(after.len().max(n - 1), NEVER);
+        times.extend(after);
+        for member in simulation.node_ids().filter_map(|it| simulation.mesh(it)) {
+            copies += member.counters().maps_received;
+            between_zones += member.counters().maps_received_from_other_zones;
         }
     }
-    if bench.quick {
-        println!("  no file for a plot: shortened");
-        return Ok(());
+    let case = |what: &str| format!("map change on {n}, {loss_percent} % loss: {what}");
+    let table = &mut bench.table;
+    let p99_ms = percentile(&mut times, 99) * 1000.0;
+    table.at_most(case("until applied, p99"), p99_ms, "ms", aim_ms);
+    table.note(format!("{seeds} seeds"));
+    let copies = copies as f64 / seeds as f64 / n as f64;
+    table.at_most(case("copies for each member"), copies, "", 2.0);
+    let between_zones = between_zones as f64 / seeds as f64;
+    if loss_percent == 1 {
+        table.at_most(case("copies between zones"), between_zones, "", 10.0);
     }
-    series(line)
-        .write(&slotmesh_report::folder().join("series"), "traffic-by-n")
-        .map(drop)
-}
-
-fn series(line: Line) -> Series {
-    Series {
-        title: "Sent by a member of a cell in which nothing happens, headers counted".to_owned(),
-        unit_x: "members".to_owned(),
-        unit_y: "KB/s".to_owned(),
-        command: super::again("P5", None),
-        seeds: "1".to_owned(),
-        lines: vec![line],
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn its_series_can_be_drawn() {
-        let line = Line {
-            label: "l".to_owned(),
-            points: vec![(100.0, 8.0)],
-        };
-        series(line).check().unwrap();
-    }
-
-    #[test]
-    fn a_short_run_measures_the_small_cell_only() {
-        let mut bench = Bench::new(true, None);
-        at_rest(&mut bench).unwrap();
-        let rows = bench.table.rows;
-        assert_eq!(rows.len(), 1);
-        assert!(rows.first().unwrap().value > 1.0, "KB/s: {rows:?}");
-    }
+    Ok(())
 }

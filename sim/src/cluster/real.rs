@@ -24,7 +24,7 @@ use slotmesh_planner::MeshObservation;
 use super::gossip::{Gossip, Notice, OperatorId};
 use super::kubernetes::Kubernetes;
 use super::{CLUSTER, Setup, key_bytes, load};
-use crate::mesh::parts::Agenda;
+use crate::mesh::Schedule;
 use agent::Agent;
 pub(super) use agent::is_news;
 use network::End;
@@ -78,7 +78,7 @@ enum Due {
 #[derive(Debug)]
 pub(super) struct Real {
     by_load: bool,
-    agenda: Agenda<Due>,
+    agenda: Schedule<Due>,
     hosts: BTreeMap<HostId, Host>,
     agents: BTreeMap<Uid, HostId>,
     operators: BTreeMap<OperatorId, BTreeMap<String, HostId>>,
@@ -96,7 +96,7 @@ impl Real {
     pub(super) fn new(setup: &Setup) -> Self {
         Self {
             by_load: setup.by_load,
-            agenda: Agenda::default(),
+            agenda: Schedule::default(),
             hosts: BTreeMap::new(),
             agents: BTreeMap::new(),
             operators: BTreeMap::new(),

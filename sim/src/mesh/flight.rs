@@ -72,10 +72,6 @@ impl Turn {
     pub(super) fn is_told(self) -> bool {
         self.lost == 0 || self.after_last_loss >= SEEN_BY
     }
-
-    pub(super) fn is_silent(self) -> bool {
-        self.lost == self.sent
-    }
 }
 
 impl Network {
@@ -95,13 +91,13 @@ impl Network {
             last: now,
         };
         for _ in 0..packets {
-            let (lost, last) = self.carry_packets(now, from, to, bytes, 1);
-            turn.last = turn.last.max(last);
-            turn.lost += lost;
-            turn.after_last_loss = match lost {
-                0 => turn.after_last_loss + 1,
-                _ => 0,
-            };
+            if let Some(at) = self.carry_packet(now, from, to, bytes) {
+                turn.last = turn.last.max(at);
+                turn.after_last_loss += 1;
+            } else {
+                turn.lost += 1;
+                turn.after_last_loss = 0;
+            }
         }
         turn
     }

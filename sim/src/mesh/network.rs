@@ -247,17 +247,7 @@ impl Network {
         if !self.silenced.is_empty() && self.silenced.contains(&(from, to)) {
             return (None, None);
         }
-        self.carry_packet(now, from, to, bytes + PACKET_OVERHEAD)
-    }
-
-    /// The same for any datagram, with a size that includes all headers.
-    pub(super) fn carry_packet(
-        &mut self,
-        now: Instant,
-        from: NodeId,
-        to: NodeId,
-        size: usize,
-    ) -> (Option<Instant>, Option<Instant>) {
+        let size = bytes + PACKET_OVERHEAD;
         let Some(departed) = self.leave(now, from, size) else {
             return (None, None);
         };
@@ -275,34 +265,20 @@ impl Network {
         (first, again)
     }
 
-    /// Sends the packets of a message that have not arrived yet; returns how many are still
-    /// missing, and when the last of the others arrives.
-    pub(super) fn carry_packets(
+    /// Sends one packet of a message of so many bytes; returns when it arrives, if it does.
+    pub(super) fn carry_packet(
         &mut self,
         now: Instant,
         from: NodeId,
         to: NodeId,
         bytes: usize,
-        missing: usize,
-    ) -> (usize, Instant) {
-        let (mut lost, mut last) = (0, now);
+    ) -> Option<Instant> {
         // All packets of a message get the same size; in reality only the last one is shorter, and
         // the sum is the same.
         let size = bytes.div_ceil(packets_of(bytes)) + PACKET_OVERHEAD;
-        for _ in 0..missing {
-            let arrived = match self.leave(now, from, size) {
-                Some(departed) if self.passes(from, to) => {
-                    let delay = self.latency();
-                    self.enter(departed + delay, to, size)
-                }
-                _ => None,
-            };
-            match arrived {
-                Some(at) => last = last.max(at),
-                None => lost += 1,
-            }
-        }
-        (lost, last)
+        let departed = self.leave(now, from, size)?;
+        let delay = self.passes(from, to).then(|| self.latency())?;
+        self.enter(departed + delay, to, size)
     }
 
     /// An acknowledgement is a packet too: members ask each other to acknowledge every packet at

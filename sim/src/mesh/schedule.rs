@@ -28,7 +28,7 @@ const SLOT_BITS: u32 = 8;
 
 /// A queue by time.
 #[derive(Debug)]
-pub(super) struct Schedule<T> {
+pub(crate) struct Schedule<T> {
     /// Items that are due up to the end of the current slot, the next one last.
     open: Vec<Entry<T>>,
     /// Number of the current slot, counted from time zero.
@@ -54,8 +54,8 @@ impl<T> Entry<T> {
     }
 }
 
-impl<T> Schedule<T> {
-    pub(super) fn new() -> Self {
+impl<T> Default for Schedule<T> {
+    fn default() -> Self {
         Self {
             open: Vec::new(),
             slot: 0,
@@ -67,13 +67,15 @@ impl<T> Schedule<T> {
             refused: 0,
         }
     }
+}
 
+impl<T> Schedule<T> {
     /// Number of waiting items.
     pub(super) fn len(&self) -> usize {
         self.open.len() + self.in_wheel + self.in_far
     }
 
-    pub(super) fn push(&mut self, at: Instant, what: T) {
+    pub(crate) fn push(&mut self, at: Instant, what: T) {
         if self.len() >= SCHEDULE_MAX {
             self.refused += 1;
             return;
@@ -94,7 +96,7 @@ impl<T> Schedule<T> {
     }
 
     /// The next item that is due until `end`.
-    pub(super) fn pop_until(&mut self, end: Instant) -> Option<(Instant, T)> {
+    pub(crate) fn pop_until(&mut self, end: Instant) -> Option<(Instant, T)> {
         while self.open.is_empty() {
             let next = self.next_slot()?;
             if next > end.as_micros() >> SLOT_BITS {

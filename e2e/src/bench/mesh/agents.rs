@@ -1,9 +1,10 @@
-//! Real agents: the unchanged release binary with QUIC and mutual TLS. A stand-in for the operator
-//! admits them.
+//! Real agents: the unchanged release binary with QUIC and mutual TLS. A minimal operator admits
+//! them.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::path::PathBuf;
+use std::time::Duration;
 
 use anyhow::{Context, Result};
 use futures::future::try_join_all;
@@ -12,9 +13,10 @@ use serde_json::Value;
 use slotmesh_mesh::identity::Uid;
 use slotmesh_mesh::map::Protocol;
 
-use super::crowd::{Crowd, Kind, Line, Said};
-use super::homes::Homes;
-use super::operator::{Operator, Place, TOKEN};
+use super::group::{Event, Group, Implementation, LogEntry};
+use super::hosts::Hosts;
+use super::operator::{Endpoint, Operator, TOKEN};
+use crate::bench::cost::{self, Cost, Sample};
 use crate::http::{self, Asker};
 use crate::process::Program;
 use crate::run_folder::RunFolder;
@@ -24,70 +26,57 @@ const MESH_PORT: u16 = 7400;
 const HTTP_PORT: u16 = 7402;
 const METRICS_PORT: u16 = 7403;
 
-/// The kind.
 #[derive(Debug)]
 pub(super) struct Agents {
     binary: PathBuf,
     trust: PathBuf,
     cluster: Uid,
-    homes: Homes,
+    hosts: Hosts,
     asker: Asker,
     _operator: Operator,
 }
 
-/// So many agents on loopback, all of them members.
-///
-/// # Errors
-/// When one cannot be started.
-pub(super) fn start(count: usize, run: &RunFolder) -> Result<Crowd<Agents>> {
-    start_at(Homes::on_loopback(count), Protocol::default(), run)
-}
-
-/// The same, with so many milliseconds between two heartbeats.
-///
-/// # Errors
-/// When one cannot be started.
-pub(super) fn start_beating(
-    count: usize,
-    heartbeat_interval_ms: u32,
-    run: &RunFolder,
-) -> Result<Crowd<Agents>> {
-    let protocol = Protocol {
-        heartbeat_interval_ms,
-        ..Protocol::default()
-    };
-    start_at(Homes::on_loopback(count), protocol, run)
-}
-
-/// An agent in each home, all of them members.
-///
-/// # Errors
-/// When one cannot be started.
-pub(super) fn start_at(homes: Homes, protocol: Protocol, run: &RunFolder) -> Result<Crowd<Agents>> {
-    let count = homes.len();
+/// Starts an agent on each host.
+pub(super) fn start(hosts: Hosts, protocol: Protocol, run: &RunFolder) -> Result<Group<Agents>> {
+    let count = hosts.len();
     let trust = run.path().join("trust");
     std::fs::create_dir_all(&trust)?;
     let cluster = Uid::from_bytes([200; 16]);
-    let mut places = BTreeMap::new();
+    let mut endpoints = BTreeMap::new();
     for index in 0..count {
-        let address = homes.address(index);
-        let place = Place {
+        let address = hosts.address(index);
+        let endpoint = Endpoint {
             name: name(index),
             mesh: SocketAddr::from((address, MESH_PORT)),
             http: SocketAddr::from((address, HTTP_PORT)),
         };
-        places.insert(uid(index), place);
+        endpoints.insert(uid(index), endpoint);
     }
-    let operator = Operator::start(cluster, protocol, &trust, homes.operator(), places)?;
-    let kind = Agents {
+    let operator = Operator::start(cluster, protocol, &trust, hosts.operator(), endpoints)?;
+    let implementation = Agents {
         binary: test_cluster::binary("slotmesh-agent")?,
         trust,
         cluster,
-        homes,
+        hosts,
         asker: Asker::default(),
         _operator: operator,
     };
-    Crowd::start(kind, count, run)
+    Group::start(implementation, count, run)
+}
+
+/// The cost of each agent over a period. Waits first, so that no handshakes are counted.
+pub(super) async fn at_rest(group: &mut Group<Agents>, period: Duration) -> Result<Vec<Cost>> {
+    group.settle(Duration::from_secs(10)).await?;
+    cost::over(period, async || {
+        let agents = group.pids().into_iter().enumerate();
+        try_join_all(agents.map(async |(index, pid)| {
+            let address = group.implementation.hosts.address(index);
+            let url = format!("http://{address}:{METRICS_PORT}/metrics");
+            Sample::new(pid, &http::metrics(&url).await?)
+        }))
+        .await
+    })
+    .await
 }
 
 fn name(index: usize) -> String {
@@ -110,39 +99,30 @@ fn index_of(member: &str) -> Option<usize> {
 }
 
 impl Agents {
-    /// What every agent counts.
-    pub(super) async fn metrics(&self) -> Result<Vec<BTreeMap<String, f64>>> {
-        let all = (0..self.homes.len()).map(async |index| {
-            let address = self.homes.address(index);
-            http::metrics(&format!("http://{address}:{METRICS_PORT}/metrics")).await
-        });
-        try_join_all(all).await
-    }
-
     /// Epoch of one agent's map, if the agent finds all members alive.
     async fn sees_all(&self, index: usize) -> Result<Option<u64>> {
         let url = format!(
             "http://{}:{HTTP_PORT}/v1/members",
-            self.homes.address(index)
+            self.hosts.address(index)
         );
         let answer = self.asker.json(&url).await?;
         let members = answer.get("members").and_then(Value::as_array);
         let members = members.context("an answer without members")?;
         let alive = |member: &Value| member.get("state").and_then(Value::as_str) == Some("Alive");
-        let all = members.len() == self.homes.len() && members.iter().all(alive);
+        let all = members.len() == self.hosts.len() && members.iter().all(alive);
         let fresh = answer.get("stale").and_then(Value::as_bool) == Some(false);
         let epoch = answer.get("epoch").and_then(Value::as_u64);
         Ok(epoch.filter(|_| all && fresh))
     }
 }
 
-impl Kind for Agents {
+impl Implementation for Agents {
     const STARTS_ALONE: bool = false;
     const NAME: &'static str = "agent";
     const NETWORK: u8 = 231;
 
     fn program(&self, index: usize) -> Program {
-        let (address, name, trust) = (self.homes.address(index), name(index), &self.trust);
+        let (address, name, trust) = (self.hosts.address(index), name(index), &self.trust);
         let environment = [
             ("CLUSTER_NAME", "bench".to_owned()),
             ("CLUSTER_UID", self.cluster.to_string()),
@@ -164,34 +144,30 @@ impl Kind for Agents {
             environment: environment
                 .map(|(key, value)| (format!("SLOTMESH_{key}"), value))
                 .into(),
-            namespace: self.homes.namespace(index),
+            namespace: self.hosts.namespace(index),
         }
     }
 
-    fn read(&self, line: &str) -> Option<Line> {
-        read(line)
+    /// An agent logs one line for each verdict of its own.
+    fn read(line: &str) -> Option<LogEntry> {
+        if !line.contains("verdict: failed") {
+            return None;
+        }
+        let line: Value = serde_json::from_str(line).ok()?;
+        let text = |name: &str| line.get(name).and_then(Value::as_str);
+        let at: Timestamp = text("timestamp")?.parse().ok()?;
+        let failed = text("failed")?.split(',').filter_map(index_of).collect();
+        Some(LogEntry {
+            at: at.as_duration().as_secs_f64(),
+            event: Event::Failed(failed),
+        })
     }
 
     async fn is_settled(&self) -> Result<bool> {
-        let seen = try_join_all((0..self.homes.len()).map(|index| self.sees_all(index))).await?;
+        let seen = try_join_all((0..self.hosts.len()).map(|index| self.sees_all(index))).await?;
         let first = seen.first().copied().flatten();
         Ok(first.is_some() && seen.iter().all(|epoch| *epoch == first))
     }
-}
-
-/// An agent logs one line for each verdict of its own.
-fn read(line: &str) -> Option<Line> {
-    if !line.contains("verdict: failed") {
-        return None;
-    }
-    let line: Value = serde_json::from_str(line).ok()?;
-    let text = |name: &str| line.get(name).and_then(Value::as_str);
-    let at: Timestamp = text("timestamp")?.parse().ok()?;
-    let failed = text("failed")?.split(',').filter_map(index_of).collect();
-    Some(Line {
-        at: at.as_duration().as_secs_f64(),
-        said: Said::Failed(failed),
-    })
 }
 
 #[cfg(test)]
@@ -201,17 +177,21 @@ mod tests {
     #[test]
     fn a_verdict_names_the_failed_members_and_the_time() {
         let failed = format!("{}@101,{}@7", uid(3), uid(99));
-        let line = format!(
-            r#"{{"timestamp":"1970-01-01T00:00:02.250000Z","level":"WARN","message":"verdict: failed","epoch":101,"failed":"{failed}"}}"#
-        );
-        let read = read(&line).unwrap();
-        assert_eq!(read.said, Said::Failed(vec![3, 99]));
+        let time = "1970-01-01T00:00:02.250000Z";
+        let line = serde_json::json!({
+            "timestamp": time, "level": "WARN", "message": "verdict: failed", "failed": failed,
+        });
+        let read = Agents::read(&line.to_string()).unwrap();
+        assert_eq!(read.event, Event::Failed(vec![3, 99]));
         assert!((read.at - 2.25).abs() < 1e-9);
     }
 
     #[test]
     fn other_lines_are_ignored() {
-        assert_eq!(read(r#"{"message":"verdict withdrawn","epoch":1}"#), None);
-        assert_eq!(read("verdict: failed, but no JSON"), None);
+        assert_eq!(
+            Agents::read(r#"{"message":"verdict withdrawn","epoch":1}"#),
+            None
+        );
+        assert_eq!(Agents::read("verdict: failed, but no JSON"), None);
     }
 }

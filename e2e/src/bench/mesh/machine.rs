@@ -1,4 +1,4 @@
-//! How busy this machine is. Others may run measurements on it too, so each row names the load.
+//! How busy this machine is. Other work on it would distort the times, so the rows report it.
 
 use std::fs;
 
@@ -6,18 +6,18 @@ use anyhow::{Context, Result};
 
 /// Jiffies of all cores since the machine started.
 #[derive(Clone, Copy, Debug, PartialEq)]
-pub(super) struct Load {
+pub(super) struct CpuTimes {
     all: f64,
     idle: f64,
 }
 
-impl Load {
+impl CpuTimes {
     pub(super) fn now() -> Result<Self> {
         let text = fs::read_to_string("/proc/stat").context("cannot read /proc/stat")?;
-        Self::read(&text).context("a strange /proc/stat")
+        Self::read(&text).context("a malformed /proc/stat")
     }
 
-    /// The first line: user, nice, system, idle, iowait, irq, softirq, steal.
+    /// Parses the first line: user, nice, system, idle, iowait, irq, softirq, steal.
     fn read(text: &str) -> Option<Self> {
         let line = text.lines().next()?.strip_prefix("cpu ")?;
         let fields = line.split_whitespace().take(8).map(str::parse);
@@ -42,9 +42,9 @@ mod tests {
 
     #[test]
     fn waiting_for_disks_is_not_busy() {
-        let before = Load::read("cpu  10 0 10 70 10 0 0 0 0 0\ncpu0 1").unwrap();
-        let after = Load::read("cpu  40 0 30 100 30 0 0 0 0 0\n").unwrap();
+        let before = CpuTimes::read("cpu  10 0 10 70 10 0 0 0 0 0\ncpu0 1").unwrap();
+        let after = CpuTimes::read("cpu  40 0 30 100 30 0 0 0 0 0\n").unwrap();
         assert!((before.busy_percent_until(&after) - 50.0).abs() < 1e-9);
-        assert_eq!(Load::read("intr 1"), None);
+        assert_eq!(CpuTimes::read("intr 1"), None);
     }
 }

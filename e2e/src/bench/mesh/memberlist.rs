@@ -5,8 +5,8 @@ use std::path::PathBuf;
 use anyhow::Result;
 use serde::Deserialize;
 
-use super::super::go;
-use super::crowd::{Crowd, Kind, Line, Said, address};
+use crate::bench::go;
+use super::group::{Group, Implementation, LogEntry, Event, address};
 use crate::process::Program;
 use crate::run_folder::RunFolder;
 
@@ -15,20 +15,16 @@ const PORT: u16 = 7946;
 /// Members through which all others join.
 const SEEDS: usize = 3;
 
-/// The kind.
 #[derive(Debug)]
 pub(super) struct Memberlist {
     binary: PathBuf,
     count: usize,
 }
 
-/// So many members.
-///
-/// # Errors
-/// When the program cannot be built or started.
-pub(super) async fn start(count: usize, run: &RunFolder) -> Result<Crowd<Memberlist>> {
+/// Builds the program, and starts `count` members.
+pub(super) async fn start(count: usize, run: &RunFolder) -> Result<Group<Memberlist>> {
     let binary = go::build(SOURCE, "memberlist").await?;
-    Crowd::start(Memberlist { binary, count }, count, run)
+    Group::start(Memberlist { binary, count }, count, run)
 }
 
 /// What a member prints.
@@ -40,7 +36,7 @@ struct Printed {
     node: String,
 }
 
-impl Kind for Memberlist {
+impl Implementation for Memberlist {
     const STARTS_ALONE: bool = true;
     const NAME: &'static str = "memberlist";
     const NETWORK: u8 = 232;
@@ -68,9 +64,20 @@ impl Kind for Memberlist {
         }
     }
 
-    fn read(&self, line: &str) -> Option<Line> {
-        read(line)
-    }
+fn read(line: &str) -> Option<LogEntry> {
+    let printed: Printed = serde_json::from_str(line).ok()?;
+    let index = printed.node.strip_prefix("m-")?.parse().ok()?;
+    let event = match printed.event.as_str() {
+        "start" => Event::Started,
+        "join" => Event::Back(index),
+        "leave" => Event::Failed(vec![index]),
+        _ => return None,
+    };
+    Some(LogEntry {
+        at: std::time::Duration::from_nanos(printed.at_unix_ns).as_secs_f64(),
+        event,
+    })
+}
 
     async fn is_settled(&self) -> Result<bool> {
         // Its log shows everything, so there is nothing to ask.
@@ -78,32 +85,17 @@ impl Kind for Memberlist {
     }
 }
 
-fn read(line: &str) -> Option<Line> {
-    let printed: Printed = serde_json::from_str(line).ok()?;
-    let index = printed.node.strip_prefix("m-")?.parse().ok()?;
-    let said = match printed.event.as_str() {
-        "start" => Said::Started,
-        "join" => Said::Back(index),
-        "leave" => Said::Failed(vec![index]),
-        _ => return None,
-    };
-    Some(Line {
-        at: std::time::Duration::from_nanos(printed.at_unix_ns).as_secs_f64(),
-        said,
-    })
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
 
     #[test]
-    fn its_lines_are_understood() {
+    fn a_leave_event_is_a_verdict() {
         let line = r#"{"atUnixNs":2500000000,"event":"leave","node":"m-17"}"#;
-        let read_line = read(line).unwrap();
-        assert_eq!(read_line.said, Said::Failed(vec![17]));
+        let read_line = Memberlist::read(line).unwrap();
+        assert_eq!(read_line.event, Event::Failed(vec![17]));
         assert!((read_line.at - 2.5).abs() < 1e-9);
-        assert_eq!(read(r#"{"atUnixNs":1,"event":"x","node":"m-1"}"#), None);
-        assert_eq!(read("m-1"), None);
+        assert_eq!(Memberlist::read(r#"{"atUnixNs":1,"event":"x","node":"m-1"}"#), None);
+        assert_eq!(Memberlist::read("m-1"), None);
     }
 }

@@ -1,9 +1,9 @@
-//! A stand-in for the operator, without Kubernetes. It admits every agent that sends the right
+//! A minimal operator, without Kubernetes. It admits every agent that sends the right
 //! token to the real join service, and publishes maps that never remove a member. So the members
 //! can learn of a failure only from each other.
 //!
 //! ```text
-//!   join ─▶ token, place ─▶ certificate ─▶ pending ─ all are there, or 300 ms ─▶ one signed map
+//!   join ─▶ check token and pod ─▶ certificate ─▶ pending ─▶ all have joined ─▶ one signed map
 //! ```
 
 use std::collections::BTreeMap;
@@ -29,8 +29,8 @@ use slotmesh_transport::endpoint::{Credentials, dialing_endpoint};
 use slotmesh_transport::join::{Certificates, Listener, Request, Responder};
 use slotmesh_transport::verifier::PeerVerifier;
 use tokio::sync::mpsc;
-use tokio::task::JoinHandle;
 use tokio::time::Instant;
+use tokio_util::task::AbortOnDropHandle;
 
 use slotmesh_planner::BATCH;
 
@@ -47,22 +47,16 @@ const TOKEN_TEXT: &str = "the-token-of-this-bench";
 
 /// Where an agent runs.
 #[derive(Clone, Debug)]
-pub(super) struct Place {
+pub(super) struct Endpoint {
     pub(super) name: String,
     pub(super) mesh: SocketAddr,
     pub(super) http: SocketAddr,
 }
 
-/// A running stand-in; it ends when dropped.
+/// The running operator. Dropping it stops it.
 #[derive(Debug)]
 pub(super) struct Operator {
-    task: JoinHandle<()>,
-}
-
-impl Drop for Operator {
-    fn drop(&mut self) {
-        self.task.abort();
-    }
+    _task: AbortOnDropHandle<()>,
 }
 
 /// An agent that has a certificate, and waits for the map that lists it.
@@ -72,12 +66,12 @@ struct Pending {
     responder: Responder,
 }
 
-struct Desk {
+struct JoinService {
     authority: Arc<Authority>,
     keypair: Keypair,
     map_key: Keypair,
     map: Map,
-    places: Arc<BTreeMap<Uid, Place>>,
+    endpoints: Arc<BTreeMap<Uid, Endpoint>>,
     pending: Vec<Pending>,
     join_address: SocketAddr,
     watch: Option<Driver<OperatorMachine>>,
@@ -85,7 +79,7 @@ struct Desk {
 
 impl Operator {
     /// Writes the trust files of the agents into `folder`, and starts to listen, at an address that
-    /// they reach, for the agents at `places`. The first map is published when all of them have
+    /// they reach, for the agents at `endpoints`. The first map is published when all of them have
     /// asked to join.
     ///
     /// # Errors
@@ -95,7 +89,7 @@ impl Operator {
         protocol: Protocol,
         folder: &Path,
         at: Ipv4Addr,
-        places: BTreeMap<Uid, Place>,
+        endpoints: BTreeMap<Uid, Endpoint>,
     ) -> Result<Self> {
         let authority = Authority::generate(cluster, SystemTime::now())?;
         let (keypair, map_key) = (new_key()?, new_key()?);
@@ -117,7 +111,7 @@ impl Operator {
             std::fs::write(folder.join(name), text)
                 .with_context(|| format!("cannot write {name} into {}", folder.display()))?;
         }
-        let desk = Desk {
+        let service = JoinService {
             authority: Arc::new(authority),
             keypair,
             map_key,
@@ -136,13 +130,13 @@ impl Operator {
                 ownership: None,
                 leases: None,
             },
-            places: Arc::new(places),
+            endpoints: Arc::new(endpoints),
             pending: Vec::new(),
             join_address,
             watch: None,
         };
         Ok(Self {
-            task: tokio::spawn(desk.work(listener)),
+            _task: AbortOnDropHandle::new(tokio::spawn(service.work(listener))),
         })
     }
 }
@@ -156,7 +150,7 @@ fn credentials(authority: &Authority, keypair: &Keypair, cluster: Uid) -> Result
     })
 }
 
-impl Desk {
+impl JoinService {
     async fn work(mut self, mut listener: Listener) {
         let (certified, mut inbox) = mpsc::channel(PENDING_MAX);
         let mut due: Option<Instant> = None;
@@ -164,25 +158,29 @@ impl Desk {
             tokio::select! {
                 request = listener.next() => {
                     let Some(request) = request else { return };
-                    let (authority, places) = (self.authority.clone(), self.places.clone());
+                    let (authority, endpoints) = (self.authority.clone(), self.endpoints.clone());
                     let (cluster, certified) = (self.map.cluster, certified.clone());
                     tokio::spawn(async move {
-                        if let Some(pending) = certify(request, &authority, &places, cluster).await {
+                        let certified_agent = certify(request, &authority, &endpoints, cluster);
+                        if let Some(pending) = certified_agent.await {
                             // At the end of the benchmark there is no receiver any more.
                             let _ = certified.send(pending).await;
                         }
                     });
                 }
                 Some(pending) = inbox.recv() => {
-                    if self.map.member(pending.uid).is_some_and(|member| member.key == pending.key) {
+                    let member = self.map.member(pending.uid);
+                    if member.is_some_and(|member| member.key == pending.key) {
                         // A member that checks in needs only the time to read its certificate.
-                        tokio::spawn(async move { tokio::time::timeout(BATCH, pending.responder.gone()).await });
+                        tokio::spawn(async move {
+                            tokio::time::timeout(BATCH, pending.responder.gone()).await
+                        });
                         continue;
                     }
                     self.pending.retain(|other| other.uid != pending.uid);
                     self.pending.push(pending);
                     let first = self.map.members.is_empty();
-                    if !first || self.pending.len() == self.places.len() {
+                    if !first || self.pending.len() == self.endpoints.len() {
                         due.get_or_insert(Instant::now() + BATCH);
                     }
                 }
@@ -201,28 +199,28 @@ impl Desk {
         self.map.epoch += 1;
         let pending = std::mem::take(&mut self.pending);
         for one in &pending {
-            let place = self.places.get(&one.uid).context("a place got lost")?;
+            let endpoint = self.endpoints.get(&one.uid).context("an agent without an endpoint")?;
             self.map.members.retain(|member| member.uid != one.uid);
             self.map.members.push(Member {
-                name: place.name.clone(),
+                name: endpoint.name.clone(),
                 uid: one.uid,
                 incarnation: self.map.epoch,
                 key: one.key,
-                node: format!("node-of-{}", place.name),
+                node: format!("node-of-{}", endpoint.name),
                 zone: String::new(),
-                address: place.mesh,
+                address: endpoint.mesh,
                 failed: false,
                 owners: vec![Owner {
-                    name: place.name.clone(),
+                    name: endpoint.name.clone(),
                     uid: one.uid,
-                    address: place.http,
+                    address: endpoint.http,
                     capacity: 100,
                     slots: SlotSet::empty(),
                 }],
             });
         }
         self.map.members.sort_by(|a, b| a.name.cmp(&b.name));
-        deal_out(&mut self.map.members)?;
+        assign_slots(&mut self.map.members)?;
         let signed = SignedMap::sign(self.map.clone(), &self.map_key)?;
         self.publish(&signed)?;
         for one in pending {
@@ -280,7 +278,7 @@ impl Desk {
 async fn certify(
     asked: Request,
     authority: &Authority,
-    places: &BTreeMap<Uid, Place>,
+    endpoints: &BTreeMap<Uid, Endpoint>,
     cluster: Uid,
 ) -> Option<Pending> {
     let Request {
@@ -289,7 +287,7 @@ async fn certify(
         ..
     } = asked;
     let (uid, now) = (request.pod_uid, SystemTime::now());
-    let known = request.token == TOKEN_TEXT && places.contains_key(&uid);
+    let known = request.token == TOKEN_TEXT && endpoints.contains_key(&uid);
     let issued = authority.issue(&request.csr_der, cluster, uid, now, CERTIFICATE_LIFETIME);
     let (leaf, key) = match issued {
         Ok(issued) if known => issued,
@@ -313,7 +311,7 @@ async fn certify(
 }
 
 /// Gives every member about the same number of slots.
-fn deal_out(members: &mut [Member]) -> Result<()> {
+fn assign_slots(members: &mut [Member]) -> Result<()> {
     let (mut left, mut members_left) = (SlotSet::full(), u16::try_from(members.len())?);
     for member in members {
         let share = left.len() / members_left;

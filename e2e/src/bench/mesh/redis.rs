@@ -1,44 +1,41 @@
-//! Compares Redis Cluster's own bus with the same number of agents. Measured on real servers are
-//! the time from SIGSTOP of a node until all others mark it as FAIL, the bytes per second, and the
-//! CPU.
+//! Compares Redis Cluster's own bus with the same number of agents. Measures on real servers the
+//! time from SIGSTOP of a node until all others mark it as FAIL, the bytes per second, and the CPU.
 //!
-//! The bus starts from configuration files that name all nodes, because the test measures how it
-//! detects failures, not how nodes meet. Only the last few nodes own no slots, and those are the
+//! The bus starts from configuration files that name all nodes, because the benchmark measures how
+//! it detects failures, not how nodes meet. Only the last few nodes own no slots, and those are the
 //! victims: Redis clears a node without slots as soon as it answers again, but one with slots only
 //! after twice the timeout. Whether a node has slots does not influence how Redis finds it failed.
 
 mod bytes;
-mod rebalance;
 
-use std::net::{Ipv4Addr, SocketAddr};
+use std::net::Ipv4Addr;
+use std::ops::Range;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use anyhow::{Context, Result, bail, ensure};
+use anyhow::{Context, Result, bail};
 use futures::future::try_join_all;
 use jiff::civil::DateTime;
 use jiff::tz::TimeZone;
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::net::TcpStream;
+use redis::AsyncConnectionConfig;
+use slotmesh_mesh::limits::HEARTBEAT_INTERVAL_MS_MIN;
+use slotmesh_mesh::map::Protocol;
+use slotmesh_report::Report;
 
-use super::crowd::{Crowd, Kind, Line, Said, address};
-use super::trials::{self, Fault, Heal, Outcome, Plan};
-use super::{agents, agents_case, plan, rest, shorten_if, with_run};
-use crate::bench::figures::{mean, median, sorted};
+use super::group::{Event, Group, Implementation, LogEntry, address};
+use super::hosts::Hosts;
+use super::{agents, trials};
+use crate::bench::cost::mean_of;
+use crate::bench::figures::mean;
+use crate::bench::fixture::with_run;
 use crate::bench::resources::Usage;
 use crate::process::Program;
 use crate::run_folder::RunFolder;
 use crate::valkey::programs::{self, Server};
 use bytes::Bus;
-pub(in crate::bench) use rebalance::{Rebalance, rebalances};
-use slotmesh_mesh::limits::HEARTBEAT_INTERVAL_MS_MIN;
-use slotmesh_mesh::map::Protocol;
-use slotmesh_report::Report;
 
-/// Label of its rows.
-const ROW: &str = "P1v";
 const PORT: u16 = 7000;
-/// Redis puts its bus there.
+/// The port that Redis derives for its bus.
 const BUS_PORT: u16 = PORT + 10_000;
 const SIZES: [usize; 3] = [25, 50, 100];
 /// Nodes without slots: the victims.
@@ -48,23 +45,14 @@ const SLOTS: usize = 16_384;
 const DEFAULT_TIMEOUT_MS: u32 = 15_000;
 /// Timeouts to try, shortest first.
 const TIMEOUTS_MS: [u32; 6] = [200, 500, 1000, 2000, 3000, 5000];
-/// A timeout is usable when no node is found failed for that long.
+/// A timeout is usable when no node is found failed for this long. Traffic and CPU are measured
+/// meanwhile.
 const QUIET: Duration = Duration::from_secs(120);
-/// How long traffic and CPU are measured where the shortest timeout is not searched for.
-const AT_REST: Duration = Duration::from_secs(30);
-/// The shortest heartbeat that a GossipCluster may ask for.
-const FASTEST_HEARTBEAT_MS: u32 = HEARTBEAT_INTERVAL_MS_MIN;
 /// Longest time for a bus to form; with a timeout at which it takes longer, its nodes find each
 /// other failed.
 const FORM_DEADLINE: Duration = Duration::from_secs(60);
-const TRIALS: u32 = 10;
-/// At the default timeout one trial takes about 25 s.
-const TRIALS_AT_DEFAULT: u32 = 5;
-const ASK_TIMEOUT: Duration = Duration::from_secs(5);
-/// Bytes of an answer: a line of about 150 bytes a node.
-const ANSWER_BYTES_MAX: u64 = 1 << 20;
+const QUERY_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// The kind.
 #[derive(Debug)]
 struct Redis {
     server: Server,
@@ -73,222 +61,96 @@ struct Redis {
     timeout_ms: u32,
 }
 
-/// What one node of a crowd costs at rest.
-#[derive(Clone, Copy, Debug)]
-struct Cost {
-    bytes_kb_per_second: f64,
-    cpu_percent: f64,
-}
-
-pub(super) async fn measure(report: &mut Report, trials: Option<u32>) -> Result<()> {
+pub(super) async fn measure(report: &mut Report, trials: u32) -> Result<()> {
     let server = programs::redis().await?;
     println!("  {}", server.version);
     for count in SIZES {
-        let mut rows = Report::default();
         let default_ms = Protocol::default().heartbeat_interval_ms;
-        let at = async |rows: &mut Report, heartbeat_ms| {
-            let ours = ours(rows, count, heartbeat_ms, trials).await;
-            ours.with_context(|| format!("{count} agents, a beat each {heartbeat_ms} ms"))
-        };
-        let ours = at(&mut rows, default_ms).await?;
-        let default = at_default(&mut rows, &server, count, trials).await;
-        let default = default.with_context(|| format!("{count} Redis nodes, default"))?;
-        add_ratios(&mut rows, count, "default timeout", &ours, &default);
-        let fastest = at_fastest(&mut rows, &server, count, trials).await;
-        let fastest = fastest.with_context(|| format!("{count} Redis nodes, fastest"))?;
-        add_ratios(&mut rows, count, "fastest sane timeout", &ours, &fastest);
-        let ours = at(&mut rows, FASTEST_HEARTBEAT_MS).await?;
-        let both = "fastest of both";
-        add_ratios(&mut rows, count, both, &ours, &fastest);
-        shorten_if(&mut rows, trials.unwrap_or(TRIALS), TRIALS_AT_DEFAULT);
-        report.rows.extend(rows.rows);
+        for heartbeat_ms in [default_ms, HEARTBEAT_INTERVAL_MS_MIN] {
+            measure_agents(report, count, heartbeat_ms, trials).await?;
+        }
+        // At the default timeout one trial takes about 25 s.
+        let fewer = trials.div_ceil(2);
+        measure_redis(report, &server, count, &[DEFAULT_TIMEOUT_MS], fewer).await?;
+        measure_redis(report, &server, count, &TIMEOUTS_MS, trials).await?;
     }
     Ok(())
 }
 
-/// Measures agents with such a heartbeat; whether one is found failed while nothing happens gets a
-/// row of its own.
-async fn ours(
+async fn measure_agents(
     report: &mut Report,
     count: usize,
-    heartbeat_ms: u32,
-    trials: Option<u32>,
-) -> Result<(f64, Cost)> {
-    let trials = trials.unwrap_or(TRIALS);
-    let plan = plan(Fault::Stop, Heal::Continue, count, trials);
-    let (rested, quiet, outcome) = with_run(async |run| {
-        let mut crowd = agents::start_beating(count, heartbeat_ms, run)?;
-        let rested = rest::watch(&mut crowd, AT_REST).await?;
-        crowd.listen()?;
-        let quiet = is_quiet(&mut crowd, QUIET).await?;
-        Ok((rested, quiet, trials::run(&mut crowd, &plan).await?))
-    })
-    .await?;
-    let (mut sent, mut cpu) = (Vec::new(), Vec::new());
-    for (before, after) in rested.before.iter().zip(&rested.after) {
-        let (kb_per_second, percent) = after.rates_since(before)?;
-        sent.push(kb_per_second);
-        cpu.push(percent);
-    }
-    let cost = Cost {
-        bytes_kb_per_second: mean(&sent),
-        cpu_percent: mean(&cpu),
-    };
-    let beat = match heartbeat_ms {
-        FASTEST_HEARTBEAT_MS => format!(" with a beat each {heartbeat_ms} ms"),
-        _ => String::new(),
-    };
-    let case = agents_case(ROW, count, &beat, Fault::Stop);
-    report.at_most(
-        format!(
-            "{case}: anybody called failed in {} quiet seconds",
-            QUIET.as_secs()
-        ),
-        f64::from(u8::from(!quiet)),
-        "",
-        0.0,
-    );
-    Ok(add_rows(report, &case, "", &outcome, cost))
-}
-
-async fn at_default(
-    report: &mut Report,
-    server: &Server,
-    count: usize,
-    trials: Option<u32>,
-) -> Result<(f64, Cost)> {
-    let trials = trials.unwrap_or(TRIALS_AT_DEFAULT);
-    let (cost, outcome) = with_run(async |run| {
-        let mut crowd = start(server, count, DEFAULT_TIMEOUT_MS, run)?;
-        crowd.settle(Duration::from_secs(10)).await?;
-        let Some(cost) = quiet(&mut crowd, AT_REST).await? else {
-            bail!(
-                "healthy nodes are called failed at the default timeout: the machine is too busy"
-            );
-        };
-        let plan = victims(count, trials);
-        Ok((cost, trials::run(&mut crowd, &plan).await?))
-    })
-    .await?;
-    let case = format!("{ROW} Redis's bus of {count}, default timeout");
-    let note = format!("{}, cluster-node-timeout 15000", server.version);
-    Ok(add_rows(report, &case, &note, &outcome, cost))
-}
-
-/// Finds the lowest timeout at which no node is found failed while nothing happens, and runs trials
-/// at it.
-async fn at_fastest(
-    report: &mut Report,
-    server: &Server,
-    count: usize,
-    trials: Option<u32>,
-) -> Result<(f64, Cost)> {
-    let trials = trials.unwrap_or(TRIALS);
-    for timeout_ms in TIMEOUTS_MS {
-        let tried = with_run(async |run| at_timeout(server, count, timeout_ms, trials, run).await);
-        let Some((cost, outcome)) = tried.await? else {
-            continue;
-        };
-        let case = format!("{ROW} Redis's bus of {count}, fastest sane timeout");
-        report.plain(&case, f64::from(timeout_ms), "ms");
-        report.note(format!(
-            "of {TIMEOUTS_MS:?} the lowest without a false FAIL in {} quiet seconds",
-            QUIET.as_secs()
-        ));
-        let note = format!("{}, cluster-node-timeout {timeout_ms}", server.version);
-        return Ok(add_rows(report, &case, &note, &outcome, cost));
-    }
-    bail!("no timeout of {TIMEOUTS_MS:?} ms is sane with {count} nodes here");
-}
-
-/// Cost and trials at a timeout; None when the timeout is not usable.
-async fn at_timeout(
-    server: &Server,
-    count: usize,
-    timeout_ms: u32,
+    heartbeat_interval_ms: u32,
     trials: u32,
-    run: &RunFolder,
-) -> Result<Option<(Cost, Outcome)>> {
-    let mut crowd = start(server, count, timeout_ms, run)?;
-    let formed = crowd.settle(Duration::from_secs(10));
-    if tokio::time::timeout(FORM_DEADLINE, formed).await.is_err() {
-        println!("  Redis's bus of {count} does not come to rest at {timeout_ms} ms");
-        return Ok(None);
-    }
-    let Some(cost) = quiet(&mut crowd, QUIET).await? else {
-        println!("  Redis's bus of {count}: false FAIL at {timeout_ms} ms");
-        return Ok(None);
+) -> Result<()> {
+    let case = format!("{count} agents, heartbeats of {heartbeat_interval_ms} ms");
+    let protocol = Protocol {
+        heartbeat_interval_ms,
+        ..Protocol::default()
     };
-    println!("  Redis's bus of {count}: {timeout_ms} ms is sane");
-    let outcome = trials::run(&mut crowd, &victims(count, trials)).await?;
-    Ok(Some((cost, outcome)))
+    with_run(async |run| {
+        let mut group = agents::start(Hosts::on_loopback(count), protocol, run)?;
+        let costs = agents::at_rest(&mut group, QUIET).await?;
+        let wrong = trials::false_verdicts(&group.read_logs()?, None) as f64;
+        report.at_most(format!("{case}: false verdicts at rest"), wrong, "", 0.0);
+        let sent = mean_of(&costs, |cost| cost.sent_kb_per_second);
+        add_cost(report, &case, sent, mean_of(&costs, |it| it.cpu_percent));
+        trials::measure(report, &case, &mut group, trials).await
+    })
+    .await
 }
 
-fn victims(count: usize, trials: u32) -> Plan {
-    Plan {
-        victims: count - VICTIMS..count,
-        ..plan(Fault::Stop, Heal::Continue, count, trials)
-    }
-}
-
-fn add_rows(
+/// Measures Redis with the first of the timeouts at which no healthy node is marked as FAIL.
+async fn measure_redis(
     report: &mut Report,
-    case: &str,
-    note: &str,
-    outcome: &Outcome,
-    cost: Cost,
-) -> (f64, Cost) {
-    outcome.add_to(report, case, None, note);
-    report.plain(
-        format!("{case}: bytes out a node"),
-        cost.bytes_kb_per_second,
-        "KB/s",
-    );
-    report.note("mean, with headers of IPv4 and UDP or TCP");
-    report.plain(format!("{case}: CPU a node"), cost.cpu_percent, "% core");
-    report.note("mean");
-    (median(&sorted(outcome.last.clone())), cost)
-}
-
-/// SlotMesh must be faster; the other ratios have no aim.
-fn add_ratios(
-    report: &mut Report,
+    server: &Server,
     count: usize,
-    which: &str,
-    ours: &(f64, Cost),
-    theirs: &(f64, Cost),
-) {
-    let case = format!("{ROW} n = {count}, {which}: Redis's / ours");
-    let ((our_time, our_cost), (their_time, their_cost)) = (ours, theirs);
-    report.at_least(
-        format!("{case}, median time"),
-        their_time / our_time,
-        "",
-        1.0,
-    );
-    let bytes = their_cost.bytes_kb_per_second / our_cost.bytes_kb_per_second;
-    report.plain(format!("{case}, bytes a second"), bytes, "");
-    let cpu = their_cost.cpu_percent / our_cost.cpu_percent;
-    report.plain(format!("{case}, CPU"), cpu, "");
+    timeouts_ms: &[u32],
+    trials: u32,
+) -> Result<()> {
+    for timeout_ms in timeouts_ms {
+        let case = format!("{count} Redis nodes, cluster-node-timeout {timeout_ms}");
+        let usable = with_run(async |run| {
+            let mut group = start(server, count, *timeout_ms, run)?;
+            let Some((sent, cpu)) = at_rest(&mut group).await? else {
+                println!("  {case}: healthy nodes are marked as FAIL");
+                return Ok(false);
+            };
+            add_cost(report, &case, sent, cpu);
+            report.note(&server.version);
+            trials::measure(report, &case, &mut group, trials).await?;
+            Ok(true)
+        });
+        if usable.await? {
+            return Ok(());
+        }
+    }
+    bail!("no timeout of {timeouts_ms:?} ms is usable with {count} nodes on this machine");
 }
 
-fn start(server: &Server, count: usize, timeout_ms: u32, run: &RunFolder) -> Result<Crowd<Redis>> {
+fn add_cost(report: &mut Report, case: &str, sent_kb_per_second: f64, cpu_percent: f64) {
+    report.plain(format!("{case}: bytes out"), sent_kb_per_second, "KB/s");
+    report.note("mean of the nodes, with headers of IPv4 and UDP or TCP");
+    report.plain(format!("{case}: CPU"), cpu_percent, "% core");
+}
+
+fn start(server: &Server, count: usize, timeout_ms: u32, run: &RunFolder) -> Result<Group<Redis>> {
     let folder = run.path().join("redis");
     for own in 0..count {
         let folder = folder.join(own.to_string());
         std::fs::create_dir_all(&folder)?;
         std::fs::write(folder.join("nodes.conf"), nodes(own, count))?;
     }
-    let kind = Redis {
+    let implementation = Redis {
         server: server.clone(),
         folder,
         count,
         timeout_ms,
     };
-    Crowd::start(kind, count, run)
+    Group::start(implementation, count, run)
 }
 
-/// The file in which a node keeps all others, as if they had met long ago.
+/// The `nodes.conf` of a node, which lists all other nodes as already met.
 fn nodes(own: usize, count: usize) -> String {
     let owners = count.saturating_sub(VICTIMS).max(1);
     let mut text = String::new();
@@ -323,85 +185,64 @@ fn index_of(id: &str) -> Option<usize> {
     usize::from_str_radix(id.strip_prefix("5e")?, 16).ok()
 }
 
-/// Watches a bus at rest; None if a node is found failed meanwhile.
-async fn quiet(crowd: &mut Crowd<Redis>, length: Duration) -> Result<Option<Cost>> {
-    crowd.listen()?;
-    let usages = |crowd: &Crowd<Redis>| -> Result<Vec<Usage>> {
-        crowd.pids().into_iter().map(Usage::of).collect()
-    };
-    let (before, bus) = (usages(crowd)?, Bus::now(address::<Redis>(0)).await?);
-    if !is_quiet(crowd, length).await? {
+/// The KB/s that a node sends at rest, and its CPU in percent of a core. None if the bus does not
+/// settle, or a node is marked as FAIL meanwhile.
+async fn at_rest(group: &mut Group<Redis>) -> Result<Option<(f64, f64)>> {
+    let settled = group.settle(Duration::from_secs(10));
+    let Ok(settled) = tokio::time::timeout(FORM_DEADLINE, settled).await else {
         return Ok(None);
-    }
-    let (after, later) = (usages(crowd)?, Bus::now(address::<Redis>(0)).await?);
-    let cpu = before
-        .iter()
-        .zip(&after)
-        .map(|(before, after)| after.cpu_percent_since(before));
-    let cpu: Vec<f64> = cpu.collect::<Result<_>>()?;
-    let nodes = u32::try_from(crowd.len())?;
-    Ok(Some(Cost {
-        bytes_kb_per_second: later.kb_per_second_since(&bus) / f64::from(nodes),
-        cpu_percent: mean(&cpu),
-    }))
-}
-
-/// Whether no member finds another one failed for that long.
-async fn is_quiet<K: Kind>(crowd: &mut Crowd<K>, length: Duration) -> Result<bool> {
-    let until = tokio::time::Instant::now() + length;
+    };
+    settled?;
+    let pids = group.pids();
+    let usages = || -> Result<Vec<Usage>> { pids.iter().copied().map(Usage::of).collect() };
+    let (before, bus) = (usages()?, Bus::now(address::<Redis>(0)).await?);
+    let until = tokio::time::Instant::now() + QUIET;
     while tokio::time::Instant::now() < until {
-        let heard = crowd.look().await?;
-        let failed = |line: &Line| matches!(line.said, Said::Failed(_));
-        if heard.iter().any(|(_, line)| failed(line)) {
-            return Ok(false);
+        if trials::false_verdicts(&group.poll().await?, None) > 0 {
+            return Ok(None);
         }
     }
-    Ok(true)
+    let (after, later) = (usages()?, Bus::now(address::<Redis>(0)).await?);
+    let pairs = after.iter().zip(&before);
+    let cpu = pairs.map(|(after, before)| after.cpu_percent_since(before));
+    let cpu: Vec<f64> = cpu.collect::<Result<_>>()?;
+    let sent = later.kb_per_second_since(&bus) / pids.len() as f64;
+    Ok(Some((sent, mean(&cpu))))
 }
 
 impl Redis {
     /// Whether a node finds all others connected and alive.
     async fn sees_all(&self, index: usize) -> Result<bool> {
-        let text = ask(address::<Self>(index), "CLUSTER NODES").await?;
+        let text = cluster_nodes(address::<Self>(index)).await?;
         let lines = text.lines().filter(|line| !line.is_empty());
-        let well = lines.filter(|line| {
+        let healthy = lines.filter(|line| {
             let mut fields = line.split(' ');
-            let healthy = fields.nth(2).is_some_and(|flags| !flags.contains("fail"));
-            healthy && fields.nth(4) == Some("connected")
+            let is_alive = fields.nth(2).is_some_and(|flags| !flags.contains("fail"));
+            is_alive && fields.nth(4) == Some("connected")
         });
-        Ok(well.count() == self.count)
+        Ok(healthy.count() == self.count)
     }
 }
 
-/// Sends one inline command; returns the text of the answer.
-async fn ask(node: Ipv4Addr, command: &str) -> Result<String> {
-    let asked = async {
-        let mut stream = TcpStream::connect(SocketAddr::from((node, PORT))).await?;
-        stream
-            .write_all(format!("{command}\r\n").as_bytes())
-            .await?;
-        let (mut head, mut byte) = (Vec::new(), [0]);
-        while !head.ends_with(b"\r\n") {
-            ensure!(head.len() < 64, "a strange answer to {command}");
-            stream.read_exact(&mut byte).await?;
-            head.extend(byte);
-        }
-        let head = String::from_utf8_lossy(&head).trim_end().to_owned();
-        let length = head.strip_prefix('$').and_then(|text| text.parse().ok());
-        let length: u64 = length.with_context(|| format!("{command}: {head}"))?;
-        ensure!(length <= ANSWER_BYTES_MAX, "{command}: {length} bytes");
-        let mut body = Vec::new();
-        stream.take(length).read_to_end(&mut body).await?;
-        Ok(String::from_utf8_lossy(&body).into_owned())
-    };
-    let answer = tokio::time::timeout(ASK_TIMEOUT, asked).await;
-    answer.with_context(|| format!("Redis at {node} does not answer"))?
+async fn cluster_nodes(node: Ipv4Addr) -> Result<String> {
+    let config = AsyncConnectionConfig::new()
+        .set_connection_timeout(Some(QUERY_TIMEOUT))
+        .set_response_timeout(Some(QUERY_TIMEOUT));
+    let client = redis::Client::open(format!("redis://{node}:{PORT}"))?;
+    let connect = client.get_multiplexed_async_connection_with_config(&config);
+    let mut command = redis::cmd("CLUSTER");
+    let answer = command.arg("NODES").query_async(&mut connect.await?).await;
+    answer.with_context(|| format!("Redis at {node}"))
 }
 
-impl Kind for Redis {
+impl Implementation for Redis {
     const STARTS_ALONE: bool = false;
     const NAME: &'static str = "redis";
     const NETWORK: u8 = 233;
+
+    fn victims(count: usize) -> Range<usize> {
+        count - VICTIMS..count
+    }
 
     fn program(&self, index: usize) -> Program {
         let address = address::<Self>(index).to_string();
@@ -436,35 +277,30 @@ impl Kind for Redis {
         }
     }
 
-    fn read(&self, line: &str) -> Option<Line> {
-        read(line)
+    /// Parses `PID:M DATE * Marking node ID as failing`, and the FAIL message of another node.
+    fn read(line: &str) -> Option<LogEntry> {
+        let (_, rest) = line.split_once(":M ")?;
+        let (time, event) = rest.split_once(" * ")?;
+        let id = match event.strip_prefix("Marking node ") {
+            Some(rest) => rest.split(' ').next()?,
+            None => event
+                .strip_prefix("FAIL message received from ")?
+                .split(" about ")
+                .nth(1)?,
+        };
+        let id = id.get(..40)?;
+        let time = DateTime::strptime("%d %b %Y %H:%M:%S%.f", time).ok()?;
+        let time = time.to_zoned(TimeZone::UTC).ok()?.timestamp();
+        Some(LogEntry {
+            at: time.as_duration().as_secs_f64(),
+            event: Event::Failed(vec![index_of(id)?]),
+        })
     }
 
     async fn is_settled(&self) -> Result<bool> {
         let seen = try_join_all((0..self.count).map(|index| self.sees_all(index))).await?;
         Ok(seen.into_iter().all(|all| all))
     }
-}
-
-/// `PID:M 25 Nov 2026 04:00:00.123 * Marking node ID as failing (quorum reached).`, or that another
-/// node has done so.
-fn read(line: &str) -> Option<Line> {
-    let (_, rest) = line.split_once(":M ")?;
-    let (time, said) = rest.split_once(" * ")?;
-    let id = match said.strip_prefix("Marking node ") {
-        Some(rest) => rest.split(' ').next()?,
-        None => said
-            .strip_prefix("FAIL message received from ")?
-            .split(" about ")
-            .nth(1)?,
-    };
-    let id = id.get(..40)?;
-    let time = DateTime::strptime("%d %b %Y %H:%M:%S%.f", time).ok()?;
-    let time = time.to_zoned(TimeZone::UTC).ok()?.timestamp();
-    Some(Line {
-        at: time.as_duration().as_secs_f64(),
-        said: Said::Failed(vec![index_of(id)?]),
-    })
 }
 
 #[cfg(test)]

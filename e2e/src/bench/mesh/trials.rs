@@ -1,255 +1,120 @@
-//! Members of a crowd fail one after another; measured is when each survivor finds the victim
-//! failed.
+//! Members of a group are stopped one after another. Measures when each survivor finds the victim
+//! failed. SIGSTOP leaves the victim's sockets bound and unread, so it is silent like a dead node.
 //!
 //! ```text
-//!   settled, at rest ─▶ SIGSTOP or kill -9 ─▶ every survivor's own verdict ─▶ healed ─▶ settled ...
+//!   settled, at rest ─▶ SIGSTOP ─▶ every survivor's own verdict ─▶ revived ─▶ settled ...
 //! ```
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::ops::Range;
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
-use anyhow::{Context, Result, bail};
+use anyhow::{Result, ensure};
 use nix::sys::signal::Signal;
-use tokio::time::Instant;
-
-use super::crowd::{Crowd, Kind, Line, Said};
-use super::machine::Load;
-use crate::bench::figures::{count, largest, median, sorted};
 use slotmesh_report::Report;
 
-/// Step from one victim to the next: it has no common factor with the size of any crowd here, so
+use super::group::{Event, Group, Implementation, LogEntry};
+use super::machine::CpuTimes;
+use crate::bench::figures::{add_times, count};
+
+/// Pause before a failure, in which all edges become clear again and the traffic of the previous
+/// failure ends.
+pub(super) const REST: Duration = Duration::from_secs(3);
+/// Longest time until every survivor finds the victim failed.
+const DEADLINE: Duration = Duration::from_secs(120);
+/// Step from one victim to the next. It has no common factor with the size of any group here, so
 /// every member gets its turn.
 const STRIDE: usize = 37;
 
-/// How a member falls silent.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Fault {
-    /// SIGSTOP: its sockets stay bound and unread.
-    Stop,
-    /// kill -9: its address still answers, because its ports refuse.
-    Kill,
-}
-
-/// How it comes back.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Heal {
-    /// SIGCONT.
-    Continue,
-    /// A new process.
-    Restart,
-}
-
-/// What to do to a crowd.
-#[derive(Clone, Debug)]
-pub(super) struct Plan {
-    pub(super) fault: Fault,
-    pub(super) heal: Heal,
-    pub(super) trials: u32,
-    /// Members that may be victims.
-    pub(super) victims: Range<usize>,
-    /// Time at rest before a trial.
-    pub(super) rest: Duration,
-    /// Longest time until every survivor finds a victim failed.
-    pub(super) deadline: Duration,
-}
-
-/// The outcome. Times are in seconds from the fault, one per trial.
-#[derive(Clone, Debug, Default)]
-pub(super) struct Outcome {
-    pub(super) first: Vec<f64>,
-    pub(super) middle: Vec<f64>,
-    pub(super) last: Vec<f64>,
-    /// Pairs of a member and a healthy member that it found failed, counted once per trial.
-    pub(super) false_verdicts: u32,
-    /// Share of both cores that any process used, in percent.
-    pub(super) busy_percent: f64,
-}
-
-/// Which member may be found failed at the moment, and which verdicts were false.
-#[derive(Debug)]
-pub(super) struct Judge {
-    victim: Option<usize>,
-    wrong: BTreeSet<(usize, usize)>,
-}
-
-impl Judge {
-    /// Only the victim, if there is one, may be found failed.
-    pub(super) fn of(victim: Option<usize>) -> Self {
-        Self {
-            victim,
-            wrong: BTreeSet::new(),
+/// The distinct pairs of an observer and a healthy member that it found failed.
+pub(super) fn false_verdicts(entries: &[(usize, LogEntry)], victim: Option<usize>) -> usize {
+    let mut pairs = BTreeSet::new();
+    for (observer, entry) in entries {
+        if let Event::Failed(subjects) = &entry.event {
+            let healthy = subjects.iter().filter(|subject| Some(**subject) != victim);
+            pairs.extend(healthy.map(|subject| (observer, subject)));
         }
     }
-
-    pub(super) fn hear(&mut self, heard: &[(usize, Line)]) {
-        for (speaker, line) in heard {
-            if let Said::Failed(whom) = &line.said {
-                let wrong = whom.iter().filter(|subject| Some(**subject) != self.victim);
-                self.wrong.extend(wrong.map(|subject| (*speaker, *subject)));
-            }
-        }
-    }
-
-    /// Pairs of a member and a healthy member that it found failed.
-    pub(super) fn false_verdicts(&self) -> u32 {
-        u32::try_from(self.wrong.len()).unwrap_or(u32::MAX)
-    }
+    pairs.len()
 }
 
-/// Runs the trials.
-///
-/// # Errors
-/// When a survivor never finds a victim failed, or a crowd does not settle again.
-pub(super) async fn run<K: Kind>(crowd: &mut Crowd<K>, plan: &Plan) -> Result<Outcome> {
-    let mut outcome = Outcome::default();
-    // While a crowd forms, members may find each other failed; such verdicts do not count.
-    crowd.settle(plan.rest).await?;
-    let load = Load::now()?;
-    for trial in 0..plan.trials {
-        let victim = victim(plan, trial)?;
-        let mut judge = Judge::of(Some(victim));
-        let mut times = one(crowd, plan, victim, &mut judge).await?;
-        match plan.heal {
-            Heal::Continue => crowd.signal(victim, Signal::SIGCONT)?,
-            Heal::Restart => crowd.restart(victim).await?,
-        }
-        judge.hear(&crowd.settle(plan.rest).await?);
-        times = sorted(times);
-        let (first, last) = (times.first(), times.last());
-        let (first, last) = (first.context("nobody")?, last.context("nobody")?);
-        println!(
-            "  {} {trial}: first {first:.3} s, last of {} survivors {last:.3} s, {} false verdicts",
-            K::NAME,
-            times.len(),
-            judge.false_verdicts()
-        );
-        outcome.first.push(*first);
-        outcome.middle.push(median(&times));
-        outcome.last.push(*last);
-        outcome.false_verdicts += judge.false_verdicts();
+/// Runs the trials, and adds rows for the last survivor's verdict and for false verdicts.
+pub(super) async fn measure<K: Implementation>(
+    report: &mut Report,
+    case: &str,
+    group: &mut Group<K>,
+    trials: u32,
+) -> Result<()> {
+    // While a group forms, members may find each other failed; such verdicts do not count.
+    group.settle(REST).await?;
+    let cpu = CpuTimes::now()?;
+    let (mut times, mut wrong) = (Vec::new(), 0);
+    let victims = K::victims(group.len()).cycle().step_by(STRIDE);
+    for (trial, victim) in (1..=trials).zip(victims) {
+        let mut entries = group.read_logs()?;
+        let seconds = stop(group, victim, &mut entries).await?;
+        println!("  {case}, {trial} of {trials}: all know after {seconds:.3} s");
+        group.revive(victim).await?;
+        entries.extend(group.settle(REST).await?);
+        times.push(seconds);
+        wrong += false_verdicts(&entries, Some(victim));
     }
-    outcome.busy_percent = load.busy_percent_until(&Load::now()?);
-    Ok(outcome)
+    let name = format!("{case}, one stopped, until all know");
+    add_times(report, &name, times, &[]);
+    report.plain(format!("{case}: false verdicts"), count(wrong), "");
+    let busy = cpu.busy_percent_until(&CpuTimes::now()?);
+    report.note(format!("the machine was {busy:.0} % busy"));
+    Ok(())
 }
 
-fn victim(plan: &Plan, trial: u32) -> Result<usize> {
-    let step = usize::try_from(trial)? * STRIDE;
-    let place = step.checked_rem(plan.victims.len()).context("no victims")?;
-    Ok(plan.victims.start + place)
-}
-
-/// Causes one fault; returns when each survivor found the victim failed.
-async fn one<K: Kind>(
-    crowd: &mut Crowd<K>,
-    plan: &Plan,
+/// Stops the victim; returns the seconds until the last survivor found it failed. Appends what the
+/// members log meanwhile to `entries`.
+async fn stop<K: Implementation>(
+    group: &mut Group<K>,
     victim: usize,
-    judge: &mut Judge,
-) -> Result<Vec<f64>> {
-    judge.hear(&crowd.listen()?);
-    let (at, begun) = (unix_seconds(), Instant::now());
-    let signal = match plan.fault {
-        Fault::Stop => Signal::SIGSTOP,
-        Fault::Kill => Signal::SIGKILL,
-    };
-    crowd.signal(victim, signal)?;
-    let survivors = crowd.len().saturating_sub(1);
-    let mut known: BTreeMap<usize, f64> = BTreeMap::new();
-    while known.len() < survivors {
-        let heard = crowd.look().await?;
-        judge.hear(&heard);
-        crowd.ensure_running(Some(victim))?;
-        for (speaker, line) in heard {
-            let names = matches!(&line.said, Said::Failed(whom) if whom.contains(&victim));
-            if names && speaker != victim && line.at >= at {
-                known.entry(speaker).or_insert(line.at - at);
-            }
-        }
-        if begun.elapsed() > plan.deadline {
-            bail!(
-                "{} of {survivors} survivors do not hold {} {victim} for failed after {} s",
-                survivors - known.len(),
-                K::NAME,
-                plan.deadline.as_secs()
-            );
-        }
-    }
-    Ok(known.into_values().collect())
-}
-
-fn unix_seconds() -> f64 {
-    let now = SystemTime::now().duration_since(UNIX_EPOCH);
-    now.unwrap_or_default().as_secs_f64()
-}
-
-impl Outcome {
-    /// Adds the rows: the last survivor with its aim if there is one, the median and the first one,
-    /// and false verdicts.
-    pub(super) fn add_to(&self, report: &mut Report, case: &str, aim: Option<f64>, note: &str) {
-        let last = sorted(self.last.clone());
-        let name = format!("{case}: last survivor, median");
-        match aim {
-            Some(aim) => report.at_most(name, median(&last), "s", aim),
-            None => report.plain(name, median(&last), "s"),
-        }
-        report.note(format!(
-            "{} trials, {:.3} to {:.3} s; both cores {:.0} % busy meanwhile{}{note}",
-            last.len(),
-            last.first().copied().unwrap_or_default(),
-            largest(&last),
-            self.busy_percent,
-            if note.is_empty() { "" } else { "; " },
-        ));
-        report.samples(self.last.clone());
-        for (what, figures) in [("middle", &self.middle), ("first", &self.first)] {
-            let name = format!("{case}: {what} survivor, median");
-            report.plain(name, median(&sorted(figures.clone())), "s");
-            report.samples(figures.clone());
-        }
-        report.plain(
-            format!("{case}: false verdicts"),
-            count(self.false_verdicts),
-            "",
+    entries: &mut Vec<(usize, LogEntry)>,
+) -> Result<f64> {
+    let begun = Instant::now();
+    let stopped_at = SystemTime::now().duration_since(UNIX_EPOCH)?.as_secs_f64();
+    group.signal(victim, Signal::SIGSTOP)?;
+    let mut verdicts = BTreeMap::new();
+    while verdicts.len() + 1 < group.len() {
+        ensure!(
+            begun.elapsed() < DEADLINE,
+            "only {} survivors found {} {victim} failed within {DEADLINE:?}",
+            verdicts.len(),
+            K::NAME
         );
-        report.note("pairs of a member and a healthy one that it held for failed, over all trials");
+        for (observer, entry) in group.poll().await? {
+            let names_victim = matches!(&entry.event, Event::Failed(all) if all.contains(&victim));
+            if names_victim && observer != victim && entry.at >= stopped_at {
+                verdicts.entry(observer).or_insert(entry.at - stopped_at);
+            }
+            entries.push((observer, entry));
+        }
+        group.ensure_running()?;
     }
+    Ok(verdicts.into_values().fold(0.0, f64::max))
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    fn failed(speaker: usize, whom: &[usize]) -> (usize, Line) {
-        let said = Said::Failed(whom.to_vec());
-        (speaker, Line { at: 1.0, said })
+    fn failed(observer: usize, subjects: &[usize]) -> (usize, LogEntry) {
+        let event = Event::Failed(subjects.to_vec());
+        (observer, LogEntry { at: 1.0, event })
     }
 
     #[test]
     fn a_healthy_member_found_failed_counts_once_per_observer() {
-        let mut judge = Judge::of(Some(3));
-        judge.hear(&[failed(1, &[3]), failed(1, &[3, 4]), failed(1, &[4])]);
-        judge.hear(&[failed(2, &[4]), failed(3, &[1])]);
-        assert_eq!(judge.false_verdicts(), 3);
-        let mut judge = Judge::of(None);
-        judge.hear(&[failed(1, &[3])]);
-        assert_eq!(judge.false_verdicts(), 1);
-    }
-
-    #[test]
-    fn every_member_gets_its_turn() {
-        for size in [25, 30, 50, 100] {
-            let plan = Plan {
-                fault: Fault::Stop,
-                heal: Heal::Continue,
-                trials: size,
-                victims: 0..usize::try_from(size).unwrap(),
-                rest: Duration::ZERO,
-                deadline: Duration::ZERO,
-            };
-            let victims: BTreeSet<usize> = (0..size)
-                .map(|trial| victim(&plan, trial).unwrap())
-                .collect();
-            assert_eq!(victims.len(), plan.victims.len());
-        }
+        let entries = [
+            failed(1, &[3]),
+            failed(1, &[3, 4]),
+            failed(1, &[4]),
+            failed(2, &[4]),
+            failed(3, &[1]),
+        ];
+        assert_eq!(false_verdicts(&entries, Some(3)), 3);
+        assert_eq!(false_verdicts(&entries, None), 4);
     }
 }

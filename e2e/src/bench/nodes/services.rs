@@ -10,92 +10,70 @@ use kube::api::{Patch, PatchParams, PostParams};
 use serde_json::json;
 use slotmesh_report::Report;
 
-use crate::bench::figures::{median, sorted};
-use crate::real_nodes::{CLUSTER, Fixture, Outage, PAUSE, covering_all};
+use crate::bench::figures::{Aim, add_times, median};
+use crate::real_nodes::{self, CLUSTER, Fixture, PAUSE, covering_all};
 use crate::test_cluster::NAMESPACE;
 use crate::wait;
 
 /// Pods that a node runs at most, by default.
 const PODS: u8 = 110;
 
-pub(super) async fn measure(report: &mut Report, fixture: &mut Fixture, rounds: u32) -> Result<()> {
-    fixture.permit_failover().await?;
-    let mut with = f64::NAN;
-    for (with_leader, aim) in [(false, 2.0), (true, 4.0)] {
-        let mut outages: Vec<Outage> = Vec::new();
+pub(super) async fn measure(report: &mut Report, rounds: u32) -> Result<()> {
+    real_nodes::run(super::NODES, async |fixture| {
+        fixture.install().await?;
+        fixture.permit_failover().await?;
+        power_cuts(report, fixture, rounds).await?;
+        full_node(report, fixture).await
+    })
+    .await
+}
+
+async fn power_cuts(report: &mut Report, fixture: &mut Fixture, rounds: u32) -> Result<()> {
+    let case = |what: &str| format!("power cut {what}, last failed connection to a Service");
+    for (with_leader, what, aim) in [
+        (false, "with serviceFailover", 2.0),
+        (true, "of the leading operator's node", 4.0),
+    ] {
+        let (mut times, mut failed) = (Vec::new(), Vec::new());
         for _ in 0..rounds {
             // A new selector also ends the back-off of nodes that were cut before.
             fixture.respecify(&covering_all()).await?;
-            let node = match with_leader {
-                true => fixture.node_of_leader().await?,
-                false => fixture.node_without_leader().await?,
+            let node = if with_leader {
+                fixture.node_of_leader().await?
+            } else {
+                fixture.node_without_leader().await?
             };
             let outage = fixture.power_cut_under_connections(&node).await?;
             println!("  {node}: {outage:?}");
-            outages.push(outage);
+            times.push(outage.last_failure);
+            failed.push(f64::from(outage.failed));
             fixture.respecify(&json!({"serviceFailover": null})).await?;
         }
-        let seconds = sorted(outages.iter().map(|it| it.last_failure));
-        let failed = median(&sorted(outages.iter().map(|it| f64::from(it.failed))));
-        let case = if with_leader {
-            "the same, the leading operator dies too: median"
-        } else {
-            "the same with serviceFailover: median"
-        };
-        report.at_most(case, median(&seconds), "s", aim);
-        report.note(format!("{rounds} times; {failed} connections failed"));
-        report.samples(seconds.clone());
-        if !with_leader {
-            with = median(&seconds);
-        }
+        add_times(report, &case(what), times, &[Aim::Median(aim)]);
+        let failed = median(&failed);
+        report.note(format!("of {rounds}; {failed} connections failed (median)"));
     }
     // This comes last: conntrack remembers its many failed connections for two minutes, and sends a
     // new one that reuses such a source port to the same dead address.
     let node = fixture.node_without_leader().await?;
-    let without = fixture.power_cut_under_connections(&node).await?;
-    report.plain(
-        "power cut, Kubernetes alone: last failed connection to a Service",
-        without.last_failure,
-        "s",
-    );
-    report.note(format!(
-        "once; {} connections failed, of 40 new ones a second",
-        without.failed
-    ));
-    report.at_least(
-        "sooner than Kubernetes alone",
-        without.last_failure / with,
-        "x",
-        20.0,
-    );
-    if rounds < super::ROUNDS {
-        report.shorten(&format!("{rounds} power cuts instead of {}", super::ROUNDS));
-    }
-    full_node(report, fixture).await
+    let outage = fixture.power_cut_under_connections(&node).await?;
+    report.plain(case("with Kubernetes alone"), outage.last_failure, "s");
+    report.note(format!("once; {} connections failed", outage.failed));
+    Ok(())
 }
 
-/// So many containers would be too much for one machine. So the pods are put on the node when it is
-/// off already, while a pause holds the operator back.
+/// Measures how fast the operator marks the pods of a full node. One machine cannot run so many
+/// containers, so the pods are created after the node is off, while the cluster is paused.
 async fn full_node(report: &mut Report, fixture: &mut Fixture) -> Result<()> {
-    let spec = |paused| json!({"paused": paused, "serviceFailover": {"selector": {"matchLabels": {"app": "full"}}}});
-    let (dead, alive) = (
-        fixture.node_without_leader().await?,
-        fixture.node_of_leader().await?,
-    );
-    fixture
-        .kubectl(&[
-            "run",
-            "full",
-            "-l=app=full",
-            "--image",
-            PAUSE,
-            "--overrides",
-            &json!({"spec": {"nodeName": alive}}).to_string(),
-        ])
-        .await?;
-    fixture
-        .kubectl(&["wait", "pod/full", "--for=condition=Ready"])
-        .await?;
+    let failover = json!({"selector": {"matchLabels": {"app": "full"}}});
+    let spec = |paused| json!({"paused": paused, "serviceFailover": failover});
+    let dead = fixture.node_without_leader().await?;
+    let alive = json!({"spec": {"nodeName": fixture.node_of_leader().await?}});
+    let (image, overrides) = (format!("--image={PAUSE}"), format!("--overrides={alive}"));
+    let run = ["run", "full", "-l=app=full", &image, &overrides];
+    fixture.kubectl(&run).await?;
+    let wait = ["wait", "pod/full", "--for=condition=Ready"];
+    fixture.kubectl(&wait).await?;
     fixture.respecify(&spec(true)).await?;
     let leader = fixture.test_cluster.leader().await?;
     let marked = async || {
@@ -106,9 +84,8 @@ async fn full_node(report: &mut Report, fixture: &mut Fixture) -> Result<()> {
     let before = marked().await?;
     fixture.nodes.power_off(&dead)?;
     let pods: Api<Pod> = Api::namespaced(fixture.test_cluster.plane.client(), NAMESPACE);
-    let ready = Patch::Merge(
-        json!({"status": {"phase": "Running", "conditions": [{"type": "Ready", "status": "True"}]}}),
-    );
+    let conditions = json!([{"type": "Ready", "status": "True"}]);
+    let ready = Patch::Merge(json!({"status": {"phase": "Running", "conditions": conditions}}));
     for number in 0..PODS {
         let name = format!("full-{number}");
         let pod = json!({

@@ -1,11 +1,11 @@
-//! The leading operator ends, and an agent dies at the same moment: measured is the time until the
+//! The leading operator ends, and an agent dies at the same moment. Measures the time until the
 //! next leader has recorded the map without that agent.
 
 use std::time::{Duration, Instant};
 
-use anyhow::{Context, Result};
+use anyhow::Result;
 
-use crate::bench::figures::{largest, median, sorted};
+use crate::bench::figures::{Aim, add_times};
 use crate::bench::fixture::{CLUSTER, Fixture, with_cluster};
 use crate::control_plane::Options;
 use crate::measure;
@@ -15,61 +15,35 @@ use slotmesh_report::Report;
 
 const NODES: u8 = 6;
 const OPERATORS: usize = 2;
-const ROUNDS: usize = 5;
 const DEADLINE: Duration = Duration::from_secs(120);
-/// Longest time without a leader that records deaths, in seconds.
-const PROMISE: f64 = 3.0;
 
 /// How the leader ends.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum End {
     /// kill -9, and kept down.
     Killed,
-    /// `kubectl delete pod`.
+    /// `kubectl delete pod`: the leader releases its Lease.
     Deleted,
 }
 
-pub(super) async fn measure(report: &mut Report) -> Result<()> {
-    let (killed, deleted) = with_cluster(NODES, Options::default(), async |fixture| {
-        let killed = rounds(fixture, End::Killed).await?;
-        let deleted = rounds(fixture, End::Deleted).await?;
-        Ok((killed, deleted))
+pub(super) async fn measure(report: &mut Report, rounds: u32) -> Result<()> {
+    with_cluster(NODES, Options::default(), async |fixture| {
+        for (end, how, aims) in [
+            (End::Killed, "killed", &[Aim::Slowest(3.0)][..]),
+            (End::Deleted, "deleted", &[]),
+        ] {
+            let mut times = Vec::new();
+            for agent in fixture.agents.iter().cycle().take(rounds.try_into()?) {
+                let seconds = round(fixture, agent, end).await?;
+                println!("  leader {how}: the death is recorded after {seconds:.2} s");
+                times.push(seconds);
+            }
+            let case = format!("leader {how} as an agent dies, until the death is recorded");
+            add_times(report, &case, times, aims);
+        }
+        Ok(())
     })
-    .await?;
-    report.at_most(
-        "leader killed (-9, held) -> the new leader acts: slowest",
-        largest(&killed),
-        "s",
-        PROMISE,
-    );
-    report.note(format!(
-        "{} times, median {:.3} s; an agent dies with it, and the new leader records the map \
-         without it",
-        killed.len(),
-        median(&killed)
-    ));
-    report.plain(
-        "leader's pod deleted -> the new leader acts: slowest",
-        largest(&deleted),
-        "s",
-    );
-    report.note(format!(
-        "{} times, median {:.3} s; it gives the Lease up",
-        deleted.len(),
-        median(&deleted)
-    ));
-    Ok(())
-}
-
-async fn rounds(fixture: &Fixture<'_>, end: End) -> Result<Vec<f64>> {
-    let mut all = Vec::new();
-    for agent in fixture.agents.iter().cycle().take(ROUNDS) {
-        let seconds = round(fixture, agent, end).await;
-        let seconds = seconds.with_context(|| format!("{end:?}, with {}", agent.name))?;
-        println!("  {end:?}: the new leader has acted after {seconds:.2} s");
-        all.push(seconds);
-    }
-    Ok(sorted(all))
+    .await
 }
 
 async fn round(fixture: &Fixture<'_>, agent: &Agent, end: End) -> Result<f64> {
@@ -82,15 +56,9 @@ async fn round(fixture: &Fixture<'_>, agent: &Agent, end: End) -> Result<f64> {
     match end {
         End::Killed => operators.hold(OPERATOR_NAMESPACE, &leader)?,
         End::Deleted => {
-            let delete = ["delete", "pod", &leader, "-n", OPERATOR_NAMESPACE];
-            let delete = delete.into_iter().chain(["--wait=false"]);
-            let delete: Vec<&str> = delete.collect();
-            fixture
-                .test_cluster
-                .plane
-                .kubectl(&delete)
-                .await
-                .map(drop)?;
+            let namespace = format!("--namespace={OPERATOR_NAMESPACE}");
+            let delete = ["delete", "pod", &leader, &namespace, "--wait=false"];
+            fixture.test_cluster.plane.kubectl(&delete).await?;
         }
     }
     wait::until("a map without the dead agent", DEADLINE, async || {

@@ -1,5 +1,4 @@
-//! The same death where each shard has a Lease of Kubernetes, as the leader election of its own
-//! components.
+//! Fail-over without SlotMesh: each shard has a Kubernetes Lease, and client-go's leader election.
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -10,9 +9,9 @@ use kube::Api;
 use slotmesh_report::Report;
 use tokio::time::Instant;
 
-use super::super::figures::{largest, median, sorted};
-use super::super::fixture::with_test_cluster;
-use super::super::go;
+use crate::bench::figures::add_times;
+use crate::bench::fixture::with_test_cluster;
+use crate::bench::go;
 use crate::control_plane::Options;
 use crate::process::{Process, Program};
 use crate::test_cluster::{NAMESPACE, TestCluster};
@@ -34,34 +33,23 @@ pub(super) async fn measure(report: &mut Report) -> Result<()> {
         deaths(test_cluster, &binary).await
     });
     let times = times.await?;
-    let case = "process dies, a Kubernetes Lease for each shard (client-go, defaults): until \
-                another leads";
-    report.plain(
-        format!("{case}: median"),
-        median(&sorted(times.iter().copied())),
-        "s",
-    );
-    report.note(format!("{ROUNDS} deaths, slowest {:.2} s", largest(&times)));
-    report.samples(times);
+    let case = "process killed, Kubernetes Leases (client-go's defaults), until another leads";
+    add_times(report, case, times, &[]);
     Ok(())
 }
 
 async fn deaths(test_cluster: &TestCluster, binary: &Path) -> Result<Vec<f64>> {
     let start = |pod: usize| {
         let arguments = [
-            "-kubeconfig".into(),
-            test_cluster.plane.kubeconfig().into(),
-            "-namespace".into(),
-            NAMESPACE.into(),
-            "-shards".into(),
-            SHARDS.to_string().into(),
-            "-name".into(),
-            format!("pod-{pod}").into(),
+            format!("-kubeconfig={}", test_cluster.plane.kubeconfig().display()),
+            format!("-namespace={NAMESPACE}"),
+            format!("-shards={SHARDS}"),
+            format!("-name=pod-{pod}"),
         ];
         let program = Program {
             name: format!("leases-{pod}"),
             binary: binary.to_owned(),
-            arguments: arguments.into(),
+            arguments: arguments.map(Into::into).into(),
             environment: Vec::new(),
             namespace: None,
         };
@@ -72,7 +60,7 @@ async fn deaths(test_cluster: &TestCluster, binary: &Path) -> Result<Vec<f64>> {
     let holder = async |shard: usize| {
         let lease = leases.get(&format!("shard-{shard}")).await?;
         let holder = lease.spec.and_then(|spec| spec.holder_identity);
-        holder.with_context(|| format!("nobody leads shard {shard}"))
+        holder.with_context(|| format!("shard {shard} has no leader"))
     };
     let mut times = Vec::new();
     for round in 0..ROUNDS {
@@ -86,13 +74,13 @@ async fn deaths(test_cluster: &TestCluster, binary: &Path) -> Result<Vec<f64>> {
         let index: usize = victim.trim_start_matches("pod-").parse()?;
         let died = Instant::now();
         pods.get_mut(index).context("no such pod")?.kill().await;
-        wait::until("another one to lead", DEADLINE, async || {
+        wait::until("a new leader", DEADLINE, async || {
             Ok((holder(round).await? != victim).then_some(()))
         })
         .await?;
         let seconds = died.elapsed().as_secs_f64();
         println!(
-            "  {} of {ROUNDS}: another one leads after {seconds:.1} s",
+            "  {} of {ROUNDS}: a new leader after {seconds:.1} s",
             round + 1
         );
         times.push(seconds);

@@ -1,5 +1,5 @@
-//! CPU a request and added latency. The proxies take turns in short rounds, so that noise hits all
-//! alike.
+//! CPU for a request, and added latency. The proxies take turns in short rounds, so that noise
+//! affects all equally.
 
 use std::path::Path;
 
@@ -11,11 +11,11 @@ use slotmesh_report::Report;
 use tokio::process::Command;
 
 use super::proxies::{Kind, PROXIES, Proxy, free_address, launcher};
-use crate::bench::figures::{median, sorted};
+use crate::bench::figures::median;
 use crate::bench::resources::Usage;
 use crate::run_folder::RunFolder;
 
-const ROUNDS: usize = 7;
+/// The most that the router may need, as a multiple of the better peer.
 const AIM: f64 = 1.25;
 const SCRIPT: &str = r#"
 local requests, turn = {}, 0
@@ -30,7 +30,8 @@ end
 function done(summary, latency)
   local errors = 0
   for _, count in pairs(summary.errors) do errors = errors + count end
-  print(string.format('{"requests": %d, "errors": %d, "p99": %d}', summary.requests, errors, latency:percentile(99)))
+  local format = '{"requests": %d, "errors": %d, "p99": %d}'
+  print(string.format(format, summary.requests, errors, latency:percentile(99)))
 end
 "#;
 
@@ -42,7 +43,7 @@ struct Run {
     p99: f64,
 }
 
-pub(super) async fn measure(report: &mut Report, run: &RunFolder) -> Result<()> {
+pub(super) async fn measure(report: &mut Report, run: &RunFolder, rounds: u32) -> Result<()> {
     let script = run.path().join("wrk.lua");
     std::fs::write(&script, SCRIPT)?;
     let pods = [free_address()?, free_address()?, free_address()?];
@@ -55,7 +56,7 @@ pub(super) async fn measure(report: &mut Report, run: &RunFolder) -> Result<()> 
         proxies.push(proxy);
     }
     let [mut cpu, mut added]: [[Vec<f64>; 3]; 2] = Default::default();
-    for _ in 0..ROUNDS {
+    for _ in 0..rounds {
         let direct = wrk(&server, 1, &script).await?;
         for ((proxy, cpu), added) in proxies.iter().zip(&mut cpu).zip(&mut added) {
             let before = Usage::of(proxy.pid())?;
@@ -73,7 +74,6 @@ pub(super) async fn measure(report: &mut Report, run: &RunFolder) -> Result<()> 
 }
 
 fn compare(report: &mut Report, case: &str, samples: [Vec<f64>; 3]) {
-    let samples = samples.map(sorted);
     let [ours, nginx, haproxy] = samples.each_ref().map(|it| median(it));
     for (kind, samples) in PROXIES.into_iter().zip(samples) {
         report.plain(format!("{case}: {}", kind.name()), median(&samples), "µs");
@@ -110,7 +110,7 @@ async fn wrk(target: &Proxy, connections: u32, script: &Path) -> Result<Run> {
     )?;
     let output = String::from_utf8(wrk.wait_with_output().await?.stdout)?;
     let run: Run = serde_json::from_str(output.lines().next_back().unwrap_or_default())
-        .with_context(|| format!("wrk said: {output}"))?;
+        .with_context(|| format!("wrk printed: {output}"))?;
     ensure!(
         run.errors == 0 && run.requests > 0.0,
         "{}: {output}",

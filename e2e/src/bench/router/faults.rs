@@ -1,26 +1,23 @@
-//! `examples/yjs` behind all three proxies at once, so that they meet the very same faults. nginx
+//! `examples/yjs` behind all three proxies at once, so that they all meet the same faults. nginx
 //! and HAProxy are reloaded whenever the Ready pods change, as an Ingress controller would do.
 
 use std::net::SocketAddr;
-use std::sync::Arc;
 use std::time::Duration;
 
-use anyhow::{Result, bail};
+use anyhow::Result;
 use slotmesh_report::Report;
 use tokio::time::sleep;
 
 use super::proxies::{Kind, PROXIES, Proxy};
-use crate::assets::Assets;
-use crate::network::{self, Form};
+use crate::bench::fixture::with_isolated_nodes;
 use crate::node::Nodes;
 use crate::routed::{DOCS, DOCS_MANIFEST, Requests, Service, Streams, YJS};
-use crate::run_folder::RunFolder;
 use crate::test_cluster::{NAMESPACE, TestCluster};
 
 const NODES: u8 = 5;
 const PER_SECOND: u32 = 50;
-/// Time for every visitor to reconnect, and for a split to count.
-const AFTERMATH: Duration = Duration::from_secs(13);
+/// Time for every editor to reconnect, and for a split document to count as split.
+const RECOVERY_TIME: Duration = Duration::from_secs(13);
 
 #[derive(Clone, Copy)]
 enum Fault {
@@ -37,19 +34,11 @@ const FAULTS: [(&str, Fault); 4] = [
     ("a node is lost", Fault::LostNode),
 ];
 
-pub(super) async fn measure(report: &mut Report, run: &Arc<RunFolder>) -> Result<()> {
-    let assets = Assets::ensure(|line| println!("  {line}")).await?;
-    let form = network::enter();
-    if let Form::Loopback(why) = &form {
-        bail!("{why}");
-    }
-    let mut test_cluster = TestCluster::start_on(assets, run.clone(), &form).await?;
-    test_cluster.install().await?;
-    let nodes = test_cluster.add_isolated_nodes("worker", NODES).await?;
-    let outcome = compare(report, &test_cluster, &nodes).await;
-    nodes.remove().await;
-    test_cluster.stop().await;
-    outcome
+pub(super) async fn measure(report: &mut Report) -> Result<()> {
+    with_isolated_nodes(NODES, async |test_cluster, nodes| {
+        compare(report, test_cluster, nodes).await
+    })
+    .await
 }
 
 async fn compare(report: &mut Report, test_cluster: &TestCluster, nodes: &Nodes) -> Result<()> {
@@ -81,7 +70,7 @@ async fn compare(report: &mut Report, test_cluster: &TestCluster, nodes: &Nodes)
             futures::future::try_join_all(editors.iter_mut().map(Streams::in_sync)).await?;
             let requests = addresses.map(|address| Requests::to(address, PER_SECOND));
             fault.inject(test_cluster, nodes).await?;
-            sleep(AFTERMATH).await;
+            sleep(RECOVERY_TIME).await;
             let served = futures::future::try_join_all(requests.map(Requests::stop)).await?;
             for ((kind, served), mut editors) in PROXIES.into_iter().zip(served).zip(editors) {
                 let row = |what: &str| format!("{case}: {what}: {}", kind.name());

@@ -52,7 +52,7 @@ pub(super) async fn measure(report: &mut Report, run: &RunFolder) -> Result<()> 
                     Usage::of(proxy.pid())?.resident_mib,
                 );
             }
-            // None may have been dropped to make room.
+            // The proxy must not have closed any WebSocket to save memory.
             for socket in &mut open {
                 exchange(socket).await?;
             }

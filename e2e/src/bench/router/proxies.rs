@@ -1,5 +1,6 @@
 //! The three proxies, each with one thread.
 
+use std::ffi::OsString;
 use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
 use std::net::{Ipv4Addr, SocketAddr};
 use std::path::PathBuf;
@@ -21,8 +22,8 @@ use crate::stock_clients::StockClient;
 use crate::test_cluster::binary;
 use crate::wait;
 
-/// Unpacked with the libraries that this machine lacks, so that nothing is installed and no service
-/// starts.
+/// nginx, HAProxy and wrk, unpacked with the libraries that this machine lacks, so that nothing is
+/// installed and no service starts.
 pub(super) const PACKAGES: StockClient = StockClient {
     name: "proxies",
     needs: "Debian's apt-get, with current lists of packages",
@@ -38,7 +39,7 @@ pub(super) const PACKAGES: StockClient = StockClient {
     start: "./run",
 };
 
-/// Runs one of the programs of [`PACKAGES`].
+/// The script that runs one of the programs of [`PACKAGES`].
 pub(super) fn launcher() -> Result<PathBuf> {
     Ok(PACKAGES.prepared_in()?.join("run"))
 }
@@ -59,7 +60,7 @@ pub(super) enum Kind {
     SlotMesh,
     Nginx,
     HaProxy,
-    /// No proxy: an nginx that answers at the addresses of the pods.
+    /// The backend: an nginx that answers at the addresses of the pods.
     Server,
 }
 
@@ -111,12 +112,12 @@ pub(super) struct Proxy {
 }
 
 impl Proxy {
-    /// One process, whose CPU and memory are all that the proxy uses.
+    /// Starts the proxy as one process, whose CPU and memory are all that the proxy uses.
     pub(super) async fn single(kind: Kind, pods: &[SocketAddr], run: &RunFolder) -> Result<Self> {
         Self::start(kind, pods, run, false).await
     }
 
-    /// With a master process, for [`Self::reload`].
+    /// Starts the proxy with a master process, for [`Self::reload`].
     pub(super) async fn reloadable(
         kind: Kind,
         pods: &[SocketAddr],
@@ -138,53 +139,28 @@ impl Proxy {
         std::fs::create_dir_all(&folder)?;
         std::fs::write(&file, kind.configuration(address, pods)?)?;
         let mut agent = JoinSet::new();
-        let (binary, arguments) = match kind {
+        let (binary, arguments): (PathBuf, Vec<OsString>) = match kind {
             Kind::SlotMesh => {
                 let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await?;
-                let flags = format!(
-                    "--key=path --url=http://{} --port={} --metrics-port=0",
-                    listener.local_addr()?,
-                    address.port()
-                );
+                let url = format!("--url=http://{}", listener.local_addr()?);
+                let port = format!("--port={}", address.port());
                 agent.spawn(serve_map(listener, pods.to_vec()));
-                (
-                    binary("slotmesh-router")?,
-                    flags.split(' ').map(Into::into).collect(),
-                )
+                let flags = ["--key=path", &url, &port, "--metrics-port=0"];
+                (binary("slotmesh-router")?, flags.map(Into::into).into())
             }
             Kind::HaProxy => {
                 let mode = if has_master { "-W" } else { "-db" };
-                (
-                    launcher()?,
-                    vec![
-                        "haproxy".into(),
-                        mode.into(),
-                        "-f".into(),
-                        file.clone().into(),
-                    ],
-                )
+                let path = file.to_string_lossy();
+                let words = ["haproxy", mode, "-f", &path];
+                (launcher()?, words.map(Into::into).into())
             }
             Kind::Nginx | Kind::Server => {
                 let master = if has_master { "on" } else { "off" };
                 let global = format!("daemon off; master_process {master}; user root;");
-                let words = [
-                    "nginx",
-                    "-e",
-                    "stderr",
-                    "-g",
-                    &global,
-                    "-c",
-                    "configuration",
-                    "-p",
-                ];
-                (
-                    launcher()?,
-                    words
-                        .map(Into::into)
-                        .into_iter()
-                        .chain([folder.into()])
-                        .collect(),
-                )
+                let words = "nginx -e stderr -c configuration -g".split(' ');
+                let prefix = folder.to_string_lossy();
+                let words = words.chain([global.as_str(), "-p", &prefix]);
+                (launcher()?, words.map(Into::into).collect())
             }
         };
         let program = Program {
@@ -214,7 +190,7 @@ impl Proxy {
         self.process.pid().as_raw().unsigned_abs()
     }
 
-    /// Takes other pods without dropping a connection.
+    /// Changes the upstream pods without dropping a connection.
     pub(super) fn reload(&self, pods: &[SocketAddr]) -> Result<()> {
         let next = self.file.with_extension("next");
         std::fs::write(&next, self.kind.configuration(self.address, pods)?)?;
@@ -228,15 +204,18 @@ impl Proxy {
     }
 }
 
-/// An agent whose map never changes. A control plane on the same cores would be noise in the
+/// Serves a fixed map as an agent would. A control plane on the same cores would be noise in the
 /// measurement.
 async fn serve_map(listener: TcpListener, pods: Vec<SocketAddr>) -> Result<()> {
     let first = |index: usize| index * usize::from(SLOT_COUNT) / pods.len();
     let owners = pods.iter().enumerate().map(|(index, pod)| {
-        json!({"name": pod, "uid": pod, "address": pod, "slots": format!("{}-{}", first(index), first(index + 1) - 1)})
+        let slots = format!("{}-{}", first(index), first(index + 1) - 1);
+        json!({"name": pod, "uid": pod, "address": pod, "slots": slots})
     });
-    let owners: Vec<_> = owners.collect();
-    let map = json!({"cluster": "c", "cell": "a", "era": 0, "epoch": 1, "stale": false, "members": [], "owners": owners});
+    let map = json!({
+        "cluster": "c", "cell": "a", "era": 0, "epoch": 1, "stale": false,
+        "members": [], "owners": owners.collect::<Vec<_>>(),
+    });
     let line = |kind: &str| format!("{}\n", json!({"type": kind, "object": map}));
     let (mut router, _): (TcpStream, _) = listener.accept().await?;
     let _request = router.read(&mut [0; 1024]).await?;

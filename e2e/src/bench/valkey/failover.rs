@@ -1,7 +1,6 @@
-//! What the same clients notice when Valkey itself replaces a dead primary by its replica.
+//! What the stock clients notice when Valkey itself replaces a dead primary by its replica.
 
-use std::path::PathBuf;
-use std::sync::Arc;
+use std::path::Path;
 use std::time::Instant;
 
 use anyhow::{Context, Result, ensure};
@@ -9,44 +8,38 @@ use slotmesh_mesh::slot::slot_of_key;
 use slotmesh_report::Report;
 
 use super::DEADLINE;
-use super::figures::{median, sorted};
+use crate::bench::figures::add_times;
 use crate::process::{Process, Program};
 use crate::run_folder::RunFolder;
-use crate::stock_clients::{StockClient, Writers};
+use crate::stock_clients::{self, StockClient, Writers};
 use crate::valkey::programs;
 use crate::wait;
 
-/// Time-outs of a node, in milliseconds: the usual one, and one that reacts about as fast as is
-/// advised anywhere.
-const TIMEOUTS: [u32; 2] = [15_000, 2000];
+/// Values of `cluster-node-timeout`: the default, and about the lowest that is commonly advised.
+const TIMEOUTS_MS: [u32; 2] = [15_000, 2000];
 const ROUNDS: u32 = 2;
 const PRIMARIES: u16 = 3;
 const FIRST_PORT: u16 = 7100;
 const KEY: &str = "key-1";
 
-pub(super) async fn measure(report: &mut Report, clients: &[&'static StockClient]) -> Result<()> {
+pub(super) async fn measure(report: &mut Report) -> Result<()> {
+    let clients = stock_clients::prepare().await?;
     let programs = programs::valkey().await?;
-    let run = Arc::new(RunFolder::create()?);
-    for timeout in TIMEOUTS {
+    let run = RunFolder::create()?;
+    for timeout in TIMEOUTS_MS {
         let mut times = Vec::new();
         for _ in 0..ROUNDS {
-            times.extend(round(clients, &programs, timeout, &run).await?);
+            times.extend(round(&clients, &programs, timeout, &run).await?);
         }
-        let case = format!(
-            "without SlotMesh, replica takes over, cluster-node-timeout {} s: until clients can \
-             write: median",
-            timeout / 1000
-        );
-        report.plain(case, median(&sorted(times.iter().copied())), "s");
-        report.note(format!("{ROUNDS} deaths, {} clients each", clients.len()));
-        report.samples(times);
+        let case = format!("Valkey alone, cluster-node-timeout {timeout}, until clients can write");
+        add_times(report, &case, times, &[]);
     }
     Ok(())
 }
 
 async fn round(
     clients: &[&'static StockClient],
-    programs: &std::path::Path,
+    programs: &Path,
     timeout: u32,
     run: &RunFolder,
 ) -> Result<Vec<f64>> {
@@ -59,16 +52,9 @@ async fn round(
         .clone()
         .map(|port| format!("127.0.0.1:{port}"))
         .collect();
-    let create = [
-        &["--cluster", "create"],
-        seeds
-            .iter()
-            .map(String::as_str)
-            .collect::<Vec<_>>()
-            .as_slice(),
-        &["--cluster-replicas", "1", "--cluster-yes"],
-    ]
-    .concat();
+    let mut create = vec!["--cluster", "create"];
+    create.extend(seeds.iter().map(String::as_str));
+    create.extend(["--cluster-replicas", "1", "--cluster-yes"]);
     wait::until("the cluster to be made", DEADLINE, async || {
         let text = cli(programs, &create).await?;
         ensure!(text.contains("All 16384 slots covered"), "{text}");
@@ -78,7 +64,7 @@ async fn round(
     let primary = wait::until("each primary to have a replica", DEADLINE, async || {
         let port = FIRST_PORT.to_string();
         let nodes = cli(programs, &["-p", &port, "cluster", "nodes"]).await?;
-        // One that has not copied its primary yet never takes over.
+        // A replica that has not copied its primary yet never takes over.
         let mut ready = 0;
         for port in ports.clone() {
             let port = port.to_string();
@@ -91,21 +77,13 @@ async fn round(
         );
         let slot = slot_of_key(KEY.as_bytes()).number();
         let owner = nodes.lines().find(|line| holds(line, slot));
-        let port: Option<u16> = owner.and_then(|line| {
-            line.split(['@', ' '])
-                .nth(1)?
-                .rsplit(':')
-                .next()?
-                .parse()
-                .ok()
-        });
-        Ok(port)
+        let address = owner.and_then(|line| line.split(['@', ' ']).nth(1));
+        Ok(seeds.iter().position(|seed| Some(seed.as_str()) == address))
     })
     .await?;
     let writers = Writers::start(clients, &seeds, KEY, run).await?;
-    let index = usize::from(primary - FIRST_PORT);
     servers
-        .get_mut(index)
+        .get_mut(primary)
         .context("no such server")?
         .kill()
         .await;
@@ -117,9 +95,9 @@ async fn round(
     Ok(outages.into_iter().map(|outage| outage.seconds).collect())
 }
 
-fn server(programs: &std::path::Path, port: u16, timeout: u32, run: &RunFolder) -> Result<Process> {
-    let folder: PathBuf = run.path().join(format!("valkey-{port}"));
-    // That of an earlier round.
+fn server(programs: &Path, port: u16, timeout: u32, run: &RunFolder) -> Result<Process> {
+    let folder = run.path().join(format!("valkey-{port}"));
+    // An earlier round may have left its files.
     let _ = std::fs::remove_dir_all(&folder);
     std::fs::create_dir_all(&folder)?;
     let settings = format!(
@@ -138,6 +116,7 @@ fn server(programs: &std::path::Path, port: u16, timeout: u32, run: &RunFolder) 
     Process::start(&program, run)
 }
 
+/// Whether a line of `CLUSTER NODES` lists the slot.
 fn holds(line: &str, slot: u16) -> bool {
     line.split(' ').skip(8).any(|run| {
         let (first, last) = run.split_once('-').unwrap_or((run, run));
@@ -146,7 +125,7 @@ fn holds(line: &str, slot: u16) -> bool {
     })
 }
 
-async fn cli(programs: &std::path::Path, arguments: &[&str]) -> Result<String> {
+async fn cli(programs: &Path, arguments: &[&str]) -> Result<String> {
     let output = tokio::process::Command::new(programs.join("valkey-cli"))
         .args(arguments)
         .output()

@@ -11,7 +11,7 @@ use super::*;
 fn order_is_that_of_a_sorted_set() {
     for seed in 0..20 {
         let mut rng = Pcg64Mcg::seed_from_u64(seed);
-        let (mut schedule, mut model) = (Schedule::new(), BTreeSet::new());
+        let (mut schedule, mut model) = (Schedule::default(), BTreeSet::new());
         let (mut now, mut number) = (0, 0_u64);
         for _ in 0..20_000 {
             if rng.random_range(0..5) < 3 {

@@ -27,7 +27,7 @@ struct Sent {
 }
 
 impl Bus {
-    /// Of the nodes whose addresses differ from this one in the last byte only.
+    /// Reads the sockets of the nodes whose addresses differ from this one in the last byte only.
     ///
     /// # Errors
     /// When `ss` of iproute2 cannot be run.
@@ -40,15 +40,15 @@ impl Bus {
             .output()
             .await
             .context("cannot run ss: it is part of iproute2")?;
-        let complaint = String::from_utf8_lossy(&output.stderr);
-        ensure!(output.status.success(), "ss: {complaint}");
+        let errors = String::from_utf8_lossy(&output.stderr);
+        ensure!(output.status.success(), "ss: {errors}");
         Ok(Self {
             at: Instant::now(),
             sockets: read(&String::from_utf8_lossy(&output.stdout)),
         })
     }
 
-    /// Bytes that all sockets have sent since then, with headers. It misses the bytes of sockets
+    /// KB/s that all sockets have sent since `before`, with headers. It misses the bytes of sockets
     /// that were closed meanwhile, but a bus at rest closes none.
     pub(super) fn kb_per_second_since(&self, before: &Self) -> f64 {
         let sent = self.sockets.iter().map(|(name, after)| {
@@ -59,7 +59,8 @@ impl Bus {
     }
 }
 
-/// One line per socket: state, queues, both addresses, and the kernel's counters.
+/// Parses the output of `ss`, one line per socket: state, queues, both addresses, and the kernel's
+/// counters.
 fn read(text: &str) -> BTreeMap<String, Sent> {
     let mut sockets = BTreeMap::new();
     for line in text.lines() {

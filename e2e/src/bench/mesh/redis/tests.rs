@@ -4,12 +4,12 @@ use super::*;
 #[test]
 fn both_ways_to_learn_of_a_failure_are_understood() {
     let (third, other) = (id(3), id(99));
-    for said in [
+    for event in [
         format!("Marking node {third} as failing (quorum reached)."),
         format!("FAIL message received from {other} about {third}"),
     ] {
-        let line = read(&format!("4242:M 02 Jan 1970 00:00:01.250 * {said}")).unwrap();
-        assert_eq!(line.said, Said::Failed(vec![3]));
+        let line = Redis::read(&format!("4242:M 02 Jan 1970 00:00:01.250 * {event}")).unwrap();
+        assert_eq!(line.event, Event::Failed(vec![3]));
         assert!((line.at - 86_401.25).abs() < 1e-6);
     }
 }
@@ -22,7 +22,7 @@ fn other_lines_are_ignored() {
         "4242:C 02 Jan 1970 00:00:01.250 # Redis is starting".to_owned(),
         "4242:M 02 Jan 1970 00:00:01.250 * Marking node x as failing".to_owned(),
     ] {
-        assert_eq!(read(&line), None, "{line}");
+        assert_eq!(Redis::read(&line), None, "{line}");
     }
 }
 

@@ -6,7 +6,7 @@ use std::path::PathBuf;
 use anyhow::Result;
 
 use super::agents::Agents;
-use super::crowd::address;
+use super::group::address;
 use crate::network::{Fabric, Namespace};
 
 /// Second byte of the network of the processes that run beside the harness.
@@ -16,47 +16,47 @@ const MEMBERS: u8 = 21;
 
 /// One address for each member, and one for the operator.
 #[derive(Debug)]
-pub(super) struct Homes {
+pub(super) struct Hosts {
     operator: Ipv4Addr,
-    members: Vec<Home>,
+    members: Vec<Host>,
 }
 
 #[derive(Debug)]
-struct Home {
+struct Host {
     address: Ipv4Addr,
     /// Kept open: a process enters the namespace through our descriptor.
     namespace: Option<Namespace>,
 }
 
-impl Homes {
-    /// All on loopback, where no packets can be lost.
+impl Hosts {
+    /// All members are on loopback, where no packets can be lost.
     pub(super) fn on_loopback(count: usize) -> Self {
-        let home = |index| Home {
+        let host = |index| Host {
             address: address::<Agents>(index),
             namespace: None,
         };
         Self {
             operator: Ipv4Addr::LOCALHOST,
-            members: (0..count).map(home).collect(),
+            members: (0..count).map(host).collect(),
         }
     }
 
     /// A namespace for each member; the operator runs beside the harness.
     ///
     /// # Errors
-    /// When one cannot be made.
-    pub(super) fn apart(fabric: &Fabric, count: u8) -> Result<Self> {
+    /// When a namespace cannot be created.
+    pub(super) fn isolated(fabric: &Fabric, count: u8) -> Result<Self> {
         fabric.join_beside_harness(OPERATORS, 1)?;
-        let home = |number: u8| {
+        let host = |number: u8| {
             let namespace = fabric.join(&format!("member-{number}"), MEMBERS, number)?;
-            Ok(Home {
+            Ok(Host {
                 address: Ipv4Addr::new(10, MEMBERS, number, 1),
                 namespace: Some(namespace),
             })
         };
         Ok(Self {
             operator: Ipv4Addr::new(10, OPERATORS, 1, 2),
-            members: (1..=count).map(home).collect::<Result<_>>()?,
+            members: (1..=count).map(host).collect::<Result<_>>()?,
         })
     }
 
@@ -71,13 +71,13 @@ impl Homes {
 
     /// Where a member listens; the unspecified address when there is no such member.
     pub(super) fn address(&self, index: usize) -> Ipv4Addr {
-        let home = self.members.get(index);
-        home.map_or(Ipv4Addr::UNSPECIFIED, |home| home.address)
+        let host = self.members.get(index);
+        host.map_or(Ipv4Addr::UNSPECIFIED, |host| host.address)
     }
 
     /// The namespace that the member's process must enter, if any.
     pub(super) fn namespace(&self, index: usize) -> Option<PathBuf> {
-        let home = self.members.get(index)?;
-        home.namespace.as_ref().map(Namespace::path)
+        let host = self.members.get(index)?;
+        host.namespace.as_ref().map(Namespace::path)
     }
 }

@@ -9,12 +9,12 @@ use anyhow::Result;
 
 /// Busy threads at the usual priority. Dropping them ends them.
 #[derive(Debug)]
-pub(super) struct Load {
+pub(super) struct BusyThreads {
     stop: Arc<AtomicBool>,
     threads: Vec<JoinHandle<()>>,
 }
 
-impl Load {
+impl BusyThreads {
     pub(super) fn start(count: usize) -> Result<Self> {
         let mut load = Self {
             stop: Arc::default(),
@@ -36,7 +36,7 @@ impl Load {
     }
 }
 
-impl Drop for Load {
+impl Drop for BusyThreads {
     fn drop(&mut self) {
         self.stop.store(true, Ordering::Relaxed);
         for thread in self.threads.drain(..) {

@@ -1,11 +1,12 @@
-//! Many processes of one kind on loopback, each with an address of its own, and what each of them
-//! logs about the others. All kinds are timed in the same way: by the time stamps in their own
-//! logs.
+//! A group of processes that detect each other's failures, each with an address of its own, and
+//! what they log about each other. All implementations are timed in the same way: by the time
+//! stamps in their own logs.
 
 use std::collections::BTreeSet;
 use std::fs::File;
 use std::io::{Read, Seek, SeekFrom};
 use std::net::Ipv4Addr;
+use std::ops::Range;
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -16,24 +17,24 @@ use crate::process::{Process, Program};
 use crate::run_folder::RunFolder;
 use crate::wait;
 
-/// Longest time until all members of a crowd know each other, at the start and after a failure.
+/// Longest time until all members of a group know each other, at the start and after a failure.
 const SETTLE_DEADLINE: Duration = Duration::from_secs(240);
 /// Time between two rounds of reading logs.
-const LOOK: Duration = Duration::from_millis(100);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// Bytes that are read of one log at once; the rest comes with the next round.
 const CHUNK_BYTES: u64 = 1 << 20;
 
 /// What a line of a log says.
 #[derive(Clone, Debug, PartialEq)]
-pub(super) struct Line {
+pub(super) struct LogEntry {
     /// Unix time in seconds.
     pub(super) at: f64,
-    pub(super) said: Said,
+    pub(super) event: Event,
 }
 
 /// What a member logs about others, which are named by their index.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) enum Said {
+pub(super) enum Event {
     /// A new process of this member starts.
     Started,
     /// The member finds these members failed.
@@ -42,21 +43,26 @@ pub(super) enum Said {
     Back(usize),
 }
 
-/// A kind of mesh.
-pub(super) trait Kind {
+/// An implementation of failure detection: SlotMesh, memberlist or Redis Cluster.
+pub(super) trait Implementation {
     /// Whether a new process knows no member at first, and logs each one that it gets to know.
     const STARTS_ALONE: bool;
-    /// Short, for names of processes.
+    /// Names a member in messages.
     const NAME: &'static str;
-    /// A part of the addresses that differs for each kind, so that the kinds never reach each
-    /// other.
+    /// Second byte of the addresses. It differs for each implementation, so that they never reach
+    /// each other.
     const NETWORK: u8;
+
+    /// The members that a trial may stop, out of `count`.
+    fn victims(count: usize) -> Range<usize> {
+        0..count
+    }
 
     /// What one member runs.
     fn program(&self, index: usize) -> Program;
 
     /// The meaning of a log line; None when it is not about other members.
-    fn read(&self, line: &str) -> Option<Line>;
+    fn read(line: &str) -> Option<LogEntry>;
 
     /// Whether every member finds every other member alive, as far as the logs do not show that.
     async fn is_settled(&self) -> Result<bool>;
@@ -64,34 +70,34 @@ pub(super) trait Kind {
 
 /// Address of a member. The third byte is different for each benchmark that runs on this machine at
 /// the same time.
-pub(super) fn address<K: Kind>(index: usize) -> Ipv4Addr {
+pub(super) fn address<K: Implementation>(index: usize) -> Ipv4Addr {
     let bench = u8::try_from(std::process::id() % 250).unwrap_or(0);
     let member = u8::try_from(index + 1).unwrap_or(u8::MAX);
     Ipv4Addr::new(127, K::NETWORK, bench, member)
 }
 
-/// The members.
+/// The running members.
 #[derive(Debug)]
-pub(super) struct Crowd<K> {
-    pub(super) kind: K,
+pub(super) struct Group<K> {
+    pub(super) implementation: K,
     members: Vec<Process>,
     tails: Vec<Tail>,
     /// For each member, the members that it finds failed or does not know yet.
     down: Vec<BTreeSet<usize>>,
 }
 
-impl<K: Kind> Crowd<K> {
-    /// Starts them all.
+impl<K: Implementation> Group<K> {
+    /// Starts `count` members.
     ///
     /// # Errors
     /// When one cannot be started.
-    pub(super) fn start(kind: K, count: usize, run: &RunFolder) -> Result<Self> {
+    pub(super) fn start(implementation: K, count: usize, run: &RunFolder) -> Result<Self> {
         let mut members = Vec::with_capacity(count);
         for index in 0..count {
-            members.push(Process::start(&kind.program(index), run)?);
+            members.push(Process::start(&implementation.program(index), run)?);
         }
         Ok(Self {
-            kind,
+            implementation,
             tails: members.iter().map(Tail::of).collect(),
             down: (0..count).map(|own| unknown::<K>(own, count)).collect(),
             members,
@@ -102,7 +108,7 @@ impl<K: Kind> Crowd<K> {
         self.members.len()
     }
 
-    /// Process numbers.
+    /// The process ID of each member.
     pub(super) fn pids(&self) -> Vec<u32> {
         let pids = self.members.iter().map(|member| member.pid().as_raw());
         pids.filter_map(|pid| u32::try_from(pid).ok()).collect()
@@ -114,8 +120,12 @@ impl<K: Kind> Crowd<K> {
         Ok(())
     }
 
-    /// Kills a member that still runs, and starts it anew.
-    pub(super) async fn restart(&mut self, index: usize) -> Result<()> {
+    /// Brings a stopped member back. Where the log shows which peers a new process discovers, the
+    /// member is restarted; otherwise it is resumed.
+    pub(super) async fn revive(&mut self, index: usize) -> Result<()> {
+        if !K::STARTS_ALONE {
+            return self.signal(index, Signal::SIGCONT);
+        }
         let member = self.members.get_mut(index).context("no such member")?;
         member.restart().await
     }
@@ -124,23 +134,23 @@ impl<K: Kind> Crowd<K> {
     ///
     /// # Errors
     /// When a log cannot be read, or a process has ended by itself.
-    pub(super) fn listen(&mut self) -> Result<Vec<(usize, Line)>> {
-        let (mut heard, count) = (Vec::new(), self.members.len());
+    pub(super) fn read_logs(&mut self) -> Result<Vec<(usize, LogEntry)>> {
+        let (mut entries, count) = (Vec::new(), self.members.len());
         let all = self.tails.iter_mut().zip(&mut self.down).enumerate();
-        for (speaker, (tail, down)) in all {
+        for (observer, (tail, down)) in all {
             for line in tail.lines()? {
-                let Some(line) = self.kind.read(&line) else {
+                let Some(line) = K::read(&line) else {
                     continue;
                 };
-                match &line.said {
-                    Said::Started => *down = unknown::<K>(speaker, count),
-                    Said::Failed(whom) => down.extend(whom),
-                    Said::Back(whom) => drop(down.remove(whom)),
+                match &line.event {
+                    Event::Started => *down = unknown::<K>(observer, count),
+                    Event::Failed(subjects) => down.extend(subjects),
+                    Event::Back(subjects) => drop(down.remove(subjects)),
                 }
-                heard.push((speaker, line));
+                entries.push((observer, line));
             }
         }
-        Ok(heard)
+        Ok(entries)
     }
 
     /// Waits until every member has found every other member alive for the time `rest`; returns
@@ -148,17 +158,17 @@ impl<K: Kind> Crowd<K> {
     ///
     /// # Errors
     /// When that does not happen in time.
-    pub(super) async fn settle(&mut self, rest: Duration) -> Result<Vec<(usize, Line)>> {
-        let mut heard = Vec::new();
+    pub(super) async fn settle(&mut self, rest: Duration) -> Result<Vec<(usize, LogEntry)>> {
+        let mut entries = Vec::new();
         let what = format!("{} {}s to know each other", self.len(), K::NAME);
         let mut since: Option<tokio::time::Instant> = None;
         wait::until(&what, SETTLE_DEADLINE, async || {
-            tokio::time::sleep(LOOK).await;
-            heard.extend(self.listen()?);
-            self.ensure_running(None)?;
-            // Members that do not log whom they get to know are asked.
+            tokio::time::sleep(POLL_INTERVAL).await;
+            entries.extend(self.read_logs()?);
+            self.ensure_running()?;
+            // If members do not log the peers that they discover, `is_settled` asks them.
             let known = !K::STARTS_ALONE || self.down.iter().all(BTreeSet::is_empty);
-            if !known || !self.kind.is_settled().await? {
+            if !known || !self.implementation.is_settled().await? {
                 since = None;
                 let missing = self.down.iter().map(BTreeSet::len).sum::<usize>();
                 ensure!(missing == 0, "{missing} do not count as alive yet");
@@ -171,17 +181,17 @@ impl<K: Kind> Crowd<K> {
         for down in &mut self.down {
             down.clear();
         }
-        Ok(heard)
+        Ok(entries)
     }
 
-    /// Checks that no process has ended by itself, except perhaps the victim.
+    /// Checks that no process has ended by itself.
     ///
     /// # Errors
     /// Names the process that has ended.
-    pub(super) fn ensure_running(&mut self, victim: Option<usize>) -> Result<()> {
-        for (index, member) in self.members.iter_mut().enumerate() {
+    pub(super) fn ensure_running(&mut self) -> Result<()> {
+        for member in &mut self.members {
             ensure!(
-                victim == Some(index) || !member.has_ended(),
+                !member.has_ended(),
                 "{} has ended; its log is {}",
                 member.name(),
                 member.log().display()
@@ -190,14 +200,14 @@ impl<K: Kind> Crowd<K> {
         Ok(())
     }
 
-    /// A short pause, and then the new log lines.
-    pub(super) async fn look(&mut self) -> Result<Vec<(usize, Line)>> {
-        tokio::time::sleep(LOOK).await;
-        self.listen()
+    /// Pauses briefly, and returns the new log entries.
+    pub(super) async fn poll(&mut self) -> Result<Vec<(usize, LogEntry)>> {
+        tokio::time::sleep(POLL_INTERVAL).await;
+        self.read_logs()
     }
 }
 
-fn unknown<K: Kind>(own: usize, count: usize) -> BTreeSet<usize> {
+fn unknown<K: Implementation>(own: usize, count: usize) -> BTreeSet<usize> {
     match K::STARTS_ALONE {
         true => (0..count).filter(|index| *index != own).collect(),
         false => BTreeSet::new(),
