@@ -13,6 +13,7 @@ COPY map map
 COPY mesh mesh
 COPY planner planner
 COPY transport transport
+COPY watch watch
 COPY agent agent
 COPY router router
 COPY operator operator

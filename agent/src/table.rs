@@ -6,15 +6,14 @@
 //!   other cells, while needed (follow) ─┘                      └─▶ Valkey servers
 //! ```
 //!
-//! Where two maps name a slot, the higher token wins ([`Claim`]). Where none does, because the
-//! giver's map came before the taker's, the slot keeps its last known owner.
+//! Where two maps name a slot, the higher token wins ([`slotmesh_watch::claims`]). Where none does,
+//! because the giver's map came before the taker's, the slot keeps its last known owner.
 
 pub(crate) mod cell_map;
 mod claim;
 pub(crate) mod feed;
 pub(crate) mod follow;
 
-use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::net::SocketAddr;
 use std::sync::{Arc, OnceLock};
@@ -24,6 +23,7 @@ use axum::body::Bytes;
 use slotmesh_mesh::identity::{Epoch, Uid};
 use slotmesh_mesh::limits::OTHER_CELLS_MAX;
 use slotmesh_mesh::slot::{SLOT_COUNT, Slot, SlotSet};
+use slotmesh_watch::claims::resolve;
 
 use cell_map::{CellMap, OtherCell, union};
 pub(crate) use claim::Claim;
@@ -67,6 +67,12 @@ pub(crate) struct Cell {
 impl Cell {
     pub(crate) fn slots(&self) -> SlotSet {
         union(self.claims.iter().map(|claim| &claim.slots))
+    }
+
+    /// The slots that the cell's map has and does not give away.
+    fn resting_slots(&self) -> SlotSet {
+        let resting = self.stated.iter().filter(|claim| !claim.in_transit);
+        union(resting.map(|claim| &claim.slots))
     }
 }
 
@@ -255,46 +261,70 @@ impl Table {
         self.settle();
     }
 
-    /// Gives each slot to the latest claim, among those of the maps and those that won last time.
+    /// The claims that compete for slots, each with the index of its cell: first those of the maps,
+    /// this agent's own before others, then those that won last time.
+    ///
+    /// A claim ends when a map that replaces its map has the slot. Precedence cannot settle that,
+    /// because the token of a provisional owner may be above that of the later map.
+    fn candidates(&self, exists: impl Fn(&str) -> bool) -> Vec<(usize, Claim)> {
+        let (mut stated, mut remembered) = (Vec::new(), Vec::new());
+        let foreign = match self.follows_others {
+            true => SlotSet::empty(),
+            false => SlotSet::full().difference(&self.own.slots()),
+        };
+        for (index, cell) in self.cells.iter().enumerate() {
+            let mut ended = foreign.clone();
+            if !exists(&cell.map.cell) {
+                for newer in self
+                    .cells()
+                    .filter(|it| it.map.version() > cell.map.version())
+                {
+                    ended = ended.union(&newer.resting_slots());
+                }
+            }
+            stated.extend(cell.stated.iter().map(|claim| {
+                let slots = claim.slots.difference(&ended);
+                (
+                    index,
+                    Claim {
+                        slots,
+                        ..claim.clone()
+                    },
+                )
+            }));
+            ended = ended.union(&cell.resting_slots());
+            remembered.extend(cell.claims.iter().filter_map(|claim| {
+                let slots = claim.slots.difference(&ended);
+                (!slots.is_empty()).then(|| (index, claim.remembered(slots, &cell.map)))
+            }));
+        }
+        let own = self.cells().position(|cell| cell.map.cell == self.own.cell);
+        stated.sort_by_key(|(index, _)| Some(*index) != own);
+        stated.extend(remembered);
+        stated
+    }
+
+    /// Gives each slot to the claim with the highest precedence, and drops the cells that have
+    /// ended and have no slot left.
     fn settle(&mut self) {
-        let mut free = SlotSet::full();
         if !self.follows_others {
             self.cells.retain(|cell| cell.map.cell == self.own.cell);
-            free = self.own.slots();
         }
-        let mut candidates: Vec<(usize, &Cell, &Claim, bool)> = Vec::new();
-        for (index, cell) in self.cells.iter().enumerate() {
-            candidates.extend(cell.stated.iter().map(|it| (index, &**cell, it, true)));
-            candidates.extend(cell.claims.iter().map(|it| (index, &**cell, it, false)));
-        }
-        candidates.sort_by_key(|(_, cell, claim, is_stated)| {
-            let is_own = cell.map.cell == self.own.cell;
-            Reverse((claim.true_at, *is_stated, is_own))
-        });
-        let mut taken = SlotSet::full().difference(&free);
+        let mut existing: BTreeSet<String> = self.directories().map(|it| it.cell.clone()).collect();
+        self.unreachable.retain(|cell| existing.contains(cell));
+        existing.retain(|cell| !self.is_former(cell));
+        existing.insert(self.own.cell.clone());
+        let candidates = self.candidates(|cell| existing.contains(cell));
+        let shares = resolve(candidates.iter().map(|(_, it)| (it.precedence, &it.slots)));
         let mut won: BTreeMap<usize, Vec<Claim>> = BTreeMap::new();
-        for (index, cell, claim, is_stated) in candidates {
-            let slots = claim.slots.difference(&taken);
-            if slots.is_empty() {
-                continue;
+        for ((index, claim), slots) in candidates.into_iter().zip(shares) {
+            if !slots.is_empty() {
+                won.entry(index).or_default().push(Claim { slots, ..claim });
             }
-            for (first, last) in slots.ranges() {
-                taken.insert_range(first, last);
-            }
-            won.entry(index).or_default().push(match is_stated {
-                true => Claim {
-                    slots,
-                    ..claim.clone()
-                },
-                false => claim.remembered(slots, &cell.map),
-            });
         }
-        let named: BTreeSet<String> = self.directories().map(|it| it.cell.clone()).collect();
-        self.unreachable.retain(|cell| named.contains(cell));
         for (index, mut cell) in std::mem::take(&mut self.cells).into_iter().enumerate() {
-            let (name, claims) = (&cell.map.cell, won.remove(&index).unwrap_or_default());
-            let exists = *name == self.own.cell || (named.contains(name) && !self.is_former(name));
-            if !exists && claims.is_empty() {
+            let claims = won.remove(&index).unwrap_or_default();
+            if claims.is_empty() && !existing.contains(&cell.map.cell) {
                 continue;
             }
             // A cell that did not change stays the same object, by which watches know that they

@@ -8,21 +8,16 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use http_body_util::BodyExt;
 use hyper::Request;
-use tokio::time::{Instant, sleep, timeout_at};
+use slotmesh_watch::reader::{Event, Reader, SILENCE_MAX};
+use tokio::time::{Instant, sleep};
 
 use crate::agent;
-use crate::maps::{Maps, Member};
+use crate::maps::{Map, MapError, Maps, Member};
 use crate::router::{Router, random};
 use crate::table::Table;
 
 const WATCH: &str = "/v1/map?watch=true&cells=all&follower=true";
-/// With this header an agent promises a line each second. Those of 0.1.0 send one every 15 s.
-const PROMISE: &str = "slotmesh-follower";
-const SILENCE_MAX: Duration = Duration::from_secs(2);
-const SILENCE_WITHOUT_PROMISE_MAX: Duration = Duration::from_secs(20);
-const LINE_BYTES_MAX: usize = 16 << 20;
 const PAUSE: Duration = Duration::from_millis(50);
 const PAUSE_MAX: Duration = Duration::from_millis(500);
 /// Time until the agent on the router's own node is tried again.
@@ -90,61 +85,42 @@ impl Follower {
     /// Returns without an error if the watch has reached its end, or if there is a better agent.
     async fn watch(&mut self, agent: &str) -> io::Result<()> {
         let response = agent::ask(agent, Request::get(WATCH), Bytes::new()).await?;
-        let silence_max = match response.headers().contains_key(PROMISE) {
-            true => SILENCE_MAX,
-            false => SILENCE_WITHOUT_PROMISE_MAX,
-        };
+        let (mut reader, began) = (Reader::new(response), Instant::now());
         self.maps.begin_watch(agent == self.router.config.url);
-        let (mut body, mut line) = (response.into_body(), Vec::new());
-        let began = Instant::now();
-        let mut confirmed_at = began;
-        loop {
-            let frame = timeout_at(confirmed_at + silence_max, body.frame()).await;
-            let frame =
-                frame.map_err(|_| io::Error::other("it is silent, or cut off from its peers"))?;
-            let Some(frame) = frame.transpose().map_err(io::Error::other)? else {
-                return match began.elapsed() > SILENCE_MAX {
-                    true => Ok(()),
-                    false => Err(io::Error::other("the watch ended at once")),
-                };
-            };
-            for part in frame
-                .into_data()
-                .unwrap_or_default()
-                .split_inclusive(|byte| *byte == b'\n')
-            {
-                line.extend_from_slice(part);
-                if line.len() > LINE_BYTES_MAX {
-                    return Err(io::Error::other(format!(
-                        "a line is longer than {LINE_BYTES_MAX} bytes"
-                    )));
-                }
-                if line.ends_with(b"\n") && self.apply(&std::mem::take(&mut line))? {
-                    confirmed_at = Instant::now();
-                    self.router.metrics.confirm_map();
-                }
+        while let Some(line) = reader.next().await.map_err(io::Error::other)? {
+            let confirms_map = line.confirms_map();
+            self.apply(&line.cell, line.event)
+                .map_err(io::Error::other)?;
+            if !confirms_map {
+                continue;
             }
-            if confirmed_at > began + SILENCE_MAX {
+            self.router.metrics.confirm_map();
+            if began.elapsed() > SILENCE_MAX {
                 self.failures = 0;
                 if self.local().is_some_and(|local| local != agent) {
                     return Ok(());
                 }
             }
         }
+        match began.elapsed() > SILENCE_MAX {
+            true => Ok(()),
+            false => Err(io::Error::other("the watch ended at once")),
+        }
     }
 
-    /// Returns whether the agent is sure of its map.
-    fn apply(&mut self, line: &[u8]) -> io::Result<bool> {
-        let news = self.maps.read(line).map_err(io::Error::other)?;
-        if news.changed {
-            let (table, is_complete) = (Table::of(&self.maps), self.maps.is_complete());
-            self.router.routes.send_modify(|routes| {
-                if is_complete && !routes.is_ready {
-                    tracing::info!(owners = table.pods.len(), "the router has the map");
-                }
-                *routes = Arc::new(routes.advance(table, is_complete));
-            });
+    fn apply(&mut self, cell: &str, event: Event<Map>) -> Result<(), MapError> {
+        match event {
+            Event::Modified(map) => self.maps.insert(map)?,
+            Event::Deleted if self.maps.remove(cell) => {}
+            Event::Deleted | Event::Bookmark => return Ok(()),
         }
-        Ok(news.confirmed)
+        let (table, is_complete) = (Table::of(&self.maps), self.maps.is_complete());
+        self.router.routes.send_modify(|routes| {
+            if is_complete && !routes.is_ready {
+                tracing::info!(owners = table.pods.len(), "the router has the map");
+            }
+            *routes = Arc::new(routes.advance(table, is_complete));
+        });
+        Ok(())
     }
 }

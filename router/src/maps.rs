@@ -1,11 +1,12 @@
-//! The lines of an agent's watch, and the newest map of each cell that they leave behind.
+//! The newest map of each cell, kept from one watch to the next.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 
-use serde::{Deserialize, Deserializer};
-use serde_json::value::RawValue;
+use serde::Deserialize;
 use slotmesh_map::slot::SlotSet;
+use slotmesh_watch::claims::Held;
+use slotmesh_watch::text;
 
 /// Far more than 5,000 nodes in the smallest cells make.
 const CELLS_MAX: usize = 4096;
@@ -21,17 +22,19 @@ pub struct Map {
     pub members: Vec<Member>,
     pub owners: Vec<Owner>,
     #[serde(default)]
-    pub tokens: Vec<Token>,
+    pub tokens: Vec<Held>,
     #[serde(default)]
     pub moves: Vec<Move>,
     #[serde(default)]
-    directory: Vec<Cell>,
+    directory: Vec<DirectoryEntry>,
 }
 
 #[derive(Debug, Deserialize)]
 pub struct Member {
+    #[serde(default)]
     pub node: String,
     pub address: SocketAddr,
+    #[serde(default)]
     pub failed: bool,
 }
 
@@ -42,23 +45,16 @@ pub struct Owner {
     #[serde(default)]
     pub node: String,
     pub address: SocketAddr,
-    #[serde(deserialize_with = "slots")]
+    #[serde(with = "text")]
     pub slots: SlotSet,
     #[serde(default)]
     pub unhealthy: bool,
 }
 
 #[derive(Debug, Deserialize)]
-pub struct Token {
-    #[serde(deserialize_with = "slots")]
-    pub slots: SlotSet,
-    pub token: u64,
-}
-
-#[derive(Debug, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Move {
-    #[serde(deserialize_with = "slots")]
+    #[serde(with = "text")]
     pub slots: SlotSet,
     pub reason: String,
     pub previous_owner: Option<PreviousOwner>,
@@ -69,45 +65,18 @@ pub struct PreviousOwner {
     pub address: SocketAddr,
 }
 
-/// An entry of the directory, or the object of a `BOOKMARK` or `DELETED`.
 #[derive(Debug, Deserialize)]
-struct Cell {
+struct DirectoryEntry {
     cell: String,
-    #[serde(default)]
-    stale: bool,
 }
 
-#[derive(Deserialize)]
-struct Line<'a> {
-    r#type: &'a str,
-    #[serde(borrow)]
-    object: &'a RawValue,
-}
-
-fn slots<'de, D: Deserializer<'de>>(from: D) -> Result<SlotSet, D::Error> {
-    String::deserialize(from)?
-        .parse()
-        .map_err(serde::de::Error::custom)
-}
-
+/// Why a map is not accepted.
 #[derive(Debug, thiserror::Error)]
-pub enum LineError {
-    #[error("this is no watch of a map: {0}")]
-    Malformed(#[from] serde_json::Error),
-    #[error("the agent ended the watch: {0}")]
-    Ended(String),
+pub enum MapError {
     #[error("this address belongs to an agent of another cluster now")]
     OtherCluster,
     #[error("the agent names more than {CELLS_MAX} cells")]
     TooManyCells,
-}
-
-/// What a line meant.
-#[derive(Debug, Default, PartialEq, Eq)]
-pub struct News {
-    pub changed: bool,
-    /// The agent is sure of what it said.
-    pub confirmed: bool,
 }
 
 #[derive(Debug, Default)]
@@ -143,43 +112,23 @@ impl Maps {
         !self.sent.is_empty() && named.all(|other| self.sent.contains(&other.cell))
     }
 
-    pub fn read(&mut self, line: &[u8]) -> Result<News, LineError> {
-        let line: Line<'_> = serde_json::from_slice(line)?;
-        let object = line.object.get();
-        let mut news = News::default();
-        match line.r#type {
-            "MODIFIED" => {
-                let map: Map = serde_json::from_str(object)?;
-                news = News {
-                    changed: true,
-                    confirmed: !map.stale,
-                };
-                self.insert(map)?;
-            }
-            "DELETED" => {
-                let gone: Cell = serde_json::from_str(object)?;
-                self.sent.remove(&gone.cell);
-                news.changed = self.by_cell.remove(&gone.cell).is_some();
-            }
-            "BOOKMARK" => news.confirmed = !serde_json::from_str::<Cell>(object)?.stale,
-            "ERROR" => return Err(LineError::Ended(object.chars().take(300).collect())),
-            // A later release may send more.
-            _ => {}
-        }
-        Ok(news)
+    /// Returns whether the cell was known.
+    pub fn remove(&mut self, cell: &str) -> bool {
+        self.sent.remove(cell);
+        self.by_cell.remove(cell).is_some()
     }
 
-    fn insert(&mut self, map: Map) -> Result<(), LineError> {
+    pub fn insert(&mut self, map: Map) -> Result<(), MapError> {
         if self.iter().any(|known| known.cluster != map.cluster) {
             if !self.is_by_service {
-                return Err(LineError::OtherCluster);
+                return Err(MapError::OtherCluster);
             }
             self.by_cell.clear();
             self.sent.clear();
         }
         let known = self.by_cell.get(&map.cell);
         if known.is_none() && self.by_cell.len() >= CELLS_MAX {
-            return Err(LineError::TooManyCells);
+            return Err(MapError::TooManyCells);
         }
         // Provisional owners come and go within one version. An agent that is cut off may not know
         // of them, so its first word replaces nothing.

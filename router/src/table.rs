@@ -4,7 +4,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
 
-use slotmesh_map::slot::{SLOT_COUNT, Slot};
+use slotmesh_map::slot::{SLOT_COUNT, Slot, SlotSet};
+use slotmesh_watch::claims::{Precedence, SlotTokens, resolve};
 
 use crate::maps::{Map, Maps};
 
@@ -35,7 +36,6 @@ pub struct Assignment {
     /// Index into [`Table::pods`].
     pub pod: usize,
     pub token: u64,
-    era: u32,
     predecessor: Predecessor,
 }
 
@@ -59,7 +59,6 @@ impl Assignment {
 }
 
 impl Table {
-    /// Where two maps name a slot, the higher token counts, and then the newer map.
     pub fn of(maps: &Maps) -> Self {
         let mut table = Self {
             slots: vec![None; SLOT_COUNT.into()],
@@ -67,11 +66,12 @@ impl Table {
             ..Self::default()
         };
         let mut maps: Vec<&Map> = maps.iter().collect();
+        // If two maps list a pod, the newer one describes it.
         maps.sort_by_key(|map| map.version());
         let mut indexes = BTreeMap::new();
-        let mut claims = table.slots.clone();
-        for map in maps {
-            let cell = table.agents.len();
+        let mut claims = Vec::new();
+        for (cell, map) in maps.iter().enumerate() {
+            let tokens = SlotTokens::new(&map.tokens, map.epoch);
             let agents = map.members.iter().filter(|member| !member.failed);
             table
                 .agents
@@ -90,30 +90,46 @@ impl Table {
                     Some(known) => *known = pod,
                     None => table.pods.push(pod),
                 }
-                let claim = Assignment {
-                    pod: index,
-                    token: map.epoch,
-                    era: map.era,
-                    predecessor: Predecessor::Unknown,
-                };
-                for range in owner.slots.ranges() {
-                    run(&mut claims, range).fill(Some(claim));
-                }
-            }
-            describe(&mut claims, map);
-            for range in map.owners.iter().flat_map(|owner| owner.slots.ranges()) {
-                let rank = |it: &Option<Assignment>| it.map(|it| (it.era, it.token));
-                for (known, claim) in run(&mut table.slots, range)
-                    .iter_mut()
-                    .zip(run(&mut claims, range))
-                {
-                    if rank(claim) >= rank(known) {
-                        *known = *claim;
-                    }
+                for (token, slots) in tokens.group(&owner.slots) {
+                    let (era, epoch) = map.version();
+                    claims.push((Precedence { era, token, epoch }, slots, index, cell));
                 }
             }
         }
+        let shares = resolve(claims.iter().map(|(rank, slots, ..)| (*rank, slots)));
+        let mut won_by_cell = vec![Vec::new(); maps.len()];
+        for ((precedence, _, pod, cell), slots) in claims.into_iter().zip(&shares) {
+            for range in slots.ranges() {
+                run(&mut table.slots, range).fill(Some(Assignment {
+                    pod,
+                    token: precedence.token,
+                    predecessor: Predecessor::Unknown,
+                }));
+            }
+            if let Some(won) = won_by_cell.get_mut(cell) {
+                won.push(slots);
+            }
+        }
+        for (map, won) in maps.into_iter().zip(won_by_cell) {
+            table.add_moves(map, &won.into_iter().collect());
+        }
         table
+    }
+
+    /// Sets the predecessors of the slots that this map has won.
+    fn add_moves(&mut self, map: &Map, won: &SlotSet) {
+        for moved in &map.moves {
+            let predecessor = match (&moved.previous_owner, &*moved.reason) {
+                (Some(owner), _) => Predecessor::Alive(owner.address),
+                (None, "MembersFailed" | "OwnersFailed") => Predecessor::Failed,
+                (None, _) => Predecessor::Ended,
+            };
+            for range in moved.slots.intersection(won).ranges() {
+                for assignment in run(&mut self.slots, range).iter_mut().flatten() {
+                    assignment.predecessor = predecessor;
+                }
+            }
+        }
     }
 
     pub fn get(&self, slot: Slot) -> Option<(&Assignment, &Pod)> {
@@ -182,33 +198,6 @@ impl Table {
         let is_listed = |pod: &Pod| self.pods.iter().any(|it| it.uid == pod.uid);
         pods.filter(move |pod| is_listed(pod) || !self.nodes.contains(&pod.node))
             .map(|pod| &*pod.uid)
-    }
-}
-
-/// Adds the map's tokens and moves to its claims.
-fn describe(claims: &mut [Option<Assignment>], map: &Map) {
-    for held in &map.tokens {
-        for range in held.slots.ranges() {
-            run(claims, range)
-                .iter_mut()
-                .flatten()
-                .for_each(|it| it.token = held.token);
-        }
-    }
-    for moved in &map.moves {
-        let predecessor = match &moved.previous_owner {
-            Some(owner) => Predecessor::Alive(owner.address),
-            None if matches!(&*moved.reason, "MembersFailed" | "OwnersFailed") => {
-                Predecessor::Failed
-            }
-            None => Predecessor::Ended,
-        };
-        for range in moved.slots.ranges() {
-            run(claims, range)
-                .iter_mut()
-                .flatten()
-                .for_each(|it| it.predecessor = predecessor);
-        }
     }
 }
 

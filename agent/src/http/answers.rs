@@ -9,12 +9,13 @@ use slotmesh_mesh::map::{Map, Member, Mode, Owner};
 use slotmesh_mesh::member::{Health, MemberHealth};
 use slotmesh_mesh::slot::Slot;
 use slotmesh_mesh::statement::Edge;
+use slotmesh_watch::claims::Held;
 
 use super::holding::OwnerName;
 use super::leases::{LeaseBody, boot_id};
 use super::problem::Refusal;
 use crate::snapshot::{Departed, Snapshot};
-use crate::table::cell_map::{CellMap, Held, Move, guarantee};
+use crate::table::cell_map::{CellMap, Move, guarantee, held};
 use crate::table::{Claim, Table};
 
 /// The owner of a key or a slot.
@@ -132,7 +133,7 @@ impl HoldingBody {
         let slots = table.not_taken(owner.uid, &owner.slots);
         Ok(Self {
             owner: OwnerBody::of(member, owner),
-            held: Held::of(map, &slots),
+            held: held(map, &slots),
             moves: Move::of(map, &slots),
             leases: None,
             boot_id: None,

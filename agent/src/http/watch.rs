@@ -17,6 +17,7 @@ use futures::stream;
 use serde::Serialize;
 use slotmesh_mesh::identity::Epoch;
 use slotmesh_transport::clock;
+use slotmesh_watch::reader::{FOLLOWER_HEADER, FOLLOWER_INTERVAL};
 use tokio::sync::watch::Receiver;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::Instant;
@@ -139,7 +140,7 @@ impl Watch {
 
     /// Promises a line each second, to a client that must soon notice if this agent dies.
     pub(super) fn for_follower(mut self) -> Self {
-        self.pace.bookmark = follow::BOOKMARK;
+        self.pace.bookmark = FOLLOWER_INTERVAL;
         self.is_follower = true;
         self
     }
@@ -323,7 +324,7 @@ fn is_elsewhere(snapshot: &Snapshot, name: &OwnerName) -> bool {
 
 impl IntoResponse for Watch {
     fn into_response(self) -> Response {
-        let promise = self.is_follower.then_some([(follow::PROMISE, "true")]);
+        let promise = self.is_follower.then_some([(FOLLOWER_HEADER, "true")]);
         let lines = stream::unfold(Some(self), |watch| async move {
             let mut watch = watch?;
             match watch.next().await {

@@ -8,6 +8,8 @@ use serde::{Deserialize, Serialize};
 use slotmesh_mesh::identity::{Epoch, Uid};
 use slotmesh_mesh::map::{self, Map, Mode, WIRE_VERSION_WITH_TRANSFERS};
 use slotmesh_mesh::slot::SlotSet;
+use slotmesh_watch::claims::Held;
+use slotmesh_watch::text;
 
 use crate::snapshot::Snapshot;
 
@@ -88,14 +90,6 @@ pub(crate) struct Owner {
     /// The slots that it has in place of a dead owner. Known only in this agent's cell.
     #[serde(skip)]
     pub(crate) provisional: Option<SlotSet>,
-}
-
-/// Slots that their owners got with the same map.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Held {
-    #[serde(with = "text")]
-    pub(crate) slots: SlotSet,
-    pub(crate) token: Epoch,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -179,7 +173,7 @@ impl CellMap {
             members: map.members.iter().map(Member::of).collect(),
             owners: owners.map(Arc::new).collect(),
             tokens: match &map.ownership {
-                Some(_) => Held::of(map, &map.slots),
+                Some(_) => held(map, &map.slots),
                 None => Vec::new(),
             },
             directory: map.directory.iter().map(other).collect(),
@@ -232,18 +226,16 @@ impl Member {
     }
 }
 
-impl Held {
-    /// All slots of the set, by their tokens. A map without tokens has one: its own epoch.
-    pub(crate) fn of(map: &Map, slots: &SlotSet) -> Vec<Self> {
-        let held = |(token, slots): (Epoch, &SlotSet)| Self {
-            slots: slots.clone(),
-            token,
-        };
-        match &map.ownership {
-            Some(ownership) => ownership.tokens.within(slots).iter().map(held).collect(),
-            None if slots.is_empty() => Vec::new(),
-            None => vec![held((map.epoch, slots))],
-        }
+/// Groups slots by their tokens. In a map without tokens, the epoch is the token of all slots.
+pub(crate) fn held(map: &Map, slots: &SlotSet) -> Vec<Held> {
+    let held = |(token, slots): (Epoch, &SlotSet)| Held {
+        slots: slots.clone(),
+        token,
+    };
+    match &map.ownership {
+        Some(ownership) => ownership.tokens.within(slots).iter().map(held).collect(),
+        None if slots.is_empty() => Vec::new(),
+        None => vec![held((map.epoch, slots))],
     }
 }
 
@@ -282,31 +274,8 @@ pub(crate) fn guarantee(mode: Mode) -> &'static str {
     }
 }
 
-/// The slots of many sets, sorted once.
 pub(crate) fn union<'a>(sets: impl IntoIterator<Item = &'a SlotSet>) -> SlotSet {
-    let mut runs: Vec<_> = sets.into_iter().flat_map(SlotSet::ranges).collect();
-    runs.sort_unstable();
-    runs.into_iter().collect()
-}
-
-/// UIDs and slots are text in JSON. Their own serialization is that of the mesh.
-mod text {
-    use std::fmt::Display;
-    use std::str::FromStr;
-
-    use serde::{Deserialize, Deserializer, Serializer, de};
-
-    pub(super) fn serialize<S: Serializer>(value: &impl Display, to: S) -> Result<S::Ok, S::Error> {
-        to.collect_str(value)
-    }
-
-    pub(super) fn deserialize<'de, D: Deserializer<'de>, T: FromStr<Err: Display>>(
-        from: D,
-    ) -> Result<T, D::Error> {
-        String::deserialize(from)?
-            .parse()
-            .map_err(de::Error::custom)
-    }
+    sets.into_iter().collect()
 }
 
 /// Owners are shared with their claims.

@@ -1,10 +1,10 @@
-//! What a map says about some slots, and which of two maps is right.
+//! Divides a map into claims, which the table ranks against those of other maps.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use slotmesh_mesh::identity::Epoch;
-use slotmesh_mesh::slot::{SLOT_COUNT, SlotSet};
+use slotmesh_mesh::slot::SlotSet;
+use slotmesh_watch::claims::{Precedence, SlotTokens};
 
 use super::cell_map::{CellMap, Owner, union};
 
@@ -16,66 +16,43 @@ pub(crate) struct Claim {
     pub(crate) token: Epoch,
     /// The slots go to another cell, or have gone there. `owner` is the last one that is known.
     pub(crate) in_transit: bool,
-    /// (era, epoch) at which the claim was certainly true; the later of two claims wins.
-    ///
-    /// That is the claim with the higher token, because a cell gets slots at an epoch above that of
-    /// each map that had them before. It also decides where tokens cannot: they stay the same in a
-    /// split or merge, and a slot without an owner has none. A giver's epoch may pass the taker's,
-    /// so for slots that it gives away only their token counts.
-    pub(super) true_at: (u32, Epoch),
+    pub(super) precedence: Precedence,
 }
 
 /// The claims of a map. Together they cover the slots of its cell.
 pub(super) fn claims(map: &CellMap) -> Vec<Claim> {
-    let mut tokens = vec![map.epoch; SLOT_COUNT.into()];
-    for held in &map.tokens {
-        for (first, last) in held.slots.ranges() {
-            if let Some(run) = tokens.get_mut(usize::from(first)..=usize::from(last)) {
-                run.fill(held.token);
-            }
-        }
-    }
-    let given = union(map.transfers.iter().map(|it| &it.slots));
+    let outgoing = union(map.transfers.iter().map(|it| &it.slots));
     let mut claims = Vec::new();
     let mut add = |owner: Option<&Arc<Owner>>, token: Epoch, slots: SlotSet| {
+        // A slot without an owner has no token. The epoch ranks it above all its former owners and
+        // below the next one, unless another cell may have taken the slot already.
+        let resting_token = if owner.is_some() { token } else { map.epoch };
         let parts = [
-            (slots.difference(&given), false, map.epoch),
-            (slots.intersection(&given), true, token),
+            (slots.difference(&outgoing), false, resting_token),
+            (slots.intersection(&outgoing), true, token),
         ];
         let parts = parts.into_iter().filter(|(slots, ..)| !slots.is_empty());
-        claims.extend(parts.map(|(slots, in_transit, epoch)| Claim {
+        claims.extend(parts.map(|(slots, in_transit, ranked_token)| Claim {
             slots,
             owner: owner.cloned(),
             token,
             in_transit,
-            true_at: (map.era, epoch),
+            precedence: Precedence {
+                era: map.era,
+                token: ranked_token,
+                epoch: map.epoch,
+            },
         }));
     };
+    let tokens = SlotTokens::new(&map.tokens, map.epoch);
     for owner in &map.owners {
-        let mut by_token: BTreeMap<Epoch, SlotSet> = BTreeMap::new();
-        for (first, last) in owner.slots.ranges() {
-            for (token, from, to) in runs(&tokens, first, last) {
-                by_token.entry(token).or_default().insert_range(from, to);
-            }
-        }
-        for (token, slots) in by_token {
+        for (token, slots) in tokens.group(&owner.slots) {
             add(Some(owner), token, slots);
         }
     }
     let owned = union(map.owners.iter().map(|it| &it.slots));
     add(None, 0, map.slots().difference(&owned));
     claims
-}
-
-/// The runs of equal values from `first` to `last`, as (value, first, last).
-fn runs(values: &[Epoch], first: u16, last: u16) -> impl Iterator<Item = (Epoch, u16, u16)> {
-    let values = values.get(usize::from(first)..=usize::from(last));
-    let runs = values.unwrap_or_default().chunk_by(|a, b| a == b);
-    runs.scan(first, |next, run| {
-        let from = *next;
-        *next += u16::try_from(run.len()).ok()?;
-        Some((*run.first()?, from, *next - 1))
-    })
 }
 
 impl Claim {

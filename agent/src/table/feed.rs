@@ -1,7 +1,8 @@
 //! The lines that take a client from one table to the next. Pure.
 //!
-//! Clients keep the newest map of each cell, and where two maps name a slot they believe the higher
-//! epoch. They act after each line. So that none sees a token fall or a slot without its owner:
+//! Clients keep the newest map of each cell, and act after each line. Where two maps name a slot,
+//! they compare tokens, but the clients of 0.1.0 compare epochs. So that neither kind sees a
+//! token fall or a slot without its owner:
 //!
 //! * A cell's line has only the slots that the table gives it, so a busy giver cannot win them
 //!   back.
@@ -17,8 +18,9 @@ use axum::body::Bytes;
 use serde::Serialize;
 use slotmesh_mesh::identity::{Epoch, Uid};
 use slotmesh_mesh::slot::SlotSet;
+use slotmesh_watch::claims::Held;
 
-use super::cell_map::{CellMap, Held, Owner, union};
+use super::cell_map::{CellMap, Owner, union};
 use super::{Cell, Table};
 
 /// What one client has been sent.

@@ -14,13 +14,10 @@ use std::net::SocketAddr;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
-use axum::body::Body;
-use futures::StreamExt;
 use hyper::Request;
 use hyper::client::conn::http1;
 use hyper_util::rt::TokioIo;
-use serde::Deserialize;
-use serde_json::value::RawValue;
+use slotmesh_watch::reader::{Event, Line, Reader, SILENCE_MAX};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 
@@ -30,21 +27,12 @@ use crate::jitter::jittered;
 use crate::snapshot::Shared;
 use crate::task::Task;
 
-/// Longest silence towards a follower, and the header by which an agent promises it.
-pub(crate) const BOOKMARK: Duration = Duration::from_secs(1);
-pub(crate) const PROMISE: &str = "slotmesh-follower";
-/// A member that is silent for longer is left. Those of earlier releases send a line only each 15
-/// s.
-const SILENCE_MAX: Duration = Duration::from_secs(2);
-const SILENCE_WITHOUT_PROMISE_MAX: Duration = Duration::from_secs(20);
 const CONNECT_TIMEOUT: Duration = Duration::from_millis(500);
 /// The pause between attempts grows by this with each failure.
 const PAUSE: Duration = Duration::from_millis(50);
 const PAUSE_MAX: Duration = Duration::from_secs(1);
 /// Failures in a row after which a cell's map counts as stale.
 const FAILURES_MAX: u32 = 3;
-/// Bytes of one line: several times the map of the largest cell.
-const LINE_BYTES_MAX: usize = 16 << 20;
 /// Cells are followed at least so long after the last need, so that a row of look-ups does not
 /// connect anew for each.
 const LINGER: Duration = Duration::from_secs(10);
@@ -179,19 +167,6 @@ struct Follower {
 
 type Failure = Box<dyn std::error::Error + Send + Sync>;
 
-#[derive(Deserialize)]
-struct Line<'a> {
-    r#type: &'a str,
-    #[serde(borrow)]
-    object: &'a RawValue,
-}
-
-#[derive(Deserialize)]
-struct Bookmark {
-    cell: String,
-    stale: bool,
-}
-
 impl Follower {
     fn new(shared: &Shared, cell: &str) -> Self {
         Self {
@@ -237,49 +212,26 @@ impl Follower {
         if !response.status().is_success() {
             return Err(response.status().to_string().into());
         }
-        let silence = match response.headers().contains_key(PROMISE) {
-            true => SILENCE_MAX,
-            false => SILENCE_WITHOUT_PROMISE_MAX,
-        };
-        let mut body = Body::new(response.into_body()).into_data_stream();
-        let mut line: Vec<u8> = Vec::new();
-        while let Some(bytes) = timeout(silence, body.next()).await? {
-            for part in bytes?.split_inclusive(|byte| *byte == b'\n') {
-                line.extend_from_slice(part);
-                if line.len() > LINE_BYTES_MAX {
-                    return Err("a line beyond the limit".into());
-                }
-                if line.ends_with(b"\n") {
-                    self.read(&std::mem::take(&mut line))?;
-                    if std::mem::take(&mut is_first)
-                        && self.sources.next(&self.shared.table(), &self.cell) != Some(member)
-                    {
-                        return Ok(());
-                    }
-                }
+        let mut reader = Reader::new(response);
+        while let Some(line) = reader.next().await? {
+            self.apply(line)?;
+            if std::mem::take(&mut is_first)
+                && self.sources.next(&self.shared.table(), &self.cell) != Some(member)
+            {
+                return Ok(());
             }
         }
         Err("the watch ended".into())
     }
 
-    fn read(&mut self, line: &[u8]) -> Result<(), Failure> {
-        let Line { r#type, object } = serde_json::from_slice(line)?;
-        let Bookmark { cell, stale } = match r#type {
-            "MODIFIED" => {
-                let map: CellMap = serde_json::from_str(object.get())?;
-                if map.cluster != self.shared.table().own.cluster {
-                    return Err("an agent of another cluster has this address by now".into());
-                }
-                let (cell, stale) = (map.cell.clone(), map.stale);
-                // Also the map of another cell: it is the first news of a split or merge.
-                self.shared.change_table(|table| table.take(map));
-                Bookmark { cell, stale }
+    fn apply(&mut self, Line { cell, stale, event }: Line<CellMap>) -> Result<(), Failure> {
+        if let Event::Modified(map) = event {
+            if map.cluster != self.shared.table().own.cluster {
+                return Err("an agent of another cluster has this address by now".into());
             }
-            "BOOKMARK" => serde_json::from_str(object.get())?,
-            "ERROR" => return Err(object.get().into()),
-            // A later release may send more.
-            _ => return Ok(()),
-        };
+            // The map of another cell is applied too: it is the first sign of a split or merge.
+            self.shared.change_table(|table| table.take(map));
+        }
         if cell != self.cell {
             return Err(format!("the member belongs to {cell} by now").into());
         }

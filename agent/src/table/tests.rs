@@ -177,6 +177,27 @@ fn the_last_map_of_a_dead_cell_never_counts_again() {
 }
 
 #[test]
+fn a_provisional_token_ends_with_its_map() {
+    for is_merged in [false, true] {
+        let mut cluster = two_cells();
+        let mut table = table_of(&cluster, "a");
+        let mut provisional = cluster.sent("b");
+        provisional.tokens[0].token = provisional.epoch + 1;
+        Arc::make_mut(&mut provisional.owners[0]).address = address(9);
+        table.take(provisional);
+        assert_eq!(owner(&table, 9000), Some(address(9)));
+        if is_merged {
+            cluster.merge("b", "a");
+            table.set_own(cluster.sent("a"));
+        } else {
+            // From a member that knows of no death.
+            table.take(cluster.sent("b"));
+        }
+        assert_eq!(owner(&table, 9000), Some(address(2)), "{is_merged}");
+    }
+}
+
+#[test]
 fn a_cell_without_members_has_a_line_and_keeps_nobody_waiting() {
     let mut cluster = Cluster::new(&[("a", &[(1, "0-16383")]), ("b", &[])]);
     let mut table = table_of(&cluster, "a");

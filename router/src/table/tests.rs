@@ -1,7 +1,7 @@
 use serde_json::{Value, json};
 
 use super::*;
-use crate::maps::LineError;
+use crate::maps::MapError;
 
 fn owner(number: u8, slots: &str) -> Value {
     let name = number.to_string();
@@ -14,15 +14,14 @@ fn with(mut value: Value, field: &str, content: Value) -> Value {
 }
 
 fn map(cell: &str, epoch: u64, owners: &[Value]) -> Value {
-    json!({"cluster": "c", "cell": cell, "era": 0, "epoch": epoch, "stale": false, "members": [], "owners": owners})
+    json!({
+        "cluster": "c", "cell": cell, "era": 0, "epoch": epoch, "stale": false,
+        "members": [], "owners": owners,
+    })
 }
 
-fn read(maps: &mut Maps, map: Value) -> Result<Table, LineError> {
-    maps.read(
-        json!({"type": "MODIFIED", "object": map})
-            .to_string()
-            .as_bytes(),
-    )?;
+fn read(maps: &mut Maps, map: Value) -> Result<Table, MapError> {
+    maps.insert(serde_json::from_value(map).unwrap())?;
     Ok(Table::of(maps))
 }
 
@@ -30,18 +29,6 @@ fn read(maps: &mut Maps, map: Value) -> Result<Table, LineError> {
 fn after(maps: &mut Maps, map: Value) -> Option<String> {
     let table = read(maps, map).unwrap();
     Some(table.get(Slot::new(0)?)?.1.name.clone())
-}
-
-#[test]
-fn a_busy_giver_does_not_win_its_slots_back() {
-    let maps = &mut Maps::default();
-    after(maps, map("taker", 20, &[owner(2, "0")]));
-    let giver = with(
-        map("giver", 99, &[owner(1, "0-9")]),
-        "tokens",
-        json!([{"slots": "0-9", "token": 3}]),
-    );
-    assert_eq!(after(maps, giver).unwrap(), "2");
 }
 
 #[test]
@@ -80,7 +67,7 @@ fn only_the_service_can_lead_to_another_cluster() {
     let other = with(map("b", 1, &[owner(2, "0")]), "cluster", "d".into());
     assert!(matches!(
         read(maps, other.clone()),
-        Err(LineError::OtherCluster)
+        Err(MapError::OtherCluster)
     ));
     maps.begin_watch(true);
     assert_eq!(after(maps, other).unwrap(), "2");

@@ -3,6 +3,7 @@
 #![allow(clippy::unwrap_used, clippy::indexing_slicing, clippy::panic)]
 
 mod agents;
+mod conformance;
 mod failover;
 mod http;
 mod limits;

@@ -34,7 +34,8 @@ pub fn slot(key: &str) -> String {
 }
 
 pub fn owner(address: SocketAddr, slots: &str) -> Value {
-    json!({"name": format!("pod-{}", address.port()), "uid": address, "address": address, "slots": slots})
+    let name = format!("pod-{}", address.port());
+    json!({"name": name, "uid": address, "address": address, "slots": slots})
 }
 
 /// One pod has all slots.
@@ -105,44 +106,66 @@ impl Agent {
     }
 }
 
-pub struct Rig {
-    pub process: Child,
+/// A router whose key is the first segment of the path. Dropping it kills the process.
+pub struct Process {
+    pub child: Child,
     pub address: SocketAddr,
     metrics: SocketAddr,
-    pub agent: Agent,
-    pub agent_port: u16,
 }
 
-impl Rig {
-    /// A router whose key is the first segment of the path.
-    pub async fn start(map: Value, flags: &str) -> Self {
-        let (listener, agent) = pod().await;
+impl Process {
+    pub fn start(agent: SocketAddr, flags: &str) -> Self {
         let port = agent.port();
         let usual = format!(
             "--url=http://{agent} --agent-port={port} --port=0 --metrics-port=0 \
              --key=pathSegment:1 --log-format=json"
         );
-        let mut process = Command::new(env!("CARGO_BIN_EXE_slotmesh-router"))
+        let mut child = Command::new(env!("CARGO_BIN_EXE_slotmesh-router"))
             .env_clear()
             .env("SLOTMESH_ROUTER_WAIT_SECONDS", "60")
             .args(usual.split(' ').chain(flags.split_whitespace()))
             .stderr(Stdio::piped())
             .spawn()
             .unwrap();
-        let mut log = BufReader::new(process.stderr.take().unwrap())
+        let mut log = BufReader::new(child.stderr.take().unwrap())
             .lines()
             .map(Result::unwrap);
         let line: Value =
             serde_json::from_str(&log.find(|line| line.contains("listens")).unwrap()).unwrap();
         std::thread::spawn(move || log.for_each(|line| eprintln!("{line}")));
         let address = |field: &str| line[field].as_str().unwrap().parse().unwrap();
-        let has_map = !map.is_null();
-        let rig = Self {
-            process,
+        Self {
+            child,
             address: address("address"),
             metrics: address("metrics"),
+        }
+    }
+}
+
+impl Drop for Process {
+    fn drop(&mut self) {
+        let _ = self.child.kill();
+        let _ = self.child.wait();
+    }
+}
+
+pub struct Rig {
+    pub process: Process,
+    pub address: SocketAddr,
+    pub agent: Agent,
+    pub agent_port: u16,
+}
+
+impl Rig {
+    pub async fn start(map: Value, flags: &str) -> Self {
+        let (listener, agent) = pod().await;
+        let process = Process::start(agent, flags);
+        let has_map = !map.is_null();
+        let rig = Self {
+            address: process.address,
+            process,
             agent: Agent::on(listener, map),
-            agent_port: port,
+            agent_port: agent.port(),
         };
         if has_map {
             rig.shows("/readyz", "200 OK").await;
@@ -164,7 +187,7 @@ impl Rig {
     }
 
     pub async fn admin(&self, path: &str) -> String {
-        Wire::to(self.metrics, &format!("GET {path} HTTP/1.0\n\n"))
+        Wire::to(self.process.metrics, &format!("GET {path} HTTP/1.0\n\n"))
             .await
             .rest()
             .await
@@ -183,12 +206,5 @@ impl Rig {
     pub async fn counts(&self, series: &str) {
         self.shows("/metrics", &format!("\nslotmesh_router_{series}\n"))
             .await;
-    }
-}
-
-impl Drop for Rig {
-    fn drop(&mut self) {
-        let _ = self.process.kill();
-        let _ = self.process.wait();
     }
 }

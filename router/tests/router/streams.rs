@@ -200,7 +200,7 @@ async fn a_terminating_router_closes_streams_and_fails_no_request() {
     let slow = rig.ask("POST /k").await;
     let (working, _) = Wire::at(&pod).await;
     Command::new("sh")
-        .args(["-c", &format!("kill {}", rig.process.id())])
+        .args(["-c", &format!("kill {}", rig.process.child.id())])
         .status()
         .unwrap();
     rig.shows("/readyz", "terminating").await;
@@ -211,5 +211,5 @@ async fn a_terminating_router_closes_streams_and_fails_no_request() {
     assert_has(&late.rest().await, &["connection: close\n", "late"]);
     working.ok("slow").await;
     assert_has(&slow.rest().await, &["slow"]);
-    assert!(rig.process.wait().unwrap().success());
+    assert!(rig.process.child.wait().unwrap().success());
 }

@@ -1,0 +1,105 @@
+//! Which map has a slot that the maps of several cells name, as in a transfer, split or merge.
+
+use std::cmp::Reverse;
+use std::collections::BTreeMap;
+
+use serde::{Deserialize, Serialize};
+use slotmesh_map::identity::Epoch;
+use slotmesh_map::slot::{SLOT_COUNT, SlotSet};
+
+/// The rank of a map's claim to a slot. The greater one wins; fields are compared in this order.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Precedence {
+    /// Tokens and epochs of different eras are not comparable.
+    pub era: u32,
+    /// A cell takes a slot with a token above all that the slot had before. Epochs cannot decide
+    /// that: the giver's may pass the taker's while the giver still lists the slot.
+    pub token: Epoch,
+    /// The epoch of the map. It decides in a split or merge, where tokens stay the same.
+    pub epoch: Epoch,
+}
+
+/// Returns the slots that each claim wins, in the order of the claims. Of two claims with equal
+/// precedence, the first wins.
+pub fn resolve<'a>(claims: impl IntoIterator<Item = (Precedence, &'a SlotSet)>) -> Vec<SlotSet> {
+    let (ranks, mut won): (Vec<_>, Vec<_>) = claims
+        .into_iter()
+        .map(|(precedence, slots)| (precedence, slots.clone()))
+        .unzip();
+    let mut ranked: Vec<_> = ranks.into_iter().zip(&mut won).collect();
+    ranked.sort_by_key(|(precedence, _)| Reverse(*precedence));
+    let mut taken = SlotSet::empty();
+    for (_, slots) in ranked {
+        slots.remove(&taken);
+        for (first, last) in slots.ranges() {
+            taken.insert_range(first, last);
+        }
+    }
+    won
+}
+
+/// An entry of a map's `tokens`: slots that their owners got with the same map.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Held {
+    #[serde(with = "crate::text")]
+    pub slots: SlotSet,
+    pub token: Epoch,
+}
+
+/// The token of each slot in one map.
+#[derive(Debug)]
+pub struct SlotTokens(Vec<Epoch>);
+
+impl SlotTokens {
+    /// A slot that `listed` lacks has the map's epoch as its token, as all do at wire version 1.
+    pub fn new(listed: &[Held], epoch: Epoch) -> Self {
+        let mut tokens = vec![epoch; SLOT_COUNT.into()];
+        for held in listed {
+            for (first, last) in held.slots.ranges() {
+                if let Some(run) = tokens.get_mut(usize::from(first)..=usize::from(last)) {
+                    run.fill(held.token);
+                }
+            }
+        }
+        Self(tokens)
+    }
+
+    /// Groups slots by their token.
+    pub fn group(&self, slots: &SlotSet) -> BTreeMap<Epoch, SlotSet> {
+        let mut groups: BTreeMap<Epoch, SlotSet> = BTreeMap::new();
+        for (mut first, last) in slots.ranges() {
+            let tokens = self.0.get(usize::from(first)..=usize::from(last));
+            for run in tokens.unwrap_or_default().chunk_by(|a, b| a == b) {
+                let end = first + run.len() as u16;
+                if let Some(token) = run.first() {
+                    groups
+                        .entry(*token)
+                        .or_default()
+                        .insert_range(first, end - 1);
+                }
+                first = end;
+            }
+        }
+        groups
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_era_counts_first_then_the_token_then_the_epoch() {
+        let claims = [
+            ((0, 5, 40), "0-9", "4-9"),
+            ((0, 5, 40), "0-10", "10"),
+            ((0, 5, 41), "0-3", "2-3"),
+            ((0, 23, 23), "0-1", "1"),
+            ((1, 1, 1), "0", "0"),
+        ];
+        let slots = claims.map(|(_, slots, _)| slots.parse::<SlotSet>().unwrap());
+        let ranks = claims.map(|((era, token, epoch), ..)| Precedence { era, token, epoch });
+        let won = resolve(ranks.into_iter().zip(&slots));
+        assert_eq!(won, claims.map(|(.., won)| won.parse().unwrap()));
+    }
+}

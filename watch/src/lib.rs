@@ -1,0 +1,10 @@
+//! The reading end of `GET /v1/map?watch=true`, shared by the router and by agents that follow
+//! other cells.
+//!
+//! [`reader`] turns the response into lines. [`claims`] decides, without I/O, which map has a slot
+//! when the maps of several cells name it. The clients in `clients/` depend on nothing here;
+//! `clients/conformance` holds them and the router to the same behaviour.
+
+pub mod claims;
+pub mod reader;
+pub mod text;

@@ -1,0 +1,147 @@
+//! Splits the response of a watch into lines, parses them, and notices a silent agent.
+
+use std::time::Duration;
+
+use http_body_util::BodyExt;
+use hyper::Response;
+use hyper::body::{Bytes, Incoming};
+use serde::Deserialize;
+use serde::de::DeserializeOwned;
+use serde_json::value::RawValue;
+use tokio::time::{Instant, timeout_at};
+
+/// The response header by which an agent promises a line every [`FOLLOWER_INTERVAL`]. It answers
+/// the parameter `follower=true`.
+pub const FOLLOWER_HEADER: &str = "slotmesh-follower";
+pub const FOLLOWER_INTERVAL: Duration = Duration::from_secs(1);
+/// Longest wait for a line that confirms the map.
+pub const SILENCE_MAX: Duration = Duration::from_secs(2);
+/// Longest wait without [`FOLLOWER_HEADER`]: agents of 0.1.0 send a line only every 15 s.
+const SILENCE_WITHOUT_HEADER_MAX: Duration = Duration::from_secs(20);
+/// Several times the map of the largest cell.
+const LINE_BYTES_MAX: usize = 16 << 20;
+
+/// A line of the watch. `M` is the part of a map that the caller needs.
+#[derive(Debug)]
+pub struct Line<M> {
+    pub cell: String,
+    /// The agent cannot tell whether the cell's map is in force.
+    pub stale: bool,
+    pub event: Event<M>,
+}
+
+#[derive(Debug)]
+pub enum Event<M> {
+    /// The cell's whole map.
+    Modified(M),
+    /// Nothing has changed.
+    Bookmark,
+    /// The cell was split or merged.
+    Deleted,
+}
+
+impl<M> Line<M> {
+    /// Whether the line shows that the agent's map is in force.
+    pub fn confirms_map(&self) -> bool {
+        !self.stale && !matches!(self.event, Event::Deleted)
+    }
+}
+
+/// Why a watch cannot be read any further.
+#[derive(Debug, thiserror::Error)]
+pub enum ReadError {
+    #[error("the agent is silent, or cut off from its peers")]
+    Silent,
+    #[error(transparent)]
+    Connection(#[from] hyper::Error),
+    #[error("a line is longer than {LINE_BYTES_MAX} bytes")]
+    TooLong,
+    #[error("this is no watch of a map: {0}")]
+    Malformed(#[from] serde_json::Error),
+    #[error("the agent ended the watch: {0:.300}")]
+    Ended(String),
+}
+
+#[derive(Debug)]
+pub struct Reader {
+    body: Incoming,
+    /// Bytes that were received and not yet searched for the end of a line.
+    unread: Bytes,
+    silence_max: Duration,
+    confirmed_at: Instant,
+}
+
+impl Reader {
+    pub fn new(response: Response<Incoming>) -> Self {
+        Self {
+            silence_max: match response.headers().contains_key(FOLLOWER_HEADER) {
+                true => SILENCE_MAX,
+                false => SILENCE_WITHOUT_HEADER_MAX,
+            },
+            body: response.into_body(),
+            unread: Bytes::new(),
+            confirmed_at: Instant::now(),
+        }
+    }
+
+    /// The next line, or `None` at the end of the response. Dropping the future loses a part of a
+    /// line.
+    pub async fn next<M: DeserializeOwned>(&mut self) -> Result<Option<Line<M>>, ReadError> {
+        while let Some(bytes) = self.read_line().await? {
+            if let Some(line) = parse(&bytes)? {
+                if line.confirms_map() {
+                    self.confirmed_at = Instant::now();
+                }
+                return Ok(Some(line));
+            }
+        }
+        Ok(None)
+    }
+
+    async fn read_line(&mut self) -> Result<Option<Vec<u8>>, ReadError> {
+        let mut line = Vec::new();
+        loop {
+            let end = self.unread.iter().position(|byte| *byte == b'\n');
+            let length = end.map_or(self.unread.len(), |end| end + 1);
+            line.extend_from_slice(&self.unread.split_to(length));
+            if line.len() > LINE_BYTES_MAX {
+                return Err(ReadError::TooLong);
+            }
+            if end.is_some() {
+                return Ok(Some(line));
+            }
+            let frame = timeout_at(self.confirmed_at + self.silence_max, self.body.frame()).await;
+            let Some(frame) = frame.map_err(|_| ReadError::Silent)? else {
+                return Ok(None);
+            };
+            self.unread = frame?.into_data().unwrap_or_default();
+        }
+    }
+}
+
+/// `None` for a type of line that a later release has added.
+fn parse<M: DeserializeOwned>(bytes: &[u8]) -> Result<Option<Line<M>>, ReadError> {
+    #[derive(Deserialize)]
+    struct Envelope<'a> {
+        r#type: String,
+        #[serde(borrow)]
+        object: Option<&'a RawValue>,
+    }
+    #[derive(Deserialize)]
+    struct CellStatus {
+        cell: String,
+        #[serde(default)]
+        stale: bool,
+    }
+    let envelope: Envelope<'_> = serde_json::from_slice(bytes)?;
+    let object = envelope.object.map_or("null", RawValue::get);
+    let event = match envelope.r#type.as_str() {
+        "MODIFIED" => Event::Modified(serde_json::from_str(object)?),
+        "BOOKMARK" => Event::Bookmark,
+        "DELETED" => Event::Deleted,
+        "ERROR" => return Err(ReadError::Ended(object.to_owned())),
+        _ => return Ok(None),
+    };
+    let CellStatus { cell, stale } = serde_json::from_str(object)?;
+    Ok(Some(Line { cell, stale, event }))
+}
