@@ -126,8 +126,21 @@ pub(crate) fn preview(facts: &Facts<'_>) -> Option<PlanPreview> {
     })
 }
 
+/// Takes the next step of each split, merge and transfer. Returns the writes that create or delete
+/// a record, or call off a merge.
+pub(crate) fn advance(facts: &Facts<'_>, drafts: &mut [Draft]) -> Result<Vec<Write>, MapError> {
+    if !facts.records.are_trusted() {
+        return Ok(Vec::new());
+    }
+    let writes = advance_retired(facts, drafts)?;
+    if facts.records.in_transit() {
+        transfers::advance(facts.records, drafts);
+    }
+    Ok(writes)
+}
+
 /// Takes the next step for each retired cell.
-pub(crate) fn succeed(facts: &Facts<'_>, drafts: &mut [Draft]) -> Result<Vec<Write>, MapError> {
+fn advance_retired(facts: &Facts<'_>, drafts: &mut [Draft]) -> Result<Vec<Write>, MapError> {
     let records = facts.records;
     let mut writes = Vec::new();
     for old in records.retired() {

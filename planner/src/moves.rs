@@ -34,23 +34,17 @@ pub(crate) struct RecentMoves {
 }
 
 impl RecentMoves {
-    /// Runs when the owners of all drafts are final.
-    pub(crate) fn update(&mut self, facts: &Facts<'_>, drafts: &mut [Draft], decides: bool) {
+    /// Writes the moves into each draft that has changed. The owners of all drafts must be final.
+    pub(crate) fn record(&mut self, facts: &Facts<'_>, drafts: &mut [Draft]) {
         self.advance(facts.now);
         let changed: Vec<bool> = drafts.iter().map(Draft::is_changed).collect();
         for (draft, _) in drafts.iter_mut().zip(&changed).filter(|(_, it)| **it) {
             draft.map.moves = self.moves_of(facts, draft);
         }
         let alive = alive(facts, drafts);
-        for (draft, is_changed) in drafts.iter_mut().zip(changed) {
-            for moved in draft.map.moves.iter_mut().filter(|_| decides || is_changed) {
-                moved
-                    .previous_owner
-                    .take_if(|it| !alive.contains(&(it.uid, it.address)));
-            }
-            if is_changed {
-                draft.map.moves = compact(std::mem::take(&mut draft.map.moves));
-            }
+        for (draft, _) in drafts.iter_mut().zip(changed).filter(|(_, it)| *it) {
+            retain_previous_owners(&mut draft.map, &alive);
+            draft.map.moves = compact(std::mem::take(&mut draft.map.moves));
         }
     }
 
@@ -109,6 +103,20 @@ impl RecentMoves {
         }
         moves.retain(|moved| !moved.slots.is_empty());
         moves
+    }
+}
+
+/// Removes dead previous owners also from drafts in which nothing else has changed.
+pub(crate) fn forget_dead_owners(facts: &Facts<'_>, drafts: &mut [Draft]) {
+    let alive = alive(facts, drafts);
+    for draft in drafts {
+        retain_previous_owners(&mut draft.map, &alive);
+    }
+}
+
+fn retain_previous_owners(map: &mut Map, alive: &BTreeSet<(Uid, SocketAddr)>) {
+    for moved in &mut map.moves {
+        (moved.previous_owner).take_if(|it| !alive.contains(&(it.uid, it.address)));
     }
 }
 

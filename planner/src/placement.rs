@@ -25,7 +25,7 @@ pub(crate) struct Group {
     /// For each cell, the owners that lose their slots, and why.
     losers: Vec<BTreeMap<Uid, Role>>,
     /// Slots that go to the owners that have them provisionally, before the plan.
-    seated: Vec<Move>,
+    provisional: Vec<Move>,
 }
 
 impl Group {
@@ -64,12 +64,12 @@ impl Group {
             },
             layout: Layout { slots, homes },
             losers,
-            seated: Vec::new(),
+            provisional: Vec::new(),
         }
     }
 
     /// Starts the plan from the provisional owners, so that their keys do not move twice.
-    pub(crate) fn seat(&mut self, provisional: BTreeMap<Uid, SlotSet>) {
+    pub(crate) fn assign_provisional(&mut self, provisional: BTreeMap<Uid, SlotSet>) {
         if provisional.is_empty() {
             return;
         }
@@ -79,7 +79,7 @@ impl Group {
             let owner = self.snapshot.owners.get_mut(&to);
             if let Some(owner) = owner.filter(|it| it.capacity > 0 && !slots.is_empty()) {
                 owner.slots = owner.slots.union(&slots);
-                self.seated.push(Move {
+                self.provisional.push(Move {
                     from: None,
                     to,
                     slots,
@@ -102,10 +102,10 @@ impl Group {
         moves: &[Move],
         load_gain: Option<LoadGain>,
     ) {
-        self.write(drafts, &self.seated);
+        self.write(drafts, &self.provisional);
         self.write(drafts, moves);
         let ownerless = self
-            .seated
+            .provisional
             .iter()
             .chain(moves)
             .filter(|it| it.from.is_none());

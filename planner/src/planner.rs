@@ -132,22 +132,16 @@ impl Planner {
         for map in &new {
             inputs.findings.follow(now, map, true);
             inputs.roster.follow(None, map, &Changes::default());
-            self.stages.election.follow(now, map);
         }
         let records = &inputs.records;
         (inputs.findings)
             .retain(|cell| records.get(cell).is_some_and(|it| it.delegation.is_empty()));
-        if !new.is_empty() && before.is_empty() {
-            self.stages.load.taken_over = Some(now);
-        }
-        // Beside selected pods, a member that is listed as failed may have died alone.
-        if !new.is_empty() && inputs.inventory.selected.is_none() {
-            let members: Vec<_> = records.current().flat_map(|map| &map.members).collect();
-            self.stages.freezes.resume(now, &members, inputs.policy);
+        if !new.is_empty() {
+            self.stages.follow_listed(&inputs.at(now), &before, &new);
         }
         inputs.refresh(now);
         self.batch.begin(now);
-        self.go_on(now);
+        self.schedule_follow_up(now);
     }
 
     /// The installed CRD does not keep what maps of a newer wire version contain.
@@ -161,17 +155,8 @@ impl Planner {
             return;
         }
         self.batch.begin(now);
-        if self.inputs.records.is_empty() {
-            return;
-        }
-        if policy.balancing.max_unhealthy_percent > before.balancing.max_unhealthy_percent {
-            self.stages.freezes.limit_was_raised();
-        }
-        if policy.splitting != before.splitting {
-            self.stages.sizing.policy_changed(now);
-        }
-        if policy.balancing.load.is_none() {
-            self.stages.load = Default::default();
+        if !self.inputs.records.is_empty() {
+            self.stages.policy_changed(now, before, policy);
         }
     }
 
@@ -284,20 +269,10 @@ impl Planner {
             return;
         };
         let facts = self.inputs.at(now);
-        if let Some((reports, policy)) = evidence.loads.take().zip(facts.policy.balancing.load)
-            && self.stages.load.collect(&facts, cell, reports)
+        if let Some(reports) = evidence.loads.take()
+            && self.stages.observe_loads(&facts, cell, reports)
         {
-            let group = self
-                .stages
-                .groups(&self.stages.judge(&facts), usize::MAX)
-                .next();
-            if group.is_some_and(|it| {
-                self.stages
-                    .load
-                    .assess(&facts, &policy, &it.snapshot.owners)
-            }) {
-                self.batch.begin(now);
-            }
+            self.batch.begin(now);
         }
         if evidence.version != map.version() {
             return;
@@ -315,17 +290,17 @@ impl Planner {
             self.batch.begin(now);
         }
         if news.arrived {
-            self.go_on(now);
+            self.schedule_follow_up(now);
         }
     }
 
     /// The time at which to call [`Planner::plan`].
     #[must_use]
     pub fn next_deadline(&self) -> Option<Instant> {
-        self.follow_up.into_iter().chain(self.decides_at()).min()
+        self.follow_up.into_iter().chain(self.plans_at()).min()
     }
 
-    fn decides_at(&self) -> Option<Instant> {
+    fn plans_at(&self) -> Option<Instant> {
         let at = self.batch.ends().or(self.alarm);
         at.filter(|_| !self.inputs.policy.paused)
     }
@@ -336,19 +311,19 @@ impl Planner {
     /// # Errors
     /// If the checker refuses a plan, or a map would break a rule.
     pub fn plan(&mut self, now: Instant) -> Result<Vec<Write>, PlanError> {
-        let decides = self.decides_at().is_some_and(|at| now >= at);
-        if self.follow_up.take().is_none() && !decides {
-            return Ok(Vec::new());
-        }
-        if decides {
+        let is_in_flight = self.follow_up.take().is_some();
+        let writes = if self.plans_at().is_some_and(|at| now >= at) {
             self.inputs.refresh(now);
-        }
-        let facts = self.inputs.at(now);
-        let writes = self.stages.round(&facts, decides);
-        if decides {
+            let facts = self.inputs.at(now);
+            let writes = self.stages.plan(&facts);
             self.batch.close();
             self.alarm = facts.alarm.get();
-        }
+            writes
+        } else if is_in_flight {
+            self.stages.continue_in_flight(&self.inputs.at(now))
+        } else {
+            Ok(Vec::new())
+        };
         writes.inspect_err(|_| self.alarm = Some(now + RETRY))
     }
 
@@ -376,10 +351,10 @@ impl Planner {
         }
         // One map can call for another: a new directory, a higher wire version, a split.
         self.alarm = self.alarm.into_iter().chain([now + BATCH]).min();
-        self.go_on(now);
+        self.schedule_follow_up(now);
     }
 
-    fn go_on(&mut self, now: Instant) {
+    fn schedule_follow_up(&mut self, now: Instant) {
         let records = &self.inputs.records;
         let is_under_way = records.in_transit() || records.retired().next().is_some();
         self.follow_up = (is_under_way || !records.are_trusted()).then_some(now);

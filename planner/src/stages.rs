@@ -1,15 +1,36 @@
-//! One round of planning, stage by stage. Each stage reads the [`Facts`] and changes the drafts of
-//! the next maps.
+//! The two kinds of round. Each step reads the [`Facts`] and changes the drafts of the next maps.
 //!
 //! ```text
-//!   go on with what is under way ──▶ members ──▶ owner health ──▶ shares, placement ──▶ voters ──▶ moves ──▶ cells
-//!   (at once)                        └──────────────── when the batch of changes is complete ──────────────────────┘
+//!   plan                                 continue_in_flight
+//!   when a batch of changes is due       at once, also while the cluster is paused
+//!
+//!   restore deleted records              restore deleted records
+//!   tokens, also outdated ones           tokens
+//!   first map
+//!   splits, merges, transfers in flight  splits, merges, transfers in flight
+//!   repair after a backup
+//!   members
+//!   owner health
+//!   shares and placement
+//!   voters                               voters       ┐
+//!   directories                          directories  ├ of the maps that change anyway
+//!   moves                                moves        ┘
+//!   begin a split or merge
+//!     │                                    │
+//!     ▼                                    ▼
+//!   writes, at most one for each record
 //! ```
+//!
+//! A step sees what earlier steps wrote into the drafts. It may also query a later step's module
+//! about the recorded maps: "members" asks whether a member is a voter, and whether its pods live.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
 use slotmesh_api::{Automation, names};
+use slotmesh_mesh::identity::Uid;
+use slotmesh_mesh::load::LoadReport;
 use slotmesh_mesh::map::{Map, Protocol, WIRE_VERSION_WITH_TRANSFERS};
 use slotmesh_mesh::owners::provisional_owners;
 use slotmesh_mesh::slot::SlotSet;
@@ -22,7 +43,7 @@ use crate::facts::Facts;
 use crate::members::fates::{Fate, Fates};
 use crate::members::freeze::Freezes;
 use crate::members::{self, admission};
-use crate::moves::RecentMoves;
+use crate::moves::{self, RecentMoves};
 use crate::owners::history::History;
 use crate::owners::quarantine::Quarantine;
 use crate::owners::{self, JudgedCell, Role, listing};
@@ -30,9 +51,10 @@ use crate::placement::loads::LoadBalance;
 use crate::placement::rollout::Rollout;
 use crate::placement::{Group, provisional};
 use crate::plan::{Move, Reach};
+use crate::records::Records;
 use crate::sequence::DeathSequences;
 use crate::voters::Election;
-use crate::{Changes, LoadGain, PlanError, Write};
+use crate::{Changes, LoadGain, PlanError, Policy, Write};
 
 /// Time after the first join for which the first map waits for agents that are still missing.
 const FIRST_MAP_WAIT: Duration = Duration::from_secs(10);
@@ -48,61 +70,61 @@ pub(crate) struct Stages {
     rollout: Rollout,
     pub(crate) load: LoadBalance,
     pub(crate) election: Election,
-    pub(crate) sizing: Sizing,
+    sizing: Sizing,
     directories: Directories,
     moves: RecentMoves,
 }
 
+/// What the step "owner health" passes to the step "shares and placement".
+struct Placement {
+    groups: Vec<Group>,
+    /// Cells in each group, in the order of the drafts.
+    group_size: usize,
+    /// Whether shares are evened out. Otherwise only slots without an owner move.
+    balances: bool,
+    /// Slots that were in quarantine when the round began.
+    suspects: SlotSet,
+}
+
 impl Stages {
-    /// Unless `decides`, the round only goes on with transfers, splits and merges that have begun.
-    pub(crate) fn round(
-        &mut self,
-        facts: &Facts<'_>,
-        decides: bool,
-    ) -> Result<Vec<Write>, PlanError> {
-        let records = facts.records;
-        let mut writes: Vec<Write> = records.restore().collect();
-        let mut drafts: Vec<Draft> = records.writable().map(Draft::of).collect();
-        for draft in &mut drafts {
-            if decides {
-                draft.renewed = provisional::outdated(facts, &draft.before);
-            }
-            if !draft.renewed.is_empty() || !provisional::replaced(facts, &draft.before).is_empty()
-            {
-                draft.outrank(draft.before.epoch);
-            }
-        }
-        let mut in_transit = records.in_transit();
-        if records.is_empty() {
-            drafts.extend(first_draft(facts).filter(|_| decides));
-        } else if records.are_trusted() {
-            writes.extend(cells::succeed(facts, &mut drafts)?);
-            match in_transit {
-                true => transfers::go_on(records, &mut drafts),
-                false => in_transit = decides && transfers::repair(records, &mut drafts),
-            }
-        }
-        if decides {
-            let fates = self.members(facts, &mut drafts);
-            self.place(facts, &fates, &mut drafts, in_transit)?;
-        }
-        for draft in &mut drafts {
-            if decides || draft.is_changed() {
-                listing::prune(facts, draft);
-                draft.map.leases = self.election.leases(facts, &draft.map, draft.epoch);
-            }
-        }
-        if records.are_trusted() {
-            self.directories.update(facts, &mut drafts, decides);
-        }
-        self.moves.update(facts, &mut drafts, decides);
-        if decides && !in_transit && !self.is_frozen() {
+    /// Makes all decisions that are due.
+    pub(crate) fn plan(&mut self, facts: &Facts<'_>) -> Result<Vec<Write>, PlanError> {
+        let mut writes: Vec<Write> = facts.records.restore().collect();
+        let mut drafts: Vec<Draft> = facts.records.writable().map(Draft::of).collect();
+        provisional::outrank_tokens(facts, &mut drafts);
+        provisional::renew_outdated_tokens(facts, &mut drafts);
+        drafts.extend(first_draft(facts));
+        writes.extend(cells::advance(facts, &mut drafts)?);
+        let in_transit =
+            facts.records.in_transit() || transfers::repair(facts.records, &mut drafts);
+
+        let dispositions = self.update_members(facts, &mut drafts);
+        let placement = self.judge_owners(facts, &dispositions, &drafts, in_transit);
+        self.place_slots(facts, placement, &mut drafts)?;
+        self.elect_voters(facts, drafts.iter_mut());
+        self.directories.update_due(facts, &mut drafts);
+        self.moves.record(facts, &mut drafts);
+        moves::forget_dead_owners(facts, &mut drafts);
+        if !in_transit && !self.is_frozen() {
             writes.extend(self.sizing.retire(facts, &drafts)?.map(Write::put));
         }
-        for draft in drafts.into_iter().filter(Draft::is_changed) {
-            writes.push(draft.finish()?);
-        }
-        Ok(writes)
+        finish(writes, drafts)
+    }
+
+    /// Takes the next step of the splits, merges and transfers that have begun, and begins nothing.
+    pub(crate) fn continue_in_flight(
+        &mut self,
+        facts: &Facts<'_>,
+    ) -> Result<Vec<Write>, PlanError> {
+        let mut writes: Vec<Write> = facts.records.restore().collect();
+        let mut drafts: Vec<Draft> = facts.records.writable().map(Draft::of).collect();
+        provisional::outrank_tokens(facts, &mut drafts);
+        writes.extend(cells::advance(facts, &mut drafts)?);
+
+        self.elect_voters(facts, drafts.iter_mut().filter(|it| it.is_changed()));
+        self.directories.update_urgent(facts, &mut drafts);
+        self.moves.record(facts, &mut drafts);
+        finish(writes, drafts)
     }
 
     /// Takes a recorded map.
@@ -113,11 +135,62 @@ impl Stages {
         self.election.follow(now, map);
     }
 
+    /// Updates the state from listed maps that this planner has not seen recorded. `known` are the
+    /// records from before that list.
+    pub(crate) fn follow_listed(&mut self, facts: &Facts<'_>, known: &Records, new: &[Arc<Map>]) {
+        for map in new {
+            self.election.follow(facts.now, map);
+        }
+        if known.is_empty() {
+            self.load.taken_over = Some(facts.now);
+        }
+        // Beside selected pods, a member that is listed as failed may have died alone.
+        if facts.inventory.selected.is_none() {
+            let members: Vec<_> = facts
+                .records
+                .current()
+                .flat_map(|map| &map.members)
+                .collect();
+            self.freezes.resume(facts.now, &members, facts.policy);
+        }
+    }
+
+    /// Ends the waits that a user's change of the spec overrides.
+    pub(crate) fn policy_changed(&mut self, now: Instant, before: Policy, policy: Policy) {
+        if policy.balancing.max_unhealthy_percent > before.balancing.max_unhealthy_percent {
+            self.freezes.limit_was_raised();
+        }
+        if policy.splitting != before.splitting {
+            self.sizing.policy_changed(now);
+        }
+        if policy.balancing.load.is_none() {
+            self.load = LoadBalance::default();
+        }
+    }
+
+    /// Adds the load reports of one cell. Returns whether slots may have to move.
+    pub(crate) fn observe_loads(
+        &mut self,
+        facts: &Facts<'_>,
+        cell: &str,
+        reports: BTreeMap<Uid, LoadReport>,
+    ) -> bool {
+        let Some(policy) = facts.policy.balancing.load else {
+            return false;
+        };
+        if !self.load.collect(facts, cell, reports) {
+            return false;
+        }
+        let group = self.groups(&self.judge(facts), usize::MAX).next();
+        group.is_some_and(|it| self.load.assess(facts, &policy, &it.snapshot.owners))
+    }
+
     pub(crate) fn is_frozen(&self) -> bool {
         !self.freezes.told().is_empty()
     }
 
-    fn members(&mut self, facts: &Facts<'_>, drafts: &mut [Draft]) -> Fates {
+    /// Removes and admits members, and lists the owners on them.
+    fn update_members(&mut self, facts: &Facts<'_>, drafts: &mut [Draft]) -> Fates {
         let fates = Fates::judge(facts);
         let members = facts.records.writable().flat_map(|map| map.active());
         let mut dead =
@@ -139,13 +212,14 @@ impl Stages {
         fates
     }
 
-    fn place(
+    /// Gives each owner its role, and groups the cells that share their slots.
+    fn judge_owners(
         &mut self,
         facts: &Facts<'_>,
         fates: &Fates,
-        drafts: &mut [Draft],
+        drafts: &[Draft],
         in_transit: bool,
-    ) -> Result<(), PlanError> {
+    ) -> Placement {
         let maps = drafts.iter().map(|draft| &draft.map);
         let mut cells = owners::judge(facts, &self.history, fates, maps);
         let suspects = self.quarantine.slots();
@@ -164,24 +238,41 @@ impl Stages {
                 drained.role = Role::Ends;
             }
         }
-        let together = if in_transit {
+        let group_size = if in_transit {
             1
         } else {
-            together(facts, &cells)
+            group_size(facts, &cells)
         };
-        let groups: Vec<Group> = self.groups(&cells, together).collect();
-        for (mut group, drafts) in groups.into_iter().zip(drafts.chunks_mut(together)) {
+        Placement {
+            groups: self.groups(&cells, group_size).collect(),
+            group_size,
+            balances: may_balance && !rolls,
+            suspects,
+        }
+    }
+
+    /// Computes the shares in each group, and moves slots accordingly.
+    fn place_slots(
+        &self,
+        facts: &Facts<'_>,
+        placement: Placement,
+        drafts: &mut [Draft],
+    ) -> Result<(), PlanError> {
+        let groups = placement.groups.into_iter();
+        for (mut group, drafts) in groups.zip(drafts.chunks_mut(placement.group_size)) {
             for Draft { before, .. } in &*drafts {
                 let replaced = provisional::replaced(facts, before);
                 if !replaced.is_empty() {
-                    let mut seats = provisional_owners(before, &replaced);
-                    // By their hash, suspects that went to one pod together would do so at each
-                    // try.
-                    seats.values_mut().for_each(|it| it.remove(&suspects));
-                    group.seat(seats);
+                    let mut owners = provisional_owners(before, &replaced);
+                    // Leave out quarantined slots: the hash would send them to the same pod again,
+                    // and the harmful one could never be isolated.
+                    owners
+                        .values_mut()
+                        .for_each(|it| it.remove(&placement.suspects));
+                    group.assign_provisional(owners);
                 }
             }
-            let (moves, load_gain) = match may_balance && !rolls {
+            let (moves, load_gain) = match placement.balances {
                 true => self.balance(facts, &group)?,
                 false => (group.by_count(Reach::Ownerless)?, None),
             };
@@ -193,6 +284,14 @@ impl Stages {
         Ok(())
     }
 
+    /// Chooses the voters. Members with owners are preferred, so stale owners are pruned first.
+    fn elect_voters<'a>(&mut self, facts: &Facts<'_>, drafts: impl Iterator<Item = &'a mut Draft>) {
+        for draft in drafts {
+            listing::prune(facts, draft);
+            draft.map.leases = self.election.leases(facts, &draft.map, draft.epoch);
+        }
+    }
+
     /// The owners of the recorded maps.
     pub(crate) fn judge<'a>(&self, facts: &Facts<'a>) -> Vec<JudgedCell<'a>> {
         let maps = facts.records.current().map(AsRef::as_ref);
@@ -202,11 +301,11 @@ impl Stages {
     pub(crate) fn groups(
         &self,
         cells: &[JudgedCell<'_>],
-        together: usize,
+        group_size: usize,
     ) -> impl Iterator<Item = Group> {
         let pinned = self.quarantine.slots();
         cells
-            .chunks(together)
+            .chunks(group_size)
             .map(move |cells| Group::of(cells, &pinned))
     }
 
@@ -232,8 +331,16 @@ impl Stages {
     }
 }
 
+/// Adds a write for each draft that has changed.
+fn finish(mut writes: Vec<Write>, drafts: Vec<Draft>) -> Result<Vec<Write>, PlanError> {
+    for draft in drafts.into_iter().filter(Draft::is_changed) {
+        writes.push(draft.finish()?);
+    }
+    Ok(writes)
+}
+
 /// How many cells share their slots: all, or each keeps its own.
-pub(crate) fn together(facts: &Facts<'_>, cells: &[JudgedCell<'_>]) -> usize {
+pub(crate) fn group_size(facts: &Facts<'_>, cells: &[JudgedCell<'_>]) -> usize {
     let records = facts.records;
     let speak = cells
         .iter()
@@ -247,6 +354,9 @@ pub(crate) fn together(facts: &Facts<'_>, cells: &[JudgedCell<'_>]) -> usize {
 /// The draft of a cluster's first map, once all agents have asked to join or the wait for them is
 /// over.
 fn first_draft(facts: &Facts<'_>) -> Option<Draft> {
+    if !facts.records.is_empty() {
+        return None;
+    }
     let (settings, inventory) = (facts.settings, facts.inventory);
     let candidates = facts.roster.candidates.len();
     let waited = facts.has_passed(facts.roster.first_join? + FIRST_MAP_WAIT);

@@ -23,9 +23,28 @@ pub(crate) struct Directories {
 }
 
 impl Directories {
-    /// Unless `all` are asked for, only those are updated that change anyway or name the wrong
-    /// cells.
-    pub(crate) fn update(&mut self, facts: &Facts<'_>, drafts: &mut [Draft], all: bool) {
+    /// Updates the directories that name the wrong cells, and those of maps that change anyway.
+    pub(crate) fn update_urgent(&mut self, facts: &Facts<'_>, drafts: &mut [Draft]) {
+        self.update(facts, drafts, |_, _| false);
+    }
+
+    /// Updates the urgent directories, those with unusable addresses, and after [`DELAY`] all
+    /// others.
+    pub(crate) fn update_due(&mut self, facts: &Facts<'_>, drafts: &mut [Draft]) {
+        self.update(facts, drafts, |leads_nowhere, stale_since| {
+            leads_nowhere || facts.has_passed(stale_since + DELAY)
+        });
+    }
+
+    fn update(
+        &mut self,
+        facts: &Facts<'_>,
+        drafts: &mut [Draft],
+        is_due: impl Fn(bool, Instant) -> bool,
+    ) {
+        if !facts.records.are_trusted() {
+            return;
+        }
         let mut claimed = SlotSet::empty();
         let cells = facts.records.current().map(|map| {
             let slots = map.slots.difference(&transfers::taken(facts.records, map));
@@ -50,10 +69,7 @@ impl Directories {
                 next.entries != known.entries
                     || next.entries.is_empty() && next.slots != known.slots
             });
-            if names_differ
-                || draft.is_changed()
-                || all && (leads_nowhere || facts.has_passed(stale_since + DELAY))
-            {
+            if names_differ || draft.is_changed() || is_due(leads_nowhere, stale_since) {
                 draft.map.directory = next;
             } else {
                 is_stale = true;

@@ -35,7 +35,7 @@ pub(crate) fn taken(records: &Records, map: &Map) -> SlotSet {
 }
 
 /// Takes the next step of each transfer.
-pub(crate) fn go_on(records: &Records, drafts: &mut [Draft]) {
+pub(super) fn advance(records: &Records, drafts: &mut [Draft]) {
     for draft in drafts {
         let taken = taken(records, &draft.before);
         draft.vacate(&taken);
@@ -62,6 +62,9 @@ pub(crate) fn go_on(records: &Records, drafts: &mut [Draft]) {
 /// cells that have a slot, the one with the higher token keeps it. Returns whether anything was
 /// wrong.
 pub(crate) fn repair(records: &Records, drafts: &mut [Draft]) -> bool {
+    if records.is_empty() || !records.are_trusted() {
+        return false;
+    }
     let unclaimed = records.unclaimed();
     let claimed: usize = records
         .current()

@@ -5,8 +5,8 @@ use std::collections::BTreeSet;
 use slotmesh_mesh::identity::Uid;
 use slotmesh_mesh::map::Map;
 use slotmesh_mesh::owners::{OwnerHealth, PodState, provisional_after};
-use slotmesh_mesh::slot::SlotSet;
 
+use crate::draft::Draft;
 use crate::facts::Facts;
 
 /// The owners of a recorded map that agents have replaced by now. An operator that has just begun
@@ -29,12 +29,23 @@ pub(crate) fn replaced(facts: &Facts<'_>, map: &Map) -> BTreeSet<Uid> {
     dead.map(|(_, owner)| owner.uid).collect()
 }
 
-/// The slots of owners that agents had replaced without the operator's knowledge. Those in transfer
-/// get a higher token from the cell that takes them.
-pub(crate) fn outdated(facts: &Facts<'_>, map: &Map) -> SlotSet {
-    let named = &facts.findings.of(&map.cell).outdated_tokens;
-    if named.is_empty() || map.leases.is_some() {
-        return SlotSet::empty();
+/// Raises the epoch of each draft above the provisional tokens that agents may have issued.
+pub(crate) fn outrank_tokens(facts: &Facts<'_>, drafts: &mut [Draft]) {
+    for draft in drafts {
+        if !replaced(facts, &draft.before).is_empty() {
+            draft.outrank(draft.before.epoch);
+        }
     }
-    named.difference(&map.outgoing())
+}
+
+/// Renews the tokens of owners that agents had replaced without the operator's knowledge. Slots in
+/// transfer get a higher token from the cell that takes them.
+pub(crate) fn renew_outdated_tokens(facts: &Facts<'_>, drafts: &mut [Draft]) {
+    for draft in drafts.iter_mut().filter(|it| it.before.leases.is_none()) {
+        let outdated = &facts.findings.of(&draft.before.cell).outdated_tokens;
+        draft.renewed = outdated.difference(&draft.before.outgoing());
+        if !draft.renewed.is_empty() {
+            draft.outrank(draft.before.epoch);
+        }
+    }
 }

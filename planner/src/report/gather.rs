@@ -14,7 +14,7 @@ use crate::facts::Facts;
 use crate::members::fates::is_dead;
 use crate::owners::{Judged, JudgedCell, PROBE_WAIT, Role};
 use crate::planner::interval;
-use crate::stages::{Stages, together};
+use crate::stages::{Stages, group_size};
 use crate::{Readiness, records};
 
 use super::{CellReport, FrozenCause, Isolation, PlanPreview, Report, Restructuring};
@@ -222,7 +222,7 @@ fn preview(facts: &Facts<'_>, stages: &Stages, cells: &[JudgedCell<'_>]) -> Opti
         return None;
     }
     stages
-        .groups(cells, together(facts, cells))
+        .groups(cells, group_size(facts, cells))
         .find_map(|group| {
             let (mut moves, load_gain) = stages.balance(facts, &group).ok()?;
             // Slots without an owner get one in every mode.
