@@ -141,9 +141,7 @@ impl Stages {
         for map in new {
             self.election.follow(facts.now, map);
         }
-        if known.is_empty() {
-            self.load.taken_over = Some(facts.now);
-        }
+        self.load.follow_listed(facts, known);
         // Beside selected pods, a member that is listed as failed may have died alone.
         if facts.inventory.selected.is_none() {
             let members: Vec<_> = facts

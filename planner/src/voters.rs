@@ -41,6 +41,8 @@ struct Risk {
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Election {
     known: Voters,
+    /// The voters of the newest map, with the era and epoch of their last change.
+    named: (Set, (u32, Epoch)),
     /// Since when a voter could be placed better.
     improvable_since: Option<Instant>,
 }
@@ -49,7 +51,15 @@ impl Election {
     /// Takes a recorded map.
     pub(crate) fn follow(&mut self, now: Instant, map: &Map) {
         if let Some(leases) = &map.leases {
-            self.known.named(leases.voters.iter().copied().collect());
+            let voters: Set = leases.voters.iter().copied().collect();
+            let since = (map.era, leases.since);
+            if self.named.0 == voters && self.named.1 != since {
+                // Another operator has changed the voters and changed them back. That change has
+                // to settle like any other.
+                self.known = Voters::default();
+            }
+            self.named = (voters.clone(), since);
+            self.known.named(voters);
             for ended in &leases.ended {
                 self.known.has_ended(now, *ended);
             }

@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use slotmesh_mesh::identity::Uid;
 use slotmesh_mesh::load::LoadReport;
+use slotmesh_mesh::map::MoveReason;
 use slotmesh_mesh::slot::SlotSet;
 use slotmesh_mesh::time::Instant;
 
@@ -16,6 +17,7 @@ use crate::checker::load::{LoadPlanError, check_load_plan};
 use crate::facts::Facts;
 use crate::load::{HotSlot, Limits, LoadPlan, LoadSnapshot, Loads, plan_by_load, targets};
 use crate::plan::{Holding, Reach};
+use crate::records::Records;
 use crate::{Changes, LoadPolicy};
 
 /// Load of an average owner, in thousandths a second, below which nothing is worth a move.
@@ -47,7 +49,7 @@ pub(crate) struct LoadBalance {
     stayed: SlotSet,
     /// The operator took over the records at this time. Another one may have moved slots just
     /// before.
-    pub(crate) taken_over: Option<Instant>,
+    taken_over: Option<Instant>,
     pub(crate) hot_slot: Option<HotSlot>,
 }
 
@@ -192,14 +194,36 @@ impl LoadBalance {
         Ok(plan)
     }
 
-    /// A map was recorded: what it moved because of load rests for a while.
+    /// Starts the cooldown of the slots that a recorded map moves because of load.
     pub(crate) fn follow(&mut self, now: Instant, changes: &Changes) {
         if changes.load_gain.is_some() {
-            self.moved.push((now, changes.rebalanced.clone()));
-            let stayed = SlotSet::full().difference(&changes.rebalanced);
-            let busy = stayed.iter().filter(|it| self.loads.of(*it) > 0);
-            self.stayed = busy.map(|it| (it.number(), it.number())).collect();
-            self.overloads.restart();
+            self.start_cooldown(now, changes.rebalanced.clone());
         }
+    }
+
+    /// Starts the cooldown of the slots that a new list shows as moved because of load: by another
+    /// operator, or by a write whose response was lost.
+    pub(crate) fn follow_listed(&mut self, facts: &Facts<'_>, known: &Records) {
+        if known.is_empty() {
+            self.taken_over = Some(facts.now);
+            return;
+        }
+        let moved_by_load = |records: &Records| -> SlotSet {
+            let moves = records.current().flat_map(|map| &map.moves);
+            let by_load = moves.filter(|it| it.reason == MoveReason::Load);
+            by_load.map(|it| &it.slots).collect()
+        };
+        let slots = moved_by_load(facts.records).difference(&moved_by_load(known));
+        if !slots.is_empty() {
+            self.start_cooldown(facts.now, slots);
+        }
+    }
+
+    fn start_cooldown(&mut self, now: Instant, slots: SlotSet) {
+        let stayed = SlotSet::full().difference(&slots);
+        let busy = stayed.iter().filter(|it| self.loads.of(*it) > 0);
+        self.stayed = busy.map(|it| (it.number(), it.number())).collect();
+        self.moved.push((now, slots));
+        self.overloads.restart();
     }
 }

@@ -74,6 +74,18 @@ fn an_idle_cluster_moves_nothing() {
 
 #[test]
 fn a_slot_that_moved_stays_for_the_cooldown() {
+    stays_for_the_cooldown(Harness::recorded);
+}
+
+/// Another operator has written the map, or the response to the write was lost.
+#[test]
+fn a_slot_that_only_a_list_shows_as_moved_stays_for_the_cooldown() {
+    stays_for_the_cooldown(|planner, proposal, now| {
+        planner.reload(Some(proposal.map.clone()), now)
+    });
+}
+
+fn stays_for_the_cooldown(record: fn(&mut Harness, &Proposal, Instant)) {
     let mut planner = balanced(2);
     let first = slots(&planner, 1).lowest(1);
     let hot = |slots: &SlotSet, load| {
@@ -92,7 +104,7 @@ fn a_slot_that_moved_stays_for_the_cooldown() {
             if let Some(due) = planner.next_deadline() {
                 let proposal = planner.propose(due).unwrap();
                 if let Some(proposal) = proposal {
-                    planner.recorded(&proposal, due);
+                    record(planner, &proposal, due);
                 }
             }
         }

@@ -184,3 +184,19 @@ fn voters_leave_nodes_that_an_autoscaler_may_remove() {
         assert_eq!(pass(&mut planner, 130..170, &[]), []);
     }
 }
+
+/// An operator keeps its planner while it lacks the Lease, and may miss several maps.
+#[test]
+fn voters_that_another_operator_changed_and_changed_back_have_to_settle_again() {
+    let mut planner = running_with(Some(LEASE_MS), 5);
+    pass(&mut planner, 2..8, &[]);
+    let mut map = planner.map().unwrap().clone();
+    map.epoch += 2;
+    map.leases.as_mut().unwrap().since = map.epoch;
+    planner.reload(Some(map), at(20_000));
+    let leaving = *voters(&planner).first().unwrap();
+    planner.leave(at(20_000), leaving);
+    assert_eq!(pass(&mut planner, 20..23, &[]), []);
+    pass(&mut planner, 23..25, &[]);
+    assert_eq!(voters(&planner).len(), 4);
+}
