@@ -11,6 +11,7 @@
 
 mod agenda;
 mod agents;
+mod calls;
 pub mod day;
 mod gossip;
 mod incidents;
@@ -44,7 +45,7 @@ use invariants::{Acting, Ledger};
 pub use invariants::{Rule, Violation};
 use kubernetes::Kubernetes;
 pub use life::{Life, live};
-use operators::{Message, Operators};
+use operators::{Message, Operators, SlowWrite};
 use records::Records;
 pub use setup::{Flaw, Setup};
 pub use trace::Counts;
@@ -88,6 +89,11 @@ enum Due {
     LeaveTimeout(Uid),
     OperatorStarts,
     OperatorEnds(OperatorId),
+    LeaseReturns {
+        from: OperatorId,
+        to: OperatorId,
+    },
+    Write(Box<SlowWrite>),
 }
 
 /// A run.
@@ -202,6 +208,8 @@ impl Cluster {
             Due::LeaveTimeout(uid) => self.kubernetes.end_process(self.now, uid),
             Due::OperatorStarts => self.start_operator(),
             Due::OperatorEnds(operator) => self.end_operator(operator),
+            Due::LeaseReturns { from, to } => self.return_lease(from, to),
+            Due::Write(write) => self.on_slow_write(*write)?,
         }
         Ok(())
     }

@@ -7,6 +7,7 @@ use slotmesh_mesh::identity::{MemberId, Uid};
 use slotmesh_mesh::map::WIRE_VERSION;
 use slotmesh_mesh::slot::Slot;
 
+use super::calls::SlowCalls;
 use super::operators::Handover;
 use super::{Cluster, Defect, Link};
 
@@ -41,6 +42,8 @@ pub(super) enum Incident {
     FailWrites {
         percent: u32,
     },
+    /// Lists and writes take seconds, or with `None` are fast again.
+    SlowCalls(Option<SlowCalls>),
     LagWatches(Duration),
     /// Somebody deletes the record of this cell.
     LoseRecord(String),
@@ -114,6 +117,7 @@ impl Cluster {
                 self.operators.handover = Some((after_writes, how))
             }
             Incident::FailWrites { percent } => self.operators.failing_percent = percent,
+            Incident::SlowCalls(slow) => self.operators.slow_calls = slow,
             Incident::LagWatches(lag) => self.operators.watch_lag = lag,
             Incident::LoseRecord(cell) => {
                 self.records.lose(&cell);

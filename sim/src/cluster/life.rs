@@ -9,6 +9,7 @@ use slotmesh_mesh::map::{Map, WIRE_VERSION};
 use slotmesh_mesh::slot::{SLOT_COUNT, Slot};
 use slotmesh_planner::FrozenCause;
 
+use super::calls::SlowCalls;
 use super::incidents::{Incident, Nodes};
 use super::kubernetes::{ZONES, millis};
 use super::operators::Handover;
@@ -205,7 +206,7 @@ impl Cluster {
         let (after_writes, time) = (self.rng.random_range(0..8), self.some_time(14));
         let handover = |after_writes, how| Incident::Handover { after_writes, how };
         let cell = self.records.maps.keys().choose(&mut self.rng).cloned();
-        match (self.rng.random_range(0..12), cell) {
+        match (self.rng.random_range(0..18), cell) {
             (0..=2, _) => (handover(after_writes, Handover::Stalls(time)), None),
             (3 | 4, _) => {
                 let percent = self.rng.random_range(10..=100);
@@ -227,6 +228,18 @@ impl Cluster {
                     self.inflict(handover(0, Handover::Dies(time)));
                 }
                 (Incident::LoseRecord(cell), None)
+            }
+            (12..=14, _) => {
+                let outliers_percent = self.rng.random_range(0..=40);
+                let slow = Incident::SlowCalls(Some(SlowCalls { outliers_percent }));
+                (slow, Some(Incident::SlowCalls(None)))
+            }
+            (15..=17, _) => {
+                let (time, to_another) = (self.some_time(16), self.rng.random_ratio(2, 3));
+                (
+                    handover(after_writes, Handover::LosesLease { time, to_another }),
+                    None,
+                )
             }
             _ => (handover(after_writes, Handover::Dies(time)), None),
         }

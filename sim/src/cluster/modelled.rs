@@ -85,6 +85,15 @@ impl Modelled {
         self.looks.insert(at);
     }
 
+    /// After an operator has announced its join address, members of outdated cells check in.
+    fn report_wire_versions(&mut self, now: Instant) {
+        for map in self.published.values().cloned().collect::<Vec<_>>() {
+            if map.protocol.wire_version < WIRE_VERSION {
+                self.check_in(now, map.active().map(|member| member.uid));
+            }
+        }
+    }
+
     fn look_soon(&mut self, now: Instant) {
         if self.looks.first().is_none_or(|at| *at > now + SPREAD) {
             self.looks.insert(now + SPREAD);
@@ -341,6 +350,10 @@ impl Gossip for Modelled {
     fn publish(&mut self, now: Instant, operator: OperatorId, maps: &[Arc<Map>]) {
         let mut before = self.watches.remove(&operator).unwrap_or_default();
         if maps.is_empty() {
+            if !before.is_empty() && !self.watches.is_empty() {
+                // The remaining operator outbids the join address of the one that has ended.
+                self.report_wire_versions(now);
+            }
             return;
         }
         let is_new = before.is_empty();
@@ -354,9 +367,9 @@ impl Gossip for Modelled {
                 watch.follow(map);
             }
             watches.insert(map.cell.clone(), watch);
-            if is_new && map.protocol.wire_version < WIRE_VERSION {
-                self.check_in(now, map.active().map(|member| member.uid));
-            }
+        }
+        if is_new {
+            self.report_wire_versions(now);
         }
         let leads = self.watches.keys().all(|other| *other < operator);
         let is_over = |cell: &String, _: &mut _| leads && !watches.contains_key(cell);

@@ -1,6 +1,6 @@
-//! The shell around the planner. It decides nothing: it passes news on, carries writes out one by
-//! one in any order, and lists the records again when one has failed. Any number of operators can
-//! believe that they lead.
+//! The driver around the planner. It decides nothing: it passes inputs on, carries out writes, and
+//! lists the records again when a write has failed. Like the real task it handles no input while it
+//! awaits a call to the API server. Any number of operators can believe that they lead.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -15,6 +15,7 @@ use slotmesh_mesh::map::{Map, Protocol};
 use slotmesh_mesh::time::Instant;
 use slotmesh_planner::{Candidate, Inventory, Joining, Planner, Record, Report, Settings, Write};
 
+use super::calls::SlowCalls;
 use super::gossip::OperatorId;
 use super::kubernetes::millis;
 use super::records::{Records, Versions};
@@ -39,6 +40,28 @@ pub(super) enum Handover {
     Dies(Duration),
     /// It stands still for this time while the next one starts, and then goes on for some seconds.
     Stalls(Duration),
+    /// It lacks the Lease for this time and keeps its planner and meshes: its writes fail at once,
+    /// and its lists work. With `to_another`, another operator leads meanwhile, and then dies.
+    LosesLease { time: Duration, to_another: bool },
+}
+
+/// A write on its way to a slow API server.
+#[derive(Debug)]
+pub(super) struct SlowWrite {
+    operator: OperatorId,
+    write: Write,
+    /// The version of the record that it replaces.
+    parent: Option<u64>,
+    /// The operator gives up before the write arrives.
+    is_late: bool,
+}
+
+/// The response to a call. The operator reads it when all calls that it awaits have ended.
+#[derive(Debug)]
+enum Response {
+    Listed(Versions, Vec<Arc<Map>>),
+    /// The write, and the record's version after it.
+    Written(Write, Option<u64>),
 }
 
 #[derive(Debug)]
@@ -46,8 +69,10 @@ struct Operator {
     id: OperatorId,
     planner: Planner,
     known: Versions,
-    /// The writes that are left of a round. News waits meanwhile.
+    has_lease: bool,
+    /// The writes of a round that have not been sent yet.
     round: Vec<Write>,
+    responses: Vec<Response>,
     inbox: Vec<Message>,
     must_list: bool,
     busy_until: Instant,
@@ -55,7 +80,8 @@ struct Operator {
 
 impl Operator {
     fn next_deadline(&self) -> Option<Instant> {
-        if self.must_list || !self.round.is_empty() || !self.inbox.is_empty() {
+        let is_calling = self.must_list || !self.round.is_empty() || !self.responses.is_empty();
+        if is_calling || !self.inbox.is_empty() {
             return Some(self.busy_until);
         }
         Some(self.planner.next_deadline()?.max(self.busy_until))
@@ -67,10 +93,13 @@ impl Operator {
 pub(super) struct Operators {
     running: BTreeMap<OperatorId, Box<Operator>>,
     started: OperatorId,
+    /// The last one to acquire the Lease. It may have died since.
+    holder: OperatorId,
     /// It happens after so many more writes.
     pub(super) handover: Option<(u32, Handover)>,
     /// Share of the writes that fail or lose their answer.
     pub(super) failing_percent: u32,
+    pub(super) slow_calls: Option<SlowCalls>,
     pub(super) watch_lag: Duration,
     /// The version of Kubernetes that the watches will show last, and when.
     shown: (u64, Instant),
@@ -100,7 +129,11 @@ impl Operators {
     /// Whether one operator leads, and the API server serves it well.
     pub(super) fn are_unhindered(&self) -> bool {
         self.running.len() == 1
-            && self.runs(self.started)
+            && self
+                .running
+                .get(&self.holder)
+                .is_some_and(|it| it.has_lease)
+            && self.slow_calls.is_none()
             && self.failing_percent == 0
             && self.watch_lag.is_zero()
     }
@@ -113,7 +146,7 @@ impl Operators {
     }
 
     pub(super) fn planner(&self) -> Option<&Planner> {
-        Some(&self.running.get(&self.started)?.planner)
+        Some(&self.running.get(&self.holder)?.planner)
     }
 
     pub(super) fn tell(&mut self, id: OperatorId, message: Message) {
@@ -167,11 +200,14 @@ impl Cluster {
         planner.set_inventory(self.now, self.inventory());
         self.operators.started += 1;
         let id = self.operators.started;
+        self.operators.holder = id;
         let operator = Operator {
             id,
             planner,
             known: Versions::new(),
+            has_lease: true,
             round: Vec::new(),
+            responses: Vec::new(),
             inbox: Vec::new(),
             must_list: true,
             busy_until: self.now,
@@ -189,7 +225,7 @@ impl Cluster {
     }
 
     fn hand_over(&mut self, how: Handover) {
-        let id = self.operators.started;
+        let id = self.operators.holder;
         let Some(leader) = self.operators.running.get_mut(&id) else {
             return;
         };
@@ -200,11 +236,40 @@ impl Cluster {
                 self.agenda.push(self.now + gap, Due::OperatorStarts);
             }
             Handover::Stalls(time) => {
-                leader.busy_until = self.now + time;
+                leader.busy_until = leader.busy_until.max(self.now + time);
                 let ends_at = leader.busy_until + millis(&mut self.rng, 100..10_000);
                 self.agenda.push(ends_at, Due::OperatorEnds(id));
                 self.start_operator();
             }
+            Handover::LosesLease { time, to_another } => {
+                leader.has_lease = false;
+                self.trace
+                    .note(self.now, || format!("operator {id} loses the Lease"));
+                if to_another {
+                    self.start_operator();
+                }
+                let from = self.operators.holder;
+                self.agenda
+                    .push(self.now + time, Due::LeaseReturns { from, to: id });
+            }
+        }
+    }
+
+    /// Gives the Lease back, unless a third operator is next. The planner is not notified, so it
+    /// must cope with records that are out of date.
+    pub(super) fn return_lease(&mut self, from: OperatorId, to: OperatorId) {
+        let is_next = self.operators.holder == from && self.operators.runs(from);
+        let Some(operator) = self.operators.running.get_mut(&to).filter(|_| is_next) else {
+            return self.end_operator(to);
+        };
+        operator.has_lease = true;
+        self.operators.holder = to;
+        self.ledger.hindered_at = self.now;
+        self.trace.counts.regained_leases += 1;
+        self.trace
+            .note(self.now, || format!("operator {to} holds the Lease again"));
+        if from != to {
+            self.end_operator(from);
         }
     }
 
@@ -228,12 +293,25 @@ impl Cluster {
     }
 
     fn step(&mut self, operator: &mut Operator) -> Result<(), Violation> {
-        if let Some(write) = operator.round.pop() {
-            operator.busy_until = self.now + millis(&mut self.rng, 1..10);
-            return self.write(operator, &write);
+        self.read_responses(operator);
+        if !operator.round.is_empty() {
+            return self.send_writes(operator);
         }
         if std::mem::take(&mut operator.must_list) {
-            self.list(operator);
+            let maps = self.records.maps.values().cloned().collect();
+            let listed = Response::Listed(self.records.versions.clone(), maps);
+            if let Some(slow) = self.operators.slow_calls {
+                // The list is as stale as it can be: it shows the records when the call began.
+                let call = slow.call(&mut self.rng);
+                operator.busy_until = self.now + call.awaited();
+                operator.must_list = call.times_out();
+                operator
+                    .responses
+                    .extend((!call.times_out()).then_some(listed));
+                return Ok(());
+            }
+            operator.responses.push(listed);
+            self.read_responses(operator);
         }
         for message in std::mem::take(&mut operator.inbox) {
             self.hear(operator, message);
@@ -253,41 +331,101 @@ impl Cluster {
         Ok(())
     }
 
-    fn write(&mut self, operator: &mut Operator, write: &Write) -> Result<(), Violation> {
-        let is_answered = !self.rng.random_ratio(self.operators.failing_percent, 100);
-        let arrives = is_answered || self.rng.random();
-        let is_stored = arrives && self.records.compare_and_swap(&mut operator.known, write);
-        self.trace
-            .write(self.now, operator.id, write, is_stored, is_answered);
-        if is_stored {
-            self.ledger.record(self.now, write, &self.kubernetes)?;
-        }
-        if is_stored && is_answered {
-            operator.planner.written(self.now, write);
-            self.publish(operator);
-            if let Write::Put { map, .. } = write {
-                self.answer_requests(operator.id, map);
-            }
-        } else {
+    /// A slow API server gets all writes of a round at once, as from the real task. Otherwise they
+    /// are sent one by one, so that the operator can die or stall between two of them.
+    fn send_writes(&mut self, operator: &mut Operator) -> Result<(), Violation> {
+        if !operator.has_lease {
+            operator.round.clear();
             operator.must_list = true;
-            operator.busy_until = self.now + millis(&mut self.rng, 1..500);
-        }
-        if let Some((writes, _)) = &mut self.operators.handover {
-            *writes = writes.saturating_sub(1);
+            operator.busy_until = self.now + millis(&mut self.rng, 1..1000);
+        } else if let Some(slow) = self.operators.slow_calls {
+            for write in std::mem::take(&mut operator.round) {
+                let call = slow.call(&mut self.rng);
+                operator.busy_until = operator.busy_until.max(self.now + call.awaited());
+                operator.must_list |= call.times_out();
+                let write = SlowWrite {
+                    operator: operator.id,
+                    parent: operator.known.get(write.cell()).copied(),
+                    write,
+                    is_late: call.times_out(),
+                };
+                self.agenda
+                    .push(self.now + call.arrives_after, Due::Write(Box::new(write)));
+            }
+        } else if let Some(write) = operator.round.pop() {
+            let parent = operator.known.get(write.cell()).copied();
+            let response = self.store(operator.id, write, parent, false)?;
+            let pause = if response.is_some() { 1..10 } else { 1..500 };
+            operator.busy_until = self.now + millis(&mut self.rng, pause);
+            operator.must_list |= response.is_none();
+            operator.responses.extend(response);
+            self.read_responses(operator);
         }
         Ok(())
     }
 
-    fn list(&mut self, operator: &mut Operator) {
-        operator.known = self.records.versions.clone();
-        let maps: Vec<Arc<Map>> = self.records.maps.values().cloned().collect();
-        operator
-            .planner
-            .set_records(self.now, maps.iter().cloned().map(Record::Valid).collect());
-        self.publish(operator);
-        maps.iter()
-            .for_each(|map| self.answer_requests(operator.id, map));
-        self.look_for_pods(operator);
+    /// A slow write takes effect, even if its operator has given up or died meanwhile.
+    pub(super) fn on_slow_write(&mut self, slow: SlowWrite) -> Result<(), Violation> {
+        let response = self.store(slow.operator, slow.write, slow.parent, slow.is_late)?;
+        let operator = self.operators.running.get_mut(&slow.operator);
+        if let Some(operator) = operator.filter(|_| !slow.is_late) {
+            operator.must_list |= response.is_none();
+            operator.responses.extend(response);
+        }
+        Ok(())
+    }
+
+    /// The API server's side of a write. Returns `None` if the operator sees it fail.
+    fn store(
+        &mut self,
+        operator: OperatorId,
+        write: Write,
+        parent: Option<u64>,
+        is_late: bool,
+    ) -> Result<Option<Response>, Violation> {
+        let fails = self.rng.random_ratio(self.operators.failing_percent, 100);
+        let arrives = !fails || self.rng.random();
+        let is_stored = arrives && self.records.compare_and_swap(parent, &write);
+        let is_answered = !fails && !is_late;
+        self.trace
+            .write(self.now, operator, &write, is_stored, is_answered);
+        self.trace.counts.late_writes += u64::from(is_stored && is_late);
+        if is_stored {
+            self.ledger.record(self.now, &write, &self.kubernetes)?;
+        }
+        if let Some((writes, _)) = &mut self.operators.handover {
+            *writes = writes.saturating_sub(1);
+        }
+        let version = self.records.versions.get(write.cell()).copied();
+        Ok((is_stored && is_answered).then_some(Response::Written(write, version)))
+    }
+
+    fn read_responses(&mut self, operator: &mut Operator) {
+        for response in std::mem::take(&mut operator.responses) {
+            match response {
+                Response::Listed(versions, maps) => {
+                    operator.known = versions;
+                    let records = maps.iter().cloned().map(Record::Valid).collect();
+                    operator.planner.set_records(self.now, records);
+                    self.publish(operator);
+                    for map in &maps {
+                        self.answer_requests(operator.id, map);
+                    }
+                    self.look_for_pods(operator);
+                }
+                Response::Written(write, version) => {
+                    operator.known.remove(write.cell());
+                    operator
+                        .known
+                        .extend(version.map(|it| (write.cell().to_owned(), it)));
+                    operator.planner.written(self.now, &write);
+                    self.publish(operator);
+                    if let Write::Put { map, .. } = &write {
+                        self.answer_requests(operator.id, map);
+                    }
+                }
+            }
+        }
     }
 
     fn publish(&mut self, operator: &Operator) {

@@ -23,20 +23,16 @@ impl Records {
         self.revision > 0
     }
 
-    /// Writes if the writer knows the present version of that record, and tells it the new one.
-    pub(super) fn compare_and_swap(&mut self, known: &mut Versions, write: &Write) -> bool {
-        if known.get(write.cell()) != self.versions.get(write.cell()) {
+    /// Writes if `parent` is the present version of that record, or both are missing.
+    pub(super) fn compare_and_swap(&mut self, parent: Option<u64>, write: &Write) -> bool {
+        if parent.as_ref() != self.versions.get(write.cell()) {
             return false;
         }
         match write {
-            Write::Put { map, .. } => {
-                self.put(map.clone());
-                known.insert(map.cell.clone(), self.revision);
-            }
+            Write::Put { map, .. } => self.put(map.clone()),
             Write::Delete { cell } => {
                 self.maps.remove(cell);
                 self.versions.remove(cell);
-                known.remove(cell);
             }
         }
         true

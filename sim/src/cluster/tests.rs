@@ -1,6 +1,7 @@
 mod flaws;
 mod pods;
 mod promises;
+mod slow_api;
 
 use super::incidents::Nodes;
 use super::*;
@@ -55,6 +56,8 @@ fn random_lives_keep_all_rules() {
     let all: Counts = lives.sum();
     let reached = [
         all.failed_writes,
+        all.late_writes,
+        all.regained_leases,
         all.interrupted_rounds,
         all.splits,
         all.merges,

@@ -18,6 +18,10 @@ pub struct Counts {
     pub writes: u64,
     /// Writes that were refused, or whose answer was lost.
     pub failed_writes: u64,
+    /// Writes that timed out and took effect anyway.
+    pub late_writes: u64,
+    /// An operator lost the Lease, and resumed with the same planner.
+    pub regained_leases: u64,
     /// An operator died or stalled between two writes of one round.
     pub interrupted_rounds: u64,
     pub splits: u64,
@@ -33,6 +37,8 @@ impl std::iter::Sum for Counts {
         all.fold(Self::default(), |a, b| Self {
             writes: a.writes + b.writes,
             failed_writes: a.failed_writes + b.failed_writes,
+            late_writes: a.late_writes + b.late_writes,
+            regained_leases: a.regained_leases + b.regained_leases,
             interrupted_rounds: a.interrupted_rounds + b.interrupted_rounds,
             splits: a.splits + b.splits,
             merges: a.merges + b.merges,

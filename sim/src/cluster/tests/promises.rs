@@ -101,8 +101,15 @@ fn a_cluster_near_the_limit_does_not_split_and_merge_by_turns() {
 }
 
 #[test]
-fn the_operator_may_die_or_stall_after_any_write_of_a_split_a_transfer_and_a_merge() {
-    for how in [Handover::Dies(SECOND), Handover::Stalls(SECOND)] {
+fn the_operator_may_stop_leading_after_any_write_of_a_split_a_transfer_and_a_merge() {
+    let loses_lease = |time, to_another| Handover::LosesLease { time, to_another };
+    for how in [
+        Handover::Dies(SECOND),
+        Handover::Stalls(SECOND),
+        loses_lease(SECOND, false),
+        loses_lease(SECOND / 50, true),
+        loses_lease(10 * SECOND, true),
+    ] {
         for after_writes in 1.. {
             let mut cluster = settled(Setup {
                 nodes: 8,

@@ -1,0 +1,97 @@
+//! A slow API server slows fail-over, and does not stop it.
+
+use slotmesh_mesh::slot::SlotSet;
+
+use super::*;
+use crate::cluster::calls::SlowCalls;
+
+const AIM: Duration = Duration::from_secs(10);
+
+/// A settled cluster in which each call takes 4 s from now on.
+fn slow_cluster(setup: Setup) -> Cluster {
+    let mut cluster = settled(setup);
+    let slow = SlowCalls {
+        outliers_percent: 0,
+    };
+    cluster.inflict(Incident::SlowCalls(Some(slow)));
+    cluster
+}
+
+fn one_cell(exclusive: bool) -> Setup {
+    Setup {
+        exclusive,
+        max_members: 250,
+        ..two_cells(1)
+    }
+}
+
+impl Cluster {
+    /// The node of a voter, because its death also changes the voters, or else the first node.
+    fn victim(&self) -> usize {
+        let voters = self.report().leases.voters;
+        let pod = voters
+            .first()
+            .and_then(|it| self.kubernetes.pods.get(&it.uid));
+        pod.map_or(0, |pod| pod.node)
+    }
+
+    /// Cuts the power of a node. Returns the time until the operator has seen a live owner recorded
+    /// for each slot, and the writes until then.
+    fn fail_over(&mut self, node: usize) -> (Duration, u64) {
+        let writes = self.trace.counts.writes;
+        self.inflict(Incident::SetLink([node].into(), Link::Off));
+        let took = self.time_until(|it| {
+            let maps = it.operators.planner().unwrap().maps();
+            let owners = maps.flat_map(|map| map.owners());
+            let alive = owners.filter(|(_, owner)| it.kubernetes.reaches(owner.uid));
+            alive.map(|(_, owner)| &owner.slots).collect::<SlotSet>() == SlotSet::full()
+        });
+        (took, self.trace.counts.writes - writes)
+    }
+}
+
+#[test]
+fn the_first_write_after_a_death_moves_the_slots_within_ten_seconds() {
+    for exclusive in [false, true] {
+        for pods in [None, Some(9)] {
+            let mut cluster = slow_cluster(Setup {
+                pods,
+                ..one_cell(exclusive)
+            });
+            let (took, writes) = cluster.fail_over(cluster.victim());
+            assert_eq!(writes, 1, "a change of voters does not come first");
+            let served = took + cluster.time_until(|it| it.unserved() == 0);
+            assert!(served <= AIM, "{served:?} in {:?}", cluster.setup);
+        }
+    }
+}
+
+#[test]
+fn a_death_waits_for_one_earlier_write_at_most() {
+    for exclusive in [false, true] {
+        // The node dies after 1 s. It is worst if the other write starts just before the verdict.
+        for delay in [0, 1300, 1500, 1750].map(Duration::from_millis) {
+            let mut cluster = slow_cluster(one_cell(exclusive));
+            let node = cluster.victim();
+            let other = cluster.pods_on(&[(node + 1) % 9].into(), false);
+            let at = cluster.now + delay;
+            cluster
+                .agenda
+                .push(at, Due::Incident(Incident::DeletePods(other)));
+            cluster.run_for(SECOND).unwrap();
+            let (took, _) = cluster.fail_over(node);
+            assert!(
+                took <= AIM,
+                "{took:?} with {delay:?} in {:?}",
+                cluster.setup
+            );
+        }
+    }
+}
+
+/// Slots that go to another cell take two writes.
+#[test]
+fn with_two_cells_the_slots_move_within_ten_seconds_too() {
+    let (took, _) = slow_cluster(two_cells(1)).fail_over(0);
+    assert!(took <= AIM, "{took:?}");
+}
