@@ -21,7 +21,7 @@ use slotmesh_mesh::time::Instant;
 
 /// Joins and deaths within this time become one epoch.
 pub const BATCH: Duration = Duration::from_millis(300);
-/// Pods that a controller ends together are told so within this time.
+/// A controller that deletes several pods marks all of them within this time.
 const TERMINATION_WINDOW: Duration = Duration::from_millis(20);
 /// A window stays open for further joins for this time at most.
 pub(crate) const WINDOW_MAX: Duration = Duration::from_millis(1500);
@@ -34,17 +34,17 @@ pub(crate) struct Batch(Option<Open>);
 struct Open {
     began: Instant,
     ends: Instant,
-    /// Until then the window stays open for more deaths.
+    /// Until this time the window stays open for more deaths.
     held: Option<Instant>,
-    /// Until then the window stays open for reports that clear members that were found failed.
-    ripens: Option<Instant>,
+    /// Until this time the window stays open for reports that withdraw a verdict.
+    verdict_settles: Option<Instant>,
 }
 
 impl Batch {
     /// When the window closes.
     pub(crate) fn ends(self) -> Option<Instant> {
         let open = self.0?;
-        let longer = open.held.max(open.ripens);
+        let longer = open.held.max(open.verdict_settles);
         Some(longer.map_or(open.ends, |longer| longer.max(open.ends)))
     }
 
@@ -54,7 +54,7 @@ impl Batch {
             began: now,
             ends: now + BATCH,
             held: None,
-            ripens: None,
+            verdict_settles: None,
         });
     }
 
@@ -75,8 +75,8 @@ impl Batch {
         }
     }
 
-    /// An owner was told to end. It works meanwhile, so nothing has to be found out, and its users
-    /// wait only for the map.
+    /// An owner's pod is terminating. That needs no confirmation from the mesh, so the window
+    /// closes early.
     pub(crate) fn on_pod_terminating(&mut self, now: Instant) {
         self.begin(now);
         if let Some(open) = &mut self.0 {
@@ -92,7 +92,8 @@ impl Batch {
         if let Some(open) = &mut self.0
             && interval > limits::USUAL_INTERVAL
         {
-            open.ripens.get_or_insert(now + at_pace(BATCH, interval));
+            open.verdict_settles
+                .get_or_insert(now + at_pace(BATCH, interval));
         }
     }
 
@@ -101,19 +102,19 @@ impl Batch {
     pub(crate) fn hold_for_deaths(&mut self, now: Instant, interval: Duration) {
         if let Some(open) = &mut self.0 {
             let longest = open.began + at_pace(WINDOW_MAX, interval);
-            let patience = at_pace(limits::VERDICT_DELAY_MAX, interval);
-            open.held = Some((now + patience).min(longest));
+            let timeout = at_pace(limits::VERDICT_DELAY_MAX, interval);
+            open.held = Some((now + timeout).min(longest));
         }
     }
 
-    /// The evidence was judged, so the window no longer waits for more deaths.
+    /// The verdict has arrived, so the window no longer waits for more deaths.
     pub(crate) fn release(&mut self) {
         if let Some(open) = &mut self.0 {
             open.held = None;
         }
     }
 
-    /// The map is made.
+    /// Closes the window, after a round of planning.
     pub(crate) fn close(&mut self) {
         self.0 = None;
     }

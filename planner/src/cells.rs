@@ -1,13 +1,14 @@
-//! Stage "cells": when a cell is split, and when two are merged. No slot changes its owner by
+//! Decides when a cell is split, and when two are merged. No slot changes its owner by
 //! either.
 //!
 //! ```text
-//!   in force ──▶ retired ───────────────▶ succeeded ─────────────────────▶ deleted
-//!                its last map names       their records list its members:   when all members have gone over,
-//!                who succeeds it          two new ones, or an existing one  and no directory names it
+//!   in force ──▶ retired ─────────▶ succeeded ──────────────▶ deleted
+//!                its last map       their records list its    when all members have moved,
+//!                names its          members: two new cells,   and no directory names it
+//!                successors         or an existing one
 //! ```
 //!
-//! After the first write the records alone say what is left to do, so any operator can go on.
+//! After the first write the records alone say what is left to do, so any operator can resume.
 
 pub(crate) mod directory;
 pub(crate) mod merge;
@@ -37,7 +38,7 @@ pub(crate) struct Sizing {
 }
 
 impl Sizing {
-    /// A person changed the limit or the mode: what follows from that does not wait.
+    /// A user changed the limit or the mode, so the resulting merges skip [`MERGE_AFTER`].
     pub(crate) fn policy_changed(&mut self, now: Instant) {
         self.merge_at = Some(now);
     }
@@ -63,7 +64,7 @@ impl Sizing {
         let at_rest = drafts.iter().filter(|draft| {
             let cell = &draft.map.cell;
             (is_due || is_too_large(facts, &draft.map))
-                && facts.findings.of(cell).is_quiet()
+                && facts.observations.of(cell).is_quiet()
                 && records
                     .retired()
                     .all(|old| old.delegated_to(cell).is_none())
@@ -148,7 +149,7 @@ fn advance_retired(facts: &Facts<'_>, drafts: &mut [Draft]) -> Result<Vec<Write>
             let mut successors = old.delegation.iter();
             let contested = records.contested.get(&old.cell);
             if contested.is_none_or(|until| facts.has_passed(*until))
-                && successors.all(|part| facts.findings.of(&part.cell).arrived)
+                && successors.all(|part| facts.observations.of(&part.cell).arrived)
                 && records.current().all(|map| !map.knows_cell(&old.cell))
             {
                 writes.push(Write::Delete {

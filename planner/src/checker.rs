@@ -96,12 +96,12 @@ pub fn check(snapshot: &Snapshot, reach: Reach, plan: &Plan) -> Result<(), PlanE
             fewest(snapshot, &held_before, capacity)
         }
         Reach::Arrivals => {
-            nobody_is_flooded(snapshot, &held, &held_before, capacity)?;
+            no_receiver_exceeds_its_share(snapshot, &held, &held_before, capacity)?;
             arrivals(snapshot, &held, &held_before, capacity)?
         }
         Reach::Ownerless => {
-            nobody_is_robbed(&before, &after)?;
-            nobody_is_flooded(snapshot, &held, &held_before, capacity)?;
+            only_ownerless_slots_move(&before, &after)?;
+            no_receiver_exceeds_its_share(snapshot, &held, &held_before, capacity)?;
             ownerless(snapshot, &before).count() as u64
         }
     };
@@ -119,7 +119,7 @@ pub fn check(snapshot: &Snapshot, reach: Reach, plan: &Plan) -> Result<(), PlanE
     Ok(())
 }
 
-/// For each slot the place of its owner in the snapshot, or `NOBODY`.
+/// For each slot the index of its owner in the snapshot, or `NOBODY`.
 type Table = Vec<usize>;
 const NOBODY: usize = usize::MAX;
 
@@ -195,8 +195,8 @@ fn fair(snapshot: &Snapshot, held: &[u64], capacity: u64) -> Result<(), PlanErro
     Ok(())
 }
 
-/// Checks that owners without slots get their share, and that others give no more than they have
-/// above theirs. Returns how many slots have to move.
+/// Checks that owners without slots get their share, and that no giver falls below its share.
+/// Returns how many slots have to move.
 fn arrivals(
     snapshot: &Snapshot,
     held: &[u64],
@@ -225,9 +225,9 @@ fn arrivals(
 }
 
 /// Checks that only slots without an owner move.
-fn nobody_is_robbed(before: &Table, after: &Table) -> Result<(), PlanError> {
-    let robbed = |(before, after): (&usize, &usize)| *before != NOBODY && before != after;
-    match before.iter().zip(after).position(robbed) {
+fn only_ownerless_slots_move(before: &Table, after: &Table) -> Result<(), PlanError> {
+    let leaves_owner = |(before, after): (&usize, &usize)| *before != NOBODY && before != after;
+    match before.iter().zip(after).position(leaves_owner) {
         Some(slot) => Err(PlanError::OutOfReach(
             u16::try_from(slot).unwrap_or(u16::MAX),
         )),
@@ -236,7 +236,7 @@ fn nobody_is_robbed(before: &Table, after: &Table) -> Result<(), PlanError> {
 }
 
 /// Checks that each receiver ends less than a whole slot above its exact share.
-fn nobody_is_flooded(
+fn no_receiver_exceeds_its_share(
     snapshot: &Snapshot,
     held: &[u64],
     held_before: &[u64],
@@ -262,20 +262,20 @@ fn nobody_is_flooded(
 fn fewest(snapshot: &Snapshot, held: &[u64], capacity: u64) -> u64 {
     let slots = u64::from(snapshot.slots.len());
     let mut stay = 0;
-    let mut seats = slots;
+    let mut spare = slots;
     let mut by_remainder: BTreeMap<u64, (u64, u64)> = BTreeMap::new();
     for (owner, &held) in snapshot.owners.values().zip(held) {
         let exact = slots * u64::from(owner.capacity);
         let (floor, remainder) = (exact / capacity, exact % capacity);
         stay += held.min(floor);
-        seats -= floor;
+        spare -= floor;
         let group = by_remainder.entry(remainder).or_default();
         group.0 += 1;
         group.1 += u64::from(held > floor);
     }
     for (_, (owners, could_use)) in by_remainder.into_iter().rev() {
-        let given = seats.min(owners);
-        seats -= given;
+        let given = spare.min(owners);
+        spare -= given;
         stay += could_use.min(given);
     }
     slots - stay

@@ -12,10 +12,10 @@ use crate::{Changes, Write};
 
 pub(crate) struct Draft {
     pub(crate) before: Arc<Map>,
-    /// It has the epoch and the tokens of `before` until it is finished.
+    /// The next map. It keeps the epoch and the tokens of `before` until [`Draft::finish`].
     pub(crate) map: Map,
-    /// The epoch that it will have. It is final before members are admitted, whose incarnation it
-    /// is.
+    /// The epoch of the finished map. It must be final before members are admitted, because it
+    /// becomes their incarnation.
     pub(crate) epoch: Epoch,
     pub(crate) changes: Changes,
     /// Cells that are merged into this one. Their slots keep their tokens.
@@ -65,7 +65,8 @@ impl Draft {
         }
     }
 
-    /// Gives slots of this cell to owners. Those of an owner that is not listed stay without one.
+    /// Gives slots of this cell to owners. Slots meant for an owner that is not listed become
+    /// ownerless.
     pub(crate) fn assign(&mut self, gains: &BTreeMap<Uid, SlotSet>) {
         if gains.is_empty() {
             return;

@@ -5,8 +5,8 @@ use std::cell::Cell;
 use slotmesh_mesh::map::Member;
 use slotmesh_mesh::time::Instant;
 
-use crate::evidence::Findings;
 use crate::members::Roster;
+use crate::observation::Observations;
 use crate::records::Records;
 use crate::{Inventory, Policy, Settings};
 
@@ -18,7 +18,7 @@ pub(crate) struct Facts<'a> {
     pub(crate) inventory: &'a Inventory,
     pub(crate) records: &'a Records,
     pub(crate) roster: &'a Roster,
-    pub(crate) findings: &'a Findings,
+    pub(crate) observations: &'a Observations,
     /// The earliest time at which [`Facts::has_passed`] would have answered differently.
     pub(crate) alarm: Cell<Option<Instant>>,
 }

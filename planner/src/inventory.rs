@@ -47,7 +47,7 @@ pub struct PodFacts {
 pub struct SelectedPods {
     /// How agents probe them; `None` if they do not.
     pub probe: Option<OwnerProbe>,
-    /// Those that run on a node and have an address.
+    /// The selected pods that run on a node and have an address.
     pub pods: BTreeMap<Uid, SelectedPod>,
 }
 
@@ -98,10 +98,11 @@ pub struct Inventory {
     pub daemon_set_uid: Option<Uid>,
     /// The pods that own the slots; `None` where the agents do.
     pub selected: Option<SelectedPods>,
-    /// Agents' pods whose processes provably ended, each with the last incarnation of which that is
-    /// known: a pod can run again. The API server may have deleted them.
+    /// Agents' pods whose processes provably ended, each with the last incarnation that the proof
+    /// covers, because a pod can run again. It includes pods that the API server has deleted.
     pub ended: BTreeMap<Uid, Epoch>,
-    /// The API shows that the cluster has had a map. Without a record it is then no new cluster.
+    /// The API shows that the cluster has had a map. A missing record then means a lost record, not
+    /// a new cluster.
     pub had_map: bool,
     /// Versions of the cluster's records, by name of the cell, as the operator's watch shows them.
     /// A change shows that another process wrote or deleted a record.
@@ -109,7 +110,7 @@ pub struct Inventory {
 }
 
 impl Inventory {
-    /// Whether the two differ in anything that a plan depends on.
+    /// Whether two inventories differ in anything that a plan depends on.
     pub(crate) fn differs_from(&self, other: &Self) -> bool {
         let counts = |it: &Self| (it.wanted, it.old_pods, it.daemon_set_uid, it.had_map);
         counts(self) != counts(other)

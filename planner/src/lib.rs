@@ -9,7 +9,6 @@ mod batch;
 mod cells;
 pub mod checker;
 mod draft;
-mod evidence;
 mod facts;
 #[cfg(any(test, feature = "fixtures"))]
 pub mod fixture;
@@ -18,6 +17,7 @@ mod inventory;
 pub mod load;
 mod members;
 mod moves;
+mod observation;
 mod owners;
 mod placement;
 pub mod plan;
@@ -32,9 +32,9 @@ mod voters;
 mod write;
 
 pub use batch::BATCH;
-pub use evidence::MeshObservation;
 pub use inventory::{CAPACITY_DEFAULT, Inventory, PodFacts, Readiness, SelectedPod, SelectedPods};
 pub use members::{Candidate, Joining};
+pub use observation::MeshObservation;
 pub use planner::Planner;
 pub use policy::{Balancing, LoadPolicy, Policy, Settings, Splitting};
 pub use records::Record;

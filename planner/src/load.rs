@@ -1,11 +1,10 @@
-//! Balances by load: moves few slots, the right ones, from owners that have too much to do to those
-//! that have little.
+//! Balances by load: moves as few slots as possible from overloaded owners to underloaded ones.
 //!
 //! Each owner's target is its share of all load by capacity. Owners that are above it by more than
 //! the tolerance give slots away until they are within half of it, so that the next small change
 //! does not start another plan. Each slot goes from the owner with the largest excess to the one
-//! with the most room. Of the slots that fit there, it is the lightest that ends the excess, or
-//! else the heaviest: that needs the fewest moves.
+//! with the most room. Of the slots that fit there, the plan takes the lightest that ends the
+//! excess, or else the heaviest: that needs the fewest moves.
 //!
 //! A slot that alone is more than an owner's target cannot be divided. Its owner gives away its
 //! other slots, and the plan names the slot.
@@ -30,7 +29,7 @@ impl Default for Loads {
 }
 
 impl Loads {
-    /// Most that one slot can have, so that no sum overflows.
+    /// Highest load of one slot, so that no sum overflows.
     pub const SLOT_MAX: u64 = 1 << 48;
 
     /// The load of a slot.
@@ -70,8 +69,8 @@ pub struct LoadSnapshot<'a> {
     pub owners: &'a BTreeMap<Uid, Holding>,
     /// The load of each slot.
     pub loads: &'a Loads,
-    /// Slots that moved a short while ago and stay where they are.
-    pub resting: &'a SlotSet,
+    /// Slots in their cooldown, which must not move.
+    pub in_cooldown: &'a SlotSet,
 }
 
 /// What an owner should carry.
@@ -94,8 +93,8 @@ impl Target {
         self.share + self.share * percent_above / 100
     }
 
-    /// The load up to which the owner keeps its slots. Beside a slot that alone is more than its
-    /// share it keeps a little: to give away every last slot would not help.
+    /// The load up to which the owner keeps its slots. If its hottest slot alone exceeds the limit,
+    /// it keeps that slot plus the margin: giving away all others would hardly help.
     fn keeps(&self, percent_above: u64, hottest: u64) -> u64 {
         let limit = self.limit(percent_above);
         if hottest > limit {
@@ -161,13 +160,13 @@ pub fn targets(owners: &BTreeMap<Uid, Holding>, loads: &Loads) -> BTreeMap<Uid, 
     loaded.into_iter().map(target).collect()
 }
 
-/// An owner that has too much to do.
+/// An overloaded owner.
 struct Giver {
     target: Target,
     /// The slots that it can give, the lightest first.
     slots: Vec<(u64, Slot)>,
     /// Load of the hottest slot that it has to keep for now.
-    resting: u64,
+    in_cooldown: u64,
 }
 
 impl Giver {
@@ -175,14 +174,16 @@ impl Giver {
         Self {
             target,
             slots: movable(snapshot, owner),
-            resting: hottest_resting(snapshot, owner),
+            in_cooldown: hottest_in_cooldown(snapshot, owner),
         }
     }
 
-    /// Its load above its share, beyond such a margin.
+    /// The load by which it exceeds its share plus `percent_above`.
     fn excess(&self, percent_above: u64) -> u64 {
         let hottest = self.slots.last().map_or(0, |(load, _)| *load);
-        let keeps = self.target.keeps(percent_above, hottest.max(self.resting));
+        let keeps = self
+            .target
+            .keeps(percent_above, hottest.max(self.in_cooldown));
         self.target.load.saturating_sub(keeps)
     }
 }
@@ -208,7 +209,8 @@ pub fn plan_by_load(snapshot: &LoadSnapshot<'_>, limits: Limits) -> LoadPlan {
     let mut excesses: BTreeSet<(u64, Uid)> = excesses.collect();
     let mut given: BTreeMap<(Uid, Uid), SlotSet> = BTreeMap::new();
     for _ in 0..limits.moves_max {
-        // One slot at a time, so that a plan that reaches its limit has done the most urgent.
+        // One slot at a time, so that a plan that reaches `moves_max` contains the most urgent
+        // moves.
         let (next, room) = loop {
             let next = excesses.pop_last().filter(|(excess, _)| *excess > 0);
             let Some(((excess, from), (room, to))) = next.zip(rooms.last().copied()) else {
@@ -248,12 +250,12 @@ pub fn plan_by_load(snapshot: &LoadSnapshot<'_>, limits: Limits) -> LoadPlan {
     }
 }
 
-/// Load of the hottest of an owner's slots that rest.
-fn hottest_resting(snapshot: &LoadSnapshot<'_>, owner: Uid) -> u64 {
+/// Load of the hottest of an owner's slots that are in their cooldown.
+fn hottest_in_cooldown(snapshot: &LoadSnapshot<'_>, owner: Uid) -> u64 {
     let slots = snapshot.owners.get(&owner).map(|owner| &owner.slots);
-    let resting = slots.map(|slots| slots.intersection(snapshot.resting));
-    let resting = resting.unwrap_or_default();
-    let loads = resting.iter().map(|slot| snapshot.loads.of(slot));
+    let in_cooldown = slots.map(|slots| slots.intersection(snapshot.in_cooldown));
+    let in_cooldown = in_cooldown.unwrap_or_default();
+    let loads = in_cooldown.iter().map(|slot| snapshot.loads.of(slot));
     loads.max().unwrap_or(0)
 }
 
@@ -266,7 +268,7 @@ fn movable(snapshot: &LoadSnapshot<'_>, owner: Uid) -> Vec<(u64, Slot)> {
     let Some(owner) = snapshot.owners.get(&owner) else {
         return Vec::new();
     };
-    let slots = owner.slots.difference(snapshot.resting);
+    let slots = owner.slots.difference(snapshot.in_cooldown);
     let loaded = slots.iter().map(|slot| (snapshot.loads.of(slot), slot));
     let mut slots: Vec<(u64, Slot)> = loaded.filter(|(load, _)| *load > 0).collect();
     slots.sort_unstable();

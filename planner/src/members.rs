@@ -1,19 +1,19 @@
-//! Stage "members": which agents each cell lists.
+//! Step "members": which agents each cell lists.
 //!
 //! ```text
-//!   join ──▶ candidate ──▶ listed ──┬─ verdict, or presumed dead ─▶ removed, its slots get new owners
-//!              (batch)        ▲     ├─ says Leave, or pod gone ───▶ removed, its slots get new owners
-//!                             ├─────┴─ joins again (new key) ─────▶ replaced, keeps its slots
-//!                             │
-//!                             └─ joins again ── listed as failed, with its slots ◀── too many are dead
-//!                                                  └─ Kubernetes loses its node ──▶ removed
+//!   join ─▶ candidate ─▶ listed ─┬─ verdict, or presumed dead ─▶ removed, its slots move
+//!            (batch)       ▲     ├─ says Leave, or pod gone ───▶ removed, its slots move
+//!                          ├─────┴─ joins again (new key) ─────▶ replaced, keeps its slots
+//!                          │
+//!                          └─ joins again ── listed as failed, with slots ◀── too many are dead
+//!                                              └─ Kubernetes loses its node ──▶ removed
 //! ```
 //!
-//! [`fates`] says what becomes of each member, [`freeze`] how many are too many, and [`successors`]
-//! who takes over on the same node.
+//! [`disposition`] decides what becomes of each member, [`freeze`] when too many have failed, and
+//! [`successors`] which agent takes over on the same node.
 
 pub(crate) mod admission;
-pub(crate) mod fates;
+pub(crate) mod disposition;
 pub(crate) mod freeze;
 mod roster;
 pub(crate) mod successors;
@@ -23,40 +23,47 @@ use slotmesh_mesh::map::Member;
 use crate::draft::Draft;
 use crate::facts::Facts;
 
-use fates::{Fate, Fates};
+use disposition::{Disposition, Dispositions};
 pub(crate) use roster::Roster;
 pub use roster::{Candidate, Joining};
 
-/// Removes the members that go, and returns them. Marks those that have failed and keep their
-/// slots.
+/// Removes members according to their dispositions, and returns them. Failed members that keep
+/// their slots are marked as failed instead.
 pub(crate) fn remove(
     facts: &Facts<'_>,
     draft: &mut Draft,
-    fates: &Fates,
+    dispositions: &Dispositions,
     is_frozen: bool,
 ) -> Vec<Member> {
-    let found = facts.findings.of(&draft.before.cell);
-    let lacking = fates.names(|fate| fate.is_failure() || fate == Fate::Awaited);
-    let waits = is_frozen || facts.are_too_many(lacking.len(), fates.total);
+    let observed = facts.observations.of(&draft.before.cell);
+    let lacking = dispositions.names(|disposition| {
+        disposition.is_failure() || disposition == Disposition::AwaitingReplacement
+    });
+    let waits = is_frozen || facts.are_too_many(lacking.len(), dispositions.total);
     let changes = &mut draft.changes;
     let removed = draft.map.members.extract_if(.., |member| {
-        let fate = fates.of(member);
-        let goes = match fate {
-            Fate::Stays => return false,
-            Fate::Goes | Fate::Succeeded | Fate::Lost => true,
-            Fate::Outlived => false,
-            Fate::Awaited => !waits,
-            Fate::Dead | Fate::Overdue | Fate::Missing => !is_frozen,
+        let disposition = dispositions.of(member);
+        let is_removed = match disposition {
+            Disposition::Stays => return false,
+            Disposition::Removed | Disposition::Replaced | Disposition::NodeLost => true,
+            Disposition::AgentOnlyDead => false,
+            Disposition::AwaitingReplacement => !waits,
+            Disposition::Dead | Disposition::ReplacementOverdue | Disposition::PodMissing => {
+                !is_frozen
+            }
         };
-        let is_dead = fates::is_dead(facts, found, member);
-        let is_marked = fate == Fate::Outlived || is_frozen && (is_dead || fate == Fate::Overdue);
-        if !goes && (member.failed || !is_marked) {
+        let is_dead = disposition::is_dead(facts, observed, member);
+        let is_marked = disposition == Disposition::AgentOnlyDead
+            || is_frozen && (is_dead || disposition == Disposition::ReplacementOverdue);
+        if !is_removed && (member.failed || !is_marked) {
             return false;
         }
-        let verdict_at = found.failed.get(&member.id()).copied();
+        let verdict_at = observed.failed.get(&member.id()).copied();
         changes.verdict_at = changes.verdict_at.into_iter().chain(verdict_at).min();
-        let left = match goes {
-            true => !is_dead || fate == Fate::Goes || facts.roster.is_gone(member.uid),
+        let left = match is_removed {
+            true => {
+                !is_dead || disposition == Disposition::Removed || facts.roster.is_gone(member.uid)
+            }
             false => facts.roster.leaves_since(member).is_some(),
         };
         let names = if member.failed {
@@ -71,8 +78,8 @@ pub(crate) fn remove(
             &mut changes.overdue
         };
         names.push(member.name.clone());
-        if goes && facts.inventory.selected.is_none() {
-            if fate == Fate::Dead {
+        if is_removed && facts.inventory.selected.is_none() {
+            if disposition == Disposition::Dead {
                 let victim = (member.uid, member.name.clone());
                 changes.victims.push((victim, member.slots()));
             } else {
@@ -80,7 +87,7 @@ pub(crate) fn remove(
             }
         }
         member.failed = true;
-        goes
+        is_removed
     });
     removed.collect()
 }

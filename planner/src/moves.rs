@@ -1,12 +1,12 @@
-//! Stage "moves": writes into each map why slots left their owner, and who that was.
+//! Step "moves": writes into each map why slots left their owner, and who that was.
 //!
 //! ```text
-//!   a slot leaves its owner ──▶ reason and owner ── the owner is dead or gone ──▶ reason alone
-//!                                      └────── the slot moves again, or the move is old ──┴──▶ forgotten
+//!   a slot leaves ──▶ reason and owner ── the owner is dead or gone ──▶ reason alone
+//!   its owner                └── the slot moves again, or the move is old ──┴──▶ forgotten
 //! ```
 //!
-//! A move goes with its slots through transfers, splits and merges. That it is old causes no map:
-//! it is left out of one that is written anyway.
+//! A move stays with its slots through transfers, splits and merges. Expiry causes no write: an old
+//! move is dropped from the next map that is written anyway.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
@@ -22,7 +22,7 @@ use crate::draft::Draft;
 use crate::facts::Facts;
 use crate::owners;
 
-/// A move is old after one to two such periods.
+/// A move expires after one to two periods.
 const PERIOD: Duration = Duration::from_secs(300);
 
 /// The slots that moved in this period, and in the one before.
@@ -61,7 +61,7 @@ impl RecentMoves {
         self.period_ends = Some(next.filter(|end| now < *end).unwrap_or(now + PERIOD));
     }
 
-    /// The newest are first.
+    /// The moves of a draft, the newest first.
     fn moves_of(&mut self, facts: &Facts<'_>, draft: &Draft) -> Vec<Move> {
         let map = &draft.map;
         if map.protocol.wire_version < WIRE_VERSION_WITH_TRANSFERS || map.ownership.is_none() {
@@ -127,7 +127,7 @@ fn sources(draft: &Draft) -> impl Iterator<Item = &Map> {
         .map(AsRef::as_ref)
 }
 
-/// The moves that begin with this map, and the slots that leave nobody.
+/// The moves that begin with this map, and the slots that no owner loses in it.
 fn departures(draft: &Draft, staying: &BTreeMap<Uid, SlotSet>) -> (Vec<Move>, SlotSet) {
     let under_way = draft.before.outgoing().intersection(&draft.map.outgoing());
     let mut open = draft.map.slots.difference(&under_way);
@@ -185,8 +185,8 @@ fn reason(draft: &Draft, member: &Member, owner: &Owner) -> MoveReason {
     }
 }
 
-/// The previous owners that are alive. Only a pod that some cell lists is watched, and so known to
-/// be.
+/// The previous owners that are alive. Only pods that some cell lists count, because nobody probes
+/// the others.
 fn alive(facts: &Facts<'_>, drafts: &[Draft]) -> BTreeSet<(Uid, SocketAddr)> {
     let drafted = || drafts.iter().map(|draft| &draft.map);
     let named = drafted()
@@ -211,8 +211,8 @@ fn alive(facts: &Facts<'_>, drafts: &[Draft]) -> BTreeSet<(Uid, SocketAddr)> {
     alive
 }
 
-/// Joins moves that say the same. Beyond the limit the oldest go, but none of the few that tell of
-/// a death.
+/// Merges moves with the same reason and previous owner. Beyond the limit the oldest are dropped,
+/// except those without a previous owner, which record a death.
 fn compact(moves: Vec<Move>) -> Vec<Move> {
     let (mut joined, mut places) = (Vec::<Move>::new(), BTreeMap::new());
     for moved in moves {

@@ -1,9 +1,9 @@
-//! Stage "owner health": what each owner does in the next plan.
+//! Step "owner health": what each owner does in the next plan.
 //!
 //! | health ([`OwnerHealth`]) | role |
 //! |---|---|
 //! | Starting | keeps what it has |
-//! | Healthy | takes its share; stands by while it backs off ([`history`]) or its agent is away or silent |
+//! | Healthy | takes its share; stands by in a back-off ([`history`]) or without a working agent |
 //! | Unhealthy | fails; keeps what it has if too many others are unhealthy too |
 //! | Dead | fails; keeps what it has while its member is kept by a freeze |
 //! | Terminating | ends |
@@ -22,12 +22,12 @@ use slotmesh_mesh::owners::{OwnerHealth, OwnerState, PodState};
 
 use crate::Readiness;
 use crate::facts::Facts;
-use crate::members::fates::{Fate, Fates};
+use crate::members::disposition::{Disposition, Dispositions};
 use crate::members::successors;
 
 use history::History;
 
-/// Time in which members say how pods answer their probes.
+/// Time within which members report the results of their probes.
 pub(crate) const PROBE_WAIT: Duration = Duration::from_secs(2);
 
 /// What an owner does in the next plan.
@@ -64,11 +64,11 @@ pub(crate) struct JudgedCell<'a> {
 pub(crate) fn judge<'a>(
     facts: &Facts<'_>,
     history: &History,
-    fates: &Fates,
+    dispositions: &Dispositions,
     maps: impl Iterator<Item = &'a Map>,
 ) -> Vec<JudgedCell<'a>> {
     let mut cells: Vec<_> = maps
-        .map(|map| judge_cell(facts, history, fates, map))
+        .map(|map| judge_cell(facts, history, dispositions, map))
         .collect();
     let owners = cells.iter().flat_map(|cell| &cell.owners);
     // New pods that answer 503 while they load are no sign of a common cause.
@@ -91,22 +91,23 @@ pub(crate) fn judge<'a>(
 fn judge_cell<'a>(
     facts: &Facts<'_>,
     history: &History,
-    fates: &Fates,
+    dispositions: &Dispositions,
     map: &'a Map,
 ) -> JudgedCell<'a> {
-    let found = facts.findings.of(&map.cell);
+    let observed = facts.observations.of(&map.cell);
     let successors = match facts.inventory.selected {
         Some(_) => BTreeSet::new(),
         None => successors::waiting(facts, map),
     };
     let mut owners = Vec::new();
     for member in &map.members {
-        let fate = fates.of(member);
-        let is_kept =
-            fate.is_failure() || fate == Fate::Awaited || is_unheard_of(facts, map, member);
+        let disposition = dispositions.of(member);
+        let is_kept = disposition.is_failure()
+            || disposition == Disposition::AwaitingReplacement
+            || awaits_probes(facts, map, member);
         let agent_is_gone = member.failed && !has_just_left(facts, map, member);
         for owner in &member.owners {
-            let probe = found.probe(owner.uid);
+            let probe = observed.probe(owner.uid);
             let pod = history.pod_state(facts, map, member, owner, probe);
             let health = OwnerHealth::of(owner, agent_is_gone, probe, pod);
             let role = match health {
@@ -116,8 +117,8 @@ fn judge_cell<'a>(
                 OwnerHealth::Starting | OwnerHealth::Terminating => Role::Keeps,
                 OwnerHealth::Healthy
                     if member.failed
-                        || found.unreachable
-                        || found.silent.contains(&member.id())
+                        || observed.unreachable
+                        || observed.silent.contains(&member.id())
                         || successors.contains(&owner.uid)
                         || history.backs_off(facts, owner.uid) =>
                 {
@@ -142,9 +143,9 @@ pub(crate) fn is_alive(facts: &Facts<'_>, map: &Map, member: &Member, owner: &Ow
     let Some(pod) = facts.inventory.selected_pod(owner.uid) else {
         return owner.uid == member.uid && !member.failed;
     };
-    let probe = facts.findings.of(&map.cell).probe(owner.uid);
+    let probe = facts.observations.of(&map.cell).probe(owner.uid);
     let agent_is_gone =
-        member.failed && !has_just_left(facts, map, member) && !is_unheard_of(facts, map, member);
+        member.failed && !has_just_left(facts, map, member) && !awaits_probes(facts, map, member);
     let (probe, state) = match pod.readiness {
         // Many servers close their port on SIGTERM, and then finish the requests that they have.
         _ if pod.ending => (
@@ -156,7 +157,7 @@ pub(crate) fn is_alive(facts: &Facts<'_>, map: &Map, member: &Member, owner: &Ow
     };
     match OwnerHealth::of(owner, agent_is_gone, probe, state) {
         OwnerHealth::Dead => false,
-        // If it keeps its slots, the fault is taken to be elsewhere.
+        // An unhealthy owner keeps its slots only when the fault is assumed to be elsewhere.
         OwnerHealth::Unhealthy => !owner.slots.is_empty(),
         OwnerHealth::Starting | OwnerHealth::Healthy | OwnerHealth::Terminating => true,
     }
@@ -169,29 +170,30 @@ fn is_probed(map: &Map) -> bool {
 }
 
 /// An agent that says Leave shows that its node is alive. That counts until other members have
-/// probed its pods; where nobody probes, it counts until Kubernetes knows better.
+/// probed its pods; where nobody probes, it counts until Kubernetes finds the pods unready.
 fn has_just_left(facts: &Facts<'_>, map: &Map, member: &Member) -> bool {
     let since = facts.roster.leaves_since(member);
     facts.inventory.selected.is_some()
         && since.is_some_and(|since| !is_probed(map) || !facts.has_passed(since + PROBE_WAIT))
 }
 
-/// Whether members have had no time yet to tell this operator about the pods beside a failed agent.
-fn is_unheard_of(facts: &Facts<'_>, map: &Map, member: &Member) -> bool {
-    member.failed && !facts.has_passed(facts.findings.of(&map.cell).began + PROBE_WAIT)
+/// Whether this operator is still waiting for the first probe results about the pods beside a
+/// failed agent.
+fn awaits_probes(facts: &Facts<'_>, map: &Map, member: &Member) -> bool {
+    member.failed && !facts.has_passed(facts.observations.of(&map.cell).began + PROBE_WAIT)
 }
 
 /// Whether pods beside an agent that is gone hold slots and are alive: then the member stays listed
 /// until another agent runs on its node.
-pub(crate) fn outlive(facts: &Facts<'_>, map: &Map, member: &Member) -> bool {
-    let found = facts.findings.of(&map.cell);
+pub(crate) fn survive_their_agent(facts: &Facts<'_>, map: &Map, member: &Member) -> bool {
+    let observed = facts.observations.of(&map.cell);
     member.owners.iter().any(|owner| {
         let pod = facts.inventory.selected_pod(owner.uid);
         let Some(pod) = pod.filter(|pod| !pod.ending && !owner.slots.is_empty()) else {
             return false;
         };
-        found.probe(owner.uid) == Some(OwnerState::Answers)
-            || is_unheard_of(facts, map, member)
+        observed.probe(owner.uid) == Some(OwnerState::Answers)
+            || awaits_probes(facts, map, member)
             || pod.readiness != Readiness::Lost && has_just_left(facts, map, member)
     })
 }

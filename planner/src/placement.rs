@@ -1,4 +1,4 @@
-//! Stages "shares" and "placement": which owner gets which slots, over all cells at once. A move
+//! Step "shares and placement": which owner gets which slots, over all cells at once. A move
 //! whose ends lie in two cells becomes a transfer ([`crate::cells::transfers`]).
 
 pub(crate) mod loads;
@@ -149,7 +149,7 @@ impl Group {
     }
 }
 
-/// Says why the slots of a draft have moved.
+/// Records in `draft.changes` why its slots have moved.
 fn describe(draft: &mut Draft, losers: &BTreeMap<Uid, Role>, ownerless: &SlotSet) {
     let changes = &mut draft.changes;
     let failed_over = draft.moved.intersection(ownerless);

@@ -106,7 +106,7 @@ impl Snapshot {
 pub struct Layout {
     /// The slots of each cell.
     pub slots: Vec<SlotSet>,
-    /// The place of each owner's cell in `slots`. An owner that is missing here is in the first
+    /// The index of each owner's cell in `slots`. An owner that is missing here is in the first
     /// cell.
     pub homes: BTreeMap<Uid, usize>,
 }
@@ -186,8 +186,8 @@ fn deal(pool: &mut Pool, to: Uid, wanted: &mut u16, moves: &mut Vec<Move>) {
     }
 }
 
-/// Who gets how many of the `free` slots. Owners that hold nothing come first, then those that lack
-/// the most slots, so that long runs stay whole.
+/// How many of the `free` slots each owner gets. Owners that hold nothing come first, then those
+/// that lack the most slots, so that long runs stay whole.
 fn receivers(snapshot: &Snapshot, quotas: &BTreeMap<Uid, u16>, mut free: u16) -> Vec<(Uid, u16)> {
     let owners = snapshot.owners.iter().zip(quotas.values());
     let mut lacking: Vec<(bool, Reverse<u16>, Uid)> = owners

@@ -11,9 +11,9 @@ use slotmesh_mesh::map::{Map, Member};
 use slotmesh_mesh::time::Instant;
 
 use crate::batch::{BATCH, Batch};
-use crate::evidence::Findings;
 use crate::facts::Facts;
-use crate::members::{Roster, fates};
+use crate::members::{Roster, disposition};
+use crate::observation::Observations;
 use crate::records::Records;
 use crate::stages::Stages;
 use crate::{
@@ -31,7 +31,7 @@ struct Inputs {
     inventory: Arc<Inventory>,
     records: Records,
     roster: Roster,
-    findings: Findings,
+    observations: Observations,
 }
 
 impl Inputs {
@@ -43,7 +43,7 @@ impl Inputs {
             inventory: &self.inventory,
             records: &self.records,
             roster: &self.roster,
-            findings: &self.findings,
+            observations: &self.observations,
             alarm: Cell::new(None),
         }
     }
@@ -59,14 +59,14 @@ impl Inputs {
     }
 
     /// Whether users may be waiting for a map that removes a member.
-    fn anybody_goes(&self) -> bool {
-        self.roster.anybody_departs() || self.findings.any_failed()
+    fn has_departures(&self) -> bool {
+        self.roster.has_departures() || self.observations.any_failed()
     }
 }
 
 /// Decides everything about the cells of one cluster.
 ///
-/// Give it policy, inventory and records, in that order, and then all news. At
+/// Give it policy, inventory and records, in that order, and then each update. At
 /// [`Planner::next_deadline`] carry out the writes of [`Planner::plan`], and report each that
 /// succeeded. If one failed, list the records again.
 #[derive(Clone, Debug)]
@@ -75,10 +75,10 @@ pub struct Planner {
     stages: Stages,
     /// Changes within one window become one map.
     batch: Batch,
-    /// When to plan although no news has come.
+    /// When to plan even if no input changes.
     alarm: Option<Instant>,
-    /// When to go on with a transfer, split or merge. That waits for no batch, and not for the end
-    /// of a pause.
+    /// When to take the next step of a transfer, split or merge. That step waits neither for a
+    /// batch nor for `spec.paused` to end.
     follow_up: Option<Instant>,
 }
 
@@ -92,7 +92,7 @@ impl Planner {
                 inventory: Arc::default(),
                 records: Records::default(),
                 roster: Roster::default(),
-                findings: Findings::default(),
+                observations: Observations::default(),
             },
             stages: Stages::default(),
             batch: Batch::default(),
@@ -130,11 +130,11 @@ impl Planner {
         let new = inputs.records.current().filter(|map| !is_known(map));
         let new: Vec<Arc<Map>> = new.cloned().collect();
         for map in &new {
-            inputs.findings.follow(now, map, true);
+            inputs.observations.follow(now, map, true);
             inputs.roster.follow(None, map, &Changes::default());
         }
         let records = &inputs.records;
-        (inputs.findings)
+        (inputs.observations)
             .retain(|cell| records.get(cell).is_some_and(|it| it.delegation.is_empty()));
         if !new.is_empty() {
             self.stages.follow_listed(&inputs.at(now), &before, &new);
@@ -168,7 +168,7 @@ impl Planner {
         self.inputs.roster.set_inventory(&inventory);
         self.inputs.refresh(now);
         self.batch.begin(now);
-        if self.inputs.anybody_goes() {
+        if self.inputs.has_departures() {
             return self.batch.on_member_gone(now);
         }
         if let Some(selected) = &inventory.selected {
@@ -189,11 +189,11 @@ impl Planner {
     /// An agent has proved its identity, and wants to be listed or to stay so.
     pub fn join(&mut self, now: Instant, candidate: Candidate) -> Joining {
         let inputs = &mut self.inputs;
-        let is_news = inputs.roster.speaks(candidate.uid, candidate.key).is_none();
+        let is_new_process = inputs.roster.speaks(candidate.uid, candidate.key).is_none();
         let joining = inputs.roster.join(now, &inputs.records, candidate);
         match joining {
-            Joining::Listed if !is_news => {}
-            Joining::Waiting if !inputs.records.is_empty() && !inputs.anybody_goes() => {
+            Joining::Listed if !is_new_process => {}
+            Joining::Waiting if !inputs.records.is_empty() && !inputs.has_departures() => {
                 self.batch.hold_for_joins(now);
             }
             _ => self.batch.begin(now),
@@ -250,46 +250,47 @@ impl Planner {
         }
     }
 
-    /// The members of a cell that Kubernetes has given up. The operator's machine has to check on
-    /// them, because too few may be left to report their death.
+    /// The members of a cell whose node is lost or whose pod has long been unready. The operator's
+    /// machine has to probe them, because too few may be left to report their death.
     #[must_use]
     pub fn unready_members(&self, now: Instant, cell: &str) -> Vec<MemberId> {
         let (facts, map) = (self.inputs.at(now), self.inputs.in_force(cell));
-        let map = map.filter(|_| fates::kubernetes_is_credible(&facts));
+        let map = map.filter(|_| disposition::kubernetes_is_credible(&facts));
         let members = map.iter().flat_map(|map| map.active());
         members
-            .filter(|it| fates::is_given_up(&facts, it))
+            .filter(|it| disposition::is_lost_or_long_unready(&facts, it))
             .map(Member::id)
             .collect()
     }
 
-    /// Takes a look at a cell's mesh: each second, and when a verdict or a probe has changed.
-    pub fn observe(&mut self, now: Instant, cell: &str, mut evidence: MeshObservation) {
+    /// Takes an observation of a cell's mesh. Call it each second, and when a verdict or a probe
+    /// has changed.
+    pub fn observe(&mut self, now: Instant, cell: &str, mut observation: MeshObservation) {
         let Some(map) = self.inputs.in_force(cell) else {
             return;
         };
         let facts = self.inputs.at(now);
-        if let Some(reports) = evidence.loads.take()
+        if let Some(reports) = observation.loads.take()
             && self.stages.observe_loads(&facts, cell, reports)
         {
             self.batch.begin(now);
         }
-        if evidence.version != map.version() {
+        if observation.version != map.version() {
             return;
         }
-        let news = self.inputs.findings.observe(now, cell, &evidence);
-        if news.verdict {
+        let changed = self.inputs.observations.observe(now, cell, &observation);
+        if changed.verdict {
             self.batch.release();
-            if !evidence.failed.is_empty() {
+            if !observation.failed.is_empty() {
                 self.batch.on_verdict(now, interval(&map));
             }
         }
         let voters_change =
-            (self.stages.election).hear(&self.inputs.at(now), &map, &evidence.voters);
-        if news.verdict || news.health || voters_change {
+            (self.stages.election).observe(&self.inputs.at(now), &map, &observation.voters);
+        if changed.verdict || changed.health || voters_change {
             self.batch.begin(now);
         }
-        if news.arrived {
+        if changed.arrived {
             self.schedule_follow_up(now);
         }
     }
@@ -333,7 +334,7 @@ impl Planner {
         match write {
             Write::Put { map, changes } => {
                 let before = inputs.in_force(&map.cell);
-                // It is the first map of its cell, or it completes a merge.
+                // The map is the first of its cell, or it completes a merge.
                 let has_new_members = before.as_ref().is_none_or(|before| {
                     let mut retired = inputs.records.retired();
                     retired.any(|old| {
@@ -341,7 +342,7 @@ impl Planner {
                     })
                 });
                 inputs
-                    .findings
+                    .observations
                     .follow(now, map, has_new_members && !inputs.records.is_empty());
                 inputs.roster.follow(before.as_deref(), map, changes);
                 inputs.records.put(map.clone());

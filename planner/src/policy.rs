@@ -40,7 +40,7 @@ pub struct Balancing {
     /// When more members than this share have failed, and more than one, their slots do not move (1
     /// to 100).
     pub max_unhealthy_percent: u8,
-    /// How slots are divided by load; `None` where their number counts.
+    /// How slots are divided by load; `None` where slots are divided by their number.
     pub load: Option<LoadPolicy>,
 }
 

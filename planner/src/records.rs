@@ -4,7 +4,7 @@
 //! So a decision may rest on an old state of another record, but never on states that did not exist
 //! together.
 
-mod doubts;
+mod faults;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -17,7 +17,7 @@ use slotmesh_mesh::time::Instant;
 
 use crate::{FrozenCause, Settings, Write};
 
-use doubts::{Doubts, describe, describe_mendable};
+use faults::{RecordFaults, describe, describe_restorable};
 
 /// Time for which a write of a former leader, or one without an answer, may still arrive.
 const LATE_WRITES: Duration = Duration::from_secs(30);
@@ -39,9 +39,10 @@ pub(crate) struct Records {
     maps: BTreeMap<String, Arc<Map>>,
     /// Cells whose record somebody has deleted. They are written again.
     deleted: BTreeSet<String>,
-    doubts: BTreeMap<String, Doubts>,
-    /// Parts of a split that a list has lacked, each with the time until which another write may
-    /// still create it. That would succeed if the part were split and deleted by then.
+    faults: BTreeMap<String, RecordFaults>,
+    /// Parts of a split that were missing from a list, each with the time until which a late write
+    /// may still create it. Until then such a part must not be deleted, or the late write would
+    /// revive it.
     pub(crate) contested: BTreeMap<String, Instant>,
     /// The newest wire version whose maps the installed CRD keeps whole, if that is an older one.
     pub(crate) wire_version_max: Option<u16>,
@@ -58,7 +59,7 @@ impl Records {
 
     /// Whether there is no record at all, not even an untrusted one.
     pub(crate) fn is_empty(&self) -> bool {
-        self.maps.is_empty() && self.doubts.is_empty()
+        self.maps.is_empty() && self.faults.is_empty()
     }
 
     /// The last maps of cells that are being split or merged.
@@ -87,23 +88,24 @@ impl Records {
             .filter(move |map| !self.is_succeeded(map) && !early.contains(&&map.cell))
     }
 
-    /// Those of them that may get a next map.
+    /// The maps in force whose cells may get a next map.
     pub(crate) fn writable(&self) -> impl Iterator<Item = &Arc<Map>> {
         self.current().filter(|map| {
             map.delegation.is_empty()
-                && !self.doubts.contains_key(&map.cell)
+                && !self.faults.contains_key(&map.cell)
                 && !self.deleted.contains(&map.cell)
         })
     }
 
-    /// Whether all records are there and can be trusted. Otherwise each cell keeps to itself.
+    /// Whether all records are there and can be trusted. Otherwise no slots or members move between
+    /// cells.
     pub(crate) fn are_trusted(&self) -> bool {
-        self.doubts.is_empty() && self.deleted.is_empty()
+        self.faults.is_empty() && self.deleted.is_empty()
     }
 
     /// Whether there is a cell whose members this operator has never read.
     pub(crate) fn have_unknown_members(&self) -> bool {
-        self.doubts.keys().any(|cell| !self.maps.contains_key(cell))
+        self.faults.keys().any(|cell| !self.maps.contains_key(cell))
     }
 
     /// Whether slots or members are on their way from one record to another.
@@ -127,21 +129,21 @@ impl Records {
     pub(crate) fn set(&mut self, settings: &Settings, listed: Vec<Record>) {
         let known: Vec<Arc<Map>> = self.current().cloned().collect();
         let mut maps = std::mem::take(&mut self.maps);
-        let mut doubts = std::mem::take(&mut self.doubts);
+        let mut faults = std::mem::take(&mut self.faults);
         for record in listed {
             match record {
                 Record::Valid(map) => {
-                    self.doubts.extend(doubts.remove_entry(&map.cell));
+                    self.faults.extend(faults.remove_entry(&map.cell));
                     self.put(map);
                 }
                 Record::Untrusted { cell, reason } => {
-                    self.doubts.extend(doubts.remove_entry(&cell));
+                    self.faults.extend(faults.remove_entry(&cell));
                     self.maps.extend(maps.remove_entry(&cell));
                     let message = match self.maps.contains_key(&cell) {
-                        true => describe_mendable(&settings.namespace, &cell, &reason),
+                        true => describe_restorable(&settings.namespace, &cell, &reason),
                         false => describe(&settings.namespace, &cell, &reason),
                     };
-                    self.doubts.entry(cell).or_default().tampered(message);
+                    self.faults.entry(cell).or_default().tampered(message);
                 }
             }
         }
@@ -159,22 +161,22 @@ impl Records {
                 .retired()
                 .any(|old| old.delegation.len() > 1 && old.delegated_to(&map.cell).is_some());
             if (is_needed || is_part) && !self.maps.contains_key(&map.cell) {
-                self.doubts.extend(doubts.remove_entry(&map.cell));
+                self.faults.extend(faults.remove_entry(&map.cell));
                 self.deleted.insert(map.cell.clone());
                 self.maps.insert(map.cell.clone(), map);
             }
         }
-        if self.doubts.is_empty() && !self.unclaimed().is_empty() {
+        if self.faults.is_empty() && !self.unclaimed().is_empty() {
             for cell in self.named() {
                 if !self.maps.contains_key(&cell) {
                     let message = gone(settings, &format!("the GossipCell {cell}"));
-                    self.doubts.entry(cell).or_default().tampered(message);
+                    self.faults.entry(cell).or_default().tampered(message);
                 }
             }
         }
     }
 
-    /// Follows each list.
+    /// Updates `contested`. Call it after each list.
     pub(crate) fn note_contested(&mut self, now: Instant) {
         self.contested.retain(|_, until| now < *until);
         let parts = self.maps.values().flat_map(|map| &map.delegation);
@@ -190,11 +192,11 @@ impl Records {
     }
 
     pub(crate) fn put(&mut self, map: Arc<Map>) {
-        if let Some(doubts) = self.doubts.get_mut(&map.cell) {
-            doubts.read(Some(map.version()));
+        if let Some(faults) = self.faults.get_mut(&map.cell) {
+            faults.read(Some(map.version()));
             // The members of a retired cell rightly hold newer maps: those of its successors.
-            if doubts.is_empty() || !map.delegation.is_empty() {
-                self.doubts.remove(&map.cell);
+            if faults.is_empty() || !map.delegation.is_empty() {
+                self.faults.remove(&map.cell);
             }
         }
         self.deleted.remove(&map.cell);
@@ -212,7 +214,10 @@ impl Records {
         maps.map(|map| {
             let mut map = Map::clone(map);
             if map.delegation.is_empty() {
-                let seen = self.doubts.get(&map.cell).and_then(Doubts::newest_seen);
+                let seen = self
+                    .faults
+                    .get(&map.cell)
+                    .and_then(RecordFaults::newest_seen);
                 (map.era, map.epoch) = map.version().max(seen.unwrap_or_default());
                 map.epoch += 1;
             }
@@ -226,9 +231,9 @@ impl Records {
             let (era, epoch) = version;
             let what =
                 format!("the mesh holds a newer map (era {era}, epoch {epoch}) than the record");
-            let message = describe_mendable(&settings.namespace, cell, &what);
-            let doubts = self.doubts.entry(cell.to_owned()).or_default();
-            doubts.newer_seen(version, message);
+            let message = describe_restorable(&settings.namespace, cell, &what);
+            let faults = self.faults.entry(cell.to_owned()).or_default();
+            faults.newer_seen(version, message);
         }
     }
 
@@ -236,16 +241,16 @@ impl Records {
     pub(crate) fn conflict_seen(&mut self, settings: &Settings, cell: &str, epoch: Epoch) {
         let era = self.get(cell).map_or(0, |map| map.era);
         let what = format!("the mesh holds another map of epoch {epoch}");
-        let doubts = self.doubts.entry(cell.to_owned()).or_default();
-        doubts.conflict_seen((era, epoch), describe(&settings.namespace, cell, &what));
+        let faults = self.faults.entry(cell.to_owned()).or_default();
+        faults.conflict_seen((era, epoch), describe(&settings.namespace, cell, &what));
     }
 
-    pub(crate) fn doubts(&self) -> impl Iterator<Item = (FrozenCause, String)> {
-        self.doubts.values().flat_map(Doubts::causes)
+    pub(crate) fn faults(&self) -> impl Iterator<Item = (FrozenCause, String)> {
+        self.faults.values().flat_map(RecordFaults::causes)
     }
 }
 
-/// What to say about a record that is gone before this operator has read it.
+/// The message about a record that was deleted before this operator has read it.
 pub(crate) fn gone(settings: &Settings, record: &str) -> String {
     format!(
         "the record is gone: {record} was deleted before this operator read it; its agents go on \

@@ -1,4 +1,4 @@
-//! Stage "report": the state of a cluster, from which the operator makes its status.
+//! The state of a cluster, from which the operator makes its status.
 
 mod gather;
 
@@ -40,7 +40,7 @@ pub struct Report {
 }
 
 impl Report {
-    /// Number of slots whose owners are alive, as far as the maps and the probes of pods tell.
+    /// Number of slots whose owners are alive, according to the maps and the probes of pods.
     #[must_use]
     pub fn served_slots(&self) -> u32 {
         self.cells.iter().map(|it| u32::from(it.served_slots)).sum()
@@ -139,9 +139,9 @@ pub struct OwnerProblems {
 pub struct LeaseProblems {
     /// The members that grant leases; none where ownership is best effort.
     pub voters: Vec<MemberId>,
-    /// Too few of them are left, so nobody may act.
+    /// No majority of the voters is left, so no owner may act.
     pub no_majority: bool,
-    /// In that case, those that are gone without proof that their processes ended.
+    /// Without a majority, the voters that are gone without proof that their processes ended.
     pub lost: Vec<MemberId>,
 }
 
@@ -155,7 +155,7 @@ pub struct DeadOwners {
     pub names: Vec<String>,
 }
 
-/// The first few names, for a message.
+/// Lists the first few names for a message: "a, b, c, d, e and 3 more".
 #[must_use]
 pub fn some(names: &[impl AsRef<str>]) -> String {
     let shown: Vec<&str> = names.iter().take(NAMES_MAX).map(AsRef::as_ref).collect();

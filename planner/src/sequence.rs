@@ -3,8 +3,8 @@
 //! then the next owner would die too.
 //!
 //! ```text
-//!   owner dies ──▶ fail-over ──▶ dies within SEQUENCE_WINDOW ──▶ fail-over ──▶ dies within it: no more
-//!      1                                   2                                       3
+//!   owner dies ──▶ fail-over ──▶ next owner dies ──▶ fail-over ──▶ next owner dies: no fail-over
+//!       1                        2, within SEQUENCE_WINDOW         3, within SEQUENCE_WINDOW
 //! ```
 //!
 //! Slots leave the chain when they move away from a living owner. An agent leaves it when it is a
@@ -23,7 +23,7 @@ use crate::Changes;
 /// A death counts for slots that the dead owner took over at most this long ago.
 pub(crate) const SEQUENCE_WINDOW: Duration = Duration::from_secs(30);
 /// If owners of the same slots died one after another, these slots do not move for this time.
-pub(crate) const SEQUENCE_REST: Duration = Duration::from_secs(60);
+pub(crate) const SEQUENCE_PAUSE: Duration = Duration::from_secs(60);
 /// At this death in a chain, the slots get no new owner.
 const SEQUENCE_DEATHS: usize = 3;
 /// Number of sequences that are remembered; beyond it the oldest are forgotten. (Each lives for the
@@ -46,7 +46,7 @@ impl Sequence {
         self.victims.iter().map(|(_, name)| name.clone()).collect()
     }
 
-    /// The sequence that goes on with this death. An owner that dies again and again counts once.
+    /// The sequence extended by this death. An owner that dies again and again counts once.
     fn lengthened(&self, now: Instant, victim: &Victim, slots: &SlotSet) -> Self {
         let mut victims = self.victims.clone();
         victims.retain(|earlier| earlier != victim);
@@ -64,7 +64,7 @@ impl Sequence {
 pub(crate) struct DeathSequences(Vec<Sequence>);
 
 impl DeathSequences {
-    /// Takes a recorded map.
+    /// Updates the sequences for a recorded map.
     pub(crate) fn follow(&mut self, now: Instant, map: &Map, changes: &Changes) {
         self.0.retain(|it| now <= it.last_death + SEQUENCE_WINDOW);
         for sequence in &mut self.0 {
@@ -114,7 +114,8 @@ impl DeathSequences {
             })
     }
 
-    /// Slots of a stopped chain move again. The next death of one of their owners stops it anew.
+    /// Lets the slots of a stopped sequence move again. The next death of one of their owners stops
+    /// it anew.
     pub(crate) fn resume(&mut self, now: Instant, sequence: Sequence) {
         for known in &mut self.0 {
             known.slots.remove(&sequence.slots);

@@ -1,10 +1,10 @@
 //! Splits a cell in two. Each member goes to one part with all its slots, so no slot moves. Pure.
 //!
 //! ```text
-//!   Whole ── above maxMembers, at rest ──▶ Delegated ──────────────▶ Created ──────────────▶ Separated
-//!            the parent's record names     the parts' records are    every member has said   the parent's
-//!            both parts (one guarded       made from it, each a      that it has its part's  record is
-//!            write); it changes no more    create                    map                     deleted
+//!   Whole ──────────▶ Delegated ───────────▶ Created ────────────▶ Deleted
+//!   above maxMembers, the parent's record    the parts' records    the parent's record, when
+//!   at rest           names both parts, and  are made from it,     every member has reported
+//!                     changes no more        each by a create      that it has its part's map
 //! ```
 //!
 //! The parent's record alone determines everything after the first write, so the next leader
@@ -25,8 +25,8 @@ use slotmesh_mesh::slot::SlotSet;
 /// A part never has fewer members than this.
 pub const PART_MEMBERS_MIN: usize = 4;
 
-/// Whether to split a cell: it has too many members. Where slots cannot move between the parts
-/// later, every slot must be served too, and no member failed.
+/// Whether to split a cell: it has too many members. If the wire version has no transfers, every
+/// slot must also be served and no member failed, because the parts cannot exchange slots later.
 #[must_use]
 pub fn is_due(map: &Map, members_max: usize) -> bool {
     map.members.len() > members_max

@@ -40,7 +40,7 @@ use crate::cells::directory::Directories;
 use crate::cells::{self, Sizing, transfers};
 use crate::draft::Draft;
 use crate::facts::Facts;
-use crate::members::fates::{Fate, Fates};
+use crate::members::disposition::{Disposition, Dispositions};
 use crate::members::freeze::Freezes;
 use crate::members::{self, admission};
 use crate::moves::{self, RecentMoves};
@@ -59,8 +59,8 @@ use crate::{Changes, LoadGain, PlanError, Policy, Write};
 /// Time after the first join for which the first map waits for agents that are still missing.
 const FIRST_MAP_WAIT: Duration = Duration::from_secs(10);
 
-/// What the stages remember from round to round. None of it is needed for safety: the next operator
-/// starts without.
+/// What the stages remember from round to round. None of it is needed for safety: a new operator
+/// starts with empty state.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Stages {
     pub(crate) freezes: Freezes,
@@ -127,7 +127,7 @@ impl Stages {
         finish(writes, drafts)
     }
 
-    /// Takes a recorded map.
+    /// Updates the state from a map that this planner has recorded.
     pub(crate) fn follow(&mut self, now: Instant, map: &Map, changes: &Changes) {
         self.sequences.follow(now, map, changes);
         self.history.follow(now, changes);
@@ -184,42 +184,44 @@ impl Stages {
     }
 
     pub(crate) fn is_frozen(&self) -> bool {
-        !self.freezes.told().is_empty()
+        !self.freezes.causes().is_empty()
     }
 
     /// Removes and admits members, and lists the owners on them.
-    fn update_members(&mut self, facts: &Facts<'_>, drafts: &mut [Draft]) -> Fates {
-        let fates = Fates::judge(facts);
+    fn update_members(&mut self, facts: &Facts<'_>, drafts: &mut [Draft]) -> Dispositions {
+        let dispositions = Dispositions::judge(facts);
         let members = facts.records.writable().flat_map(|map| map.active());
-        let mut dead =
-            members.filter(|it| facts.inventory.selected.is_none() && fates.of(it) == Fate::Dead);
+        let mut dead = members.filter(|it| {
+            facts.inventory.selected.is_none() && dispositions.of(it) == Disposition::Dead
+        });
         let third = dead.find_map(|member| {
             let victim = (member.uid, member.name.clone());
             self.sequences
                 .third_death(facts.now, &victim, &member.slots())
         });
         self.freezes
-            .assess(facts, &fates, third.map(|it| it.names()));
-        let remove = |draft: &mut Draft| members::remove(facts, draft, &fates, self.is_frozen());
+            .assess(facts, &dispositions, third.map(|it| it.names()));
+        let remove =
+            |draft: &mut Draft| members::remove(facts, draft, &dispositions, self.is_frozen());
         let removed = drafts.iter_mut().map(remove).collect();
         admission::admit(facts, drafts);
         for draft in drafts.iter_mut() {
             admission::set_protocol(facts, draft);
         }
         listing::list(facts, &self.history, drafts, removed);
-        fates
+        dispositions
     }
 
     /// Gives each owner its role, and groups the cells that share their slots.
     fn judge_owners(
         &mut self,
         facts: &Facts<'_>,
-        fates: &Fates,
+        dispositions: &Dispositions,
         drafts: &[Draft],
         in_transit: bool,
     ) -> Placement {
         let maps = drafts.iter().map(|draft| &draft.map);
-        let mut cells = owners::judge(facts, &self.history, fates, maps);
+        let mut cells = owners::judge(facts, &self.history, dispositions, maps);
         let suspects = self.quarantine.slots();
         self.quarantine
             .update(facts, &mut self.sequences, &mut cells);
@@ -293,7 +295,7 @@ impl Stages {
     /// The owners of the recorded maps.
     pub(crate) fn judge<'a>(&self, facts: &Facts<'a>) -> Vec<JudgedCell<'a>> {
         let maps = facts.records.current().map(AsRef::as_ref);
-        owners::judge(facts, &self.history, &Fates::judge(facts), maps)
+        owners::judge(facts, &self.history, &Dispositions::judge(facts), maps)
     }
 
     pub(crate) fn groups(
@@ -315,7 +317,7 @@ impl Stages {
     ) -> Result<(Vec<Move>, Option<LoadGain>), PlanError> {
         let by_load = facts.policy.balancing.load;
         let moves = group.by_count(by_load.map_or(Reach::Everything, |_| self.load.reach()))?;
-        // One thing after the other: who came, died or terminated has just changed the loads.
+        // Skip balancing by load in this round: these moves make the measured loads stale.
         if !moves.is_empty() {
             return Ok((moves, None));
         }

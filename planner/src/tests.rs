@@ -84,7 +84,7 @@ fn running(count: u8) -> Harness {
     running_with(None, count)
 }
 
-/// The same with leases of that length.
+/// As [`running`], with leases of that length.
 fn running_with(lease_ms: Option<u32>, count: u8) -> Harness {
     let mut planner = planner_with(lease_ms);
     for n in 1..=count {
@@ -235,7 +235,7 @@ fn a_withdrawn_verdict_changes_nothing() {
 }
 
 #[test]
-fn evidence_about_an_earlier_process_is_ignored() {
+fn a_verdict_on_an_earlier_process_is_ignored() {
     let mut planner = running(3);
     let old = id(&planner, 1);
     planner.join(at(2000), candidate(1, 11));

@@ -1,9 +1,10 @@
-//! Stage "voters": chooses the members that grant leases, in a cluster where at most one owner acts
-//! for a slot. `slotmesh_mesh::lease` has the rules; here it is decided who is a good voter.
+//! Step "voters": chooses the members that grant leases, in a cluster where at most one owner acts
+//! for a slot. `slotmesh_mesh::lease` has the rules; this module chooses among the changes that
+//! they allow.
 //!
 //! One voter is added or removed in a map, and not before the last change of voters is settled. So
-//! a cell goes on as long as a majority of the voters lives. When a majority is gone, it needs
-//! proof that those processes ended.
+//! a cell keeps granting leases as long as a majority of the voters lives. When a majority is gone,
+//! it needs proof that those processes ended.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -18,12 +19,12 @@ use slotmesh_mesh::time::Instant;
 
 use crate::LeaseProblems;
 use crate::facts::Facts;
-use crate::members::fates::is_dead;
+use crate::members::disposition::is_dead;
 
-/// Members from which on there are three voters, and five.
+/// The smallest cells with three voters, and with five.
 const MEMBERS_FOR_THREE: usize = 3;
 const MEMBERS_FOR_FIVE: usize = 10;
-/// A voter makes way for a better placed member after this time, so that pods that come and go
+/// A voter is replaced by a better placed member after this time, so that pods that come and go
 /// change no voters.
 const RELOCATE_AFTER: Duration = Duration::from_secs(30);
 
@@ -48,7 +49,7 @@ pub(crate) struct Election {
 }
 
 impl Election {
-    /// Takes a recorded map.
+    /// Updates the voters from a recorded map.
     pub(crate) fn follow(&mut self, now: Instant, map: &Map) {
         if let Some(leases) = &map.leases {
             let voters: Set = leases.voters.iter().copied().collect();
@@ -66,33 +67,38 @@ impl Election {
         }
     }
 
-    /// Takes what the voters say about themselves, and returns whether the next map would differ
-    /// for it. The passing of time alone can allow the next change.
-    pub(crate) fn hear(&mut self, facts: &Facts<'_>, map: &Map, word: &VoterStatus) -> bool {
+    /// Takes the status of the voters, and returns whether the next map would have other leases.
+    /// The passing of time alone can allow the next change.
+    pub(crate) fn observe(&mut self, facts: &Facts<'_>, map: &Map, status: &VoterStatus) -> bool {
         for voter in map.leases.iter().flat_map(|leases| &leases.voters) {
-            if word.settled.contains(voter) {
+            if status.settled.contains(voter) {
                 self.known.has_applied(facts.now, *voter);
             }
-            if word.resigned.contains(voter) || has_provably_ended(facts, *voter) {
+            if status.resigned.contains(voter) || has_provably_ended(facts, *voter) {
                 self.known.has_ended(facts.now, *voter);
             }
         }
         self.leases(facts, map, map.epoch) != map.leases
     }
 
-    /// What a map that will have that epoch says about leases. So far it has those of the map
-    /// before.
+    /// The leases of the next map, which will have `epoch`. `map` still has those of the previous
+    /// map.
     pub(crate) fn leases(&mut self, facts: &Facts<'_>, map: &Map, epoch: Epoch) -> Option<Leases> {
         let lease_ms = facts.settings.lease_ms?;
         let known = map.leases.as_ref();
         let voters = match known {
-            // Nobody has granted anything yet.
+            // No lease has been granted yet, so all voters can be named at once.
             None => {
                 (0..wanted(map)).fold(Set::new(), |voters, _| self.with_best(facts, map, &voters))
             }
             Some(known) => {
-                let loan = Terms::grant_duration(Duration::from_millis(lease_ms.into()));
-                self.next(facts, map, known.voters.iter().copied().collect(), loan)
+                let grant_duration = Terms::grant_duration(Duration::from_millis(lease_ms.into()));
+                self.next(
+                    facts,
+                    map,
+                    known.voters.iter().copied().collect(),
+                    grant_duration,
+                )
             }
         };
         let same = known.filter(|known| known.voters.iter().eq(&voters));
@@ -109,11 +115,17 @@ impl Election {
     }
 
     /// The best step from the present voters that is allowed now.
-    fn next(&mut self, facts: &Facts<'_>, map: &Map, present: Set, loan: Duration) -> Set {
+    fn next(
+        &mut self,
+        facts: &Facts<'_>,
+        map: &Map,
+        present: Set,
+        grant_duration: Duration,
+    ) -> Set {
         let wanted = wanted(map);
         let living: Set = &present - &self.known.ended().collect();
         let votes = |voter: &&MemberId| voting(facts, map, **voter).is_some();
-        // For one that ended it is better to wait until it can be replaced in one step.
+        // A voter that provably ended is left out here: it is better replaced later, in one step.
         let gone = living.iter().find(|voter| !votes(voter)).copied();
         let leaving = living.iter().copied().find(|voter| {
             voting(facts, map, *voter).is_some_and(|member| !stays(facts, map, member))
@@ -125,8 +137,8 @@ impl Election {
             false => voters.clone(),
         };
         let without = |voter: Option<MemberId>| &present - &voter.into_iter().collect();
-        // While one that goes still votes, there is one voter more, so that the cell can lose
-        // another one meanwhile.
+        // Add the replacement while the leaving voter still votes, so that the cell tolerates
+        // another failure meanwhile.
         let has_room = gone.is_none() && present.len() <= wanted.min(LEASE_VOTERS_MAX - 1);
         let one_more = going.filter(|_| has_room).and_then(|going| {
             self.best(facts, map, &without(Some(going)), &present)
@@ -143,16 +155,17 @@ impl Election {
             filled(&present),
             without(worst.filter(|_| present.len() > wanted).map(Member::id)),
         ];
-        // Who is gone without proof may come back, so it stays until the others can do without it.
+        // A voter that is gone without proof may come back, so a step must leave a running
+        // majority.
         let step = steps.into_iter().find(|step| {
             *step != present
                 && 2 * step.iter().filter(votes).count() > step.len()
-                && self.known.may_become(facts.now, loan, step)
+                && self.known.may_become(facts.now, grant_duration, step)
         });
         step.unwrap_or(present)
     }
 
-    /// The voter that should make way for a better placed member now.
+    /// The voter that should be replaced by a better placed member now.
     fn misplaced(&mut self, facts: &Facts<'_>, map: &Map, present: &Set) -> Option<MemberId> {
         let members = present
             .iter()
@@ -175,8 +188,8 @@ impl Election {
         voters.iter().copied().chain(best).collect()
     }
 
-    /// The best placed member beside these voters. Of equal ones, one that an update of the agents
-    /// does not replace soon, and of those the one that has run for the longest time.
+    /// The best placed member beside these voters. Ties go to members of the newest revision, which
+    /// a rollout does not replace soon, and then to the oldest member.
     fn best<'a>(
         &self,
         facts: &Facts<'_>,
@@ -209,7 +222,7 @@ impl Election {
 
     pub(crate) fn problems(&self, facts: &Facts<'_>, map: &Map) -> Option<LeaseProblems> {
         let voters = &map.leases.as_ref()?.voters;
-        let silent = &facts.findings.of(&map.cell).silent;
+        let silent = &facts.observations.of(&map.cell).silent;
         let has_ended = |voter: &MemberId| self.known.ended().any(|ended| ended == *voter);
         let mut lost = voters.clone();
         lost.retain(|it| voting(facts, map, *it).is_none() || silent.contains(it));
@@ -258,7 +271,7 @@ fn has_provably_ended(facts: &Facts<'_>, voter: MemberId) -> bool {
     last.is_some_and(|last| voter.incarnation <= *last)
 }
 
-/// The member of a voter, if the map lists that process and it runs.
+/// The member that is this voter, if the map lists that process and it runs.
 fn voting<'a>(facts: &Facts<'_>, map: &'a Map, voter: MemberId) -> Option<&'a Member> {
     let member = map.member(voter.uid);
     member.filter(|member| member.id() == voter && runs(facts, map, member))
@@ -267,10 +280,10 @@ fn voting<'a>(facts: &Facts<'_>, map: &'a Map, voter: MemberId) -> Option<&'a Me
 fn runs(facts: &Facts<'_>, map: &Map, member: &Member) -> bool {
     !member.failed
         && !facts.roster.is_gone(member.uid)
-        && !is_dead(facts, facts.findings.of(&map.cell), member)
+        && !is_dead(facts, facts.observations.of(&map.cell), member)
 }
 
-/// Whether it runs, and is not on its way out either.
+/// Whether a member runs, and is neither leaving nor terminating.
 fn stays(facts: &Facts<'_>, map: &Map, member: &Member) -> bool {
     runs(facts, map, member)
         && facts.roster.leaves_since(member).is_none()

@@ -54,8 +54,7 @@ pub struct Changes {
     pub presumed: Vec<String>,
     /// Names of members whose pods are gone, while the new pods on their nodes do not take over.
     pub overdue: Vec<String>,
-    /// Of the members that this map removes or marks, the mesh found the first one failed at this
-    /// time.
+    /// Time of the earliest verdict on a member that this map removes or marks as failed.
     pub verdict_at: Option<Instant>,
     /// Names of members that left or whose pod is gone.
     pub left: Vec<String>,
@@ -73,14 +72,14 @@ pub struct Changes {
     /// Number of slots that change their owner by plan, which the checker found to be the fewest
     /// possible.
     pub moves: u16,
-    /// Number of those that go to another cell.
+    /// Number of moved slots that go to another cell.
     pub transferred: u16,
     /// What was gained, if slots moved because of their load.
     pub load_gain: Option<LoadGain>,
     /// Number of slots that went from an agent to its successor on the same node. They are no
     /// `moves`.
     pub inherited: u16,
-    /// Names of the agents that these slots came from.
+    /// Names of the agents whose slots were inherited.
     pub inherited_from: Vec<String>,
     /// Number of slots that had an owner before and now have one on another node.
     pub changed_node: u16,

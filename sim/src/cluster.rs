@@ -1,9 +1,9 @@
 //! The life of a cluster around the real planner.
 //!
 //! ```text
-//!   incidents ──▶ kubernetes ── inventory, late ──▶ operators (Planner) ── writes, may fail ──▶ records
-//!                     │ processes                    ▲ evidence  │ maps                            │
-//!                     └──────────▶ agents ────────▶ mesh: real or modelled ── leases ──▶ invariants
+//!   incidents ─▶ kubernetes ─ inventory, late ─▶ operators (Planner) ─ writes ─▶ records
+//!                    │ processes          observations ▲   │ maps      slow or fail │
+//!                    └──▶ agents ─────────▶ mesh: real or modelled ── leases ──▶ invariants
 //! ```
 //!
 //! [`live`] runs one seed: a random cluster meets random incidents, and then has to come to rest in
@@ -59,9 +59,9 @@ const SECOND: Duration = Duration::from_secs(1);
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Link {
     Up,
-    /// It reaches only the other nodes that are cut off.
+    /// The node reaches only the other nodes that are cut off.
     Cut,
-    /// The same for its pods, while its kubelet reaches the API server.
+    /// The node's pods are cut off, while its kubelet reaches the API server.
     PodsCut,
     /// It has no power.
     Off,
@@ -110,7 +110,7 @@ struct Cluster {
     records: Records,
     /// A key in this slot kills the pod that owns it.
     poison: Option<Slot>,
-    /// Time between two regular looks of the operator at the mesh.
+    /// Time between two periodic observations of the mesh by the operator.
     tick: Duration,
     ledger: Ledger,
     acting: Acting,
@@ -178,9 +178,9 @@ impl Cluster {
             Notice::Event(operator, cell, event) => {
                 self.trace
                     .event(self.now, operator, &cell, &event, &self.kubernetes);
-                self.operators.tell(operator, Message::Event(cell, event));
+                self.operators.send(operator, Message::Event(cell, event));
             }
-            Notice::Evicted(uid) => self.on_deposed(uid),
+            Notice::Evicted(uid) => self.on_evicted(uid),
             Notice::Alone(uid) => self.request(uid, None),
             Notice::Heard(uid) => self.withdraw(uid),
             Notice::CheckIn(uid, key) => self.request(uid, Some(key)),
@@ -199,11 +199,11 @@ impl Cluster {
             Due::Incident(incident) => self.inflict(incident),
             Due::Tick => {
                 self.agenda.push(self.now + self.tick, Due::Tick);
-                self.operators.tell_all(&Message::Tick);
+                self.operators.send_all(&Message::Tick);
                 self.poison_owner();
                 self.check_recovery()?;
             }
-            Due::Inventory(inventory) => self.operators.tell_all(&Message::Inventory(inventory)),
+            Due::Inventory(inventory) => self.operators.send_all(&Message::Inventory(inventory)),
             Due::AskToJoin(uid, key) => self.ask_to_join(uid, key),
             Due::LeaveTimeout(uid) => self.kubernetes.end_process(self.now, uid),
             Due::OperatorStarts => self.start_operator(),

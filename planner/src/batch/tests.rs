@@ -26,7 +26,7 @@ fn a_death_waits_while_more_deaths_are_being_reported() {
 }
 
 #[test]
-fn it_waits_no_longer_than_for_a_crowd() {
+fn a_death_waits_for_window_max_at_most() {
     let mut batch = Batch::default();
     batch.on_member_gone(at(0));
     for ms in (0..5000).step_by(100) {

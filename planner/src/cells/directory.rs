@@ -1,7 +1,7 @@
 //! What each map says about the other cells. Every map that is written anyway gets the newest
-//! directory. A record is written for its directory alone at once if it leads to the wrong members,
-//! and after a delay if it only costs look-ups one more hop: otherwise each transfer would rewrite
-//! all records.
+//! directory. An outdated directory causes a write of its own: at once if it leads to the wrong
+//! members, and after a delay if it only costs look-ups one more hop: otherwise each transfer would
+//! rewrite all records.
 
 use std::time::Duration;
 

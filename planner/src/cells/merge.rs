@@ -1,4 +1,4 @@
-//! Merges a cell into another one, which goes on watching its own members meanwhile.
+//! Merges a cell into another one, which keeps watching its own members meanwhile.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -43,9 +43,8 @@ pub(super) fn absorb(draft: &mut Draft, old: &Arc<Map>) {
     map.members.sort_by(|a, b| a.name.cmp(&b.name));
 }
 
-/// Puts a cell in force again that no operator can merge any more, because another one has retired
-/// its successor at the same time. Of cells that wait for each other in a circle, only the first by
-/// name gives way.
+/// Cancels a merge that cannot complete because another operator has retired the target cell at the
+/// same time. If cells merge into each other in a cycle, only the first by name cancels.
 pub(super) fn call_off(records: &Records, old: &Map) -> Option<Map> {
     let successor = |map: &&Map| match map.delegation.as_slice() {
         [part] if !has_ended(records, &part.cell) => records.get(&part.cell).map(AsRef::as_ref),

@@ -8,7 +8,7 @@
 //! ```
 //!
 //! No new transfer, split or merge begins while one is under way. So the taker has taken the slots
-//! exactly if its record has them, and any operator can go on.
+//! exactly if its record has them, and any operator can resume.
 
 use std::collections::BTreeMap;
 

@@ -17,7 +17,7 @@ pub enum LoadPlanError {
     NotThere(u16),
     /// The slot moved a short while ago.
     #[error("slot {0} moves again within the cooldown")]
-    Resting(u16),
+    InCooldown(u16),
     /// The slot causes no load.
     #[error("slot {0} moves without need")]
     Idle(u16),
@@ -32,7 +32,7 @@ pub enum LoadPlanError {
         /// Slots that it may move.
         allowed: u16,
     },
-    /// An owner gives and takes, or takes more than it can bear.
+    /// An owner both gives and takes, or ends above its limit.
     #[error("{0} would have too much to do afterwards")]
     Flooded(Uid),
     /// An owner gives away more than it has to.
@@ -40,12 +40,12 @@ pub enum LoadPlanError {
     Wasteful(Uid),
 }
 
-/// The least that has to move, whatever the plan.
+/// The least load and the fewest slots that any plan has to move.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct LowerBound {
     /// Load above what owners may keep.
     pub load: u64,
-    /// The fewest slots that carry so much.
+    /// The fewest slots that carry this load.
     pub slots: usize,
 }
 
@@ -82,7 +82,7 @@ pub fn check_load_plan(
         let narrow = |number: u128| u64::try_from(number).unwrap_or(u64::MAX);
         (narrow(share + margin), narrow(margin))
     };
-    // Beside a slot that alone is too much, an owner keeps a little.
+    // If one slot alone exceeds the limit, its owner may keep that slot plus the margin.
     let keeps = |owner: &State, percent_above: u64| {
         let (limit, margin) = fair(owner, percent_above);
         let hottest = owner.slots.values().max().copied().unwrap_or(0);
@@ -122,7 +122,8 @@ pub fn check_load_plan(
         if took.contains(uid) && is_flooded {
             return Err(LoadPlanError::Flooded(*uid));
         }
-        // Without the lightest slot that it gave, it would still have too much.
+        // Each move must be needed: had the owner kept its lightest given slot, it would still be
+        // overloaded.
         let lightest = given.get(uid).and_then(|loads| loads.iter().min());
         if lightest
             .is_some_and(|lightest| owner.load() + lightest + 2 < keeps(owner, tolerance / 2))
@@ -158,8 +159,8 @@ fn take(
     slot: Slot,
 ) -> Result<u64, LoadPlanError> {
     let number = slot.number();
-    if number >= SLOT_COUNT || snapshot.resting.contains(slot) {
-        return Err(LoadPlanError::Resting(number));
+    if number >= SLOT_COUNT || snapshot.in_cooldown.contains(slot) {
+        return Err(LoadPlanError::InCooldown(number));
     }
     let giver = owners.get_mut(&from);
     let load = giver.and_then(|giver| giver.slots.remove(&number));
@@ -170,7 +171,7 @@ fn take(
     }
 }
 
-/// From owners with too much to do, and what each may keep.
+/// `givers` are the overloaded owners, each with the load that it may keep.
 fn lower_bound<'a>(givers: impl Iterator<Item = (&'a State, u64)>) -> LowerBound {
     let mut bound = LowerBound::default();
     for (owner, keeps) in givers {

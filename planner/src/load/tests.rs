@@ -47,12 +47,12 @@ fn loads(of: &[(u16, u64)]) -> Loads {
 fn planned(
     owners: &BTreeMap<Uid, Holding>,
     loads: &Loads,
-    resting: &SlotSet,
+    in_cooldown: &SlotSet,
 ) -> (LoadPlan, LowerBound, BTreeMap<Uid, Holding>) {
     let snapshot = LoadSnapshot {
         owners,
         loads,
-        resting,
+        in_cooldown,
     };
     let plan = plan_by_load(&snapshot, LIMITS);
     let bound = check_load_plan(&snapshot, LIMITS, &plan).unwrap();
@@ -117,9 +117,9 @@ fn a_single_hot_slot_stays_and_is_named() {
 fn a_slot_that_moved_a_short_while_ago_rests() {
     let owners = owners(&[100, 100]);
     let loads = loads(&[(0, 50), (1, 30), (2, 20)]);
-    let mut resting = SlotSet::empty();
-    resting.insert(slot(0));
-    let (plan, _, _) = planned(&owners, &loads, &resting);
+    let mut in_cooldown = SlotSet::empty();
+    in_cooldown.insert(slot(0));
+    let (plan, _, _) = planned(&owners, &loads, &in_cooldown);
     assert!(plan.moves.iter().all(|step| !step.slots.contains(slot(0))));
     let all = SlotSet::full();
     assert_eq!(planned(&owners, &loads, &all).0.moves, []);
@@ -138,11 +138,11 @@ fn capacity_divides_the_load() {
 fn the_checker_refuses_bad_plans() {
     let owners = owners(&[100, 100]);
     let loads = loads(&[(0, 50), (1, 30), (2, 20), (9000, 1)]);
-    let resting = SlotSet::empty();
+    let in_cooldown = SlotSet::empty();
     let snapshot = LoadSnapshot {
         owners: &owners,
         loads: &loads,
-        resting: &resting,
+        in_cooldown: &in_cooldown,
     };
     let plan = |numbers: &[u16], from, to| {
         let mut slots = SlotSet::empty();
@@ -183,12 +183,12 @@ proptest! {
     fn any_plan_is_accepted_and_an_even_result_needs_no_second_one(
         capacities in proptest::collection::vec(0u16..300, 1..12),
         loaded in proptest::collection::vec((0u16..16_384, 1u64..100_000), 0..300),
-        resting in proptest::collection::vec(0u16..16_384, 0..20),
+        in_cooldown in proptest::collection::vec(0u16..16_384, 0..20),
     ) {
         let owners = owners(&capacities);
         let loads = loads(&loaded);
         let mut rest = SlotSet::empty();
-        for number in resting {
+        for number in in_cooldown {
             rest.insert(slot(number));
         }
         let (plan, bound, after) = planned(&owners, &loads, &rest);

@@ -47,14 +47,17 @@ pub(crate) fn admit(facts: &Facts<'_>, drafts: &mut [Draft]) {
 }
 
 fn smallest(facts: &Facts<'_>, drafts: &[Draft]) -> Option<usize> {
-    // The agent may be a member that checks in. In another cell it would no longer serve the slots
-    // of its own.
+    // The agent may be a member of an unreadable record that checks in. Listed in another cell, it
+    // would no longer serve the slots of its own cell.
     if facts.records.have_unknown_members() {
         return None;
     }
     let rank = |(_, draft): &(usize, &Draft)| {
-        let (found, members) = (facts.findings.of(&draft.map.cell), draft.map.members.len());
-        let is_broken = found.unreachable || !found.unproven.is_empty();
+        let (observed, members) = (
+            facts.observations.of(&draft.map.cell),
+            draft.map.members.len(),
+        );
+        let is_broken = observed.unreachable || !observed.unproven.is_empty();
         (
             members >= limits::MEMBERS_MAX,
             is_broken,
@@ -126,8 +129,8 @@ pub(crate) fn set_protocol(facts: &Facts<'_>, draft: &mut Draft) {
     });
 }
 
-/// The newest wire version that all members speak, those of the map before included: they must be
-/// able to read the map that no longer lists them.
+/// The newest wire version that all members speak, including those of the previous map: they must
+/// be able to read the map that no longer lists them.
 fn wire_version(facts: &Facts<'_>, draft: &Draft) -> u16 {
     let newest = WIRE_VERSION_WITH_TRANSFERS;
     if !draft.map.transfers.is_empty() {
@@ -151,7 +154,7 @@ fn wire_version(facts: &Facts<'_>, draft: &Draft) -> u16 {
         .chain(facts.records.wire_version_max)
         .fold(newest, u16::min);
     match facts.settings.lease_ms {
-        // Nothing less has leases: an older agent stays out.
+        // Leases need this wire version, so an older agent cannot take part.
         Some(_) => version.max(WIRE_VERSION_WITH_OWNERSHIP),
         None => version,
     }

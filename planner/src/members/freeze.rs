@@ -1,4 +1,4 @@
-//! Decides when the operator stops balancing, why, and when it goes on. In the meantime the map
+//! Decides when the operator stops balancing, why, and when it resumes. In the meantime the map
 //! marks failed members (`failed: true`) and leaves the slots in their names; members that return
 //! keep their slots; successors on the same node take over; only slots that have no owner get a new
 //! one. A member whose node Kubernetes has lost too is no sign of a broken mesh, so it never counts
@@ -17,13 +17,13 @@
 //!   │
 //!   │              a third death in a chain (`sequence.rs`)
 //!   ├───────────────────────────────────────────▶ OwnersDyingInSequence ┐
-//!   ◀── SEQUENCE_REST is over; the last victim is back or its pod gone ─┘
+//!   ◀── SEQUENCE_PAUSE is over; the last victim is back or its pod gone ┘
 //! ```
 //!
 //! "The share" is `maxUnhealthyPercent` of the members of all cells, and more than one. Pods that
-//! the DaemonSet is replacing do not count for `REPLACEMENT_WAIT` (`fates.rs`). So nothing freezes
-//! when all pods are deleted at once and made again, nor when the cluster is scaled to zero.
-//! Several causes may hold at the same time.
+//! the DaemonSet is replacing do not count for `REPLACEMENT_WAIT` (`disposition.rs`). So nothing
+//! freezes when all pods are deleted at once and made again, nor when the cluster is scaled to
+//! zero. Several causes may hold at the same time.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -33,10 +33,10 @@ use slotmesh_mesh::time::Instant;
 
 use crate::FrozenCause;
 use crate::facts::Facts;
-use crate::sequence::{SEQUENCE_REST, SEQUENCE_WINDOW};
+use crate::sequence::{SEQUENCE_PAUSE, SEQUENCE_WINDOW};
 use crate::{Policy, some};
 
-use super::fates::{Fate, Fates};
+use super::disposition::{Disposition, Dispositions};
 
 /// After a mass failure, the share of failed members must be within the limit for this time before
 /// planning goes on.
@@ -60,24 +60,24 @@ pub(crate) struct Freezes {
     mass: Option<Mass>,
     sequence: Option<Sequence>,
     limit_raised: bool,
-    told: BTreeMap<FrozenCause, String>,
+    causes: BTreeMap<FrozenCause, String>,
 }
 
 impl Freezes {
     /// Each cause with its message, the gravest first.
-    pub(crate) fn told(&self) -> &BTreeMap<FrozenCause, String> {
-        &self.told
+    pub(crate) fn causes(&self) -> &BTreeMap<FrozenCause, String> {
+        &self.causes
     }
 
-    /// A person raised the limit: planning goes on without a wait.
+    /// A user raised the limit, so planning goes on without a wait.
     pub(crate) fn limit_was_raised(&mut self) {
         self.limit_raised = true;
     }
 
-    /// Works out the cause from a record that lists members as failed: it was made while nothing
-    /// was planned, but does not contain the cause. Two or more failed members are a mass failure
-    /// (one that is over if they are within the limit, but has not been calm for long). A single
-    /// one is the last of a sequence.
+    /// Infers the cause of a freeze from records that list members as failed, because records do
+    /// not store it. Two or more failed members count as a mass failure, which lasts for
+    /// [`MASS_CALM`] even if they are within the limit. A single one counts as the last victim of a
+    /// sequence.
     pub(crate) fn resume(&mut self, now: Instant, members: &[&Member], policy: Policy) {
         let failed = members.iter().filter(|member| member.failed);
         let names: Vec<&str> = failed.map(|member| member.name.as_str()).collect();
@@ -89,7 +89,7 @@ impl Freezes {
             [one] => {
                 let victims = vec![(*one).to_owned()];
                 let message = sequence_message(&victims);
-                self.told
+                self.causes
                     .insert(FrozenCause::OwnersDyingInSequence, message);
                 self.sequence = Some(Sequence {
                     since: now,
@@ -99,37 +99,46 @@ impl Freezes {
             _ => {
                 let (total, percent) = (members.len(), policy.balancing.max_unhealthy_percent);
                 let message = mass_message(&names, total, percent, true);
-                self.told.insert(FrozenCause::MassFailure, message);
+                self.causes.insert(FrozenCause::MassFailure, message);
                 self.mass = Some(Mass { calm_since: None });
             }
         }
     }
 
     /// Checks all causes again. `third` names the victims of a chain that has just become too long.
-    pub(crate) fn assess(&mut self, facts: &Facts<'_>, fates: &Fates, third: Option<Vec<String>>) {
-        let failures = fates.names(Fate::is_failure);
-        let missing = fates.names(|fate| fate == Fate::Missing);
-        let is_partial = facts.are_too_many(missing.len(), fates.total);
+    pub(crate) fn assess(
+        &mut self,
+        facts: &Facts<'_>,
+        dispositions: &Dispositions,
+        third: Option<Vec<String>>,
+    ) {
+        let failures = dispositions.names(Disposition::is_failure);
+        let missing = dispositions.names(|disposition| disposition == Disposition::PodMissing);
+        let is_partial = facts.are_too_many(missing.len(), dispositions.total);
         let counted = failures.len() - if is_partial { missing.len() } else { 0 };
-        let is_mass = facts.are_too_many(counted, fates.total);
+        let is_mass = facts.are_too_many(counted, dispositions.total);
 
         let raised = std::mem::take(&mut self.limit_raised);
         self.assess_mass(facts, is_mass, raised || failures.is_empty());
-        self.assess_sequence(facts, fates, third.filter(|_| !is_mass && !is_partial));
+        self.assess_sequence(
+            facts,
+            dispositions,
+            third.filter(|_| !is_mass && !is_partial),
+        );
 
-        self.told.clear();
+        self.causes.clear();
         if is_partial {
-            let message = partial_message(&missing, fates.total);
-            self.told.insert(FrozenCause::PartialView, message);
+            let message = partial_message(&missing, dispositions.total);
+            self.causes.insert(FrozenCause::PartialView, message);
         }
         if self.mass.is_some() {
             let percent = facts.policy.balancing.max_unhealthy_percent;
-            let message = mass_message(&failures, fates.total, percent, is_mass);
-            self.told.insert(FrozenCause::MassFailure, message);
+            let message = mass_message(&failures, dispositions.total, percent, is_mass);
+            self.causes.insert(FrozenCause::MassFailure, message);
         }
         if let Some(sequence) = &self.sequence {
             let message = sequence_message(&sequence.victims);
-            self.told
+            self.causes
                 .insert(FrozenCause::OwnersDyingInSequence, message);
         }
     }
@@ -145,10 +154,15 @@ impl Freezes {
         }
     }
 
-    fn assess_sequence(&mut self, facts: &Facts<'_>, fates: &Fates, third: Option<Vec<String>>) {
+    fn assess_sequence(
+        &mut self,
+        facts: &Facts<'_>,
+        dispositions: &Dispositions,
+        third: Option<Vec<String>>,
+    ) {
         if let Some(sequence) = &self.sequence {
-            let dead = fates.names(|fate| fate == Fate::Dead);
-            if facts.has_passed(sequence.since + SEQUENCE_REST) && dead.is_empty() {
+            let dead = dispositions.names(|disposition| disposition == Disposition::Dead);
+            if facts.has_passed(sequence.since + SEQUENCE_PAUSE) && dead.is_empty() {
                 self.sequence = None;
             }
         } else if let Some(victims) = third {
@@ -185,7 +199,7 @@ fn partial_message(names: &[&str], total: usize) -> String {
          slotmesh.dev/cluster; if they are gone for good, raise spec.balancing.maxUnhealthyPercent",
         names.len(),
         some(names),
-        super::fates::REPLACEMENT_WAIT.as_secs()
+        super::disposition::REPLACEMENT_WAIT.as_secs()
     )
 }
 
@@ -199,6 +213,6 @@ fn sequence_message(victims: &[String]) -> String {
          kubectl logs {last} --previous, then kubectl delete pod {last}",
         some(&names),
         SEQUENCE_WINDOW.as_secs(),
-        SEQUENCE_REST.as_secs()
+        SEQUENCE_PAUSE.as_secs()
     )
 }

@@ -52,7 +52,7 @@ pub enum Joining {
 pub(crate) struct Roster {
     pub(crate) candidates: BTreeMap<Uid, Candidate>,
     pub(crate) first_join: Option<Instant>,
-    /// The newest wire version of each pod's process, as far as it told this operator.
+    /// The newest wire version of each pod's process, as far as it was reported to this operator.
     /// Without a key it holds for all processes of the pod.
     speaks: BTreeMap<Uid, (Option<PublicKey>, u16)>,
     leaving: BTreeMap<MemberId, Instant>,
@@ -69,7 +69,7 @@ pub(crate) struct Roster {
 impl Roster {
     /// If the pod has asked with another key before, the newest one counts.
     pub(crate) fn join(&mut self, now: Instant, records: &Records, agent: Candidate) -> Joining {
-        // A member that hears nobody asks with a new key, and may then go on with its old one.
+        // A member that hears nobody asks with a new key, and may then keep its old key.
         let known = self.speaks.get(&agent.uid);
         let is_same = known.is_some_and(|(key, version)| {
             *key != Some(agent.key) && *version == agent.wire_version
@@ -117,11 +117,11 @@ impl Roster {
     }
 
     pub(crate) fn speaks(&self, uid: Uid, key: PublicKey) -> Option<u16> {
-        let told = self
+        let reported = self
             .speaks
             .get(&uid)
             .filter(|(known, _)| known.is_none_or(|it| it == key));
-        told.map(|(_, version)| *version)
+        reported.map(|(_, version)| *version)
     }
 
     pub(crate) fn leaves_since(&self, member: &Member) -> Option<Instant> {
@@ -140,11 +140,11 @@ impl Roster {
         self.unready.get(&member.id()).copied()
     }
 
-    pub(crate) fn anybody_departs(&self) -> bool {
+    pub(crate) fn has_departures(&self) -> bool {
         !self.leaving.is_empty() || !self.gone.is_empty()
     }
 
-    /// Takes a recorded map, with the one before it in that cell.
+    /// Updates the roster for a recorded map. `before` is the previous map of that cell.
     pub(crate) fn follow(&mut self, before: Option<&Map>, map: &Map, changes: &Changes) {
         let dead = [changes.dead(), changes.dropped.clone()].concat();
         for member in before.iter().flat_map(|before| &before.members) {
@@ -162,7 +162,8 @@ impl Roster {
         self.leaving.retain(|id, _| !is_removed(*id));
     }
 
-    /// A pod that the API lists again is not gone, and one that it no longer lists is not missed.
+    /// Clears `gone` for pods that the API lists again, and `lost` for pods that it no longer
+    /// lists.
     pub(crate) fn set_inventory(&mut self, inventory: &Inventory) {
         self.gone.retain(|uid| !inventory.pods.contains_key(uid));
         self.lost.retain(|uid| inventory.pods.contains_key(uid));

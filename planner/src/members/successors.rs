@@ -1,7 +1,8 @@
 //! Two members on one node: a rollout by surge starts the new agent before it ends the old one.
 //!
 //! ```text
-//!   old alone ──▶ old + successor (no quota) ──▶ old leaves, fails or is gone ──▶ successor takes exactly its slots
+//!   old alone ──▶ old + successor ──▶ old leaves, fails ──▶ successor takes
+//!                 (no quota)          or is gone            exactly its slots
 //! ```
 //!
 //! The successor takes over before anything is planned, so a rollout moves no slot between nodes.
@@ -55,7 +56,7 @@ pub(crate) fn hand_over(facts: &Facts<'_>, draft: &mut Draft, removed: &[Member]
     }
 }
 
-/// Of the members of one node, the predecessor has the lowest.
+/// A sort key for the members of one node: the predecessor sorts first.
 pub(crate) fn seniority(facts: &Facts<'_>, member: &Member) -> (bool, bool, u64, Uid) {
     let stays = facts.roster.away_since(member.uid).is_none();
     let holds_nothing = member.owners.iter().all(|owner| owner.slots.is_empty());

@@ -1,4 +1,4 @@
-//! What the past of the selected pods adds to their present state.
+//! The recent history of selected pods: which are starting, failing or flapping.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -13,8 +13,8 @@ use crate::{Changes, Readiness};
 
 use super::{JudgedCell, PROBE_WAIT, Role, is_probed};
 
-/// A pod flaps from this failure in a row on. It then waits before it gets slots again, twice as
-/// long each time.
+/// A pod counts as flapping after this many failures in a row. It then waits before it gets slots
+/// again, twice as long each time.
 const FLAPS_FROM: u32 = 3;
 const BACKOFF_MIN: Duration = Duration::from_secs(10);
 const BACKOFF_MAX: Duration = Duration::from_secs(300);
@@ -26,7 +26,7 @@ const READY_WITHIN: Duration = Duration::from_secs(60);
 #[derive(Clone, Copy, Debug)]
 struct Starting {
     since: Instant,
-    /// It has failed a probe, so the word of Kubernetes alone is not enough.
+    /// The pod has failed a probe, so its condition Ready alone is not enough.
     has_failed: bool,
 }
 
@@ -37,7 +37,7 @@ struct Failures {
     takes_since: Option<Instant>,
 }
 
-/// Each list has only the few pods that it is about.
+/// The history of selected pods. A pod that is healthy and stable has no entry.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct History {
     starting: BTreeMap<Uid, Starting>,
@@ -93,7 +93,7 @@ impl History {
             || matches!(probe, Some(OwnerState::Refuses | OwnerState::Silent))
     }
 
-    /// Takes the owners of all cells.
+    /// Updates the history from the judged owners of all cells.
     pub(crate) fn note(&mut self, facts: &Facts<'_>, cells: &[JudgedCell<'_>]) {
         let mut before = std::mem::take(self);
         for it in cells.iter().flat_map(|cell| &cell.owners) {
@@ -132,7 +132,7 @@ impl History {
         }
     }
 
-    /// Takes what a recorded map has changed.
+    /// Counts the failures that a recorded map acts on, and starts their back-offs.
     pub(crate) fn follow(&mut self, now: Instant, changes: &Changes) {
         for ((uid, _), _) in &changes.victims {
             let in_a_row = self.failures.get(uid).map_or(0, |it| it.in_a_row) + 1;

@@ -17,8 +17,8 @@ use crate::{CAPACITY_DEFAULT, PodFacts, SelectedPod, SelectedPods};
 
 use super::history::History;
 
-/// `removed` has the members that each draft has removed. Slots stay with their owner, on whichever
-/// member of its cell.
+/// `removed` has the members that each draft has removed. An owner keeps its slots when it moves to
+/// another member of its cell.
 pub(crate) fn list(
     facts: &Facts<'_>,
     history: &History,
@@ -49,8 +49,8 @@ pub(crate) fn prune(facts: &Facts<'_>, draft: &mut Draft) {
     }
 }
 
-/// The agent is its own owner. What is left of an earlier selection stays until others have its
-/// slots.
+/// Lists the agent as its own owner. Pods of an earlier selection stay listed until their slots
+/// have moved.
 fn list_agent(member: &mut Member) {
     if member.owners.iter().all(|owner| owner.uid != member.uid) {
         member.owners.push(Owner {
@@ -69,7 +69,7 @@ fn list_agent(member: &mut Member) {
 }
 
 /// Each agent has the capacity of its node. If all nodes are drained, the slots have nowhere to go:
-/// then each agent counts as if its node were not.
+/// then the drains are ignored.
 fn set_capacities(facts: &Facts<'_>, drafts: &mut [Draft]) {
     let readings: [fn(&PodFacts) -> u16; 3] =
         [|pod| pod.capacity, |pod| pod.weight, |_| CAPACITY_DEFAULT];
@@ -106,7 +106,7 @@ fn pods_by_member<'a>(
     drafts: &[Draft],
 ) -> PodsByMember<'a> {
     let rank = |member: &Member| {
-        // One that leaves can still be listed, because it is a voter.
+        // A leaving member stays listed while it is a voter.
         let leaves = facts.roster.leaves_since(member).is_some();
         (member.failed, leaves, successors::seniority(facts, member))
     };
@@ -176,12 +176,12 @@ fn list_pods(
                 slots: held.remove(uid).map(|(_, it)| it.slots).unwrap_or_default(),
             }));
     }
-    let found = facts.findings.of(&draft.before.cell);
+    let observed = facts.observations.of(&draft.before.cell);
     let removed: BTreeSet<Uid> = removed.iter().map(|member| member.uid).collect();
     for (uid, (host, owner)) in held {
         // A pod that is merely no longer selected stays where it was until others have its slots.
         let stays = facts.inventory.selected_pod(uid).is_none()
-            && !history.is_deleted(uid, found.probe(uid));
+            && !history.is_deleted(uid, observed.probe(uid));
         let home = members.iter_mut().find(|member| member.uid == host);
         match home.filter(|it| stays && it.owners.len() < OWNERS_PER_MEMBER_MAX) {
             Some(home) => home.owners.push(Owner {

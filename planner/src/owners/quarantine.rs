@@ -2,8 +2,8 @@
 //! them, which gets no others. While that pod is down they have no owner, because agents would name
 //! provisional owners for a dead one. All other slots are served and balanced as usual.
 //!
-//! After a rest the suspects are divided among the other pods. If that kills one more, only its
-//! part stays suspect. So each try narrows them down, until one slot is left.
+//! After a pause the suspect slots are divided among the other pods. If that kills one more, only
+//! its part stays suspect. So each try narrows them down, until one slot is left.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -15,13 +15,13 @@ use slotmesh_mesh::time::Instant;
 
 use crate::draft::Draft;
 use crate::facts::Facts;
-use crate::sequence::{DeathSequences, SEQUENCE_REST, SEQUENCE_WINDOW, Sequence};
+use crate::sequence::{DeathSequences, SEQUENCE_PAUSE, SEQUENCE_WINDOW, Sequence};
 use crate::some;
 
 use super::{JudgedCell, Role};
 
-/// The rest of a single slot: another try can no longer narrow it down.
-const LONG_REST: Duration = Duration::from_secs(600);
+/// The pause for a single slot. It is long because another try cannot narrow the slot down.
+const LONG_PAUSE: Duration = Duration::from_secs(600);
 /// Runs of slots that the message lists.
 const RUNS_MAX: usize = 8;
 
@@ -57,17 +57,17 @@ impl Quarantine {
             let Some(mut suspects) = known else {
                 continue;
             };
-            let rest = match suspects.sequence.slots.len() {
-                1 => LONG_REST,
-                _ => SEQUENCE_REST,
+            let pause = match suspects.sequence.slots.len() {
+                1 => LONG_PAUSE,
+                _ => SEQUENCE_PAUSE,
             };
             let since = suspects.survives_since.unwrap_or(facts.now);
             suspects.survives_since = (it.health == OwnerHealth::Healthy).then_some(since);
             match suspects.survives_since {
-                // No key has killed a pod that went with its node.
+                // The pod terminates or its node is lost, so no key is to blame.
                 _ if it.role == Role::Ends || facts.node_is_lost(it.member) => {}
                 Some(since) if facts.has_passed(since + SEQUENCE_WINDOW) => {}
-                None if facts.has_passed(suspects.sequence.last_death + rest) => {
+                None if facts.has_passed(suspects.sequence.last_death + pause) => {
                     sequences.resume(facts.now, suspects.sequence);
                 }
                 _ => {
@@ -80,8 +80,8 @@ impl Quarantine {
         }
     }
 
-    /// Gives the suspects of a cell to their pod while that is healthy, and to nobody while it is
-    /// not.
+    /// Assigns the suspect slots of a cell to their pod while that is healthy, and otherwise leaves
+    /// them ownerless.
     pub(crate) fn place(&self, draft: &mut Draft) {
         for (uid, suspects) in &self.0 {
             let slots = suspects.sequence.slots.intersection(&draft.map.slots);

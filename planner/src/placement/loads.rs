@@ -21,8 +21,8 @@ use crate::records::Records;
 use crate::{Changes, LoadPolicy};
 
 /// Load of an average owner, in thousandths a second, below which nothing is worth a move.
-const WORTH_IT: u64 = 1000;
-/// Rounds in a row in which something must be so before it counts.
+const LOAD_MIN: u64 = 1000;
+/// Consecutive rounds after which an idle cluster, or an owner without reports, counts as such.
 const ROUNDS: u8 = 2;
 /// Keys are spread by a hash. So an owner that should have this many busy slots has none only once
 /// in 3000 times.
@@ -54,7 +54,7 @@ pub(crate) struct LoadBalance {
 }
 
 impl LoadBalance {
-    /// Takes the reports of one cell. Returns whether those of all cells are there.
+    /// Stores the reports of one cell. Returns whether the round is complete.
     pub(crate) fn collect(
         &mut self,
         facts: &Facts<'_>,
@@ -83,26 +83,26 @@ impl LoadBalance {
         let reach = self.reach();
         (self.moved).retain(|(at, _)| facts.now < *at + policy.cooldown.max(MINUTE));
         let total: u64 = owners.values().map(|it| self.loads.sum(&it.slots)).sum();
-        let is_worth_it = total > 0 && total >= WORTH_IT * owners.len() as u64;
+        let has_load = total > 0 && total >= LOAD_MIN * owners.len() as u64;
         let count = |rounds: u8, holds: bool| if holds { rounds.saturating_add(1) } else { 0 };
-        let unreported = self.find_unreported(owners).filter(|_| is_worth_it);
+        let unreported = self.find_unreported(owners).filter(|_| has_load);
         let rounds = |uid| (uid, count(*self.unreported.get(&uid).unwrap_or(&0), true));
         self.unreported = unreported.map(rounds).collect();
         let targets = targets(&self.reporting(owners), &self.loads);
-        if is_worth_it {
+        if has_load {
             self.overloads.observe(&targets, policy.tolerance_percent);
         } else {
             self.overloads.restart();
         }
-        self.rounds_idle = count(self.rounds_idle, !is_worth_it);
+        self.rounds_idle = count(self.rounds_idle, !has_load);
         let plan = self.plan(facts, owners);
         self.hot_slot = plan.as_ref().ok().and_then(|plan| plan.hot_slot);
         reach != self.reach() || !plan.is_ok_and(|plan| plan.moves.is_empty())
     }
 
-    /// Owners without any load for which that cannot be true: most others have many busy slots, or
-    /// slots that were busy have come to them. An owner that merely has none of a few keys must
-    /// still get some.
+    /// Owners that report no load although they must have some: most others have many busy slots,
+    /// or they have received slots that were busy. An owner that is idle only because there are few
+    /// keys is left out, so that it can still take load.
     fn find_unreported(&self, owners: &Owners) -> impl Iterator<Item = Uid> {
         let busy = |it: &Holding| {
             it.slots
@@ -120,11 +120,11 @@ impl LoadBalance {
         let most_report = others.len() >= silent.len();
         let moved: SlotSet = self.moved.iter().map(|(_, slots)| slots).collect();
         // If the slots that stayed are idle too, that work has simply ended.
-        let work_goes_on = most_report || self.loads.sum(&self.stayed) > 0;
+        let work_continues = most_report || self.loads.sum(&self.stayed) > 0;
         let silent = silent.into_iter().filter(move |(uid, it)| {
             let had_work =
                 self.unreported.contains_key(uid) || !it.slots.intersection(&moved).is_empty();
-            had_work && work_goes_on
+            had_work && work_continues
                 || most_report && usize::from(it.slots.len()) * busy >= BUSY_SLOTS_EXPECTED * held
         });
         silent.map(|(uid, _)| *uid)
@@ -170,19 +170,23 @@ impl LoadBalance {
                 .filter(move |(at, _)| facts.now < *at + time);
             recent.map(|(_, slots)| slots)
         };
-        let resting = match self.taken_over {
+        let in_cooldown = match self.taken_over {
             Some(at) if facts.now < at + policy.cooldown => SlotSet::full(),
             _ => moved_within(policy.cooldown).collect(),
         };
-        // The others may be above their share in this round by chance.
+        // Only overloaded owners give slots: the others may exceed their share by chance in this
+        // round.
         let others = owners
             .iter()
             .filter(|(uid, _)| !self.overloads.owners().contains(uid));
-        let resting: SlotSet = others.map(|(_, it)| &it.slots).chain([&resting]).collect();
+        let in_cooldown: SlotSet = others
+            .map(|(_, it)| &it.slots)
+            .chain([&in_cooldown])
+            .collect();
         let snapshot = LoadSnapshot {
             owners: &self.reporting(owners),
             loads: &self.loads,
-            resting: &resting,
+            in_cooldown: &in_cooldown,
         };
         let moved = moved_within(MINUTE).map(SlotSet::len);
         let limits = Limits {

@@ -1,4 +1,4 @@
-//! Tells an owner that has too much to do from one that got many requests by chance.
+//! Distinguishes an overloaded owner from one that got many requests by chance.
 //!
 //! Reports say nothing about the number of requests behind a load, so its noise is measured: the
 //! median change from round to round, which a real step hardly affects. The mean of n rounds has
@@ -17,14 +17,14 @@ const ROUNDS_MAX: usize = 60;
 /// How many times its noise an excess must be. This is high, because every owner is tested in every
 /// round, and successive rounds overlap.
 const SIGNIFICANT: f64 = 7.0;
-/// Few changes can be small by chance. With this many, the noise counts twice, and with fewer even
-/// more.
+/// A small sample can underestimate the noise. With this many changes the estimate is doubled, and
+/// with fewer it is raised further.
 const CHANGES_FEW: f64 = 8.0;
 
 /// The recent load of each owner.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Overloads {
-    /// By which part of its share each owner was above it, the newest round first.
+    /// Each owner's excess as a fraction of its share, the newest round first.
     excesses: BTreeMap<Uid, VecDeque<f64>>,
     /// Rounds since the last restart.
     rounds: usize,
@@ -32,7 +32,7 @@ pub(crate) struct Overloads {
 }
 
 impl Overloads {
-    /// Takes a round.
+    /// Adds a round of loads, and determines the overloaded owners.
     pub(crate) fn observe(&mut self, targets: &BTreeMap<Uid, Target>, tolerance_percent: u16) {
         self.rounds = self.rounds.saturating_add(1);
         self.excesses.retain(|uid, _| targets.contains_key(uid));
@@ -65,7 +65,8 @@ impl Overloads {
         above.any(|(mean, rounds)| mean > SIGNIFICANT * noise / rounds.sqrt())
     }
 
-    /// Slots moved, or the load has ceased: from now on, earlier rounds tell only how noisy it is.
+    /// Slots moved, or the load has ceased: from now on, earlier rounds count only for the noise
+    /// estimate.
     pub(crate) fn restart(&mut self) {
         self.rounds = 0;
         self.overloaded.clear();

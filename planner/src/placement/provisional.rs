@@ -10,17 +10,17 @@ use crate::draft::Draft;
 use crate::facts::Facts;
 
 /// The owners of a recorded map that agents have replaced by now. An operator that has just begun
-/// to lead cannot know when somebody died before; then they most likely have.
+/// to lead cannot know when earlier deaths happened, and assumes that those owners were replaced.
 pub(crate) fn replaced(facts: &Facts<'_>, map: &Map) -> BTreeSet<Uid> {
-    let (found, after) = (facts.findings.of(&map.cell), provisional_after(map));
-    if map.leases.is_some() || found.failed.is_empty() && found.owners.is_empty() {
+    let (observed, after) = (facts.observations.of(&map.cell), provisional_after(map));
+    if map.leases.is_some() || observed.failed.is_empty() && observed.owners.is_empty() {
         return BTreeSet::new();
     }
     let dead = map.owners().filter(|(member, owner)| {
-        let verdict = found.failed.get(&member.id()).copied();
-        let (probe, probed) = found.owners.get(&owner.uid).copied().unzip();
+        let verdict = observed.failed.get(&member.id()).copied();
+        let (probe, probed) = observed.owners.get(&owner.uid).copied().unzip();
         let health = OwnerHealth::of(owner, verdict.is_some(), probe, PodState::Running);
-        let is_long_ago = |since| facts.now >= since + after || since < found.began + after;
+        let is_long_ago = |since| facts.now >= since + after || since < observed.began + after;
         !member.failed
             && !owner.slots.is_empty()
             && health == OwnerHealth::Dead
@@ -42,7 +42,7 @@ pub(crate) fn outrank_tokens(facts: &Facts<'_>, drafts: &mut [Draft]) {
 /// transfer get a higher token from the cell that takes them.
 pub(crate) fn renew_outdated_tokens(facts: &Facts<'_>, drafts: &mut [Draft]) {
     for draft in drafts.iter_mut().filter(|it| it.before.leases.is_none()) {
-        let outdated = &facts.findings.of(&draft.before.cell).outdated_tokens;
+        let outdated = &facts.observations.of(&draft.before.cell).outdated_tokens;
         draft.renewed = outdated.difference(&draft.before.outgoing());
         if !draft.renewed.is_empty() {
             draft.outrank(draft.before.epoch);

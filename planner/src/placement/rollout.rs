@@ -1,6 +1,7 @@
 //! While the pods of a workload are replaced, only the slots of those that terminate move: slots
 //! that went to old pods, or between them, would move again. But a rollout can stay open for good
-//! (`partition`, `OnDelete`, paused, stuck), so that lasts only while it makes progress.
+//! (`partition`, `OnDelete`, paused, stuck), so balancing is held back only while the rollout makes
+//! progress.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -12,7 +13,7 @@ use crate::facts::Facts;
 use crate::owners::{JudgedCell, Role};
 
 /// Time for which a rollout may stand still, and for which a healthy pod waits for its first slots.
-const PATIENCE: Duration = Duration::from_secs(90);
+const PROGRESS_TIMEOUT: Duration = Duration::from_secs(90);
 
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Rollout {
@@ -41,7 +42,7 @@ impl Rollout {
         }
         let progressed = *self.progressed.get_or_insert(facts.now);
         let waits_since = self.idle.values().copied().fold(progressed, Instant::min);
-        !facts.has_passed(waits_since + PATIENCE)
+        !facts.has_passed(waits_since + PROGRESS_TIMEOUT)
     }
 }
 

@@ -14,7 +14,7 @@ struct Claim {
     remainder: Reverse<u64>,
     /// The owner does not hold that slot yet.
     needs_move: bool,
-    /// Nor has its cell one to spare.
+    /// The owner's cell has no slot to spare.
     needs_transfer: bool,
     surplus: Reverse<u16>,
     cell: usize,

@@ -271,7 +271,8 @@ proptest! {
         let snapshot = snapshot(&capacities, &deal);
         let plan = plan(&snapshot, Reach::Ownerless);
         prop_assert!(plan.moves.iter().all(|step| step.from.is_none()));
-        let homeless = if capacities.iter().all(|c| *c == 0) { 0 } else { snapshot.ownerless().len() };
+        let is_drained = capacities.iter().all(|c| *c == 0);
+        let homeless = if is_drained { 0 } else { snapshot.ownerless().len() };
         prop_assert_eq!((plan.moved_slots(), plan.minimum_moves), (homeless, homeless));
     }
 

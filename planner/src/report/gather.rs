@@ -11,7 +11,7 @@ use slotmesh_mesh::time::Instant;
 use crate::batch::WINDOW_MAX;
 use crate::cells::{self, transfers};
 use crate::facts::Facts;
-use crate::members::fates::is_dead;
+use crate::members::disposition::is_dead;
 use crate::owners::{Judged, JudgedCell, PROBE_WAIT, Role};
 use crate::planner::interval;
 use crate::stages::{Stages, group_size};
@@ -38,7 +38,7 @@ impl Report {
             .find_map(|map| stages.election.problems(facts, map));
         let mut report = Self {
             waiting: facts.roster.candidates.len(),
-            frozen: stages.freezes.told().clone(),
+            frozen: stages.freezes.causes().clone(),
             failed: lost
                 .filter(|pod| pod.lives())
                 .map(|pod| pod.name.clone())
@@ -48,7 +48,7 @@ impl Report {
             restructuring: restructuring(facts),
             ..Self::default()
         };
-        report.frozen.extend(records.doubts());
+        report.frozen.extend(records.faults());
         if records.is_empty() && facts.inventory.had_map {
             let message = records::gone(facts.settings, "the cluster's GossipCell");
             report.frozen.insert(FrozenCause::RecordTampered, message);
@@ -70,11 +70,11 @@ impl Report {
         }
         for (map, cell) in records.current().zip(&cells) {
             let served_slots = report.count_slots(facts, cell);
-            report.name_troubles(facts, stages, cell);
+            report.collect_problems(facts, stages, cell);
             report.cells.push(CellReport {
                 map: map.clone(),
                 served_slots,
-                unreachable: facts.findings.of(&map.cell).unreachable,
+                unreachable: facts.observations.of(&map.cell).unreachable,
             });
         }
         report
@@ -83,10 +83,10 @@ impl Report {
     /// Returns the number of served slots, and notes dead members whose slots should have gone to
     /// others by now.
     fn count_slots(&mut self, facts: &Facts<'_>, cell: &JudgedCell<'_>) -> u16 {
-        let found = facts.findings.of(&cell.map.cell);
+        let observed = facts.observations.of(&cell.map.cell);
         let taken = transfers::taken(facts.records, cell.map);
-        let patience = at_pace(WINDOW_MAX, interval(cell.map)) + RECORDING;
-        let is_late = |since: Instant| facts.now >= since + patience;
+        let timeout = at_pace(WINDOW_MAX, interval(cell.map)) + RECORDING;
+        let is_late = |since: Instant| facts.now >= since + timeout;
         let mut served = 0;
         for Judged {
             member,
@@ -97,18 +97,18 @@ impl Report {
         } in &cell.owners
         {
             let slots = owner.slots.difference(&taken).len();
-            // One that has just died is about to be replaced.
-            let probed = found.owners.get(&owner.uid).filter(|_| !member.failed);
+            // An owner that has just died still counts, because it is about to be replaced.
+            let probed = observed.owners.get(&owner.uid).filter(|_| !member.failed);
             let is_recent = probed.is_some_and(|(_, since)| facts.now < *since + PROBE_WAIT);
             let serves = *health != OwnerHealth::Dead || is_recent;
             served += if serves { slots } else { 0 };
             let roster = facts.roster;
-            let member_is_dead = match found.failed.get(&member.id()) {
+            let member_is_dead = match observed.failed.get(&member.id()) {
                 _ if member.failed => !serves,
                 Some(since) => is_late(*since),
                 None => {
-                    found.silent.contains(&member.id())
-                        || is_dead(facts, found, member)
+                    observed.silent.contains(&member.id())
+                        || is_dead(facts, observed, member)
                         || roster.is_gone(member.uid)
                             && roster.away_since(member.uid).is_some_and(is_late)
                 }
@@ -116,7 +116,7 @@ impl Report {
             // Pods can be healthy although the agent on their node is dead.
             let is_dead = member_is_dead && *probe != Some(OwnerState::Answers);
             // With all nodes lost no member is removed, but none serves either.
-            if slots > 0 && (is_dead || found.unreachable && facts.node_is_lost(member)) {
+            if slots > 0 && (is_dead || observed.unreachable && facts.node_is_lost(member)) {
                 self.dead_owners.slots += if serves { slots.into() } else { 0 };
                 self.dead_owners.names.push(member.name.clone());
             }
@@ -125,12 +125,12 @@ impl Report {
         served
     }
 
-    fn name_troubles(&mut self, facts: &Facts<'_>, stages: &Stages, cell: &JudgedCell<'_>) {
-        let found = facts.findings.of(&cell.map.cell);
+    fn collect_problems(&mut self, facts: &Facts<'_>, stages: &Stages, cell: &JudgedCell<'_>) {
+        let observed = facts.observations.of(&cell.map.cell);
         for member in &cell.map.members {
             if member.failed {
                 self.failed.push(member.name.clone());
-            } else if found.unproven.contains(&member.id()) {
+            } else if observed.unproven.contains(&member.id()) {
                 self.unproven.push(member.name.clone());
             }
         }
@@ -140,7 +140,7 @@ impl Report {
             let pod = it.probe.and_then(|_| facts.inventory.selected_pod(uid));
             let is_ready = pod.is_some_and(|pod| pod.readiness == Readiness::Ready && !pod.ending);
             let probe = it.probe.filter(|_| is_ready && !it.member.failed);
-            let lasts = (found.owners.get(&uid))
+            let lasts = (observed.owners.get(&uid))
                 .is_some_and(|(_, since)| facts.now >= *since + FAILING_AFTER);
             let problems = &mut self.owners;
             let names = match (probe, it.health) {
@@ -183,10 +183,13 @@ fn dead_nodes(facts: &Facts<'_>) -> BTreeSet<String> {
         .map(|it| &it.node)
         .collect();
     for map in facts.records.current() {
-        let found = facts.findings.of(&map.cell);
+        let observed = facts.observations.of(&map.cell);
         for member in &map.members {
             let id = member.id();
-            match member.failed || found.failed.contains_key(&id) || found.silent.contains(&id) {
+            match member.failed
+                || observed.failed.contains_key(&id)
+                || observed.silent.contains(&id)
+            {
                 true => drop(dead.insert(member.node.clone())),
                 false => alive.push(&member.node),
             }
@@ -209,7 +212,7 @@ fn restructuring(facts: &Facts<'_>) -> Option<Restructuring> {
             parts.join(" and "),
             parts
                 .iter()
-                .filter(|it| facts.findings.of(it).arrived)
+                .filter(|it| facts.observations.of(it).arrived)
                 .count(),
             parts.len()
         )),

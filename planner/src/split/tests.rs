@@ -17,7 +17,9 @@ proptest! {
 
     /// Every slot keeps its owner, and belongs to exactly one part.
     #[test]
-    fn no_slot_moves(holders in 8_u16..60, idle in 0_u16..6, zones in 1_u16..4, run in 20_u16..3000) {
+    fn no_slot_moves(
+        holders in 8_u16..60, idle in 0_u16..6, zones in 1_u16..4, run in 20_u16..3000
+    ) {
         let map = map(holders, idle, zones, run);
         prop_assume!(halves(&map).is_some());
         let (parent, parts) = split(&map);

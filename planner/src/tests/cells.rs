@@ -55,12 +55,12 @@ impl Cluster {
             for map in self.records.values() {
                 let is_up = |it: &Member| !self.inventory.pods[&it.uid].node_lost;
                 let reachable = map.members.iter().all(is_up);
-                let evidence = MeshObservation {
+                let observation = MeshObservation {
                     version: map.version(),
                     reachable,
                     ..MeshObservation::default()
                 };
-                self.planner.observe(now, &map.cell, evidence);
+                self.planner.observe(now, &map.cell, observation);
             }
             for write in self.planner.plan(now).unwrap() {
                 self.planner.written(now, &write);

@@ -35,7 +35,8 @@ fn the_first_map_waits_for_all_wanted_members_or_ten_seconds() {
     );
 }
 
-/// Time alone does not end that wait, so there must be no deadline, which would be over already.
+/// Time alone does not end that wait, so a deadline would lie in the past and make the operator
+/// spin.
 #[test]
 fn there_is_no_deadline_while_the_first_map_waits_for_old_pods() {
     let mut planner = waiting_for_the_third(1);

@@ -241,7 +241,7 @@ fn two_causes_are_reported_with_the_graver_first() {
 
 #[test]
 fn a_scale_down_is_no_failure() {
-    // Scaled to zero and to three, without a message from the members that go.
+    // Scaled to zero and to three, without a message from the removed members.
     for left in [0_u8, 3] {
         let mut planner = running(10);
         planner.set_inventory(at(1000), &without(left + 1..=10, left.into()));
@@ -295,7 +295,7 @@ fn the_next_operator_continues_from_the_record() {
 }
 
 #[test]
-fn a_failed_write_after_a_thaw_does_not_freeze_again() {
+fn a_failed_write_after_a_freeze_does_not_freeze_again() {
     let (mut planner, proposal) = frozen();
     planner.set_policy(at(5000), percent(60));
     assert!(planner.propose(at(5300)).unwrap().is_some());

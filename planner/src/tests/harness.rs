@@ -24,7 +24,7 @@ impl Deref for Proposal {
 
 pub(super) struct Harness {
     planner: Planner,
-    evidence: MeshObservation,
+    observation: MeshObservation,
 }
 
 impl Deref for Harness {
@@ -45,7 +45,7 @@ impl Harness {
     pub(super) fn new(settings: Settings, map: Option<Map>, now: Instant) -> Self {
         let mut harness = Self {
             planner: Planner::new(settings),
-            evidence: MeshObservation {
+            observation: MeshObservation {
                 reachable: true,
                 ..MeshObservation::default()
             },
@@ -74,13 +74,14 @@ impl Harness {
         let Some(map) = self.maps().next().cloned() else {
             return;
         };
-        self.evidence.version = map.version();
-        self.evidence
+        self.observation.version = map.version();
+        self.observation
             .failed
             .retain(|id| map.active().any(|it| it.id() == *id));
-        change(&mut self.evidence);
-        self.planner.observe(now, &map.cell, self.evidence.clone());
-        self.evidence.loads = None;
+        change(&mut self.observation);
+        self.planner
+            .observe(now, &map.cell, self.observation.clone());
+        self.observation.loads = None;
     }
 
     pub(super) fn verdict(&mut self, now: Instant, failed: BTreeSet<MemberId>) {
@@ -92,11 +93,11 @@ impl Harness {
         self.show(now, |it| it.unproven.push((member, Duration::from_secs(5))));
     }
 
-    /// The same, and its pod is not ready.
+    /// As [`Self::silence`], and its pod is not ready.
     pub(super) fn presume_dead(&mut self, now: Instant, member: MemberId) {
         self.silence(now, member);
         let silent = self
-            .evidence
+            .observation
             .unproven
             .iter()
             .map(|(id, _)| id.uid.as_bytes()[0]);

@@ -46,7 +46,7 @@ fn an_owner_that_has_too_much_to_do_twice_in_a_row_gives_slots_away() {
     let mut planner = balanced(3);
     let loads = loads(&planner, &[&[4000, 3000, 2000, 1000], &[3000], &[2000]]);
     planner.set_loads(at(ROUND), loads.clone());
-    assert_eq!(planner.next_deadline(), None, "once may be a whim");
+    assert_eq!(planner.next_deadline(), None, "one round may be chance");
     planner.set_loads(at(2 * ROUND), loads.clone());
     let due = planner.next_deadline().unwrap();
     let proposal = planner.propose(due).unwrap().unwrap();

@@ -53,7 +53,7 @@ impl Cell {
         cell
     }
 
-    /// Tells the operator's part what the API and the mesh show.
+    /// Gives the planner what the API and the mesh show.
     fn tell(&mut self) {
         let now = at(self.now);
         self.planner.set_inventory(now, &self.inventory);
@@ -387,7 +387,7 @@ fn the_wire_version_follows_the_members() {
 }
 
 #[test]
-fn what_a_stand_in_holds_stays_with_it() {
+fn a_provisional_owner_keeps_its_slots() {
     let mut cell = Cell::new(12);
     cell.run();
     let before = cell.planner.map().unwrap().clone();
@@ -420,7 +420,7 @@ fn what_a_stand_in_holds_stays_with_it() {
 fn a_pod_with_readiness_probes_takes_over_as_soon_as_it_is_ready() {
     let mut cell = Cell::new(4);
     cell.run();
-    // The new pod is ready, and the old one told to end, before any agent has heard of the new one.
+    // The new pod is ready, and the old one terminating, before any agent has heard of the new one.
     let ready = SelectedPod {
         revision: "b".into(),
         readiness_is_probed: true,

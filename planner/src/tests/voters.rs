@@ -14,13 +14,13 @@ fn pass(planner: &mut Harness, seconds: std::ops::Range<u64>, silent: &[MemberId
     for second in seconds {
         let settled = voters(planner);
         let settled = settled.into_iter().filter(|it| !silent.contains(it));
-        let word = VoterStatus {
+        let status = VoterStatus {
             settled: settled.collect(),
             ..VoterStatus::default()
         };
         for part in 0..10 {
             let now = at(second * 1000 + part * 100);
-            planner.show(now, |it| it.voters = word.clone());
+            planner.show(now, |it| it.voters = status.clone());
             if let Some(proposal) = planner.propose(now).unwrap() {
                 planner.recorded(&proposal, now);
                 maps.push(proposal.map);
@@ -137,7 +137,10 @@ fn a_process_that_joins_again_is_no_voter_until_a_map_names_it() {
     planner.join(at(2000), candidate(1, 9));
     let map = step(&mut planner, 2400).map;
     let leases = map.leases.unwrap();
-    assert!(leases.voters.contains(&before), "its loans may be in force");
+    assert!(
+        leases.voters.contains(&before),
+        "its grants may be in force"
+    );
     assert!(!leases.voters.contains(&id(&planner, 1)));
     assert_eq!(
         leases.ended,

@@ -4,7 +4,8 @@ use std::collections::BTreeMap;
 
 use slotmesh_mesh::time::Instant;
 
-/// Unlike the wheel of the mesh's simulator it costs nothing to set up, or to skip an idle hour.
+/// A queue of timed items. Unlike the timer wheel of the mesh's simulator, it costs nothing to set
+/// up or to skip an idle hour.
 #[derive(Debug)]
 pub(super) struct Agenda<T> {
     items: BTreeMap<(Instant, u64), T>,

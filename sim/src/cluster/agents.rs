@@ -36,14 +36,14 @@ impl Cluster {
                 Signal::Terminate => {
                     self.mesh.leave(self.now, uid);
                     self.agenda
-                        .push(self.now + self.patience(uid), Due::LeaveTimeout(uid));
+                        .push(self.now + self.leave_timeout(uid), Due::LeaveTimeout(uid));
                 }
             }
         }
     }
 
     /// How long an agent waits for the map that lets it leave.
-    fn patience(&self, uid: Uid) -> Duration {
+    fn leave_timeout(&self, uid: Uid) -> Duration {
         if self
             .kubernetes
             .pods
@@ -62,9 +62,9 @@ impl Cluster {
         limits::LEAVE_TIMEOUT + lease.map_or(Duration::ZERO, Terms::time_to_replace_all)
     }
 
-    pub(super) fn on_deposed(&mut self, uid: Uid) {
+    pub(super) fn on_evicted(&mut self, uid: Uid) {
         self.trace.note(self.now, || {
-            format!("{} is deposed", self.kubernetes.name(uid))
+            format!("{} is evicted", self.kubernetes.name(uid))
         });
         self.kubernetes.set_member(self.now, uid, false);
         if self
@@ -78,7 +78,7 @@ impl Cluster {
         self.request(uid, None);
     }
 
-    /// Begins to ask with a new key, or to check in with the present one.
+    /// Starts a request to join with a new key, or a check-in with the present key.
     pub(super) fn request(&mut self, uid: Uid, present: Option<PublicKey>) {
         if self
             .requests
@@ -111,7 +111,7 @@ impl Cluster {
             ..
         }) = self.requests.remove(&uid)
         {
-            self.operators.tell(operator, Message::Withdraw(uid, key));
+            self.operators.send(operator, Message::Withdraw(uid, key));
         }
     }
 
@@ -127,7 +127,7 @@ impl Cluster {
                 return self.request(uid, None);
             }
             (Some(operator), _) => {
-                self.operators.tell(operator, Message::Withdraw(uid, key));
+                self.operators.send(operator, Message::Withdraw(uid, key));
                 (request.at, request.waits) = (None, false);
             }
             (None, Some(candidate)) => {
@@ -137,7 +137,7 @@ impl Cluster {
                 };
                 if let Some(operator) = request.at {
                     self.operators
-                        .tell(operator, Message::Join(Box::new(candidate)));
+                        .send(operator, Message::Join(Box::new(candidate)));
                 }
             }
             (None, None) => {}

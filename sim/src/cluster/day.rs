@@ -106,7 +106,7 @@ impl Cluster {
             nodes.into_iter().skip(wanted).collect(),
         ));
         self.run_for(BUSY)?;
-        // Looks at a mesh in which nothing happens would take most of the run's time.
+        // Observations of an idle mesh would take most of the run's time.
         self.tick = STEP - BUSY - SECOND;
         self.run_for(SECOND)?;
         self.tick = SECOND;

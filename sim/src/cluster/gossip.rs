@@ -16,7 +16,7 @@ use super::kubernetes::Kubernetes;
 /// A process of the operator, by its number.
 pub(super) type OperatorId = u32;
 
-/// What the mesh tells the shells of operators and agents.
+/// What the mesh reports to the drivers of operators and agents.
 #[derive(Debug)]
 pub(super) enum Notice {
     /// An event of an operator's machine for a cell.
@@ -25,13 +25,13 @@ pub(super) enum Notice {
     Evicted(Uid),
     /// The agent hears nobody, and asks to join while it stays a member.
     Alone(Uid),
-    /// It hears others again.
+    /// The agent hears other members again.
     Heard(Uid),
-    /// The agent asks with its present key.
+    /// The agent checks in with its present key.
     CheckIn(Uid, PublicKey),
     /// The pods on a member act with a lease.
     Acts(MemberId, Permit),
-    /// They have stopped.
+    /// The pods on a member have stopped acting.
     Stopped(MemberId, Epoch, SlotSet),
 }
 
@@ -46,7 +46,7 @@ pub(super) trait Gossip: Debug {
     fn kill(&mut self, now: Instant, uid: Uid);
     /// From now on the operator has a machine for exactly these maps.
     fn publish(&mut self, now: Instant, operator: OperatorId, maps: &[Arc<Map>]);
-    fn evidence(
+    fn observation(
         &mut self,
         now: Instant,
         operator: OperatorId,

@@ -17,7 +17,8 @@ pub enum Rule {
     /// Always: the planner's checker accepts each plan, and each map is valid and newer than the
     /// last.
     PlansAreValid,
-    /// Always: one record decides about a slot, and another one gets it only from that.
+    /// Always: one record decides about a slot, and another record gets the slot only from that
+    /// one.
     OneOwner,
     /// Always: a new owner has a higher token, in the records and when it acts.
     TokensNeverFall,
@@ -26,7 +27,7 @@ pub enum Rule {
     /// Always: a merge moves no slot from a living pod.
     MergesMoveNothing,
     /// Always: the map that moves a slot says why, and names no other pod than its last owner. At
-    /// rest: that pod lives.
+    /// rest: a pod that is named as previous owner lives.
     MovesAreTruthful,
     /// While the operator is unhindered: the slots on a dead node move within 5 s after Kubernetes
     /// has lost it.

@@ -277,7 +277,7 @@ impl Kubernetes {
             .is_some_and(|pod| self.link(pod.node) == Link::Up)
     }
 
-    /// What a probe finds that comes from a node with this link.
+    /// The result of a probe from a node with this link.
     pub(super) fn probe(&self, from: Link, uid: Uid) -> OwnerState {
         let pod = self.pods.get(&uid).filter(|it| self.link(it.node) == from);
         pod.map_or(OwnerState::Silent, Pod::state)
@@ -289,7 +289,7 @@ impl Kubernetes {
         pods.filter(|(_, pod)| pod.is_agent == self.replicas.is_none())
     }
 
-    /// Whether a pod works, and is meant to go on.
+    /// Whether a pod works and is not terminating.
     pub(super) fn is_healthy(&self, pod: &Pod) -> bool {
         let node = self.nodes.get(pod.node);
         node.is_some_and(|node| node.link == Link::Up && node.lost_since.is_none())

@@ -48,7 +48,8 @@ impl Cluster {
         let mut over_at = self.now;
         for _ in 0..self.rng.random_range(1..=INCIDENTS_MAX) {
             self.run_for(pause)?;
-            // The operator's troubles matter while it has something to write.
+            // A fault of the operator matters only while it has something to write, so another
+            // incident comes with it.
             let hindrance = self.rng.random_ratio(1, 3).then(|| self.hinder_operator());
             let fault = match self.rng.random() {
                 true => self.disturb_nodes(),
@@ -93,7 +94,7 @@ impl Cluster {
         true
     }
 
-    /// Up to 2 to that many milliseconds. Short times are as likely as long ones.
+    /// A random time below 2^`exponent` ms. Each order of magnitude is about equally likely.
     fn some_time(&mut self, exponent: u32) -> Duration {
         let exponent = self.rng.random_range(exponent - 6..=exponent);
         millis(&mut self.rng, 1..1 << exponent)
@@ -219,11 +220,11 @@ impl Cluster {
                 Incident::LagWatches(time),
                 Some(Incident::LagWatches(Duration::ZERO)),
             ),
-            // Nothing can help if an operator restores a record of which it has missed the last
-            // version.
+            // A record is lost only while all operators know its last version: otherwise none could
+            // restore it correctly.
             (7, Some(cell)) if self.operators.know(&self.records) => {
-                // Nor can the next operator tell a lost part of a split from one that was never
-                // written.
+                // No handover during a split: the next operator cannot distinguish a lost part from
+                // one that was never written.
                 if self.rng.random() && self.report().restructuring.is_none() {
                     self.inflict(handover(0, Handover::Dies(time)));
                 }
@@ -235,7 +236,12 @@ impl Cluster {
                 (slow, Some(Incident::SlowCalls(None)))
             }
             (15..=17, _) => {
-                let (time, to_another) = (self.some_time(16), self.rng.random_ratio(2, 3));
+                // The real operator starts anew when it sees another holder. The planner copes
+                // without that, except in an upgrade: agents report their wire version only to a
+                // new operator.
+                let is_upgrading = self.setup.wire_version < WIRE_VERSION;
+                let time = self.some_time(16);
+                let to_another = self.rng.random_ratio(2, 3) && !is_upgrading;
                 (
                     handover(after_writes, Handover::LosesLease { time, to_another }),
                     None,

@@ -26,7 +26,7 @@ pub(super) fn of(slots: &SlotSet) -> u64 {
     u64::from(slots.len()) * USUAL + u64::from(busy(slots).len()) * (BUSY - USUAL)
 }
 
-/// What the pods on a member have told it.
+/// The load that the pods on a member have reported to it.
 pub(super) fn report(kubernetes: &Kubernetes, member: &Member) -> LoadReport {
     let reports =
         |pod: &Pod| pod.state() == OwnerState::Answers && pod.defect != Some(Defect::ReportsNoLoad);

@@ -22,7 +22,7 @@ use super::{Link, load};
 
 /// Time from a death to its reports.
 const DETECTION: Duration = Duration::from_millis(600);
-/// Time in which a map, a probe or a statement gets round.
+/// Time in which a map, a probe or a statement spreads.
 const SPREAD: Duration = Duration::from_millis(50);
 
 #[derive(Debug)]
@@ -37,11 +37,11 @@ struct Agent {
 struct Watch {
     map: Arc<Map>,
     graph: Option<Graph>,
-    /// Something has changed since the last look.
+    /// Something has changed since the last poll.
     outdated: bool,
     silent_since: BTreeMap<MemberId, Instant>,
     leaving: BTreeSet<MemberId>,
-    /// Members that it has heard in this cell.
+    /// Members that the operator has heard in this cell.
     counted: BTreeSet<MemberId>,
     announced: Announced,
     unclaimed: BTreeSet<MemberId>,
@@ -63,10 +63,10 @@ pub(super) struct Modelled {
     published: BTreeMap<String, Arc<Map>>,
     /// Agents that a map has dropped. They find out when they can be reached.
     dropped: BTreeSet<Uid>,
-    /// When agents check in: to tell a new operator their wire version, or because none attends to
-    /// their cell.
+    /// When agents check in: to report their wire version to a new operator, or because no operator
+    /// attends to their cell.
     check_ins: BTreeMap<Uid, Instant>,
-    looks: BTreeSet<Instant>,
+    polls: BTreeSet<Instant>,
     keys_made: u64,
 }
 
@@ -82,33 +82,24 @@ impl Modelled {
         let at = now + limits::CHECK_IN_AFTER;
         self.check_ins
             .extend(agents.into_iter().map(|uid| (uid, at)));
-        self.looks.insert(at);
+        self.polls.insert(at);
     }
 
-    /// After an operator has announced its join address, members of outdated cells check in.
-    fn report_wire_versions(&mut self, now: Instant) {
-        for map in self.published.values().cloned().collect::<Vec<_>>() {
-            if map.protocol.wire_version < WIRE_VERSION {
-                self.check_in(now, map.active().map(|member| member.uid));
-            }
+    fn poll_soon(&mut self, now: Instant) {
+        if self.polls.first().is_none_or(|at| *at > now + SPREAD) {
+            self.polls.insert(now + SPREAD);
         }
     }
 
-    fn look_soon(&mut self, now: Instant) {
-        if self.looks.first().is_none_or(|at| *at > now + SPREAD) {
-            self.looks.insert(now + SPREAD);
-        }
-    }
-
-    fn look(&mut self, now: Instant, kubernetes: &Kubernetes) -> Vec<Notice> {
+    fn poll(&mut self, now: Instant, kubernetes: &Kubernetes) -> Vec<Notice> {
         let mut notices = Vec::new();
         for (operator, watches) in &mut self.watches {
             for (cell, watch) in watches.iter_mut().filter(|(_, it)| it.outdated) {
-                let mut events = watch.look(now, &self.agents, kubernetes);
+                let mut events = watch.poll(now, &self.agents, kubernetes);
                 let reported_at = watch.silent_since.values().map(|at| *at + DETECTION);
                 let next = reported_at.filter(|at| *at > now).min();
                 watch.outdated = next.is_some();
-                self.looks.extend(next);
+                self.polls.extend(next);
                 let newest = self.published.get(cell).map(|map| map.version());
                 let newer = newest.filter(|it| watch.reachable && *it > watch.map.version());
                 events.extend(newer.map(|version| Event::NewerMapSeen { version }));
@@ -197,7 +188,7 @@ impl Watch {
         self.outdated = true;
     }
 
-    fn look(
+    fn poll(
         &mut self,
         now: Instant,
         agents: &BTreeMap<Uid, Agent>,
@@ -285,8 +276,8 @@ impl Watch {
         verdict(&self.map, graph, &reports)
     }
 
-    /// What agents say about the pods on their nodes, and deputies about those on members that are
-    /// gone.
+    /// What agents say about the pods on their nodes, and indirect probers about those on members
+    /// that are gone.
     fn probe(&self, kubernetes: &Kubernetes) -> BTreeMap<Uid, OwnerState> {
         let mut states = BTreeMap::new();
         for member in &self.map.members {
@@ -304,8 +295,9 @@ impl Watch {
                 // Its last statement stays in force.
                 states.extend(pods.filter_map(|it| self.owners.get_key_value(&it.uid)));
             } else {
-                let told = found.filter(|(owner, state)| super::real::is_news(owner, *state));
-                states.extend(told.map(|(owner, state)| (owner.uid, state)));
+                let reported =
+                    found.filter(|(owner, state)| super::real::is_reported(owner, *state));
+                states.extend(reported.map(|(owner, state)| (owner.uid, state)));
             }
         }
         states
@@ -350,10 +342,6 @@ impl Gossip for Modelled {
     fn publish(&mut self, now: Instant, operator: OperatorId, maps: &[Arc<Map>]) {
         let mut before = self.watches.remove(&operator).unwrap_or_default();
         if maps.is_empty() {
-            if !before.is_empty() && !self.watches.is_empty() {
-                // The remaining operator outbids the join address of the one that has ended.
-                self.report_wire_versions(now);
-            }
             return;
         }
         let is_new = before.is_empty();
@@ -367,9 +355,9 @@ impl Gossip for Modelled {
                 watch.follow(map);
             }
             watches.insert(map.cell.clone(), watch);
-        }
-        if is_new {
-            self.report_wire_versions(now);
+            if is_new && map.protocol.wire_version < WIRE_VERSION {
+                self.check_in(now, map.active().map(|member| member.uid));
+            }
         }
         let leads = self.watches.keys().all(|other| *other < operator);
         let is_over = |cell: &String, _: &mut _| leads && !watches.contains_key(cell);
@@ -381,10 +369,10 @@ impl Gossip for Modelled {
             }
         }
         self.watches.insert(operator, watches);
-        self.look_soon(now);
+        self.poll_soon(now);
     }
 
-    fn evidence(
+    fn observation(
         &mut self,
         now: Instant,
         operator: OperatorId,
@@ -438,7 +426,7 @@ impl Gossip for Modelled {
         for watch in self.watches.values_mut().flat_map(BTreeMap::values_mut) {
             watch.outdated = true;
         }
-        self.look_soon(now);
+        self.poll_soon(now);
     }
 
     fn has_applied(&self, uid: Uid, map: &Map) -> bool {
@@ -447,10 +435,10 @@ impl Gossip for Modelled {
     }
 
     fn run(&mut self, _: Instant, end: Instant, kubernetes: &Kubernetes) -> (Instant, Vec<Notice>) {
-        let Some(at) = self.looks.first().copied().filter(|at| *at <= end) else {
+        let Some(at) = self.polls.first().copied().filter(|at| *at <= end) else {
             return (end, Vec::new());
         };
-        self.looks.remove(&at);
-        (at, self.look(at, kubernetes))
+        self.polls.remove(&at);
+        (at, self.poll(at, kubernetes))
     }
 }

@@ -23,7 +23,7 @@ use super::{CLUSTER, Cluster, Due, Rule, Violation};
 
 const LEASE_MS: u32 = 3000;
 
-/// News for an operator.
+/// An input for an operator.
 #[derive(Clone, Debug)]
 pub(super) enum Message {
     Tick,
@@ -38,7 +38,7 @@ pub(super) enum Message {
 pub(super) enum Handover {
     /// It dies, and the next one starts after this time.
     Dies(Duration),
-    /// It stands still for this time while the next one starts, and then goes on for some seconds.
+    /// It stalls for this time while the next one starts, and then runs for some seconds.
     Stalls(Duration),
     /// It lacks the Lease for this time and keeps its planner and meshes: its writes fail at once,
     /// and its lists work. With `to_another`, another operator leads meanwhile, and then dies.
@@ -95,7 +95,7 @@ pub(super) struct Operators {
     started: OperatorId,
     /// The last one to acquire the Lease. It may have died since.
     holder: OperatorId,
-    /// It happens after so many more writes.
+    /// The next handover, and the number of writes before it.
     pub(super) handover: Option<(u32, Handover)>,
     /// Share of the writes that fail or lose their answer.
     pub(super) failing_percent: u32,
@@ -117,7 +117,7 @@ impl Operators {
         self.running.contains_key(&id)
     }
 
-    /// The one that has announced itself last.
+    /// The running operator that started last.
     pub(super) fn leader(&self) -> Option<OperatorId> {
         self.running.keys().last().copied()
     }
@@ -138,7 +138,7 @@ impl Operators {
             && self.watch_lag.is_zero()
     }
 
-    /// Whether all of them have the newest version of each record.
+    /// Whether all operators have the newest version of each record.
     pub(super) fn know(&self, records: &Records) -> bool {
         self.running
             .values()
@@ -149,13 +149,13 @@ impl Operators {
         Some(&self.running.get(&self.holder)?.planner)
     }
 
-    pub(super) fn tell(&mut self, id: OperatorId, message: Message) {
+    pub(super) fn send(&mut self, id: OperatorId, message: Message) {
         if let Some(operator) = self.running.get_mut(&id) {
             operator.inbox.push(message);
         }
     }
 
-    pub(super) fn tell_all(&mut self, message: &Message) {
+    pub(super) fn send_all(&mut self, message: &Message) {
         for operator in self.running.values_mut() {
             operator.inbox.push(message.clone());
         }
@@ -314,7 +314,7 @@ impl Cluster {
             self.read_responses(operator);
         }
         for message in std::mem::take(&mut operator.inbox) {
-            self.hear(operator, message);
+            self.handle(operator, message);
         }
         if !operator.must_list
             && operator
@@ -411,7 +411,7 @@ impl Cluster {
                     for map in &maps {
                         self.answer_requests(operator.id, map);
                     }
-                    self.look_for_pods(operator);
+                    self.check_missing_pods(operator);
                 }
                 Response::Written(write, version) => {
                     operator.known.remove(write.cell());
@@ -450,7 +450,7 @@ impl Cluster {
         }
     }
 
-    fn hear(&mut self, operator: &mut Operator, message: Message) {
+    fn handle(&mut self, operator: &mut Operator, message: Message) {
         match message {
             Message::Tick => {
                 let is_watched = self.operators.watch_lag.is_zero();
@@ -459,7 +459,7 @@ impl Cluster {
                 for map in operator.planner.maps().cloned().collect::<Vec<_>>() {
                     self.observe(operator, &map.cell);
                 }
-                self.look_for_pods(operator);
+                self.check_missing_pods(operator);
             }
             Message::Event(cell, event) => {
                 operator.planner.on_event(self.now, &cell, &event);
@@ -491,15 +491,15 @@ impl Cluster {
 
     fn observe(&mut self, operator: &mut Operator, cell: &str) {
         let unready = operator.planner.unready_members(self.now, cell);
-        if let Some(evidence) =
+        if let Some(observation) =
             self.mesh
-                .evidence(self.now, operator.id, cell, &unready, &self.kubernetes)
+                .observation(self.now, operator.id, cell, &unready, &self.kubernetes)
         {
-            operator.planner.observe(self.now, cell, evidence);
+            operator.planner.observe(self.now, cell, observation);
         }
     }
 
-    fn look_for_pods(&self, operator: &mut Operator) {
+    fn check_missing_pods(&self, operator: &mut Operator) {
         for (uid, _) in operator.planner.missing_pods() {
             if !self.kubernetes.pods.get(&uid).is_some_and(|pod| pod.listed) {
                 operator.planner.pod_gone(self.now, uid);

@@ -26,10 +26,10 @@ use super::kubernetes::Kubernetes;
 use super::{CLUSTER, Setup, key_bytes, load};
 use crate::mesh::Schedule;
 use agent::Agent;
-pub(super) use agent::is_news;
+pub(super) use agent::is_reported;
 use network::End;
 
-/// A runtime's timers are no finer.
+/// Resolution of a real runtime's timers.
 const TIMER: Duration = Duration::from_millis(1);
 
 /// A machine, by a number that is never used again.
@@ -60,7 +60,7 @@ impl Host {
 enum Due {
     Input(HostId, Input),
     Wake(HostId),
-    /// A packet arrives at this end of a connection, unless the way is cut.
+    /// A packet arrives at this end of a connection, unless the link is cut.
     Packet(ConnectionId, Input),
     Handshake {
         from: HostId,
@@ -125,7 +125,7 @@ impl Real {
         id
     }
 
-    /// The invariants have refused a map that cannot be signed.
+    /// `None` for an invalid map, which the invariants report.
     fn sign(&self, map: &Map) -> Option<SignedMap> {
         SignedMap::sign(map.clone(), &self.map_key).ok()
     }
@@ -288,7 +288,7 @@ impl Gossip for Real {
         }
     }
 
-    fn evidence(
+    fn observation(
         &mut self,
         now: Instant,
         operator: OperatorId,

@@ -34,7 +34,7 @@ pub struct Setup {
     pub mixed_capacities: bool,
     pub by_load: bool,
     pub readiness_probes: bool,
-    /// What the first agents speak.
+    /// The wire version of the first agents.
     pub wire_version: u16,
     /// Time after which the application's pods are evicted from a lost node; `None` for never.
     pub toleration: Option<Duration>,
@@ -42,7 +42,7 @@ pub struct Setup {
     pub flaw: Option<Flaw>,
 }
 
-/// Something that the operator fails to tell its planner, or tells it wrongly.
+/// An input that the operator withholds from its planner, or gets wrong.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Flaw {
     /// It never says that a node is lost.

@@ -47,7 +47,7 @@ impl Default for Ledger {
     }
 }
 
-/// The slots that a map passes on to such cells.
+/// The slots that a map passes on to the cells that `to` accepts.
 fn given(map: &Map, to: impl Fn(&str) -> bool) -> SlotSet {
     let transfers = map.transfers.iter().map(|it| (&it.cell, &it.slots));
     let parts = map.delegation.iter().map(|it| (&it.cell, &it.slots));
@@ -66,7 +66,7 @@ fn holdings(map: &Map) -> impl Iterator<Item = (Uid, &SlotSet)> {
     map.owners().map(|(_, owner)| (owner.uid, &owner.slots))
 }
 
-/// The slots that stand under another key than before.
+/// The slots whose key differs between `before` and `after`.
 fn changed<'a, K: Ord>(
     before: impl Iterator<Item = (K, &'a SlotSet)>,
     after: impl Iterator<Item = (K, &'a SlotSet)>,

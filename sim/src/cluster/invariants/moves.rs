@@ -17,31 +17,33 @@ pub(super) fn check(
     let (rule, cell) = (Rule::MovesAreTruthful, &map.cell);
     // A cluster that begins anew knows nothing of its former owners.
     let is_first = map.members.iter().all(|it| it.incarnation == map.epoch);
-    let untold = moved.difference(&map.moves.iter().map(|it| &it.slots).collect());
+    let unexplained = moved.difference(&map.moves.iter().map(|it| &it.slots).collect());
     rule.demands(
-        untold.is_empty() || is_first || map.protocol.wire_version < WIRE_VERSION_WITH_TRANSFERS,
-        || format!("{cell} does not say why {untold} moved"),
+        unexplained.is_empty()
+            || is_first
+            || map.protocol.wire_version < WIRE_VERSION_WITH_TRANSFERS,
+        || format!("{cell} does not say why {unexplained} moved"),
     )?;
     if moved.is_empty() && before.is_some_and(|it| it.moves == map.moves) {
         return Ok(());
     }
-    // The giver of a transfer has had time to die.
+    // Only moves within the cell must name an owner: the giver of a transfer may have died since.
     let within_cell = before
         .map(|it| it.slots.intersection(moved))
         .unwrap_or_default();
-    for told in map.moves_within(&map.owned().difference(&map.outgoing())) {
-        let is_true = match (&told.previous_owner, told.reason) {
-            (Some(owner), _) => told.slots.ranges().all(|(first, last)| {
+    for reported in map.moves_within(&map.owned().difference(&map.outgoing())) {
+        let is_true = match (&reported.previous_owner, reported.reason) {
+            (Some(owner), _) => reported.slots.ranges().all(|(first, last)| {
                 let run = previous.get(first.into()..=last.into());
                 run.is_some_and(|run| run.iter().all(|uid| *uid == owner.uid))
             }),
             (None, MoveReason::Join | MoveReason::Load | MoveReason::Rebalance) => {
-                told.slots.intersection(&within_cell).is_empty()
+                reported.slots.intersection(&within_cell).is_empty()
             }
             (None, _) => true,
         };
         rule.demands(is_true, || {
-            format!("{cell} is wrong about the previous owner in {told:?}")
+            format!("{cell} is wrong about the previous owner in {reported:?}")
         })?;
     }
     Ok(())

@@ -10,14 +10,14 @@ use super::{Rule, Violation};
 use crate::cluster::kubernetes::{Node, Pod};
 use crate::cluster::{Cluster, Link};
 
-/// Time from Kubernetes' word to the move.
+/// Time from when Kubernetes loses a node until its slots have moved.
 const PROMISED: Duration = Duration::from_secs(5);
-/// Time in which an operator learns how things are, after its start or a change. A dead connection
-/// takes 10 s of it. Kubernetes needs twice as long.
+/// Time that an operator needs to learn the state, after its start or a change. It includes 10 s
+/// until a dead connection times out. Kubernetes needs twice as long to lose a node.
 const LEARNING: Duration = Duration::from_secs(20);
 
 impl Cluster {
-    /// Notes whether one of the exceptions holds.
+    /// Suspends the rule while the operator is hindered, a record is lost, or an agent is outdated.
     pub(in crate::cluster) fn note_hindrances(&mut self) {
         let is_outdated =
             self.kubernetes.pods.values().any(|it| {

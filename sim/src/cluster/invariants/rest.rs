@@ -15,22 +15,22 @@ use crate::cluster::{Cluster, Link, load};
 /// A cluster rests when nothing was written for this time: longer than a merge or a move by load
 /// waits.
 const QUIET: Duration = Duration::from_secs(40);
-/// It has this time to get there: Kubernetes' own waits, and the longest back-off of a flapping
-/// pod.
+/// Time limit to come to rest. It covers Kubernetes' own waits, and the longest back-off of a
+/// flapping pod.
 const SETTLING_MAX: Duration = Duration::from_secs(480);
-const LOOK: Duration = Duration::from_secs(5);
+const POLL: Duration = Duration::from_secs(5);
 
 impl Cluster {
     /// Runs until the cluster rests in good order.
     pub(in crate::cluster) fn settle(&mut self) -> Result<(), Violation> {
         let (mut begun, mut busy_at) = (self.now, self.now);
         loop {
-            self.run_for(LOOK)?;
+            self.run_for(POLL)?;
             if self.kubernetes.next_deadline().is_some() || !self.operators.are_unhindered() {
                 busy_at = self.now;
             }
             let rests =
-                self.now >= self.ledger.written_at + QUIET && self.now >= busy_at + 4 * LOOK;
+                self.now >= self.ledger.written_at + QUIET && self.now >= busy_at + 4 * POLL;
             let mut outcome =
                 Rule::ComesToRest.demands(rests, || "maps or pods still change".to_owned());
             if rests {

@@ -19,7 +19,7 @@ use crate::cluster::kubernetes::{Kubernetes, millis};
 use crate::cluster::load;
 
 const TICK: Duration = Duration::from_millis(500);
-/// Time from news about members to the result of the probes that it causes.
+/// Time from a change of members to the result of the probes that it causes.
 const PROBE_TIME: Duration = Duration::from_millis(5);
 
 #[derive(Debug)]
@@ -27,14 +27,14 @@ pub(super) struct Agent {
     pub(super) machine: MemberMachine,
     pub(super) node: usize,
     pub(super) key: PublicKey,
-    findings: Vec<ProbeResult>,
+    results: Vec<ProbeResult>,
     probing: bool,
     alone: bool,
 }
 
-/// Whether an agent tells what it found about a pod on its node. That an owner of slots answers
-/// goes without saying.
-pub(in crate::cluster) fn is_news(owner: &Owner, state: OwnerState) -> bool {
+/// Whether an agent reports this result for a pod on its node. An answer is reported only for a pod
+/// that waits for its first slots.
+pub(in crate::cluster) fn is_reported(owner: &Owner, state: OwnerState) -> bool {
     state != OwnerState::Answers || (owner.slots.is_empty() && owner.capacity > 0)
 }
 
@@ -44,7 +44,7 @@ impl Agent {
             machine,
             node,
             key,
-            findings: Vec::new(),
+            results: Vec::new(),
             probing: false,
             alone: false,
         }
@@ -53,31 +53,35 @@ impl Agent {
     fn probe(&self, kubernetes: &Kubernetes) -> Vec<ProbeResult> {
         let (map, me) = (self.machine.signed_map().map(), self.machine.id().uid);
         let members = self.machine.members().into_iter();
-        let doubtful = members.filter(|member| member.health != Health::Alive);
-        let doubtful: BTreeSet<Uid> = doubtful.map(|member| member.id.uid).collect();
+        let suspected = members.filter(|member| member.health != Health::Alive);
+        let suspected: BTreeSet<Uid> = suspected.map(|member| member.id.uid).collect();
         let link = kubernetes.link(self.node);
-        let mut findings = Vec::new();
+        let mut results = Vec::new();
         for member in &map.members {
             let found = member
                 .owners
                 .iter()
                 .map(|it| (it, kubernetes.probe(link, it.uid)));
-            let finding = |(owner, state): (&Owner, _)| ProbeResult::Owner(state, owner.uid);
+            let result = |(owner, state): (&Owner, _)| ProbeResult::Owner(state, owner.uid);
             if member.uid == me {
-                findings.extend(found.filter(|(it, state)| is_news(it, *state)).map(finding));
-            } else if doubtful.contains(&member.uid)
+                results.extend(
+                    found
+                        .filter(|(it, state)| is_reported(it, *state))
+                        .map(result),
+                );
+            } else if suspected.contains(&member.uid)
                 && found.clone().any(|(_, state)| state == OwnerState::Answers)
-                && indirect_probers(map, member.uid, |uid| doubtful.contains(&uid)).contains(&me)
+                && indirect_probers(map, member.uid, |uid| suspected.contains(&uid)).contains(&me)
             {
-                findings.push(ProbeResult::AllAnswer(member.uid));
-                findings.extend(
+                results.push(ProbeResult::AllAnswer(member.uid));
+                results.extend(
                     found
                         .filter(|(_, it)| *it != OwnerState::Answers)
-                        .map(finding),
+                        .map(result),
                 );
             }
         }
-        findings
+        results
     }
 }
 
@@ -123,10 +127,10 @@ impl Real {
             return;
         };
         agent.probing = false;
-        let findings = agent.probe(kubernetes);
-        if findings != agent.findings {
-            agent.findings.clone_from(&findings);
-            self.give(now, id, Input::Owners(findings));
+        let results = agent.probe(kubernetes);
+        if results != agent.results {
+            agent.results.clone_from(&results);
+            self.give(now, id, Input::Owners(results));
         }
     }
 
@@ -143,12 +147,12 @@ impl Real {
             self.shut_down(now, id);
             return self.notices.push(Notice::Evicted(uid));
         }
-        let patience = match map.active().nth(1) {
+        let timeout = match map.active().nth(1) {
             Some(_) => limits::ALONE_AFTER,
             None => limits::ALONE_AFTER_AS_THE_ONLY,
         };
-        let patience = patience + Duration::from_secs(limits::ALONE_TICKS.into());
-        let alone = now > agent.machine.heard_anybody_at() + patience;
+        let timeout = timeout + Duration::from_secs(limits::ALONE_TICKS.into());
+        let alone = now > agent.machine.heard_anybody_at() + timeout;
         let notice = match (std::mem::replace(&mut agent.alone, alone), alone) {
             (false, true) => Some(Notice::Alone(uid)),
             (true, false) => Some(Notice::Heard(uid)),

@@ -1,4 +1,4 @@
-//! Connections between machines. A way is open or cut; loss, congestion and slow processors are the
+//! Connections between machines. A link is up or cut; loss, congestion and slow processors are the
 //! subject of [`crate::mesh`].
 
 use std::net::SocketAddr;
@@ -73,7 +73,7 @@ impl Real {
                     CloseReason::GoingAway => Disconnect::GoneAway,
                     _ => Disconnect::ClosedByPeer,
                 };
-                // It does not overtake what was sent before.
+                // The close must not overtake earlier packets.
                 micros = LATENCY_MICROS_MAX;
                 Due::Packet(connection, Input::Disconnected { connection, reason })
             }
@@ -83,7 +83,7 @@ impl Real {
         self.agenda.push(now + Duration::from_micros(micros), due);
     }
 
-    /// Ends a machine, and tells its peers.
+    /// Ends a machine, and closes its connections.
     pub(super) fn shut_down(&mut self, now: Instant, id: HostId) {
         let own = self.ends.iter().filter(|(_, end)| end.host == id);
         for connection in own.map(|(it, _)| *it).collect::<Vec<_>>() {

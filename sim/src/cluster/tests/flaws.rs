@@ -1,5 +1,4 @@
-//! The rules can fail: each story breaks one where the product lacks something, and none where it
-//! does not.
+//! The rules can fail: each story breaks a rule in a flawed product, and none in the real one.
 
 use slotmesh_mesh::map::{Move, MoveReason, WIRE_VERSION_WITH_OWNERSHIP};
 

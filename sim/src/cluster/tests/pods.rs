@@ -1,4 +1,4 @@
-//! Pods whose trouble does not end.
+//! Pods with a lasting defect.
 
 use slotmesh_planner::FrozenCause;
 

@@ -14,10 +14,10 @@ use slotmesh_mesh::time::Instant;
 /// A member, or a whole cell, counts as silent when it has not answered the operator for this time.
 const SILENT_AFTER: Duration = Duration::from_secs(5);
 
-/// One look at the mesh of a cell.
+/// A snapshot of what the operator knows about the mesh of one cell.
 #[derive(Clone, Debug, Default)]
 pub struct MeshObservation {
-    /// (era, epoch) of the map under which it was found.
+    /// (era, epoch) of the map that the snapshot refers to.
     pub version: (u32, Epoch),
     /// Members that failed by the verdict of their peers.
     pub failed: BTreeSet<MemberId>,
@@ -34,7 +34,7 @@ pub struct MeshObservation {
     pub awaited: usize,
     /// What the voters say about themselves.
     pub voters: VoterStatus,
-    /// The load that each member reported, once after each round through all of them.
+    /// The load that each member reported. It is set once after each complete load poll.
     pub loads: Option<BTreeMap<Uid, LoadReport>>,
 }
 
@@ -57,16 +57,16 @@ impl MeshObservation {
     }
 }
 
-/// The evidence about one cell over time.
+/// The observations of one cell, each with the time since when it holds.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Found {
-    /// When this planner began to hear these members. They need a moment to say what they know.
+pub(crate) struct CellObservations {
+    /// When this planner began to observe these members. Their statements arrive a moment later.
     pub(crate) began: Instant,
     pub(crate) failed: BTreeMap<MemberId, Instant>,
     pub(crate) owners: BTreeMap<Uid, (OwnerState, Instant)>,
     pub(crate) outdated_tokens: SlotSet,
     pub(crate) unproven: BTreeSet<MemberId>,
-    /// Those of the unproven that do not answer the operator either.
+    /// The unproven members that do not answer the operator either.
     pub(crate) silent: BTreeSet<MemberId>,
     disconnected_since: Option<Instant>,
     /// No member answers the operator.
@@ -75,7 +75,7 @@ pub(crate) struct Found {
     pub(crate) arrived: bool,
 }
 
-impl Found {
+impl CellObservations {
     pub(crate) fn probe(&self, owner: Uid) -> Option<OwnerState> {
         self.owners.get(&owner).map(|(state, _)| *state)
     }
@@ -85,95 +85,102 @@ impl Found {
         self.failed.is_empty() && self.unproven.is_empty() && !self.unreachable
     }
 
-    fn after(&self, now: Instant, evidence: &MeshObservation) -> Self {
-        let failed = evidence.failed.iter();
+    fn after(&self, now: Instant, observation: &MeshObservation) -> Self {
+        let failed = observation.failed.iter();
         let failed = failed.map(|id| (*id, self.failed.get(id).copied().unwrap_or(now)));
-        let owners = evidence.owners.iter().map(|(uid, state)| {
+        let owners = observation.owners.iter().map(|(uid, state)| {
             let known = self.owners.get(uid).filter(|(known, _)| known == state);
             (*uid, known.copied().unwrap_or((*state, now)))
         });
-        let unproven = evidence.unproven.iter();
+        let unproven = observation.unproven.iter();
         let silent = unproven.clone().filter(|(_, time)| *time >= SILENT_AFTER);
         let disconnected_since =
-            (!evidence.reachable).then(|| self.disconnected_since.unwrap_or(now));
+            (!observation.reachable).then(|| self.disconnected_since.unwrap_or(now));
         Self {
             began: self.began,
             failed: failed.collect(),
             owners: owners.collect(),
-            outdated_tokens: evidence.outdated_tokens.clone(),
+            outdated_tokens: observation.outdated_tokens.clone(),
             unproven: unproven.map(|(id, _)| *id).collect(),
             silent: silent.map(|(id, _)| *id).collect(),
             disconnected_since,
             unreachable: disconnected_since.is_some_and(|since| now >= since + SILENT_AFTER),
-            arrived: evidence.awaited == 0,
+            arrived: observation.awaited == 0,
         }
     }
 }
 
-/// What a look at a mesh has changed.
-pub(crate) struct News {
+/// What an observation has changed.
+pub(crate) struct Changed {
     pub(crate) verdict: bool,
     pub(crate) health: bool,
     pub(crate) arrived: bool,
 }
 
-/// The evidence about all cells.
+/// The observations of all cells.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Findings {
-    cells: BTreeMap<String, Found>,
-    nothing: Found,
+pub(crate) struct Observations {
+    cells: BTreeMap<String, CellObservations>,
+    nothing: CellObservations,
 }
 
-impl Findings {
-    pub(crate) fn of(&self, cell: &str) -> &Found {
+impl Observations {
+    pub(crate) fn of(&self, cell: &str) -> &CellObservations {
         self.cells.get(cell).unwrap_or(&self.nothing)
     }
 
     pub(crate) fn any_failed(&self) -> bool {
-        self.cells.values().any(|found| !found.failed.is_empty())
+        self.cells
+            .values()
+            .any(|observed| !observed.failed.is_empty())
     }
 
-    pub(crate) fn observe(&mut self, now: Instant, cell: &str, evidence: &MeshObservation) -> News {
-        let found = self.cells.entry(cell.to_owned()).or_default();
-        let next = found.after(now, evidence);
-        let news = News {
-            verdict: next.failed != found.failed,
+    pub(crate) fn observe(
+        &mut self,
+        now: Instant,
+        cell: &str,
+        observation: &MeshObservation,
+    ) -> Changed {
+        let observed = self.cells.entry(cell.to_owned()).or_default();
+        let next = observed.after(now, observation);
+        let changed = Changed {
+            verdict: next.failed != observed.failed,
             health: (&next.owners, &next.unproven, &next.silent, next.unreachable)
                 != (
-                    &found.owners,
-                    &found.unproven,
-                    &found.silent,
-                    found.unreachable,
+                    &observed.owners,
+                    &observed.unproven,
+                    &observed.silent,
+                    observed.unreachable,
                 )
-                || next.outdated_tokens != found.outdated_tokens,
-            arrived: next.arrived && !found.arrived,
+                || next.outdated_tokens != observed.outdated_tokens,
+            arrived: next.arrived && !observed.arrived,
         };
-        *found = next;
-        news
+        *observed = next;
+        changed
     }
 
-    /// Takes a recorded map. `is_new` says that it lists members which this planner has not heard
-    /// in that cell before.
+    /// Updates the observations for a recorded map. `is_new` says that the map lists members which
+    /// this planner has not heard in that cell before.
     pub(crate) fn follow(&mut self, now: Instant, map: &Map, is_new: bool) {
         if !map.delegation.is_empty() {
             self.cells.remove(&map.cell);
             return;
         }
-        let found = self.cells.entry(map.cell.clone()).or_default();
+        let observed = self.cells.entry(map.cell.clone()).or_default();
         let is_active = |id: &MemberId| map.active().any(|member| member.id() == *id);
-        found.failed.retain(|id, _| is_active(id));
-        found.unproven.retain(is_active);
-        found.silent.retain(is_active);
-        // Members ask again if this map has not helped.
-        found.outdated_tokens = SlotSet::empty();
+        observed.failed.retain(|id, _| is_active(id));
+        observed.unproven.retain(is_active);
+        observed.silent.retain(is_active);
+        // Members report outdated tokens again if this map has not renewed them.
+        observed.outdated_tokens = SlotSet::empty();
         if is_new {
-            found.began = now;
-            found.arrived = false;
+            observed.began = now;
+            observed.arrived = false;
         }
         // An agent that has just joined is alive, even if the operator is not connected to it yet.
         if map.members.is_empty() || map.active().any(|it| it.incarnation == map.epoch) {
-            found.disconnected_since = None;
-            found.unreachable = false;
+            observed.disconnected_since = None;
+            observed.unreachable = false;
         }
     }
 

@@ -1,10 +1,10 @@
-//! Doubts about the record itself. While there is one, its cell gets no new map. The operator reads
-//! the records again from time to time, and each doubt that they settle is dropped.
+//! Faults of the record itself. While a record has one, its cell gets no new map. The operator
+//! lists the records again from time to time, which can clear a fault:
 //!
 //! ```text
-//!   RecordTampered   ── a record whose seal fits ───────────────────────────▶ settled
-//!   EpochRegression  ── a record as new as the newest map the mesh showed ──▶ settled
-//!   MapConflict      ── a record newer than the map of which there are two ─▶ settled
+//!   RecordTampered   ── a record whose seal fits ───────────────────────────▶ cleared
+//!   EpochRegression  ── a record as new as the newest map the mesh showed ──▶ cleared
+//!   MapConflict      ── a record newer than the map of which there are two ─▶ cleared
 //! ```
 
 use std::collections::BTreeMap;
@@ -16,15 +16,15 @@ use crate::FrozenCause;
 /// (era, epoch) of a map.
 type Version = (u32, Epoch);
 
-/// The doubts about a record.
+/// The faults of one record.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Doubts {
+pub(super) struct RecordFaults {
     tampered: Option<String>,
     newer: Option<(Version, String)>,
     conflict: Option<(Version, String)>,
 }
 
-impl Doubts {
+impl RecordFaults {
     pub(super) fn tampered(&mut self, message: String) {
         self.tampered = Some(message);
     }
@@ -81,7 +81,7 @@ impl Doubts {
     }
 }
 
-/// Describes a doubt, with the command that shows the record.
+/// Describes a fault, with the command that shows the record.
 pub(super) fn describe(namespace: &str, cell: &str, what: &str) -> String {
     format!(
         "{what}; no further map is made. Look at it: kubectl -n {namespace} get gossipcell {cell} \
@@ -89,8 +89,8 @@ pub(super) fn describe(namespace: &str, cell: &str, what: &str) -> String {
     )
 }
 
-/// The same, for a record whose content this operator knows or can go on from.
-pub(super) fn describe_mendable(namespace: &str, cell: &str, what: &str) -> String {
+/// As [`describe`], for a record that this operator can restore from memory.
+pub(super) fn describe_restorable(namespace: &str, cell: &str, what: &str) -> String {
     format!(
         "{}; deleted, it is written again as this operator last read it, with a newer epoch: \
          kubectl -n {namespace} delete gossipcell {cell} (the chart's recordPolicy refuses that \

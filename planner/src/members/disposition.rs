@@ -1,0 +1,217 @@
+//! Decides what becomes of each listed member: a pure function of the reports about the member and
+//! of its pod.
+//!
+//! ```text
+//!   asks to join again, or nothing is wrong ─────────────────────▶ Stays
+//!   said Leave ─┬─ is a voter, and others can take its place ────▶ Stays (until it is replaced)
+//!               └────────────────────────────────────────────────▶ Removed
+//!   dead, or pod away (gone, or being deleted and silent)
+//!     ├─ another pod on its node is a member or asks to join ────▶ Replaced
+//!     ├─ the node needs no other pod, and this one is away ──────▶ Removed
+//!     ├─ Kubernetes has lost its node ───────────────────────────▶ NodeLost
+//!     ├─ selected pods on its node own slots and answer others ──▶ AgentOnlyDead (Leave too)
+//!     ├─ pod is there ───────────────────────────────────────────▶ Dead
+//!     └─ pod away ┬─ not for REPLACEMENT_WAIT yet ───────────────▶ AwaitingReplacement
+//!                 └─ longer ── a pod lives on its node ──────────▶ ReplacementOverdue
+//!                            └ none does ────────────────────────▶ PodMissing
+//! ```
+//!
+//! "The node needs no other pod" means: the DaemonSet is known, it wants no more members than there
+//! are nodes with a living pod, and no pod lives on that node. So a scale-down to any number is no
+//! failure. A list that shows too few pods is one, because it contradicts the DaemonSet.
+
+use std::cell::LazyCell;
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use slotmesh_mesh::identity::MemberId;
+use slotmesh_mesh::map::{Map, Member};
+
+use crate::facts::Facts;
+use crate::observation::CellObservations;
+use crate::{owners, voters};
+
+/// For this time a member does not count as failed after its pod has disappeared without notice:
+/// the DaemonSet makes another pod, which takes over on the same node.
+pub(crate) const REPLACEMENT_WAIT: Duration = Duration::from_secs(60);
+/// Time that a kubelet needs at most to find a new member ready.
+const READINESS_WAIT: Duration = Duration::from_secs(15);
+
+/// What becomes of a listed member.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Disposition {
+    Stays,
+    /// It has left, or its node needs no agent any more.
+    Removed,
+    /// Another agent on its node takes over.
+    Replaced,
+    /// Kubernetes has lost its node.
+    NodeLost,
+    /// The agent is gone, and the pods that own slots on its node are healthy.
+    AgentOnlyDead,
+    /// The agent is dead, and its pod still exists.
+    Dead,
+    /// Its pod is gone, and the DaemonSet should make another one.
+    AwaitingReplacement,
+    /// The new pod on its node has not joined within [`REPLACEMENT_WAIT`].
+    ReplacementOverdue,
+    /// Its node has had no pod for [`REPLACEMENT_WAIT`].
+    PodMissing,
+}
+
+impl Disposition {
+    /// Whether the member counts towards a freeze.
+    pub(crate) fn is_failure(self) -> bool {
+        matches!(
+            self,
+            Self::Dead | Self::ReplacementOverdue | Self::PodMissing
+        )
+    }
+}
+
+/// What becomes of the members of all cells.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Dispositions {
+    /// Number of members.
+    pub(crate) total: usize,
+    /// The members that have stopped or whose pod is gone, with their names.
+    others: BTreeMap<MemberId, (String, Disposition)>,
+}
+
+impl Dispositions {
+    pub(crate) fn judge(facts: &Facts<'_>) -> Self {
+        let nodes = LazyCell::new(|| Nodes::of(facts));
+        let mut dispositions = Self::default();
+        for map in facts.records.current() {
+            let observed = facts.observations.of(&map.cell);
+            dispositions.total += map.members.len();
+            for member in &map.members {
+                if has_stopped_or_is_gone(facts, observed, member) {
+                    let disposition = decide(facts, &nodes, map, member);
+                    dispositions
+                        .others
+                        .insert(member.id(), (member.name.clone(), disposition));
+                }
+            }
+        }
+        dispositions
+    }
+
+    pub(crate) fn of(&self, member: &Member) -> Disposition {
+        let known = self.others.get(&member.id());
+        known.map_or(Disposition::Stays, |(_, disposition)| *disposition)
+    }
+
+    /// Names of the members whose disposition matches.
+    pub(crate) fn names(&self, matches: fn(Disposition) -> bool) -> Vec<&str> {
+        let members = self
+            .others
+            .values()
+            .filter(|(_, disposition)| matches(*disposition));
+        members.map(|(name, _)| name.as_str()).collect()
+    }
+}
+
+/// Whether a member is dead: by the verdict of its peers, or, where too few of them are left for
+/// one, because it does not answer the operator *and* Kubernetes finds it unready. One of the two
+/// alone proves nothing: the operator may be cut off, and a kubelet may be slow.
+pub(crate) fn is_dead(facts: &Facts<'_>, observed: &CellObservations, member: &Member) -> bool {
+    if observed.failed.contains_key(&member.id()) {
+        return true;
+    }
+    if facts.roster.unready_since(member).is_none() {
+        return false;
+    }
+    // The last case is the death of a whole cell, which nobody reports.
+    observed.silent.contains(&member.id())
+        || facts.node_is_lost(member) && observed.unproven.contains(&member.id())
+        || observed.unreachable
+            && is_lost_or_long_unready(facts, member)
+            && kubernetes_is_credible(facts)
+}
+
+/// Whether Kubernetes has lost a member's node, or has found its pod unready for longer than a
+/// start takes.
+pub(crate) fn is_lost_or_long_unready(facts: &Facts<'_>, member: &Member) -> bool {
+    let since = facts.roster.unready_since(member);
+    since
+        .is_some_and(|since| facts.node_is_lost(member) || facts.has_passed(since + READINESS_WAIT))
+}
+
+/// Whether the readiness of pods can be trusted. If no agent at all is ready, more likely the
+/// control plane is cut off.
+pub(crate) fn kubernetes_is_credible(facts: &Facts<'_>) -> bool {
+    !facts.roster.candidates.is_empty() || facts.inventory.pods.values().any(|pod| pod.ready)
+}
+
+fn has_stopped(facts: &Facts<'_>, observed: &CellObservations, member: &Member) -> bool {
+    member.failed || facts.roster.leaves_since(member).is_some() || is_dead(facts, observed, member)
+}
+
+fn has_stopped_or_is_gone(facts: &Facts<'_>, observed: &CellObservations, member: &Member) -> bool {
+    has_stopped(facts, observed, member) || facts.roster.is_gone(member.uid)
+}
+
+/// Nodes, by what runs on them.
+struct Nodes<'a> {
+    /// An agent's pod is neither being deleted nor finished.
+    living: BTreeSet<&'a str>,
+    /// An agent asks to join.
+    joining: BTreeSet<&'a str>,
+    lost: BTreeSet<&'a str>,
+}
+
+impl<'a> Nodes<'a> {
+    fn of(facts: &Facts<'a>) -> Self {
+        let pods = facts
+            .inventory
+            .pods
+            .values()
+            .filter(|pod| !pod.node.is_empty());
+        let living = pods.clone().filter(|pod| pod.lives());
+        let candidates = facts.roster.candidates.values();
+        Self {
+            living: living.map(|pod| pod.node.as_str()).collect(),
+            joining: candidates.map(|it| it.node.as_str()).collect(),
+            lost: pods
+                .filter(|pod| pod.node_lost)
+                .map(|pod| pod.node.as_str())
+                .collect(),
+        }
+    }
+}
+
+fn decide(facts: &Facts<'_>, nodes: &Nodes<'_>, map: &Map, member: &Member) -> Disposition {
+    let (observed, node) = (facts.observations.of(&map.cell), member.node.as_str());
+    let leaves = facts.roster.leaves_since(member).is_some();
+    if facts.roster.candidates.contains_key(&member.uid)
+        || leaves && voters::has_to_be_replaced(facts, map, member)
+    {
+        return Disposition::Stays;
+    }
+    // Without an agent on their node, pods have no lease.
+    let pods_survive =
+        facts.settings.lease_ms.is_none() && owners::survive_their_agent(facts, map, member);
+    if leaves && !pods_survive {
+        return Disposition::Removed;
+    }
+    let is_successor =
+        |it: &Member| it.node == node && !has_stopped_or_is_gone(facts, observed, it);
+    if !node.is_empty() && (nodes.joining.contains(node) || map.members.iter().any(is_successor)) {
+        return Disposition::Replaced;
+    }
+    let away_since = facts.roster.away_since(member.uid);
+    let inventory = facts.inventory;
+    let enough = inventory.daemon_set_uid.is_some() && nodes.living.len() >= inventory.wanted;
+    match away_since {
+        Some(_) if enough && !nodes.living.contains(node) => Disposition::Removed,
+        _ if nodes.lost.contains(node) => Disposition::NodeLost,
+        _ if pods_survive => Disposition::AgentOnlyDead,
+        None => Disposition::Dead,
+        Some(since) if !facts.has_passed(since + REPLACEMENT_WAIT) => {
+            Disposition::AwaitingReplacement
+        }
+        Some(_) if nodes.living.contains(node) => Disposition::ReplacementOverdue,
+        Some(_) => Disposition::PodMissing,
+    }
+}
