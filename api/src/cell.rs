@@ -15,15 +15,10 @@ pub use moves::{CellMove, CellMoves, CellPreviousOwner};
 pub use ownership::{CellLeases, CellOwnerProbe, CellOwnership, CellToken, CellVoter};
 pub use transfers::{CellTransfer, CellTransfers};
 
-/// Most members one cell can list.
-pub const MEMBERS_MAX: usize = 1000;
-/// Most owners on one member.
-pub const OWNERS_PER_MEMBER_MAX: usize = 64;
-
 /// The record of one cell: who its members are and which slots each owner holds, at one epoch.
 ///
 /// Written by the operator alone, always guarded by `resourceVersion`. Editing it by hand breaks
-/// its seal, and the operator then refuses to go on from it (Frozen/RecordTampered).
+/// its seal, and the operator then refuses to use it (Frozen/RecordTampered).
 #[derive(CustomResource, KubeSchema, Serialize, Deserialize, Clone, Debug, PartialEq)]
 #[kube(
     group = "slotmesh.dev",
@@ -52,7 +47,8 @@ pub const OWNERS_PER_MEMBER_MAX: usize = 64;
     )
 )]
 #[x_kube(
-    validation = Rule::new("self.clusterRef == oldSelf.clusterRef").message("clusterRef is immutable"),
+    validation = Rule::new("self.clusterRef == oldSelf.clusterRef")
+        .message("clusterRef is immutable"),
     validation = Rule::new("self.era > oldSelf.era || (self.era == oldSelf.era && (self.epoch > \
         oldSelf.epoch || self == oldSelf))")
         .message("a record only moves to a higher (era, epoch)")
@@ -111,7 +107,7 @@ pub struct GossipCellSpec {
     pub moves: Option<CellMoves>,
 
     /// HMAC-SHA256 over the canonical map without `ownership`, `transfers` and `moves`, base64; its
-    /// key lies in the operator's namespace only.
+    /// key is stored in the operator's namespace only.
     #[schemars(length(min = 44, max = 44))]
     pub seal: String,
 }
@@ -144,7 +140,7 @@ pub struct CellProtocol {
     /// Observers of each member (all others in a smaller cell).
     #[schemars(range(min = 1, max = 16))]
     pub observers: i32,
-    /// Share of a member's observers that must report it, in percent, at the end of the peeling.
+    /// Share of a member's observers that must report it for a verdict, in percent.
     #[schemars(range(min = 1, max = 100))]
     pub verdict_percent: i32,
 }
@@ -184,8 +180,8 @@ pub struct CellMember {
     /// Address of the mesh port, `ip:port`.
     #[schemars(length(min = 3, max = 64))]
     pub address: String,
-    /// Found failed while the operator refuses to plan (Frozen): listed, with its slots, and takes
-    /// no part.
+    /// The agent has failed, and stays listed because the owners on it keep their slots: they still
+    /// answer, or the operator refuses to plan (Frozen).
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub failed: bool,
     /// Owners of slots that live on this member.
@@ -223,7 +219,7 @@ pub struct CellDirectoryEntry {
     /// Its slots, in Redis notation.
     #[schemars(length(max = 65536))]
     pub slots: String,
-    /// Local APIs of some of its members, `ip:port`: whom to ask there.
+    /// Local APIs of some of its members, `ip:port`. Look-ups for its slots are sent there.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[schemars(length(max = 3))]
     #[x_kube(merge_strategy = ListMerge::Atomic)]
@@ -234,7 +230,7 @@ pub struct CellDirectoryEntry {
 #[derive(KubeSchema, Serialize, Deserialize, Clone, Debug, PartialEq, Eq)]
 #[serde(rename_all = "camelCase")]
 pub struct CellOwner {
-    /// Name of the owner: a pod, that of the agent or one that the cluster selects.
+    /// Name of the owner's pod: the agent's own, or one that the cluster selects.
     #[schemars(length(min = 1, max = 253))]
     pub name: String,
     /// UID of the owner.

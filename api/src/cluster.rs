@@ -1,4 +1,4 @@
-//! `GossipCluster`: what a user asks for, and what came of it.
+//! `GossipCluster`: its spec and status.
 
 #![allow(clippy::duplicated_attributes)] // the lint takes the columns' types for repetition
 
@@ -29,11 +29,7 @@ pub use status::{AgentVersion, CellSummary, GossipClusterStatus, MapConvergence,
 
 /// Heartbeat interval when the user names none, in milliseconds.
 pub const HEARTBEAT_INTERVAL_MILLISECONDS_DEFAULT: i32 = 200;
-/// Shortest heartbeat interval, in milliseconds.
-pub const HEARTBEAT_INTERVAL_MILLISECONDS_MIN: i32 = 100;
-/// Longest heartbeat interval, in milliseconds.
-pub const HEARTBEAT_INTERVAL_MILLISECONDS_MAX: i32 = 5000;
-/// Share of members that may be failed before the operator stops re-homing slots, in percent.
+/// Share of members that may be failed before the operator stops moving slots, in percent.
 pub const MAX_UNHEALTHY_PERCENT_DEFAULT: i32 = 40;
 /// Members of a cell above which it is split.
 pub const CELL_MEMBERS_MAX_DEFAULT: i32 = 250;
@@ -68,18 +64,34 @@ pub const CELL_MEMBERS_MAX_DEFAULT: i32 = 250;
     validation = Rule::new("self.metadata.name.matches('^[a-z]([-a-z0-9]*[a-z0-9])?$')")
         .message("metadata.name must begin with a letter and hold only a-z, 0-9 and - (no dot, no \
                   - at the end): the cluster's Service takes it"),
-    printcolumn(name = "Ready", type_ = "string", json_path = ".status.conditions[?(@.type==\"Ready\")].status", description = "True when every slot has a live owner, and a router is available if the spec asks for routers"),
-    printcolumn(name = "Members", type_ = "integer", json_path = ".status.members", description = "Agents admitted to the mesh"),
-    printcolumn(name = "Owners", type_ = "integer", json_path = ".status.owners", description = "Owners of slots"),
-    printcolumn(name = "Served", type_ = "integer", json_path = ".status.servedSlots", description = "Slots with a live owner, of 16384"),
-    printcolumn(name = "Cells", type_ = "integer", json_path = ".status.cellCount", description = "Gossip groups of the cluster"),
-    printcolumn(name = "Reason", type_ = "string", json_path = ".status.conditions[?(@.type==\"Ready\")].reason", description = "Why the cluster is, or is not, ready"),
+    printcolumn(name = "Ready", type_ = "string",
+        json_path = ".status.conditions[?(@.type==\"Ready\")].status",
+        description = "True when every slot has a live owner, and a router is available if the \
+            spec asks for routers"),
+    printcolumn(name = "Members", type_ = "integer", json_path = ".status.members",
+        description = "Agents admitted to the mesh"),
+    printcolumn(name = "Owners", type_ = "integer", json_path = ".status.owners",
+        description = "Owners of slots"),
+    printcolumn(name = "Served", type_ = "integer", json_path = ".status.servedSlots",
+        description = "Slots with a live owner, of 16384"),
+    printcolumn(name = "Cells", type_ = "integer", json_path = ".status.cellCount",
+        description = "Gossip groups of the cluster"),
+    printcolumn(name = "Reason", type_ = "string",
+        json_path = ".status.conditions[?(@.type==\"Ready\")].reason",
+        description = "Why the cluster is, or is not, ready"),
     printcolumn(name = "Age", type_ = "date", json_path = ".metadata.creationTimestamp"),
-    printcolumn(name = "Desired", type_ = "integer", json_path = ".status.desiredMembers", description = "Agents that should be members", priority = 1),
-    printcolumn(name = "Failed", type_ = "integer", json_path = ".status.failedMembers", description = "Agents listed as failed, or that were members, exist, and are not listed now", priority = 1),
-    printcolumn(name = "Epoch", type_ = "integer", json_path = ".status.epoch", description = "Epoch of the newest recorded map", priority = 1),
-    printcolumn(name = "Mode", type_ = "string", json_path = ".status.mode", description = "How ownership is decided: Affinity is best effort", priority = 1),
-    printcolumn(name = "Message", type_ = "string", json_path = ".status.conditions[?(@.type==\"Ready\")].message", priority = 1)
+    printcolumn(name = "Desired", type_ = "integer", json_path = ".status.desiredMembers",
+        description = "Agents that should be members", priority = 1),
+    printcolumn(name = "Failed", type_ = "integer", json_path = ".status.failedMembers",
+        description = "Agents listed as failed, or that were members, exist, and are not listed \
+            now",
+        priority = 1),
+    printcolumn(name = "Epoch", type_ = "integer", json_path = ".status.epoch",
+        description = "Epoch of the newest recorded map", priority = 1),
+    printcolumn(name = "Mode", type_ = "string", json_path = ".status.mode",
+        description = "How ownership is decided: Affinity is best effort", priority = 1),
+    printcolumn(name = "Message", type_ = "string",
+        json_path = ".status.conditions[?(@.type==\"Ready\")].message", priority = 1)
 )]
 #[x_kube(
     validation = Rule::new("(has(self.ownership) && has(self.ownership.mode) ? self.ownership.mode \
@@ -100,8 +112,8 @@ pub const CELL_MEMBERS_MAX_DEFAULT: i32 = 250;
 )]
 #[serde(rename_all = "camelCase")]
 pub struct GossipClusterSpec {
-    /// While true the operator changes nothing: no child is applied and no new map is made. What
-    /// runs goes on: the mesh detects failures, and agents answer from the last map.
+    /// While true the operator changes nothing: no child is applied and no new map is made. Running
+    /// agents keep working: the mesh detects failures, and agents answer from the last map.
     #[serde(default, skip_serializing_if = "is_false")]
     pub paused: bool,
 
@@ -193,7 +205,7 @@ pub struct BalancingSpec {
 
     /// Share of members in percent (1 to 100). When more of them than this, and more than one, are
     /// failed at once, the operator records who failed, moves no slot and says Frozen/MassFailure:
-    /// so many failures at once are more likely an outage around the mesh. It goes on by itself
+    /// so many failures at once are more likely an outage around the mesh. It resumes by itself
     /// when the share has been below the bound for 30 s. Members whose nodes Kubernetes has lost
     /// too do not count, and their slots move.
     #[serde(default = "max_unhealthy_percent_default")]
@@ -201,13 +213,13 @@ pub struct BalancingSpec {
     pub max_unhealthy_percent: i32,
 
     /// Count gives each owner as many slots as its capacity asks for. Load evens out what the slots
-    /// cost, as applications tell it (`POST /v1/load` on an agent): when an owner has had too much
-    /// to do for a while, a few of its slots move. An owner that is new gets slots by their number
-    /// first.
+    /// cost, as applications report it (`POST /v1/load` on an agent): when an owner has been
+    /// overloaded for a while, a few of its slots move. An owner that is new gets slots by their
+    /// number first.
     #[serde(default)]
     pub objective: BalancingObjective,
 
-    /// How much an owner may have to do above its share, in percent (1 to 100), before slots move.
+    /// How far an owner's load may exceed its share, in percent (1 to 100), before slots move.
     #[serde(default = "tolerance_percent_default")]
     #[schemars(range(min = 1, max = 100))]
     pub tolerance_percent: i32,
@@ -274,7 +286,7 @@ impl Default for CellsSpec {
 }
 
 impl GossipCluster {
-    /// Whether the operator is to change nothing.
+    /// Whether `spec.paused` stops all changes by the operator.
     #[must_use]
     pub fn is_paused(&self) -> bool {
         self.spec.paused
@@ -298,7 +310,7 @@ impl GossipCluster {
         Some(owners.probe.clone().unwrap_or_default())
     }
 
-    /// Time for which slots are lent, in seconds; `None` where ownership is best effort.
+    /// Length of a lease, in seconds; `None` where ownership is best effort.
     #[must_use]
     pub fn lease_seconds(&self) -> Option<i32> {
         let ownership = self.spec.ownership.as_ref()?;

@@ -15,13 +15,11 @@ pub use cell::{
     CellDelegation, CellDirectoryEntry, CellLeases, CellMember, CellMode, CellMove, CellMoves,
     CellOwner, CellOwnerProbe, CellOwnership, CellPreviousOwner, CellProtocol, CellToken,
     CellTransfer, CellTransfers, CellVoter, ClusterReference, GossipCell, GossipCellSpec,
-    MEMBERS_MAX, OWNERS_PER_MEMBER_MAX,
 };
 pub use cluster::{
     AgentResources, AgentSpec, AgentVersion, Automation, BalancingObjective, BalancingSpec,
     CELL_MEMBERS_MAX_DEFAULT, CellSummary, CellsSpec, DeletedNodes, GossipCluster,
-    GossipClusterSpec, GossipClusterStatus, HEARTBEAT_INTERVAL_MILLISECONDS_DEFAULT,
-    HEARTBEAT_INTERVAL_MILLISECONDS_MAX, HEARTBEAT_INTERVAL_MILLISECONDS_MIN, HealthSpec,
+    GossipClusterSpec, GossipClusterStatus, HEARTBEAT_INTERVAL_MILLISECONDS_DEFAULT, HealthSpec,
     HttpProbeSpec, ImagePullPolicy, ImagePullSecret, LEASE_SECONDS_DEFAULT, MAX_SURGE_DEFAULT,
     MAX_UNHEALTHY_PERCENT_DEFAULT, MapConvergence, MissingKey, OwnerProbeSpec, OwnerProbeType,
     OwnerProtocol, OwnersSpec, OwnershipMode, OwnershipSpec, PlanSummary, Quantity, RouterKey,

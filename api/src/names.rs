@@ -78,8 +78,8 @@ pub fn service(cluster: &str) -> String {
     format!("{cluster}-slotmesh")
 }
 
-/// The same Service under the name that it had at first. Applications that have the cluster's name
-/// themselves need that name for a Service of their own.
+/// The name that [`service`] had in the first release. It was changed because an application that
+/// is named like its cluster needs this name for its own Service.
 #[must_use]
 pub fn first_service(cluster: &str) -> String {
     cluster.to_owned()

@@ -5,14 +5,13 @@ use kube::api::ListParams;
 use slotmesh_api::names::LABEL_CLUSTER_UID;
 use slotmesh_api::{GossipCell, GossipCluster};
 use slotmesh_planner::in_force::in_force;
+use slotmesh_planner::some;
 
 use crate::connection::Connection;
 use crate::failure::Failure;
 
-/// Clusters that are read at once. The API server serves others too.
+/// Clusters that are read concurrently. The limit spares the API server.
 const AT_ONCE: usize = 8;
-/// Names that a message lists.
-const NAMES_MAX: usize = 10;
 
 /// All clusters of the chosen namespace, or of all.
 ///
@@ -82,17 +81,17 @@ pub fn choose(
     }
 }
 
-/// A namespace without any cluster.
+/// The failure for a namespace without any cluster.
 #[must_use]
 pub fn none(namespace: &str) -> Failure {
     Failure::new(format!("the namespace {namespace} has no GossipCluster"))
         .next("kubectl slotmesh status -A    (shows those of all namespaces)")
 }
 
-/// Reads something about each of several clusters, some at once.
+/// Runs one read for each of several clusters, a few at a time.
 ///
 /// # Errors
-/// The first one.
+/// The first failure of a read.
 pub async fn each<T>(
     reads: impl Iterator<Item = impl Future<Output = Result<T, Failure>>>,
 ) -> Result<Vec<T>, Failure> {
@@ -126,16 +125,6 @@ pub fn place(cluster: &GossipCluster) -> (&str, &str) {
         metadata.namespace.as_deref().unwrap_or_default(),
         metadata.name.as_deref().unwrap_or_default(),
     )
-}
-
-/// The first few names.
-#[must_use]
-pub fn some(names: &[&str]) -> String {
-    let shown: Vec<&str> = names.iter().take(NAMES_MAX).copied().collect();
-    match names.len() - shown.len() {
-        0 => shown.join(", "),
-        more => format!("{} and {more} more", shown.join(", ")),
-    }
 }
 
 #[cfg(test)]

@@ -12,11 +12,11 @@ use kube::{Api, ResourceExt};
 use crate::clusters;
 use crate::connection::ConnectionArguments;
 
-/// The name under which kubectl asks.
+/// The name under which kubectl runs this program for completions.
 pub const PROGRAM: &str = "kubectl_complete-slotmesh";
-/// Nobody waits longer for a completion.
-const PATIENCE: Duration = Duration::from_secs(2);
-/// The last line. It says that no names of files may follow.
+/// Time limit for reading names from the API server.
+const TIMEOUT: Duration = Duration::from_secs(2);
+/// The last line: the directive that turns off the completion of file names.
 const NO_FILES: &str = ":4";
 
 /// What a positional argument names.
@@ -26,7 +26,7 @@ enum Named {
     Node,
 }
 
-/// All that kubectl wants to read.
+/// The complete output for kubectl.
 pub async fn answer(command: &Command, words: &[String]) -> String {
     let (last, before) = match words.split_last() {
         Some((last, before)) => (last.as_str(), before),
@@ -34,7 +34,7 @@ pub async fn answer(command: &Command, words: &[String]) -> String {
     };
     let mut found = known(command, before, last);
     if let Some(named) = named(command, before).filter(|_| found.is_empty()) {
-        let names = tokio::time::timeout(PATIENCE, names(named, before)).await;
+        let names = tokio::time::timeout(TIMEOUT, names(named, before)).await;
         found = names.ok().flatten().unwrap_or_default();
     }
     found.retain(|completion| completion.starts_with(last));

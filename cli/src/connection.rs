@@ -4,11 +4,13 @@ mod kubeconfig;
 mod proxy;
 mod proxy_variables;
 
+use std::fmt::Debug;
 use std::path::PathBuf;
 use std::time::Duration;
 
 use k8s_openapi::NamespaceResourceScope;
 use kube::{Api, Client, Resource};
+use serde::de::DeserializeOwned;
 
 use crate::failure::Failure;
 
@@ -16,6 +18,20 @@ use crate::failure::Failure;
 const CALL_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long the API server may take to accept a connection.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// A kind whose objects belong to a namespace, and can be listed.
+pub trait Namespaced:
+    Resource<Scope = NamespaceResourceScope, DynamicType = ()> + Clone + DeserializeOwned + Debug
+{
+}
+
+impl<K> Namespaced for K where
+    K: Resource<Scope = NamespaceResourceScope, DynamicType = ()>
+        + Clone
+        + DeserializeOwned
+        + Debug
+{
+}
 
 /// Options that choose a cluster, named as those of kubectl.
 #[derive(clap::Args, Clone, Debug, Default)]
@@ -35,11 +51,11 @@ pub struct ConnectionArguments {
 /// A client, and what the user chose.
 #[derive(Clone)]
 pub struct Connection {
-    /// Speaks with the API server.
+    /// The client of the API server.
     pub client: Client,
     /// The namespace that the user asks about.
     pub namespace: String,
-    /// The user named it, and did not leave it to the context.
+    /// The namespace comes from `--namespace`, not from the context.
     pub is_namespace_named: bool,
     /// Address of the API server, for messages.
     pub server: String,
@@ -84,10 +100,7 @@ impl ConnectionArguments {
 impl Connection {
     /// Objects of the chosen namespace, or of all.
     #[must_use]
-    pub fn api<K>(&self, all_namespaces: bool) -> Api<K>
-    where
-        K: Resource<Scope = NamespaceResourceScope, DynamicType = ()>,
-    {
+    pub fn api<K: Namespaced>(&self, all_namespaces: bool) -> Api<K> {
         if all_namespaces {
             Api::all(self.client.clone())
         } else {
@@ -128,7 +141,7 @@ fn variable(name: &str) -> Option<String> {
     std::env::var(name).ok().filter(|value| !value.is_empty())
 }
 
-/// The cause of all causes: those above it only name layers of the client.
+/// The root cause of an error. The errors above it only name layers of the client.
 fn root(error: &dyn std::error::Error) -> String {
     let mut root = error;
     while let Some(cause) = root.source() {

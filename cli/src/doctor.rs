@@ -1,14 +1,14 @@
 //! `doctor`: examines an installation and its clusters in the order in which they fail, and says
-//! what to do. The operator knows most about its clusters, so this shows what it says, and finds
-//! out by itself only what the operator cannot say: that it is not there, does not run, or lacks
-//! rights.
+//! what to do. The operator knows most about its clusters, so `doctor` shows their conditions. It
+//! checks by itself only what the operator cannot report: that the operator is missing, does not
+//! run, or lacks permissions.
 
 mod checks;
 mod facts;
 mod gather;
 mod pods;
+mod rbac;
 mod report;
-mod rights;
 
 use crate::connection::Connection;
 use crate::failure::Failure;
@@ -26,7 +26,7 @@ pub struct Arguments {
 /// Examines what the connection reaches.
 ///
 /// # Errors
-/// If it cannot tell.
+/// If the API server does not answer, or nothing is wrong but some checks could not be made.
 pub async fn run(
     arguments: &Arguments,
     connection: &Connection,
@@ -39,11 +39,11 @@ pub async fn run(
         None => screen.print(&report::lines(&checks)),
     };
     match report::sum(&checks) {
-        (0, 0) => Ok(Outcome::Well),
+        (0, 0) => Ok(Outcome::Healthy),
         (0, unknown) => Err(Failure::new(format!(
             "{unknown} of {} checks could not be made",
             checks.len()
         ))),
-        _ => Ok(Outcome::Unwell),
+        _ => Ok(Outcome::Unhealthy),
     }
 }

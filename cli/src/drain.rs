@@ -1,5 +1,5 @@
-//! `drain` and `undrain`: set the capacity of a node or pod to 0 and back, and tell first which
-//! slots will move. Pods go on running, unlike with `kubectl drain`.
+//! `drain` and `undrain`: set the capacity of a node or pod to 0 and back, and first show which
+//! slots will move. Pods keep running, unlike with `kubectl drain`.
 
 mod moves;
 mod target;
@@ -56,8 +56,8 @@ impl Change {
     }
 }
 
-/// Drains a node or pod, or ends that. The outcome is [`Outcome::Unwell`] if slots stay where they
-/// were.
+/// Drains a node or pod, or ends that. The outcome is [`Outcome::Unhealthy`] if slots stay where
+/// they were.
 ///
 /// # Errors
 /// If the node or pod cannot be read or changed.
@@ -72,7 +72,7 @@ pub async fn run(
     let mut moves = Vec::new();
     for (cluster, cells) in &clusters {
         let own = target.own_capacities(cluster, connection).await?;
-        moves.extend(moves::foresee(change, &target, cluster, cells, &own));
+        moves.extend(moves::predict(change, &target, cluster, cells, &own));
     }
     let mut lines: Vec<Line> = moves.iter().flat_map(|it| it.lines(&target)).collect();
     if moves.is_empty() {
@@ -85,15 +85,13 @@ pub async fn run(
     if arguments.dry_run {
         lines.push(Line::new().add(Style::Plain, "nothing was changed (--dry-run)"));
         screen.print(&lines);
-        return Ok(Outcome::Well);
+        return Ok(Outcome::Healthy);
     }
     screen.print(&lines);
     let undo = target.set(change, connection).await?;
     let lines = [
         Line::new().add(Style::Good, format!("{target}: {}ed", change.command())),
-        Line::new()
-            .add(Style::Plain, "undo:  ")
-            .add(Style::Strong, undo),
+        Line::command("undo:  ", undo),
     ];
     screen.print(&lines);
     let clusters: Vec<GossipCluster> = clusters.into_iter().map(|(cluster, _)| cluster).collect();
@@ -114,7 +112,7 @@ async fn wait(
     moves: &[Moves],
 ) -> Result<Outcome, Failure> {
     if !arguments.waiting.wait {
-        return Ok(Outcome::Well);
+        return Ok(Outcome::Healthy);
     }
     let is_concerned = |cluster: &&GossipCluster| {
         let place = clusters::place(cluster);
@@ -140,22 +138,20 @@ async fn wait(
         lines.extend(moves.first().map(|moves| {
             let (namespace, name) = moves.place();
             let next = format!("kubectl slotmesh status -n {namespace} {name}");
-            Line::new()
-                .add(Style::Plain, "next:  ")
-                .add(Style::Strong, next)
+            Line::command("next:  ", next)
         }));
         screen.print(&lines);
-        return Ok(Outcome::Unwell);
+        return Ok(Outcome::Unhealthy);
     };
     let text = format!("{target} {what} (waited {:.1} s)", took.as_secs_f64());
     screen.print(&[Line::new().add(Style::Good, text)]);
-    Ok(Outcome::Well)
+    Ok(Outcome::Healthy)
 }
 
 type ClustersWithRecords = Vec<(GossipCluster, Vec<Cell>)>;
 
-/// A node is shared by the clusters of all namespaces. Whoever may not read them all learns what
-/// happens in his own, and that there may be more.
+/// A node is shared by the clusters of all namespaces. A user who may not read all namespaces gets
+/// the clusters of their own, and a note that there may be more.
 async fn clusters_with_records(
     connection: &Connection,
 ) -> Result<(ClustersWithRecords, Option<String>), Failure> {

@@ -1,10 +1,10 @@
-//! Why a command cannot tell, and the next step.
+//! An error that keeps a command from giving a result, and the next step.
 
 use kube::Error;
 
 use crate::screen::{Line, Style};
 
-/// Why a command cannot tell, and the next step.
+/// An error that keeps a command from giving a result, and the next step.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{what}")]
 pub struct Failure {
@@ -24,7 +24,7 @@ impl Failure {
         }
     }
 
-    /// The same with the next step: a command, or what to do.
+    /// Adds the next step: a command, or what to do.
     #[must_use]
     pub fn next(mut self, next: impl Into<String>) -> Self {
         self.next = Some(next.into());
@@ -32,7 +32,7 @@ impl Failure {
     }
 
     /// A call of the API that failed. `what` says what for, as in "read GossipClusters in default";
-    /// `can_i` are the words after `kubectl auth can-i` that ask for the right.
+    /// `can_i` are the words after `kubectl auth can-i` that check the permission.
     #[must_use]
     pub fn of_call(error: &Error, what: &str, can_i: &str) -> Self {
         let status = match error {
@@ -74,13 +74,7 @@ impl Failure {
                 .add(Style::Plain, &self.what)
                 .wrapped(2),
         ];
-        if let Some(next) = &self.next {
-            lines.push(
-                Line::new()
-                    .add(Style::Plain, "next:  ")
-                    .add(Style::Strong, next),
-            );
-        }
+        lines.extend(self.next.as_ref().map(|it| Line::command("next:  ", it)));
         lines
     }
 }
@@ -90,9 +84,9 @@ fn causes(error: &dyn std::error::Error) -> String {
     let mut text = error.to_string();
     let mut next = error.source();
     while let Some(cause) = next {
-        let said = cause.to_string();
-        if !text.contains(&said) {
-            text = format!("{text}: {said}");
+        let message = cause.to_string();
+        if !text.contains(&message) {
+            text = format!("{text}: {message}");
         }
         next = cause.source();
     }

@@ -30,17 +30,18 @@ pub fn stored() -> Gathered {
     }
 }
 
-/// Who owns what there.
+/// The cells of [`stored`].
 pub fn cells() -> Vec<Cell> {
     ownership::read(&stored().records).unwrap()
 }
 
-/// A minute after the last change there.
+/// A minute after the last change in [`stored`].
 pub fn now() -> Timestamp {
     "2026-01-01T10:00:00Z".parse().unwrap()
 }
 
-/// The same cluster at wire version 3, with `rooms-1` in cell `a` and `rooms-2` in cell `b`.
+/// The cluster of [`stored`] at wire version 3, with `rooms-1` in cell `a` and `rooms-2` in cell
+/// `b`.
 pub fn two_cells() -> [GossipCell; 2] {
     let whole = stored().records.remove(0).spec;
     [("a", "b", "0-7999"), ("b", "a", "8000-16383")].map(|(name, other, slots)| {

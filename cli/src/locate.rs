@@ -31,7 +31,7 @@ pub struct Arguments {
     output: Option<Output>,
 }
 
-/// Who owns a key. What `-o json` writes: fields may be added, and none goes.
+/// The owner of a key. What `-o json` writes: fields may be added, but never removed.
 #[derive(Clone, Debug, Serialize, PartialEq, Eq)]
 #[serde(rename_all = "camelCase")]
 pub struct Located {
@@ -49,7 +49,7 @@ pub struct Located {
     pub epoch: Option<i64>,
 }
 
-/// Prints who owns the keys. The outcome is [`Outcome::Unwell`] if one has no owner.
+/// Prints who owns the keys. The outcome is [`Outcome::Unhealthy`] if one has no owner.
 ///
 /// # Errors
 /// If the records cannot be read, or a key is too long.
@@ -109,7 +109,7 @@ fn check_length(key: &[u8]) -> Result<(), Failure> {
     )))
 }
 
-/// Who owns a key by these records.
+/// Finds the owner of a key in these records.
 #[must_use]
 pub fn locate(cells: &[Cell], key: &[u8]) -> Located {
     let slot = slot_of_key(key);
@@ -126,7 +126,7 @@ pub fn locate(cells: &[Cell], key: &[u8]) -> Located {
     }
 }
 
-/// Writes rows whose columns are known to fit before the first key is read, so that millions of
+/// Writes rows with column widths that are fixed before the first key is read, so that millions of
 /// keys need no memory. The key comes last, because it may contain spaces.
 struct Table<'a> {
     cells: &'a [Cell],
@@ -151,15 +151,15 @@ impl<'a> Table<'a> {
                 widest(&mut owners().map(|owner| owner.address.len())),
             ],
             begun: false,
-            outcome: Outcome::Well,
+            outcome: Outcome::Healthy,
         }
     }
 
-    /// Returns false when nobody reads any more.
+    /// Writes the row of a key. Returns false when the output is closed.
     fn write(&mut self, key: &[u8], output: &mut impl Write) -> Result<bool, Failure> {
         let located = locate(self.cells, key);
         if located.owner.is_none() {
-            self.outcome = Outcome::Unwell;
+            self.outcome = Outcome::Unhealthy;
         }
         if self.json {
             let text = serde_json::to_string(&located)

@@ -31,20 +31,20 @@ Examples:
   kubectl slotmesh status                  what is wrong, who is missing, what to type next
   kubectl slotmesh status rooms --watch    the same, until Ctrl-C
   kubectl slotmesh locate user:42          which pod owns a key
-  kubectl slotmesh drain worker-2 --wait   moves all slots off a node; its pods go on running
+  kubectl slotmesh drain worker-2 --wait   moves all slots off a node; its pods keep running
 
 Exit codes: 0 all is healthy, 1 something is not, 2 cannot tell.";
 
 const STATUS_EXAMPLES: &str = "\
 Examples:
-  kubectl slotmesh status              the GossipCluster of this namespace; a line for each if there are several
+  kubectl slotmesh status              the GossipCluster of this namespace, or a line for each
   kubectl slotmesh status rooms -w     follows one
   kubectl slotmesh status -A           a line for each of all namespaces
   kubectl slotmesh status -o json | jq '.clusters[0].owners'
 
 Red is what a person must do something about. Yellow heals by itself, or can wait.
-The JSON has for each of `clusters`: ready, problems (urgency, reason, message, next), members, missing, slots, owners,
-changes and more. Later versions may add fields, and keep these.
+The JSON has for each of `clusters`: ready, problems (urgency, reason, message, next), members,
+missing, slots, owners, changes and more. Later versions may add fields, and keep these.
 Exit codes: 0 every cluster is Ready, 1 one is not, 2 cannot tell.";
 
 const LOCATE_EXAMPLES: &str = "\
@@ -63,7 +63,7 @@ Examples:
   kubectl slotmesh drain pod/rooms-5d8f-k2x7f  drains one pod that owns slots
   kubectl slotmesh undrain worker-2            gives the node its share again
 
-It sets the annotation slotmesh.dev/capacity to 0. Pods go on running, unlike with `kubectl drain`.";
+It sets the annotation slotmesh.dev/capacity to 0. Pods keep running, unlike with `kubectl drain`.";
 
 /// Shows who owns what and who is missing, and drains nodes.
 #[derive(Parser, Debug)]
@@ -86,7 +86,7 @@ enum Command {
     /// Says which pods own keys.
     #[command(after_help = LOCATE_EXAMPLES)]
     Locate(locate::Arguments),
-    /// Moves all slots off a node or pod, which goes on running.
+    /// Moves all slots off a node or pod, which keeps running.
     #[command(after_help = DRAIN_EXAMPLES)]
     Drain(drain::Arguments),
     /// Gives a drained node or pod its share again.
@@ -94,7 +94,7 @@ enum Command {
     Undrain(drain::Arguments),
     /// Stops every change by the operator: no slot moves, no agent joins.
     Pause(pause::Arguments),
-    /// Lets the operator go on.
+    /// Lets the operator make changes again.
     Resume(pause::Arguments),
 }
 
@@ -104,16 +104,16 @@ pub enum Output {
     Json,
 }
 
-/// What a command found out. A [`Failure`] means that it cannot tell.
+/// What a command found out. A [`Failure`] means that it has no result.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Outcome {
     /// All is healthy, or done: exit code 0.
-    Well,
-    /// Something is not: exit code 1.
-    Unwell,
+    Healthy,
+    /// Something is unhealthy, or not done: exit code 1.
+    Unhealthy,
 }
 
-/// Exit code when a command cannot tell; clap has the same one for wrong arguments.
+/// Exit code for a [`Failure`]; clap has the same one for wrong arguments.
 const CANNOT_TELL: u8 = 2;
 
 fn main() -> ExitCode {
@@ -122,7 +122,7 @@ fn main() -> ExitCode {
         .build();
     let runtime = match runtime {
         Ok(runtime) => runtime,
-        Err(error) => return told(Err(Failure::new(format!("cannot start: {error}")))),
+        Err(error) => return exit_code(Err(Failure::new(format!("cannot start: {error}")))),
     };
     let mut words = std::env::args_os();
     let program = words.next().unwrap_or_default();
@@ -132,13 +132,13 @@ fn main() -> ExitCode {
         println!("{}", runtime.block_on(completion::answer(&command, &words)));
         return ExitCode::SUCCESS;
     }
-    told(runtime.block_on(run(Arguments::parse())))
+    exit_code(runtime.block_on(run(Arguments::parse())))
 }
 
-fn told(done: Result<Outcome, Failure>) -> ExitCode {
+fn exit_code(done: Result<Outcome, Failure>) -> ExitCode {
     match done {
-        Ok(Outcome::Well) => ExitCode::SUCCESS,
-        Ok(Outcome::Unwell) => ExitCode::FAILURE,
+        Ok(Outcome::Healthy) => ExitCode::SUCCESS,
+        Ok(Outcome::Unhealthy) => ExitCode::FAILURE,
         Err(failure) => {
             Screen::of_stderr().print_error(&failure.lines());
             ExitCode::from(CANNOT_TELL)

@@ -1,4 +1,4 @@
-//! Who owns what, by the records of a cluster.
+//! The owners of slots, according to the records of a cluster.
 
 use slotmesh_api::{CellOwner, GossipCell};
 use slotmesh_map::map::WIRE_VERSION_WITH_TRANSFERS;

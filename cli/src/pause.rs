@@ -1,4 +1,4 @@
-//! `pause` and `resume`: stop every change by the operator, and let it go on.
+//! `pause` and `resume`: stop every change by the operator, and allow changes again.
 
 use kube::Api;
 use kube::api::{Patch, PatchParams};
@@ -47,9 +47,9 @@ pub async fn run(
         .await?
         .metadata
         .generation;
-    screen.print(&told(paused, namespace, name));
+    screen.print(&confirmation(paused, namespace, name));
     if !arguments.waiting.wait {
-        return Ok(Outcome::Well);
+        return Ok(Outcome::Healthy);
     }
     let what = format!("read the GossipCluster {name}");
     let can_i = format!("get gossipclusters.slotmesh.dev -n {namespace}");
@@ -60,21 +60,19 @@ pub async fn run(
     });
     if seen.await?.is_some() {
         screen.print(&[Line::new().add(Style::Good, "the operator has seen it")]);
-        return Ok(Outcome::Well);
+        return Ok(Outcome::Healthy);
     }
     screen.print(&[
         Line::new().add(
             Style::Act,
             "the operator has not seen it yet; does one run?",
         ),
-        Line::new()
-            .add(Style::Plain, "next:  ")
-            .add(Style::Strong, "kubectl slotmesh doctor"),
+        Line::command("next:  ", "kubectl slotmesh doctor"),
     ]);
-    Ok(Outcome::Unwell)
+    Ok(Outcome::Unhealthy)
 }
 
-fn told(paused: bool, namespace: &str, name: &str) -> Vec<Line> {
+fn confirmation(paused: bool, namespace: &str, name: &str) -> Vec<Line> {
     if !paused {
         let text = format!(
             "{name}: resumed; the operator gives the slots of the dead to others, and evens them \
@@ -88,8 +86,8 @@ fn told(paused: bool, namespace: &str, name: &str) -> Vec<Line> {
     );
     vec![
         Line::new().add(Style::Wait, text).wrapped(2),
-        Line::new().add(Style::Plain, "undo:  ").add(
-            Style::Strong,
+        Line::command(
+            "undo:  ",
             format!("kubectl slotmesh resume {name} -n {namespace}"),
         ),
     ]

@@ -1,6 +1,5 @@
 //! Lines of text in colours, made for a terminal or a pipe. Names and messages come from the
-//! cluster: whatever would steer the terminal is taken out of every text here, so no caller can
-//! forget it.
+//! cluster: control characters are removed from every text here, so no caller can forget it.
 
 use std::io::{IsTerminal, Write};
 
@@ -15,7 +14,7 @@ pub enum Style {
     Strong,
     /// Green: all is well.
     Good,
-    /// Yellow: less than it should be, and it needs no hurry or heals by itself.
+    /// Yellow: a problem that is not urgent, or heals by itself.
     Wait,
     /// Red: a person must act.
     Act,
@@ -48,6 +47,14 @@ impl Line {
         Self::default()
     }
 
+    /// A label, and a command to type.
+    #[must_use]
+    pub fn command(label: &str, command: impl AsRef<str>) -> Self {
+        Self::new()
+            .add(Style::Plain, label)
+            .add(Style::Strong, command)
+    }
+
     /// Adds a text.
     #[must_use]
     pub fn add(mut self, style: Style, text: impl AsRef<str>) -> Self {
@@ -76,14 +83,14 @@ pub struct Screen {
 }
 
 impl Screen {
-    /// That of the results.
+    /// The screen of standard output.
     #[must_use]
     pub fn of_stdout() -> Self {
         let stdout = std::io::stdout();
         Self::of(terminal_size_of(&stdout), stdout.is_terminal())
     }
 
-    /// That of errors.
+    /// The screen of standard error.
     #[must_use]
     pub fn of_stderr() -> Self {
         let stderr = std::io::stderr();
@@ -93,7 +100,7 @@ impl Screen {
     fn of(size: Option<(Width, Height)>, is_terminal: bool) -> Self {
         let is_set = |name| std::env::var_os(name).is_some_and(|value| !value.is_empty());
         let is_dumb = std::env::var_os("TERM").is_some_and(|value| value == "dumb");
-        // Some terminals tell no size, or 0.
+        // Some terminals report no size, or 0.
         let size = size.filter(|(width, height)| width.0 > 0 && height.0 > 0);
         let (width, height) = size.map_or((80, 24), |(width, height)| (width.0, height.0));
         Self {
@@ -144,12 +151,13 @@ impl Screen {
         }
     }
 
-    /// Writes lines to standard output. Returns false when nobody reads any more, as after `head`.
+    /// Writes lines to standard output. Returns false when the pipe is closed, as by `head`.
     pub fn print(&self, lines: &[Line]) -> bool {
         self.print_text(&self.render(lines))
     }
 
-    /// Writes a text to standard output that holds nothing of the cluster as it is, such as JSON.
+    /// Writes to standard output without cleaning. Texts from the cluster must be escaped already,
+    /// as in JSON.
     pub fn print_text(&self, text: &str) -> bool {
         let mut stdout = std::io::stdout();
         stdout.write_all(text.as_bytes()).is_ok() && stdout.flush().is_ok()
@@ -181,19 +189,30 @@ impl Screen {
     }
 }
 
-/// The text in one line, without characters that steer a terminal or change the direction of
+/// A number with its noun, such as "3 pods".
+#[must_use]
+pub fn count(number: usize, noun: &str) -> String {
+    let plural = if number == 1 { "" } else { "s" };
+    format!("{number} {noun}{plural}")
+}
+
+/// The text in one line, without control characters or characters that change the direction of
 /// writing.
 #[must_use]
 pub fn clean(text: &str) -> String {
-    let steers = |letter: &char| {
+    let is_control = |letter: &char| {
         letter.is_control()
-            || matches!(letter, '\u{200e}' | '\u{200f}' | '\u{2028}'..='\u{202e}' | '\u{2066}'..='\u{2069}')
+            || matches!(letter, '\u{200e}' | '\u{200f}')
+            || matches!(letter, '\u{2028}'..='\u{202e}' | '\u{2066}'..='\u{2069}')
     };
     let spaced = |letter: char| match letter {
         '\n' | '\t' => ' ',
         letter => letter,
     };
-    text.chars().map(spaced).filter(|it| !steers(it)).collect()
+    text.chars()
+        .map(spaced)
+        .filter(|it| !is_control(it))
+        .collect()
 }
 
 #[cfg(test)]

@@ -24,8 +24,9 @@ use crate::{Outcome, Output};
 use gather::Gathered;
 use report::Report;
 
-/// An operator writes a status every 2 s at most, and moves slots sooner.
-const SECOND_LOOK: Duration = Duration::from_secs(3);
+/// Pause before a transient problem is read again. An operator writes a status within 2 s, and
+/// moves slots sooner.
+const RECHECK_AFTER: Duration = Duration::from_secs(3);
 
 /// Arguments of `status`.
 #[derive(clap::Args, Debug)]
@@ -44,7 +45,7 @@ pub struct Arguments {
     output: Option<Output>,
 }
 
-/// Shows the state of clusters. The outcome is [`Outcome::Unwell`] if one of them is not Ready.
+/// Shows the state of clusters. The outcome is [`Outcome::Unhealthy`] if one of them is not Ready.
 ///
 /// # Errors
 /// If the clusters cannot be read.
@@ -66,8 +67,8 @@ pub async fn run(
 
 fn outcome(report: &Report) -> Outcome {
     match report.clusters.iter().all(|cluster| cluster.ready) {
-        true => Outcome::Well,
-        false => Outcome::Unwell,
+        true => Outcome::Healthy,
+        false => Outcome::Unhealthy,
     }
 }
 
@@ -80,10 +81,10 @@ fn json(report: &Report) -> Result<String, Failure> {
 async fn read(arguments: &Arguments, connection: &Connection) -> Result<Report, Failure> {
     let report = read_once(arguments, connection).await?;
     let mut problems = report.clusters.iter().flat_map(|it| &it.problems);
-    if !problems.any(problems::may_pass) {
+    if !problems.any(problems::is_transient) {
         return Ok(report);
     }
-    tokio::time::sleep(SECOND_LOOK).await;
+    tokio::time::sleep(RECHECK_AFTER).await;
     read_once(arguments, connection).await
 }
 
@@ -100,7 +101,7 @@ async fn read_once(arguments: &Arguments, connection: &Connection) -> Result<Rep
             false => clusters::none(&connection.namespace),
         });
     }
-    // A line for each needs less than all about each.
+    // The overview needs only the GossipClusters, not their records, pods and events.
     let is_brief = chosen.len() > 1 && arguments.output.is_none();
     let gathered = chosen.into_iter().map(async |cluster: GossipCluster| {
         if is_brief {

@@ -4,7 +4,7 @@ use std::time::{Duration, Instant};
 
 use crate::failure::Failure;
 
-/// Time between two looks.
+/// Time between two polls.
 const PERIOD: Duration = Duration::from_millis(500);
 
 /// Options of commands that change something.
@@ -28,11 +28,11 @@ fn duration(text: &str) -> Result<Duration, String> {
         .ok_or_else(|| "write it as 90s or 5m".to_owned())
 }
 
-/// Looks again and again until `done` says yes. Returns how long that took, or `None` if the time
-/// was over before.
+/// Polls until `done` returns true. Returns how long that took, or `None` if the time was over
+/// before.
 ///
 /// # Errors
-/// Those of `done`.
+/// If `done` fails.
 pub async fn until(
     limit: Duration,
     mut done: impl AsyncFnMut() -> Result<bool, Failure>,

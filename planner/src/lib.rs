@@ -1,5 +1,5 @@
 //! Decides which cells a cluster has, who their members are, and who owns each slot. Records,
-//! inventory, evidence and policy go into the [`Planner`], and writes come out. The operator
+//! inventory, observations and policy go into the [`Planner`], and writes come out. The operator
 //! records and publishes them.
 //!
 //! Nothing here does I/O, reads a clock or makes randomness: time is a parameter, and `clippy.toml`

@@ -27,7 +27,7 @@ pub struct CellMove {
     /// Why they left their owner, such as `OwnersEnded` or `Rebalance`.
     #[schemars(length(min = 1, max = 64))]
     pub reason: String,
-    /// That owner; unset once it is dead or gone.
+    /// The owner that they left; unset once it is dead or gone.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub previous_owner: Option<CellPreviousOwner>,
 }

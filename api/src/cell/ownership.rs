@@ -10,16 +10,16 @@ pub struct CellOwnership {
     /// How agents probe the pods that own slots; unset where they do not.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub probe: Option<CellOwnerProbe>,
-    /// When a larger share of the members than this is dead, in percent, nobody stands in for the
-    /// dead.
+    /// When a larger share of the members than this is dead, in percent, agents name no provisional
+    /// owners.
     #[schemars(range(min = 1, max = 100))]
     pub max_unhealthy_percent: i32,
-    /// Since when owners hold their slots.
+    /// The fencing tokens: the epochs since which owners hold their slots.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[schemars(length(max = 16384))]
     #[x_kube(merge_strategy = ListMerge::Atomic)]
     pub tokens: Vec<CellToken>,
-    /// Who grants leases; unset where ownership is best effort.
+    /// The voters and the length of leases; unset where ownership is best effort.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub leases: Option<CellLeases>,
     /// HMAC-SHA256 over these fields and the record's seal, base64.
@@ -47,7 +47,7 @@ pub struct CellOwnerProbe {
     pub failure_threshold: i32,
 }
 
-/// Who grants leases, and for how long.
+/// The agents that grant leases, and the length of a lease.
 #[derive(KubeSchema, Serialize, Deserialize, Clone, Debug, PartialEq, Eq)]
 #[serde(rename_all = "camelCase")]
 pub struct CellLeases {

@@ -1,4 +1,4 @@
-//! What a record says about slots on their way to other cells, once all members speak wire version 3.
+//! What a record says about slots on their way to other cells (from wire version 3).
 
 use kube::KubeSchema;
 use serde::{Deserialize, Serialize};

@@ -10,14 +10,15 @@ use serde::{Deserialize, Serialize};
 
 use super::quantity::Quantity;
 
-/// Nodes that are updated at once when the user says nothing.
+/// Nodes that are updated at once by default.
 pub const MAX_SURGE_DEFAULT: &str = "10%";
 
 /// The agents of a cluster.
 #[derive(KubeSchema, Serialize, Deserialize, Clone, Debug, Default, PartialEq)]
 #[serde(rename_all = "camelCase")]
 pub struct AgentSpec {
-    /// Image of the agent. Unset follows the operator: its own default changes with an upgrade.
+    /// Image of the agent. If unset, the operator's default is used, which changes when the
+    /// operator is upgraded.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(min = 1, max = 512))]
     pub image: Option<String>,
@@ -33,7 +34,7 @@ pub struct AgentSpec {
     pub image_pull_secrets: Vec<ImagePullSecret>,
 
     /// Resources of the agent's container. Unset requests 20m CPU and 32Mi of memory, with a limit
-    /// of 128Mi of memory. Replaced as a whole, never merged with that.
+    /// of 128Mi of memory. Replaced as a whole, never merged with these defaults.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub resources: Option<AgentResources>,
 
@@ -58,12 +59,12 @@ pub struct AgentSpec {
 
     /// Merged over the agents' pod template: `metadata.labels`, `metadata.annotations` and `spec`,
     /// as in a PodTemplateSpec. Containers, environment and volumes are merged by name (the agent's
-    /// container is `agent`), lists that Kubernetes keeps whole are replaced. What the mesh rests
-    /// on is refused (Stalled/InvalidPodOverrides): `hostNetwork`, `hostPID`, `hostIPC`,
+    /// container is `agent`), lists that Kubernetes keeps whole are replaced. Fields that the mesh
+    /// depends on are refused (Stalled/InvalidPodOverrides): `hostNetwork`, `hostPID`, `hostIPC`,
     /// `serviceAccountName`, `serviceAccount`, `automountServiceAccountToken`, `nodeName`, the
     /// agent's `command` and `args`, and labels, ports, volumes and mounts that the operator sets.
-    /// Of the agent's environment, names that begin with `SLOTMESH_` are the operator's, but for
-    /// `SLOTMESH_LOG_LEVEL` and `SLOTMESH_LOG_FORMAT`, which are yours.
+    /// Of the agent's environment, names that begin with `SLOTMESH_` are reserved for the operator,
+    /// except `SLOTMESH_LOG_LEVEL` and `SLOTMESH_LOG_FORMAT`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(schema_with = "any_object")]
     pub pod_overrides: Option<serde_json::Value>,

@@ -4,16 +4,15 @@ use kube::KubeSchema;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-/// Time for which slots are lent when the user says nothing, in seconds.
+/// Default length of a lease, in seconds.
 pub const LEASE_SECONDS_DEFAULT: i32 = 3;
 
 /// How many owners may act for a slot at once. `mode` and `leaseSeconds` cannot be changed later.
 #[derive(KubeSchema, Serialize, Deserialize, Clone, Debug, Default, PartialEq, Eq)]
 #[serde(rename_all = "camelCase")]
 pub struct OwnershipSpec {
-    /// Affinity, which is also what counts if this is unset: best effort, two pods can believe for
-    /// a moment that they own a slot. Exclusive: at most one pod acts for a slot, with a lease and
-    /// a token that grows.
+    /// Affinity (the default): best effort, two pods can believe for a moment that they own a slot.
+    /// Exclusive: at most one pod acts for a slot, with a lease and a token that grows.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub mode: Option<OwnershipMode>,
 
@@ -40,12 +39,12 @@ pub enum OwnershipMode {
 }
 
 /// What the deletion of a Node says about its machine; MayRun if unset. Choose Destroyed only where
-/// a Node is deleted after its machine and never before: then a cluster of mode Exclusive goes on
+/// a Node is deleted after its machine and never before: then a cluster of mode Exclusive recovers
 /// by itself when most of its voters were on deleted Nodes. If such a machine still runs, two pods
 /// can act for one key.
 #[derive(Serialize, Deserialize, JsonSchema, Clone, Copy, Debug, PartialEq, Eq)]
 pub enum DeletedNodes {
-    /// Nothing: the machine may be cut off and run on.
+    /// The machine may be cut off and still run.
     MayRun,
     /// All its processes have ended.
     Destroyed,

@@ -10,9 +10,9 @@ use serde::{Deserialize, Serialize};
 
 pub use valkey::{SecretKeyRef, ValkeySpec, ValkeyTlsSpec};
 
-/// Time between two probes of an owner when the user says nothing, in milliseconds.
+/// Default time between two probes of an owner, in milliseconds.
 pub const PROBE_PERIOD_MILLISECONDS_DEFAULT: i32 = 500;
-/// Probes in a row that an owner may miss when the user says nothing.
+/// Probes in a row that an owner may miss by default.
 pub const PROBE_FAILURE_THRESHOLD_DEFAULT: i32 = 3;
 
 /// The pods that own the slots.

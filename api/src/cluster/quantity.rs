@@ -32,9 +32,9 @@ impl JsonSchema for Quantity {
         true
     }
 
-    /// A pod's `cpu: 0.5` needs no quotes. A schema of type int-or-string takes no fraction, and
-    /// one of two types there is not, so it has no type: each rule looks at values of one kind
-    /// alone.
+    /// A pod's `cpu: 0.5` needs no quotes. The type int-or-string takes no fraction, and a CRD
+    /// cannot name two types. So the schema has no type, and each of its keywords restricts values
+    /// of one JSON type.
     fn json_schema(_: &mut SchemaGenerator) -> Schema {
         json_schema!({
             "description": "An amount of the resource, such as 20m, 0.5 or 128Mi.",

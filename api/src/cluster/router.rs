@@ -31,7 +31,7 @@ pub struct RouterSpec {
 
     /// Resources of the router's container, which uses one core at most. Unset requests 100m CPU
     /// and 64Mi of memory, with a limit of 1Gi of memory. Replaced as a whole, never merged with
-    /// that.
+    /// these defaults.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub resources: Option<AgentResources>,
 
@@ -74,7 +74,9 @@ pub struct RouterKey {
     /// The value of this cookie.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(min = 1, max = 256))]
-    #[x_kube(validation = Rule::new(IS_TOKEN).message("router.key.cookie must be the name of a cookie, such as session, without =, ; or spaces"))]
+    #[x_kube(validation = Rule::new(IS_TOKEN)
+        .message("router.key.cookie must be the name of a cookie, such as session, \
+                  without =, ; or spaces"))]
     pub cookie: Option<String>,
 
     /// This segment of the path, counted from 1 (at most 64): 2 is `lobby` in

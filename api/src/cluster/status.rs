@@ -1,4 +1,4 @@
-//! What came of a `GossipCluster`, and the words of its columns.
+//! The status of a `GossipCluster`.
 
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Condition;
 use kube::KubeSchema;
@@ -6,11 +6,11 @@ use serde::{Deserialize, Serialize};
 
 use crate::{CellMode, RouterStatus};
 
-/// What came of a `GossipCluster`. At rest, every condition but `Ready` is False.
+/// The observed state of a `GossipCluster`. At rest, every condition but `Ready` is False.
 #[derive(KubeSchema, Serialize, Deserialize, Clone, Debug, Default, PartialEq)]
 #[serde(rename_all = "camelCase")]
 pub struct GossipClusterStatus {
-    /// The `metadata.generation` that this status speaks of.
+    /// The `metadata.generation` that this status describes.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub observed_generation: Option<i64>,
 
@@ -39,7 +39,7 @@ pub struct GossipClusterStatus {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub served_slots: Option<i32>,
 
-    // Explained by the text of its type, which takes this place in the schema.
+    // In the schema, the description of `CellMode` replaces this one.
     /// How ownership is decided.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub mode: Option<CellMode>,
@@ -95,12 +95,12 @@ pub struct CellSummary {
     pub name: String,
     /// Epoch of its map.
     pub epoch: i64,
-    /// Members that its map lists, those that it lists as failed among them.
+    /// Members that its map lists, including failed ones.
     pub members: i32,
     /// Slots of the cell that have an owner.
     pub slots: i32,
-    /// How fast a map came into force on the members: the last one that all have applied, or that
-    /// some have not after 15 s.
+    /// How fast the members applied a map: the last map that all have applied, or that some have
+    /// not applied after 15 s.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub convergence: Option<MapConvergence>,
 }
@@ -112,17 +112,17 @@ pub struct CellSummary {
 pub struct MapConvergence {
     /// Epoch of that map.
     pub epoch: i64,
-    /// Members that were to apply it: those that the map before it listed too.
+    /// Members that should apply it: those that the previous map listed too.
     pub members: i32,
-    /// Members that said that they did.
+    /// Members that reported that they have applied it.
     pub applied_members: i32,
     /// Time from publishing the map until half of the members had applied it, in milliseconds.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub half_milliseconds: Option<i64>,
-    /// The same for 99 of a hundred.
+    /// Time from publishing the map until 99 % of the members had applied it, in milliseconds.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub ninety_nine_percent_milliseconds: Option<i64>,
-    /// The same for all.
+    /// Time from publishing the map until all members had applied it, in milliseconds.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub all_milliseconds: Option<i64>,
 }
@@ -149,6 +149,6 @@ pub struct PlanSummary {
     pub moves: i32,
     /// Slots that would change their owner.
     pub slots: i32,
-    /// Slots that already have.
+    /// Slots that have changed their owner already.
     pub done_slots: i32,
 }

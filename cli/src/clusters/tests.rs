@@ -25,15 +25,10 @@ fn a_wrong_name_is_answered_with_those_that_exist() {
             "has no GossipCluster c; it has a, b",
         ),
         (&["a", "b"], None, "has several GossipClusters: a, b"),
+        (&["x"; 7], None, "x, x, x, x, x and 2 more"),
         (&[], Some("c"), "has no GossipCluster"),
     ] {
         let failure = choose(named(there), name, "chat").unwrap_err();
         assert!(failure.what.ends_with(says), "{failure}");
     }
-}
-
-#[test]
-fn long_lists_are_cut() {
-    let names = ["x"; 12];
-    assert!(some(&names).ends_with("x, x and 2 more"));
 }

@@ -2,17 +2,15 @@
 
 mod agents;
 mod clusters;
+mod conditions;
 mod definitions;
 mod operator;
 mod policies;
 mod routers;
-mod told;
 
 use super::facts::Facts;
 use super::report::{Check, Finding};
 
-/// Names that a text lists.
-const NAMES_MAX: usize = 5;
 /// Oldest version of Kubernetes that is supported.
 const KUBERNETES_MIN: (u32, u32) = (1, 33);
 
@@ -24,7 +22,7 @@ pub fn examine(facts: &Facts) -> Vec<Check> {
         definitions::definitions(facts),
         operator::operator(facts),
         operator::leader(facts),
-        operator::rights(facts),
+        operator::permissions(facts),
     ];
     checks.extend(clusters::all(facts));
     checks.extend(routers::routers(facts));
@@ -42,23 +40,8 @@ fn kubernetes(facts: &Facts) -> Check {
         );
         Finding::wrong(what, "upgrade Kubernetes")
     });
-    let well = format!("version {major}.{minor}");
-    Check::new("kubernetes", finding.into_iter().collect(), well)
-}
-
-/// The first few, and how many more there are.
-fn some<T: AsRef<str>>(names: &[T]) -> String {
-    let shown: Vec<&str> = names.iter().take(NAMES_MAX).map(AsRef::as_ref).collect();
-    match names.len() - shown.len() {
-        0 => shown.join(", "),
-        more => format!("{} and {more} more", shown.join(", ")),
-    }
-}
-
-/// The number with its noun.
-fn count(number: usize, noun: &str) -> String {
-    let plural = if number == 1 { "" } else { "s" };
-    format!("{number} {noun}{plural}")
+    let summary = format!("version {major}.{minor}");
+    Check::new("kubernetes", finding.into_iter().collect(), summary)
 }
 
 #[cfg(test)]

@@ -12,7 +12,7 @@ use kube::ResourceExt;
 use slotmesh_api::{GossipCluster, names};
 
 use super::pods;
-use super::rights::Right;
+use super::rbac::Permission;
 use crate::failure::Failure;
 
 /// Seconds that the clocks of an operator and of the API server may differ by.
@@ -43,7 +43,7 @@ pub struct Facts {
     /// The pods of agents.
     pub agents: Read<Vec<Agent>>,
     /// The nodes. Many users may not read them.
-    pub nodes: Read<Vec<Lodging>>,
+    pub nodes: Read<Vec<NodeFacts>>,
     /// Events about agents that may not join.
     pub refusals: Read<Vec<Event>>,
     /// The NetworkPolicies.
@@ -93,7 +93,7 @@ impl Agent {
 
 /// A node, and what keeps pods away from it.
 #[derive(Clone, Debug)]
-pub struct Lodging {
+pub struct NodeFacts {
     /// Its name.
     pub name: String,
     /// Whether its kubelet reports.
@@ -102,7 +102,7 @@ pub struct Lodging {
     pub taints: Vec<String>,
 }
 
-impl From<Node> for Lodging {
+impl From<Node> for NodeFacts {
     fn from(node: Node) -> Self {
         let spec = node.spec.clone().unwrap_or_default();
         let taints = spec.taints.unwrap_or_default().into_iter();
@@ -133,8 +133,8 @@ pub struct Release {
     pub pods: Read<Vec<Pod>>,
     /// The Lease that names the pod that leads.
     pub lease: Read<Option<Lease>>,
-    /// Rights that it needs and does not have.
-    pub lacks: Read<Vec<Right>>,
+    /// Permissions that it needs and does not have.
+    pub lacks: Read<Vec<Permission>>,
 }
 
 impl Release {
@@ -217,7 +217,7 @@ impl Release {
     }
 }
 
-/// A setting of the operator, by the name of its flag: the flag goes before the environment.
+/// A setting of the operator, by the name of its flag: the flag overrides the environment.
 #[must_use]
 pub fn setting<'a>(deployment: &'a Deployment, flag: &str) -> Option<&'a str> {
     let pod = deployment.spec.as_ref()?.template.spec.as_ref()?;

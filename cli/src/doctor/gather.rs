@@ -1,12 +1,11 @@
 //! Reads from the API server what the checks need. What the user may not read is left out, with the
-//! right that is missing.
+//! permission that is missing.
 
 use std::collections::BTreeSet;
 use std::fmt::Debug;
 
 use futures::{StreamExt, TryStreamExt};
 use jiff::Timestamp;
-use k8s_openapi::NamespaceResourceScope;
 use k8s_openapi::api::apps::v1::{DaemonSet, Deployment};
 use k8s_openapi::api::authorization::v1::SubjectAccessReview;
 use k8s_openapi::api::coordination::v1::Lease;
@@ -21,10 +20,10 @@ use serde::de::DeserializeOwned;
 use slotmesh_api::conditions::events;
 use slotmesh_api::{GROUP, GossipCluster, VERSION, names};
 
-use super::facts::{Agent, Facts, Lodging, Read, Release, Routed, setting};
+use super::facts::{Agent, Facts, NodeFacts, Read, Release, Routed, setting};
 use super::pods::is_finished;
-use super::rights::{self, Right};
-use crate::connection::Connection;
+use super::rbac::{self, Permission};
+use crate::connection::{Connection, Namespaced};
 use crate::failure::Failure;
 
 /// Objects in one answer.
@@ -32,9 +31,9 @@ const PAGE: u32 = 500;
 /// Pages that are read of one kind: 50 000 objects, more than a Kubernetes cluster has of any that
 /// is read here.
 const PAGES_MAX: usize = 100;
-/// Questions about rights that are asked at once.
-const QUESTIONS_AT_ONCE: usize = 16;
-/// Where the operator is when the documentation was followed.
+/// SubjectAccessReviews that are sent at once.
+const REVIEWS_AT_ONCE: usize = 16;
+/// The operator's namespace in the documented installation.
 const HOME: &str = "slotmesh-system";
 const OPERATORS: &str = "app.kubernetes.io/part-of=slotmesh,app.kubernetes.io/component=operator";
 
@@ -43,7 +42,7 @@ const OPERATORS: &str = "app.kubernetes.io/part-of=slotmesh,app.kubernetes.io/co
 /// # Errors
 /// If the API server does not answer at all.
 pub async fn gather(connection: &Connection) -> Read<Facts> {
-    let (now, kubernetes) = greet(connection).await?;
+    let (now, kubernetes) = time_and_version(connection).await?;
     let agents =
         ListParams::default().labels(&format!("app.kubernetes.io/name={}", names::APP_NAME));
     let refusals = ListParams::default().fields(&format!("reason={}", events::JOIN_REFUSED));
@@ -67,7 +66,7 @@ pub async fn gather(connection: &Connection) -> Read<Facts> {
         list::<DaemonSet, _>(connection, &agents, Some),
         list::<Pod, _>(connection, &agents, Agent::of),
         pages(connection, &all_nodes, &everything, "", |node| Some(
-            Lodging::from(node)
+            NodeFacts::from(node)
         )),
         list::<Event, _>(connection, &refusals, Some),
         list::<NetworkPolicy, _>(connection, &everything, Some),
@@ -90,7 +89,7 @@ pub async fn gather(connection: &Connection) -> Read<Facts> {
 }
 
 /// The API server's time and version.
-async fn greet(connection: &Connection) -> Read<(Timestamp, (u32, u32))> {
+async fn time_and_version(connection: &Connection) -> Read<(Timestamp, (u32, u32))> {
     let client = &connection.client;
     let what = format!("reach the API server {}", connection.server);
     let call = client.apiserver_version();
@@ -218,8 +217,12 @@ async fn release(connection: &Connection, deployment: Deployment) -> Release {
     }
 }
 
-/// Rights that the operator needs and does not have.
-async fn lacks(connection: &Connection, deployment: &Deployment, lease: &str) -> Read<Vec<Right>> {
+/// Permissions that the operator needs and does not have.
+async fn lacks(
+    connection: &Connection,
+    deployment: &Deployment,
+    lease: &str,
+) -> Read<Vec<Permission>> {
     let served = setting(deployment, "watch-namespaces").unwrap_or_default();
     let served: Vec<&str> = served
         .split(',')
@@ -227,9 +230,9 @@ async fn lacks(connection: &Connection, deployment: &Deployment, lease: &str) ->
         .filter(|name| !name.is_empty())
         .collect();
     let api: Api<SubjectAccessReview> = Api::all(connection.client.clone());
-    let ask = |right: Right| {
+    let ask = |permission: Permission| {
         let review = SubjectAccessReview {
-            spec: right.question(deployment),
+            spec: permission.question(deployment),
             ..SubjectAccessReview::default()
         };
         let api = api.clone();
@@ -239,15 +242,15 @@ async fn lacks(connection: &Connection, deployment: &Deployment, lease: &str) ->
             let can_i = "create subjectaccessreviews.authorization.k8s.io";
             let answer = connection.call(what, can_i, call).await?;
             let is_allowed = answer.status.is_some_and(|status| status.allowed);
-            Ok::<_, Failure>((!is_allowed).then_some(right))
+            Ok::<_, Failure>((!is_allowed).then_some(permission))
         }
     };
-    let questions = rights::needed(deployment, lease, &served)
+    let questions = rbac::needed(deployment, lease, &served)
         .into_iter()
         .map(ask);
-    let lacking = futures::stream::iter(questions).buffered(QUESTIONS_AT_ONCE);
+    let lacking = futures::stream::iter(questions).buffered(REVIEWS_AT_ONCE);
     lacking
-        .try_filter_map(async |right| Ok(right))
+        .try_filter_map(async |permission| Ok(permission))
         .try_collect()
         .await
 }
@@ -259,7 +262,7 @@ async fn routed(connection: &Connection, clusters: &[GossipCluster]) -> Read<Vec
     let mut found = Vec::new();
     for cluster in clusters.iter().filter(|it| it.spec.router.is_some()) {
         let selector = cluster.spec.owners.as_ref().map(|it| it.selector.clone());
-        // The condition Stalled tells about a selector that cannot be read.
+        // The condition Stalled reports an invalid selector.
         let Some(Ok(selector)) = selector.map(Selector::try_from) else {
             continue;
         };
@@ -281,17 +284,11 @@ async fn routed(connection: &Connection, clusters: &[GossipCluster]) -> Read<Vec
 
 /// The objects of all namespaces, or of the user's own if it was named or the others may not be
 /// read.
-async fn list<K, T>(
+async fn list<K: Namespaced, T>(
     connection: &Connection,
     parameters: &ListParams,
     keep: impl Fn(K) -> Option<T> + Copy,
-) -> Read<Vec<T>>
-where
-    K: Resource<Scope = NamespaceResourceScope, DynamicType = ()>
-        + Clone
-        + DeserializeOwned
-        + Debug,
-{
+) -> Read<Vec<T>> {
     if connection.is_namespace_named {
         return list_within(connection, &connection.namespace, parameters, keep).await;
     }
@@ -303,33 +300,21 @@ where
     }
 }
 
-async fn list_all<K, T>(
+async fn list_all<K: Namespaced, T>(
     connection: &Connection,
     parameters: &ListParams,
     keep: impl Fn(K) -> Option<T>,
-) -> Read<Vec<T>>
-where
-    K: Resource<Scope = NamespaceResourceScope, DynamicType = ()>
-        + Clone
-        + DeserializeOwned
-        + Debug,
-{
+) -> Read<Vec<T>> {
     let api = Api::all(connection.client.clone());
     pages(connection, &api, parameters, " -A", keep).await
 }
 
-async fn list_within<K, T>(
+async fn list_within<K: Namespaced, T>(
     connection: &Connection,
     namespace: &str,
     parameters: &ListParams,
     keep: impl Fn(K) -> Option<T>,
-) -> Read<Vec<T>>
-where
-    K: Resource<Scope = NamespaceResourceScope, DynamicType = ()>
-        + Clone
-        + DeserializeOwned
-        + Debug,
-{
+) -> Read<Vec<T>> {
     let api = Api::namespaced(connection.client.clone(), namespace);
     let place = format!(" -n {namespace}");
     pages(connection, &api, parameters, &place, keep).await

@@ -1,5 +1,5 @@
-//! What keeps a pod from being ready, in the words of Kubernetes. The operator says this of agents,
-//! but only while it works, and nobody says it of the operator's own pods.
+//! What keeps a pod from being ready, in the words of Kubernetes. The operator reports this for
+//! agents, but only while it works, and not for its own pods.
 
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{ContainerStatus, Pod, PodStatus};
@@ -12,8 +12,8 @@ const STARTING: [&str; 2] = ["ContainerCreating", "PodInitializing"];
 
 /// A pod that is not ready.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Trouble {
-    /// Why; `None` if Kubernetes finds nothing wrong.
+pub struct PodProblem {
+    /// The cause; `None` if Kubernetes finds nothing wrong.
     pub cause: Option<String>,
     /// The command that shows more.
     pub next: String,
@@ -38,7 +38,7 @@ pub fn is_finished(pod: &Pod) -> bool {
 
 /// What keeps a pod from being ready.
 #[must_use]
-pub fn trouble(pod: &Pod, now: Timestamp) -> Trouble {
+pub fn diagnose(pod: &Pod, now: Timestamp) -> PodProblem {
     let (namespace, name) = (pod.namespace().unwrap_or_default(), pod.name_any());
     let status = pod.status.clone().unwrap_or_default();
     let (cause, command) = cause(&status);
@@ -49,7 +49,7 @@ pub fn trouble(pod: &Pod, now: Timestamp) -> Trouble {
     };
     let created = pod.creation_timestamp();
     let age = created.map_or(i64::MAX, |created| now.duration_since(created.0).as_secs());
-    Trouble {
+    PodProblem {
         is_young: cause.is_none() && age < START_SECONDS,
         cause,
         next,
@@ -66,11 +66,11 @@ fn cause(status: &PodStatus) -> (Option<String>, Command) {
     let mut conditions = status.conditions.iter().flatten();
     let unscheduled = conditions.find(|it| it.type_ == "PodScheduled" && it.status == "False");
     if let Some(condition) = unscheduled {
-        let cause = said(condition.reason.as_deref(), condition.message.as_deref());
+        let cause = join_parts(condition.reason.as_deref(), condition.message.as_deref());
         return (cause, Command::Describe);
     }
     if let Some(phase @ ("Failed" | "Succeeded")) = status.phase.as_deref() {
-        let cause = said(
+        let cause = join_parts(
             status.reason.as_deref().or(Some(phase)),
             status.message.as_deref(),
         );
@@ -99,16 +99,16 @@ fn waiting(container: &ContainerStatus) -> Option<(Option<String>, Command)> {
         Some(ended) => {
             let why = ended.reason.as_deref().unwrap_or("Error");
             let why = format!("it ended with exit code {} ({why})", ended.exit_code);
-            (said(Some(reason), Some(&why)), Command::PreviousLogs)
+            (join_parts(Some(reason), Some(&why)), Command::PreviousLogs)
         }
         None => (
-            said(Some(reason), waiting.message.as_deref()),
+            join_parts(Some(reason), waiting.message.as_deref()),
             Command::Describe,
         ),
     })
 }
 
-fn said(reason: Option<&str>, message: Option<&str>) -> Option<String> {
+fn join_parts(reason: Option<&str>, message: Option<&str>) -> Option<String> {
     let parts = [reason, message].into_iter().flatten();
     let parts: Vec<&str> = parts.filter(|part| !part.is_empty()).collect();
     (!parts.is_empty()).then(|| parts.join(": "))

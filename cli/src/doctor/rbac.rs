@@ -1,5 +1,5 @@
-//! The rights that the operator needs. docs/permissions.md says what for, and a test compares them
-//! with the roles that are installed.
+//! The permissions that the operator needs. docs/permissions.md says what for, and a test compares
+//! them with the roles that are installed.
 
 use std::collections::BTreeMap;
 
@@ -46,13 +46,13 @@ const NEW_LEASES: Rule = ("coordination.k8s.io", "leases", &["create"]);
 const OWN_LEASE: Rule = ("coordination.k8s.io", "leases", &["get", "update"]);
 const OWN_SERVICE: Rule = ("", "services", &["get"]);
 
-/// Served namespaces whose rights are examined; each costs 60 calls.
+/// Served namespaces whose permissions are examined; each costs 60 calls.
 const NAMESPACES_MAX: usize = 8;
 
-/// Something that a user may do.
+/// One verb on one resource, in terms of RBAC.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Right {
-    /// The namespace; `None` for all, and for kinds that lie in none.
+pub struct Permission {
+    /// The namespace; `None` for all, and for cluster-scoped kinds.
     pub namespace: Option<String>,
     /// The only object that it is about.
     pub object: Option<String>,
@@ -64,7 +64,7 @@ pub struct Right {
     pub verb: &'static str,
 }
 
-impl Right {
+impl Permission {
     /// Whether only clusters with routers need it.
     #[must_use]
     pub fn is_for_routers(&self) -> bool {
@@ -73,7 +73,7 @@ impl Right {
             .any(|(_, resource, _)| *resource == self.resource)
     }
 
-    /// The question whether the ServiceAccount of this Deployment has the right.
+    /// The review that asks whether the ServiceAccount of this Deployment has the permission.
     #[must_use]
     pub fn question(&self, deployment: &Deployment) -> SubjectAccessReviewSpec {
         let home = deployment.metadata.namespace.as_deref().unwrap_or_default();
@@ -114,14 +114,14 @@ pub fn account(deployment: &Deployment) -> &str {
     account.unwrap_or("default")
 }
 
-/// Every right that an operator with these settings needs.
+/// Every permission that an operator with these settings needs.
 #[must_use]
-pub fn needed(deployment: &Deployment, lease: &str, served: &[&str]) -> Vec<Right> {
+pub fn needed(deployment: &Deployment, lease: &str, served: &[&str]) -> Vec<Permission> {
     let home = deployment.metadata.namespace.as_deref();
-    let mut rights = Vec::new();
+    let mut permissions = Vec::new();
     let mut need =
         |(group, resource, verbs): Rule, namespace: Option<&str>, object: Option<&str>| {
-            rights.extend(verbs.iter().map(|&verb| Right {
+            permissions.extend(verbs.iter().map(|&verb| Permission {
                 namespace: namespace.map(str::to_owned),
                 object: object.map(str::to_owned),
                 group,
@@ -148,22 +148,22 @@ pub fn needed(deployment: &Deployment, lease: &str, served: &[&str]) -> Vec<Righ
     if let Some(service) = service {
         need(OWN_SERVICE, home, Some(service));
     }
-    rights
+    permissions
 }
 
-/// The rights in few words: `configmaps (create, patch) in team-a`.
+/// Permissions in short form: `configmaps (create, patch) in team-a`.
 #[must_use]
-pub fn list(rights: &[Right]) -> Vec<String> {
+pub fn list(permissions: &[Permission]) -> Vec<String> {
     let mut verbs: BTreeMap<(&str, Option<&str>), Vec<&str>> = BTreeMap::new();
-    for right in rights {
-        let key = (right.resource, right.namespace.as_deref());
-        verbs.entry(key).or_default().push(right.verb);
+    for permission in permissions {
+        let key = (permission.resource, permission.namespace.as_deref());
+        verbs.entry(key).or_default().push(permission.verb);
     }
-    let told = verbs.into_iter().map(|((resource, namespace), verbs)| {
+    let texts = verbs.into_iter().map(|((resource, namespace), verbs)| {
         let place = namespace.map(|it| format!(" in {it}")).unwrap_or_default();
         format!("{resource} ({}){place}", verbs.join(", "))
     });
-    told.collect()
+    texts.collect()
 }
 
 #[cfg(test)]

@@ -10,30 +10,30 @@ const FINDINGS_MAX: usize = 5;
 /// Width of the columns before the text.
 const INDENT: usize = 22;
 
-/// A check, and what came of it.
+/// A check and its result.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Check {
     /// What was examined.
     pub name: &'static str,
-    /// What came of it.
+    /// The result.
     pub result: Outcome,
 }
 
-/// What came of a check.
+/// The result of a check.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Outcome {
-    /// All is well, in a few words.
-    Well(String),
-    /// The check makes no sense after what others found.
+    /// The check passed; with a short summary.
+    Healthy(String),
+    /// The check was skipped because of what earlier checks found; with the reason.
     LeftOut(String),
-    /// What a person should know, at least one.
+    /// At least one finding.
     Found(Vec<Finding>),
 }
 
 /// Something that a person should know.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Finding {
-    /// Whether something is wrong. If not, one cannot tell.
+    /// True if something is wrong, false if the state is unknown.
     pub is_wrong: bool,
     /// What is affected, and why.
     pub what: String,
@@ -52,7 +52,7 @@ impl Finding {
         }
     }
 
-    /// Whether something is wrong shows a little later.
+    /// A finding about something that may still be starting.
     #[must_use]
     pub fn early(what: impl Into<String>) -> Self {
         Self {
@@ -74,17 +74,17 @@ impl From<&Failure> for Finding {
 }
 
 impl Check {
-    /// What was found, or that all is well.
+    /// A check with these findings. Without any it has passed, and `summary` is shown.
     #[must_use]
-    pub fn new(name: &'static str, findings: Vec<Finding>, well: impl Into<String>) -> Self {
+    pub fn new(name: &'static str, findings: Vec<Finding>, summary: impl Into<String>) -> Self {
         let result = match findings.is_empty() {
-            true => Outcome::Well(well.into()),
+            true => Outcome::Healthy(summary.into()),
             false => Outcome::Found(findings),
         };
         Self { name, result }
     }
 
-    /// A check that makes no sense.
+    /// A skipped check.
     #[must_use]
     pub fn left_out(name: &'static str, why: impl Into<String>) -> Self {
         Self {
@@ -93,7 +93,7 @@ impl Check {
         }
     }
 
-    /// The same with further findings.
+    /// Adds further findings.
     #[must_use]
     pub fn and(mut self, more: Vec<Finding>) -> Self {
         self.result = match self.result {
@@ -120,7 +120,7 @@ impl Check {
 
     fn state(&self) -> &'static str {
         match &self.result {
-            Outcome::Well(_) => "ok",
+            Outcome::Healthy(_) => "ok",
             Outcome::LeftOut(_) => "left out",
             Outcome::Found(findings) if findings.iter().any(|it| it.is_wrong) => "wrong",
             Outcome::Found(_) => "unknown",
@@ -128,7 +128,7 @@ impl Check {
     }
 
     fn add_to(&self, lines: &mut Vec<Line>) {
-        if let Outcome::Well(text) = &self.result {
+        if let Outcome::Healthy(text) = &self.result {
             lines.push(row(Style::Good, self.state(), self.name, text));
         }
         for (number, finding) in self.findings().iter().take(FINDINGS_MAX).enumerate() {
@@ -140,11 +140,7 @@ impl Check {
             lines.push(row(style, state, name, &finding.what));
             if let Some(next) = &finding.next {
                 let label = format!("{:>INDENT$}", "next: ");
-                lines.push(
-                    Line::new()
-                        .add(Style::Plain, label)
-                        .add(Style::Strong, next),
-                );
+                lines.push(Line::command(&label, next));
             }
         }
         let more = self.findings().len().saturating_sub(FINDINGS_MAX);
@@ -161,7 +157,7 @@ fn row(style: Style, state: &str, name: &str, text: &str) -> Line {
     line.add(Style::Plain, text).wrapped(INDENT)
 }
 
-/// Whether something is wrong, and whether one cannot tell.
+/// The numbers of checks whose state is wrong, and unknown.
 #[must_use]
 pub fn sum(checks: &[Check]) -> (usize, usize) {
     let count = |state| checks.iter().filter(|check| check.state() == state).count();
@@ -196,7 +192,7 @@ pub fn lines(checks: &[Check]) -> Vec<Line> {
     lines
 }
 
-/// The report for programs. Fields may be added, and none goes.
+/// The report for programs. Fields may be added, but never removed.
 #[must_use]
 pub fn json(checks: &[Check]) -> Value {
     let checks = checks.iter().map(|check| {
@@ -209,7 +205,7 @@ pub fn json(checks: &[Check]) -> Value {
             })
         });
         let message = match &check.result {
-            Outcome::Well(text) | Outcome::LeftOut(text) => Some(clean(text)),
+            Outcome::Healthy(text) | Outcome::LeftOut(text) => Some(clean(text)),
             Outcome::Found(_) => None,
         };
         json!({

@@ -1,4 +1,4 @@
-//! Foresees which slots will move, by the same planner as the operator's. Pure functions of the
+//! Predicts which slots will move, with the same planner as the operator's. Pure functions of the
 //! records.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -6,14 +6,15 @@ use std::collections::{BTreeMap, BTreeSet};
 use slotmesh_api::conditions::types;
 use slotmesh_api::{Automation, GossipCluster};
 use slotmesh_map::identity::Uid;
+use slotmesh_planner::CAPACITY_DEFAULT;
 use slotmesh_planner::plan::{Holding, Layout, Reach, Snapshot, plan_across};
 
 use crate::clusters::place;
 use crate::ownership::{Cell, Owner};
-use crate::screen::{Line, Style};
+use crate::screen::{Line, Style, count};
 
 use super::Change;
-use super::target::{CAPACITY_DEFAULT, Target};
+use super::target::Target;
 
 /// The slots of one cluster that will move to or from a node or pod.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -37,7 +38,7 @@ pub struct Moves {
 /// What a change of capacity moves in one cluster; `None` if the cluster has no owner there. `own`
 /// are the capacities of pods that have an annotation of their own.
 #[must_use]
-pub fn foresee(
+pub fn predict(
     change: Change,
     target: &Target,
     cluster: &GossipCluster,
@@ -76,7 +77,7 @@ pub fn foresee(
         let capacity = |owner: &Owner| match change {
             Change::Drain if is_changed(owner) => 0,
             Change::Undrain if is_changed(owner) => CAPACITY_DEFAULT,
-            // It waits for its first slots, and perhaps does not work.
+            // An owner without slots may be unhealthy, so the prediction gives it none.
             _ if owner.slots.is_empty() => 0,
             _ => owner.capacity,
         };
@@ -236,21 +237,9 @@ impl Moves {
                     .add(Style::Wait, format!("  but {why}"))
                     .wrapped(4),
             );
-            lines.push(
-                Line::new()
-                    .add(Style::Plain, "  next:  ")
-                    .add(Style::Strong, next),
-            );
+            lines.push(Line::command("  next:  ", next));
         }
         lines
-    }
-}
-
-/// A number with its noun.
-fn count(number: usize, noun: &str) -> String {
-    match number {
-        1 => format!("1 {noun}"),
-        _ => format!("{number} {noun}s"),
     }
 }
 

@@ -9,8 +9,9 @@ use kube::{Api, ResourceExt};
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 use slotmesh_api::GossipCluster;
+use slotmesh_planner::{CAPACITY_DEFAULT, some};
 
-use crate::clusters::{place, some};
+use crate::clusters::place;
 use crate::connection::Connection;
 use crate::failure::Failure;
 use crate::ownership::{Cell, Owner};
@@ -19,8 +20,6 @@ use super::Change;
 
 /// Annotation of a node, or of a selected pod: weight of the owner, 0 drains it.
 pub const ANNOTATION_CAPACITY: &str = "slotmesh.dev/capacity";
-/// Weight of an owner without the annotation.
-pub const CAPACITY_DEFAULT: u16 = slotmesh_planner::CAPACITY_DEFAULT;
 const FIELD_MANAGER: &str = "kubectl-slotmesh";
 
 /// A node or a pod.
@@ -55,12 +54,16 @@ impl Target {
     /// # Errors
     /// If it does not exist or cannot be read.
     pub async fn find(
-        said: &str,
+        argument: &str,
         connection: &Connection,
         clusters: &[(GossipCluster, Vec<Cell>)],
     ) -> Result<Self, Failure> {
-        let pod = said.strip_prefix("pod/").or(said.strip_prefix("pods/"));
-        let name = said.strip_prefix("node/").or(said.strip_prefix("nodes/"));
+        let pod = argument
+            .strip_prefix("pod/")
+            .or(argument.strip_prefix("pods/"));
+        let name = argument
+            .strip_prefix("node/")
+            .or(argument.strip_prefix("nodes/"));
         let mut target = Self {
             kind: match pod {
                 Some(_) => Kind::Pod {
@@ -68,7 +71,7 @@ impl Target {
                 },
                 None => Kind::Node,
             },
-            name: pod.or(name).unwrap_or(said).to_owned(),
+            name: pod.or(name).unwrap_or(argument).to_owned(),
             before: None,
             cordoned: false,
         };
@@ -142,8 +145,7 @@ impl Target {
         }
     }
 
-    /// Pods on this node that have an annotation of their own, which counts more than that of the
-    /// node.
+    /// Pods on this node that have an annotation of their own, which overrides that of the node.
     ///
     /// # Errors
     /// If the pods cannot be read.
@@ -162,10 +164,10 @@ impl Target {
         let can_i = format!("list pods -n {namespace}");
         let pods = connection.call(&what, &can_i, pods.list(&there)).await?;
         let capacity = |pod: &Pod| {
-            let said = pod.annotations().get(ANNOTATION_CAPACITY)?;
+            let argument = pod.annotations().get(ANNOTATION_CAPACITY)?;
             Some((
                 pod.name_any(),
-                said.trim().parse().unwrap_or(CAPACITY_DEFAULT),
+                argument.trim().parse().unwrap_or(CAPACITY_DEFAULT),
             ))
         };
         Ok(pods.items.iter().filter_map(capacity).collect())
@@ -220,7 +222,7 @@ impl Target {
         };
         let weight = self.before.as_ref().and_then(|it| it.parse::<u16>().ok());
         if let Some(weight) = weight.filter(|weight| *weight > 0) {
-            // Somebody chose it, and no other place remembers it.
+            // A user chose this weight, and the annotation was its only copy.
             return format!(
                 "kubectl annotate {kind} {}{options} --overwrite {ANNOTATION_CAPACITY}={weight}",
                 self.name

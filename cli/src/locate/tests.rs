@@ -52,5 +52,5 @@ fn rows_line_up_and_steer_no_terminal() {
         .collect();
     assert_eq!(columns, [7, 7, 7], "{text}");
     assert!(!text.contains('\x1b'), "{text}");
-    assert_eq!(table.outcome, Outcome::Well);
+    assert_eq!(table.outcome, Outcome::Healthy);
 }

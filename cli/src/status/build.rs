@@ -35,10 +35,10 @@ pub fn report(gathered: &Gathered, now: Timestamp) -> Result<ClusterReport, Fail
     let mut ready = ready_condition.is_some_and(|condition| condition.status == "True");
     let mut served = u32::try_from(status.served_slots.unwrap_or(0)).unwrap_or(0);
     let (orphans, gone) = orphans(gathered, &cells);
-    // Where the operator tells what became of the pods, its words are enough.
+    // If the conditions already report the missing pods, no second problem is added.
     let mut conditions = status.conditions.iter();
-    let is_told = !ready || conditions.any(|it| it.reason == reasons::NO_PODS_SELECTED);
-    if orphans > 0 && !is_told {
+    let is_reported = !ready || conditions.any(|it| it.reason == reasons::NO_PODS_SELECTED);
+    if orphans > 0 && !is_reported {
         problems.push(problems::owners_gone(orphans, &gone));
         ready = false;
         served = served.saturating_sub(orphans);
@@ -159,8 +159,8 @@ fn orphans<'a>(gathered: &Gathered, cells: &'a [Cell]) -> (u32, Vec<&'a str>) {
     (slots.iter().sum(), names)
 }
 
-/// Drained owners, and how to undo that for the first: a pod's own annotation goes before that of
-/// its node.
+/// Drained owners, and how to undo that for the first: a pod's own annotation overrides that of its
+/// node.
 fn drained(gathered: &Gathered, owners: &[Owner]) -> Option<Problem> {
     let drained: Vec<&Owner> = owners.iter().filter(|owner| owner.drained).collect();
     let names: Vec<&str> = drained.iter().map(|owner| owner.pod.as_str()).collect();

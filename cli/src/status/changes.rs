@@ -13,7 +13,7 @@ const CHANGES_MAX: usize = 20;
 /// cell.
 const ONE_MAP: SignedDuration = SignedDuration::from_secs(60);
 
-/// The changes that events tell, the newest first.
+/// The changes that events report, the newest first.
 #[must_use]
 pub fn changes(events: &[Event]) -> Vec<Change> {
     let mut events: Vec<(Option<Timestamp>, &Event)> =
@@ -51,7 +51,7 @@ pub fn changes(events: &[Event]) -> Vec<Change> {
             change.what.push(brief(note));
         }
     }
-    // A map that changed only settings has no event but that it was applied.
+    // A map that changed only settings has only the event MapApplied.
     changes.retain(|change| !change.what.is_empty());
     changes.reverse();
     changes.truncate(CHANGES_MAX);

@@ -57,13 +57,13 @@ fn overview(clusters: &[ClusterReport]) -> Vec<Line> {
                 .add(worst(cluster), reasons.join(", ")),
         );
     }
-    let troubled = clusters.iter().filter(|it| !it.problems.is_empty());
+    let worst_cluster = clusters.iter().filter(|it| !it.problems.is_empty());
     let gravity = |cluster: &&ClusterReport| {
         let problem = cluster.problems.first();
         (cluster.ready, problem.map(|problem| problem.urgency))
     };
-    let troubled = troubled.min_by_key(gravity);
-    lines.extend(troubled.map(|cluster| {
+    let worst_cluster = worst_cluster.min_by_key(gravity);
+    lines.extend(worst_cluster.map(|cluster| {
         next(&format!(
             "kubectl slotmesh status {} -n {}",
             cluster.name, cluster.namespace
@@ -94,7 +94,7 @@ fn one(cluster: &ClusterReport, now: Timestamp, height: usize) -> Vec<Line> {
     }
     lines.extend(missing(&cluster.missing, now));
     let changes = changes(&cluster.changes, now);
-    // Owners get the room that is left, but for their title, the rest of them, and the prompt.
+    // Owners get the remaining height, less their title, the line "and N more", and the prompt.
     let rows = height.saturating_sub(lines.len() + changes.len() + 5);
     lines.extend(owners(&cluster.owners, rows.clamp(ROWS_MIN, ROWS_MAX)));
     lines.extend(changes);
@@ -130,7 +130,8 @@ fn headline(cluster: &ClusterReport, now: Timestamp) -> Line {
     let title = format!("{} (namespace {}): ", cluster.name, cluster.namespace);
     let served = match cluster.ready || slots.served < slots.total {
         true => format!(", {} of {} slots served", slots.served, slots.total),
-        // A slot counts as served until its owner's death is proved. The problems tell the number.
+        // A slot counts as served until its owner's death is proved. The problems give the true
+        // number.
         false => String::new(),
     };
     Line::new()
@@ -144,7 +145,7 @@ fn headline(cluster: &ClusterReport, now: Timestamp) -> Line {
 }
 
 fn of_problem(problem: &Problem, now: Timestamp) -> Vec<Line> {
-    // In words too: colours do not reach everybody.
+    // The urgency is written out too, for output without colours.
     let urgency = match problem.urgency {
         Urgency::Act => "act now",
         Urgency::Look => "can wait",
@@ -172,9 +173,7 @@ fn lasting(since: Option<Timestamp>, now: Timestamp) -> String {
 }
 
 fn next(command: &str) -> Line {
-    Line::new()
-        .add(Style::Plain, "  next:  ")
-        .add(Style::Strong, command)
+    Line::command("  next:  ", command)
 }
 
 fn title(text: &str, rest: &str) -> [Line; 2] {

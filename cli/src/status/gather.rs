@@ -1,4 +1,4 @@
-//! Reads what `status` needs. This is the only part of it that speaks with the API server.
+//! Reads what `status` needs. This is the only part of it that calls the API server.
 
 use futures::future::join;
 use k8s_openapi::api::core::v1::{Event, Pod};
@@ -9,7 +9,7 @@ use slotmesh_api::names::{LABEL_CLUSTER_UID, is_agent_or_router};
 use slotmesh_api::{GossipCell, GossipCluster};
 
 use crate::clusters::{self, place};
-use crate::connection::Connection;
+use crate::connection::{Connection, Namespaced};
 use crate::failure::Failure;
 
 /// What the API server knows about a cluster.
@@ -54,7 +54,7 @@ pub async fn gather(connection: &Connection, cluster: GossipCluster) -> Result<G
     let pods = list::<Pod>(connection, namespace, "pods", of_cluster);
     let (agents, events) = join(pods, list(connection, namespace, "events", about)).await;
     let selector = cluster.spec.owners.as_ref().map(|it| it.selector.clone());
-    // The condition Stalled tells about a selector that cannot be read.
+    // The condition Stalled reports an invalid selector.
     let selector = selector.and_then(|it| Selector::try_from(it).ok());
     let selected = match selector {
         Some(selector) => {
@@ -92,18 +92,12 @@ pub async fn gather(connection: &Connection, cluster: GossipCluster) -> Result<G
     })
 }
 
-async fn list<K>(
+async fn list<K: Namespaced>(
     connection: &Connection,
     namespace: &str,
     plural: &str,
     parameters: ListParams,
-) -> Result<Vec<K>, Failure>
-where
-    K: kube::Resource<Scope = k8s_openapi::NamespaceResourceScope, DynamicType = ()>
-        + Clone
-        + std::fmt::Debug
-        + serde::de::DeserializeOwned,
-{
+) -> Result<Vec<K>, Failure> {
     let api: Api<K> = Api::namespaced(connection.client.clone(), namespace);
     let what = format!("read the {plural} of {namespace}");
     let can_i = format!("list {plural} -n {namespace}");

@@ -1,5 +1,4 @@
-//! Slots for which nobody may act yet, where at most one pod may: their new owners wait for the
-//! leases of the old ones.
+//! Slots in mode Exclusive whose new owners still wait for the leases of the old ones to expire.
 
 use jiff::{SignedDuration, Timestamp};
 use slotmesh_api::GossipCell;
@@ -80,7 +79,9 @@ mod tests {
         ]});
         record.spec.ownership = serde_json::from_value(ownership).unwrap();
         let written = fixture::now();
-        let fields = serde_json::json!([{"time": written, "manager": "slotmesh-operator", "operation": "Apply"}]);
+        let fields = serde_json::json!([
+            {"time": written, "manager": "slotmesh-operator", "operation": "Apply"},
+        ]);
         record.metadata.managed_fields = serde_json::from_value(fields).unwrap();
         let after = |record: &GossipCell, seconds| {
             let now = written + SignedDuration::from_secs(seconds);

@@ -17,7 +17,7 @@ const CAUSE_MAX: usize = 160;
 /// Reasons for which a container waits while all is well.
 const STARTING: [&str; 2] = ["ContainerCreating", "PodInitializing"];
 const LABEL_ZONE: &str = "topology.kubernetes.io/zone";
-/// What is said of an agent that the map lists as failed, or whose death an event tells.
+/// The cause shown for an agent that the map lists as failed, or whose death an event reports.
 const FOUND_DEAD: &str = "its peers found it dead";
 
 /// Agents that are no members, then selected pods without slots; the longest missing first.
@@ -81,18 +81,20 @@ fn missing_owners(gathered: &Gathered, without_agent: &BTreeSet<&str>) -> Vec<Mi
     let works = |cell: &GossipCell| {
         let members = cell.spec.members.iter();
         let owners = members.flat_map(|member| &member.owners);
-        // A drained pod has none because somebody wants it so.
-        let content = owners.filter(|owner| !owner.slots.is_empty() || owner.capacity == 0);
-        content.map(|owner| owner.uid.clone()).collect::<Vec<_>>()
+        // A drained pod has no slots on purpose.
+        let accounted_for = owners.filter(|owner| !owner.slots.is_empty() || owner.capacity == 0);
+        accounted_for
+            .map(|owner| owner.uid.clone())
+            .collect::<Vec<_>>()
     };
-    let content: BTreeSet<String> = records.iter().flat_map(works).collect();
+    let accounted_for: BTreeSet<String> = records.iter().flat_map(works).collect();
     let is_missing = |pod: &&Pod| {
-        stays(pod) && !content.contains(pod.metadata.uid.as_deref().unwrap_or_default())
+        stays(pod) && !accounted_for.contains(pod.metadata.uid.as_deref().unwrap_or_default())
     };
     let pods = gathered.selected.iter().flatten().filter(is_missing);
     pods.map(|pod| {
         let death = last_event(&gathered.events, SLOTS_FAILED_OVER, pod);
-        let death = death.filter(|told| !concerns_predecessor(pod, *told));
+        let death = death.filter(|reported| !concerns_predecessor(pod, *reported));
         let usual = match death {
             Some(_) if without_agent.contains(node_of(pod)) => {
                 "it is silent like the agent beside it; others have its slots"
@@ -126,24 +128,24 @@ fn node_of(pod: &Pod) -> &str {
         .unwrap_or_default()
 }
 
-/// When the operator last told that this pod failed.
+/// When the operator last reported that this pod failed.
 fn last_event(events: &[Event], reason: &str, pod: &Pod) -> Option<Timestamp> {
     let name = pod.name_any();
     let names = |text: &str| {
         let mut words = text.split([' ', ',', ';']);
         words.any(|word| word == name)
     };
-    let told = events.iter().filter(|event| {
+    let reported = events.iter().filter(|event| {
         event.reason.as_deref() == Some(reason) && event.message.as_deref().is_some_and(names)
     });
-    told.filter_map(time_of).max()
+    reported.filter_map(time_of).max()
 }
 
 /// The pods of a StatefulSet reuse their names. An event about the former one may come just after
 /// the next was created, and creation times are rounded down to seconds.
-fn concerns_predecessor(pod: &Pod, told: Timestamp) -> bool {
+fn concerns_predecessor(pod: &Pod, reported: Timestamp) -> bool {
     let created = pod.metadata.creation_timestamp.as_ref();
-    created.is_some_and(|created| told.as_second() <= created.0.as_second() + 1)
+    created.is_some_and(|created| reported.as_second() <= created.0.as_second() + 1)
 }
 
 fn unready_since(pod: &Pod) -> Option<Timestamp> {
@@ -168,10 +170,10 @@ fn cause_of(pod: &Pod) -> Option<String> {
     let status = pod.status.as_ref()?;
     let unscheduled = condition(status, "PodScheduled").filter(|it| it.status == "False");
     if let Some(condition) = unscheduled {
-        return said(&[condition.reason.as_deref(), condition.message.as_deref()]);
+        return join_parts(&[condition.reason.as_deref(), condition.message.as_deref()]);
     }
     if status.phase.as_deref() == Some("Failed") {
-        return said(&[
+        return join_parts(&[
             status.reason.as_deref().or(Some("Failed")),
             status.message.as_deref(),
         ]);
@@ -180,7 +182,7 @@ fn cause_of(pod: &Pod) -> Option<String> {
     for container in init.chain(status.container_statuses.iter().flatten()) {
         let state = container.state.as_ref();
         let ended = |state: &k8s_openapi::api::core::v1::ContainerState| {
-            // Init containers end well.
+            // Exit code 0 is normal for init containers.
             let ended = state.terminated.as_ref().filter(|it| it.exit_code != 0)?;
             let reason = ended.reason.as_deref().unwrap_or("Error");
             Some(format!(
@@ -196,7 +198,7 @@ fn cause_of(pod: &Pod) -> Option<String> {
         });
         if let Some(waiting) = waiting {
             let why = last.as_deref().or(waiting.message.as_deref());
-            return said(&[waiting.reason.as_deref(), why]);
+            return join_parts(&[waiting.reason.as_deref(), why]);
         }
         if let Some(ended) = state.and_then(ended) {
             return Some(ended);
@@ -211,7 +213,7 @@ fn is_ready(pod: &Pod) -> bool {
     ready.is_none_or(|ready| ready.status == "True")
 }
 
-fn said(parts: &[Option<&str>]) -> Option<String> {
+fn join_parts(parts: &[Option<&str>]) -> Option<String> {
     let parts = parts.iter().flatten().filter(|part| !part.is_empty());
     let parts: Vec<&str> = parts.copied().collect();
     let text = parts.join(": ");

@@ -1,27 +1,28 @@
-//! What is wrong with a cluster or waits, by its conditions, and how much that asks of a person.
+//! What is wrong with a cluster or waits, by its conditions, and how urgent that is.
 
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Condition;
 use slotmesh_api::GossipCluster;
 use slotmesh_api::conditions::{reasons, types};
+use slotmesh_planner::some;
 
-use crate::clusters::{place, some};
+use crate::clusters::place;
 
 use super::report::{Problem, Urgency};
 
 /// Failovers, restarts and first steps take seconds. Until then nobody has to do anything.
-const PATIENCE: SignedDuration = SignedDuration::from_secs(30);
-/// The same for the start of a cluster, which may have to pull images.
-const START_PATIENCE: SignedDuration = SignedDuration::from_mins(2);
-/// The same for a roll-out.
-const ROLLOUT_PATIENCE: SignedDuration = SignedDuration::from_mins(10);
+const GRACE: SignedDuration = SignedDuration::from_secs(30);
+/// The grace period for the start of a cluster, which may have to pull images.
+const START_GRACE: SignedDuration = SignedDuration::from_mins(2);
+/// The grace period for a roll-out.
+const ROLLOUT_GRACE: SignedDuration = SignedDuration::from_mins(10);
 const DOCTOR: &str = "kubectl slotmesh doctor";
-/// Reasons that a running operator ends within a second or two.
-const OF_NO_OPERATOR: [&str; 2] = [SPEC_NOT_SEEN, OWNERS_GONE];
+/// Problems that a running operator resolves within a second or two.
+const TRANSIENT: [&str; 2] = [SPEC_NOT_SEEN, OWNERS_GONE];
 const SPEC_NOT_SEEN: &str = "SpecNotSeen";
 const OWNERS_GONE: &str = "OwnersGone";
 
-/// Every problem that the conditions tell, the gravest first.
+/// Every problem that the conditions report, the gravest first.
 #[must_use]
 pub fn problems(cluster: &GossipCluster, now: Timestamp) -> Vec<Problem> {
     let (namespace, name) = place(cluster);
@@ -57,14 +58,13 @@ pub fn problems(cluster: &GossipCluster, now: Timestamp) -> Vec<Problem> {
     problems
 }
 
-/// Whether a second look is needed: a running operator ends this problem by itself.
+/// Whether a running operator resolves this problem at once, so that it is worth a second read.
 #[must_use]
-pub fn may_pass(problem: &Problem) -> bool {
-    OF_NO_OPERATOR.contains(&problem.reason.as_str())
+pub fn is_transient(problem: &Problem) -> bool {
+    TRANSIENT.contains(&problem.reason.as_str())
 }
 
-/// Slots that belong to pods which are gone or not selected. The conditions are then older than
-/// that.
+/// Slots that belong to pods which are gone or not selected. The conditions do not show this yet.
 #[must_use]
 pub fn owners_gone(slots: u32, pods: &[&str]) -> Problem {
     Problem {
@@ -95,7 +95,7 @@ pub fn drained(pods: &[&str], target: &str) -> Problem {
 fn unseen(cluster: &GossipCluster, now: Timestamp) -> Problem {
     let created = cluster.metadata.creation_timestamp.as_ref();
     let created = created.map(|time| time.0);
-    let is_young = created.is_some_and(|created| now.duration_since(created) < PATIENCE);
+    let is_young = created.is_some_and(|created| now.duration_since(created) < GRACE);
     Problem {
         urgency: if is_young {
             Urgency::Wait
@@ -143,13 +143,13 @@ fn of_condition(condition: &Condition, namespace: &str, now: Timestamp) -> Probl
 }
 
 fn urgency(condition: &Condition, age: SignedDuration) -> Urgency {
-    let after = |patience, then| if age < patience { Urgency::Wait } else { then };
+    let after = |grace, then| if age < grace { Urgency::Wait } else { then };
     match (condition.type_.as_str(), condition.reason.as_str()) {
         (types::READY, reasons::BOOTSTRAPPING | reasons::WAITING_FOR_OLD_PODS) => {
-            after(START_PATIENCE, Urgency::Act)
+            after(START_GRACE, Urgency::Act)
         }
         (_, reasons::VOTERS_LOST) => Urgency::Act,
-        (types::READY, _) => after(PATIENCE, Urgency::Act),
+        (types::READY, _) => after(GRACE, Urgency::Act),
         (types::STALLED | types::FROZEN, _) => Urgency::Act,
         // If something dies now, nobody takes over, or nobody serves already.
         (
@@ -158,16 +158,16 @@ fn urgency(condition: &Condition, age: SignedDuration) -> Urgency {
             | reasons::MESH_UNREACHABLE
             | reasons::OWNERS_UNHEALTHY
             | reasons::NO_PODS_SELECTED,
-        ) => after(PATIENCE, Urgency::Act),
-        (types::DEGRADED, _) => after(PATIENCE, Urgency::Look),
+        ) => after(GRACE, Urgency::Act),
+        (types::DEGRADED, _) => after(GRACE, Urgency::Look),
         (types::REBALANCING, reasons::PLAN_AWAITING_APPROVAL) => Urgency::Look,
-        (types::RECONCILING, _) => after(ROLLOUT_PATIENCE, Urgency::Look),
+        (types::RECONCILING, _) => after(ROLLOUT_GRACE, Urgency::Look),
         _ => Urgency::Wait,
     }
 }
 
 /// Takes the next command out of a message, so that it can have a line of its own. A command that
-/// destroys something stays in the message, because that says when it is right.
+/// destroys something stays in the message, because the message says when to use it.
 #[must_use]
 pub fn split(message: &str, namespace: &str) -> (String, Option<String>) {
     let Some((before, after)) = message.split_once("kubectl ") else {

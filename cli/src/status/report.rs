@@ -1,4 +1,5 @@
-//! What `status -o json` writes. Fields may be added, and none goes or changes its meaning.
+//! What `status -o json` writes. Fields may be added, but are never removed and never change their
+//! meaning.
 
 use jiff::Timestamp;
 use serde::Serialize;
@@ -41,7 +42,7 @@ pub struct ClusterReport {
     pub owners: Vec<Owner>,
     /// The last changes of the map, the newest first.
     pub changes: Vec<Change>,
-    /// What could not be read, so that this report does not tell it.
+    /// What could not be read, and so is missing from this report.
     pub unread: Vec<String>,
 }
 
@@ -51,7 +52,7 @@ pub struct ClusterReport {
 pub struct Members {
     /// Agents that should be members.
     pub desired: usize,
-    /// Agents that are, without those that the map lists as failed.
+    /// Current members, excluding failed ones.
     pub present: usize,
     pub zones: Vec<Zone>,
 }
@@ -74,18 +75,18 @@ pub struct Zone {
 pub struct Slots {
     /// 16384.
     pub total: u32,
-    /// Those with a live owner, as the operator last reported.
+    /// Slots with a live owner, as the operator last reported.
     pub served: u32,
 }
 
-/// How much a problem asks of a person.
+/// How urgently a problem needs a person.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 pub enum Urgency {
     /// A person must act.
     Act,
     /// The cluster works. Look at it when you have time.
     Look,
-    /// It is young, and may end by itself.
+    /// The problem is recent, and may end by itself.
     #[default]
     Wait,
 }
@@ -141,7 +142,7 @@ pub struct Owner {
 #[serde(rename_all = "camelCase")]
 pub struct Change {
     pub at: Option<Timestamp>,
-    /// Epoch of the map; null for other news.
+    /// Epoch of the map; null for an event that concerns no map.
     pub epoch: Option<i64>,
     /// What happened, the cause first.
     pub what: Vec<String>,

@@ -1,4 +1,4 @@
-//! `status --watch`: looks again and again, and shows what is new.
+//! `status --watch`: polls, and shows each change.
 
 use std::time::{Duration, Instant};
 
@@ -12,31 +12,32 @@ use crate::{Outcome, Output};
 use super::report::Report;
 use super::{Arguments, draw, json, outcome, read};
 
-/// Shortest time between two looks.
+/// Shortest time between two polls.
 const PERIOD: Duration = Duration::from_secs(1);
-/// After a look it rests so many times as long as that took, however large the cluster is.
-const REST: u32 = 5;
+/// The pause after a poll, as a multiple of its duration. This bounds the load on the API server.
+const PAUSE_FACTOR: u32 = 5;
 
-/// Shows the clusters until Ctrl-C. The outcome is that of the last look.
+/// Shows the clusters until Ctrl-C. The outcome is that of the last poll.
 pub(super) async fn run(
     arguments: &Arguments,
     connection: &Connection,
     screen: &Screen,
 ) -> Result<Outcome, Failure> {
     let mut begun = Instant::now();
-    // If the first look fails, the name is wrong or a right is missing. A later failure may pass.
+    // If the first poll fails, the name is wrong or a permission is missing. A later failure may be
+    // transient.
     let mut last = read(arguments, connection).await?;
     let mut failure: Option<Failure> = None;
     let mut shown: Option<Report> = None;
     if let (Some(height), None) = (screen.height, arguments.output) {
-        // What stood there stays above, to scroll back to.
+        // Push the terminal's contents into the scrollback, so that redrawing does not erase them.
         screen.print_text(&"\n".repeat(height));
     }
     loop {
         // The window may have another size by now.
         let screen = Screen::of_stdout();
         let is_new = shown.as_ref() != Some(&last);
-        let goes_on = match arguments.output {
+        let is_open = match arguments.output {
             Some(Output::Json) if is_new => screen.print_text(&json(&last)?),
             Some(Output::Json) => true,
             None if screen.height.is_some() => {
@@ -45,18 +46,18 @@ pub(super) async fn run(
             None if is_new => screen.print(&picture(&last, None, None)),
             None => true,
         };
-        if !goes_on {
+        if !is_open {
             return Ok(outcome(&last));
         }
         shown = Some(last.clone());
-        let rest = (begun.elapsed() * REST).max(PERIOD);
-        let look = async {
-            tokio::time::sleep(rest).await;
+        let pause = (begun.elapsed() * PAUSE_FACTOR).max(PERIOD);
+        let poll = async {
+            tokio::time::sleep(pause).await;
             begun = Instant::now();
             read(arguments, connection).await
         };
         tokio::select! {
-            read = look => match read {
+            read = poll => match read {
                 Ok(report) => (last, failure) = (report, None),
                 Err(error) => failure = Some(error),
             },

@@ -39,7 +39,7 @@ use crate::{Policy, some};
 use super::disposition::{Disposition, Dispositions};
 
 /// After a mass failure, the share of failed members must be within the limit for this time before
-/// planning goes on.
+/// planning resumes.
 const MASS_CALM: Duration = Duration::from_secs(30);
 
 #[derive(Clone, Debug)]
@@ -69,7 +69,7 @@ impl Freezes {
         &self.causes
     }
 
-    /// A user raised the limit, so planning goes on without a wait.
+    /// A user raised the limit, so planning resumes without a wait.
     pub(crate) fn limit_was_raised(&mut self) {
         self.limit_raised = true;
     }

@@ -46,7 +46,7 @@ impl Cell {
             states: BTreeMap::new(),
             now: 0,
         };
-        cell.tell();
+        cell.update_planner();
         for n in 1..=4 {
             cell.planner.join(at(0), candidate(n, n));
         }
@@ -54,7 +54,7 @@ impl Cell {
     }
 
     /// Gives the planner what the API and the mesh show.
-    fn tell(&mut self) {
+    fn update_planner(&mut self) {
         let now = at(self.now);
         self.planner.set_inventory(now, &self.inventory);
         self.planner.show(now, |it| it.owners = self.states.clone());
@@ -68,7 +68,7 @@ impl Cell {
     fn run(&mut self) -> Vec<Proposal> {
         let mut maps = Vec::new();
         for _ in 0..100 {
-            self.tell();
+            self.update_planner();
             self.now += 100;
             if let Some(next) = self.planner.propose(at(self.now)).unwrap() {
                 self.planner.recorded(&next, at(self.now));
@@ -401,7 +401,7 @@ fn a_provisional_owner_keeps_its_slots() {
     cell.now += 2000;
     let next = cell.planner.propose(at(cell.now)).unwrap().unwrap();
     assert_eq!((next.moves, next.failed_over), (4096, 4096));
-    let (mut stayed, mut went_on) = (0, 0);
+    let (mut stayed, mut moved_again) = (0, 0);
     for (uid, slots) in slotmesh_mesh::owners::provisional_owners(&before, &dead) {
         let owner = next
             .map
@@ -410,10 +410,10 @@ fn a_provisional_owner_keeps_its_slots() {
             .unwrap()
             .1;
         stayed += slots.intersection(&owner.slots).len();
-        went_on += slots.difference(&owner.slots).len();
+        moved_again += slots.difference(&owner.slots).len();
     }
-    assert_eq!(stayed + went_on, 4096);
-    assert!(went_on < 400, "{went_on} slots go on from their stand-ins");
+    assert_eq!(stayed + moved_again, 4096);
+    assert!(moved_again < 400, "{moved_again} slots leave their provisional owners");
 }
 
 #[test]
@@ -479,7 +479,7 @@ fn struggle(cell: &mut Cell, seconds: u64, too_much: fn(&str, &SlotSet) -> bool)
                 },
             );
         }
-        cell.tell();
+        cell.update_planner();
         cell.now += 1000;
         if let Some(next) = cell.planner.propose(at(cell.now)).unwrap() {
             cell.planner.recorded(&next, at(cell.now));

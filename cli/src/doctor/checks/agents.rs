@@ -6,13 +6,14 @@ use k8s_openapi::api::core::v1::{Event, Pod};
 use k8s_openapi::api::networking::v1::{NetworkPolicy, NetworkPolicyPort};
 use kube::ResourceExt;
 use slotmesh_api::{GossipCluster, names};
+use slotmesh_planner::some;
 
+use super::conditions::{Subject, findings_of_conditions, place, split};
 use super::policies::{Direction, isolating};
-use super::told::{Subject, place, split, told};
-use super::{count, some};
 use crate::doctor::facts::{Agent, Facts};
-use crate::doctor::pods::{Trouble, trouble};
+use crate::doctor::pods::{PodProblem, diagnose};
 use crate::doctor::report::Finding;
+use crate::screen::count;
 
 /// Agents of the cluster that are not ready.
 fn unready<'a>(facts: &'a Facts, cluster: &GossipCluster) -> Vec<&'a Pod> {
@@ -22,16 +23,16 @@ fn unready<'a>(facts: &'a Facts, cluster: &GossipCluster) -> Vec<&'a Pod> {
     own.filter_map(|agent| agent.unready.as_ref()).collect()
 }
 
-/// What keeps agents from running. The operator says it itself, if it works.
+/// What keeps agents from running. The cluster's conditions come first, if an operator works.
 pub(super) fn running(
     facts: &Facts,
     cluster: &GossipCluster,
     operator_works: bool,
 ) -> Vec<Finding> {
     if operator_works {
-        let told = told(cluster, Subject::Agents, facts.now);
-        if !told.is_empty() {
-            return told;
+        let findings = findings_of_conditions(cluster, Subject::Agents, facts.now);
+        if !findings.is_empty() {
+            return findings;
         }
     }
     uncreated(facts, cluster)
@@ -74,36 +75,37 @@ fn uncreated(facts: &Facts, cluster: &GossipCluster) -> Option<Finding> {
 /// Pods that exist and are not ready.
 fn unstarted(facts: &Facts, cluster: &GossipCluster, operator_works: bool) -> Option<Finding> {
     let pods = unready(facts, cluster).into_iter();
-    let mut troubles: Vec<(&Pod, Trouble)> = pods.map(|pod| (pod, on_node(facts, pod))).collect();
-    // One with a cause first, and those that are just starting last.
-    troubles.sort_by_key(|(_, trouble)| (trouble.cause.is_none(), trouble.is_young));
-    let number = troubles.len();
-    let (pod, trouble) = troubles.into_iter().next()?;
+    let mut problems: Vec<(&Pod, PodProblem)> =
+        pods.map(|pod| (pod, on_node(facts, pod))).collect();
+    // Sort pods with a known cause first, and pods that are just starting last.
+    problems.sort_by_key(|(_, problem)| (problem.cause.is_none(), problem.is_young));
+    let number = problems.len();
+    let (pod, problem) = problems.into_iter().next()?;
     let what = format!("{}: {} not ready", place(cluster), are(number));
-    if trouble.is_young {
+    if problem.is_young {
         return Some(Finding::early(what));
     }
     let node = pod.spec.as_ref().and_then(|spec| spec.node_name.as_deref());
     let node = node.map(|node| format!(" on {node}")).unwrap_or_default();
     let what = format!("{what}; {}{node}: ", pod.name_any());
-    Some(match trouble.cause {
-        Some(cause) => Finding::wrong(what + &cause, trouble.next),
-        None if operator_works => Finding::wrong(what + "it runs and has not joined", trouble.next),
+    Some(match problem.cause {
+        Some(cause) => Finding::wrong(what + &cause, problem.next),
+        None if operator_works => Finding::wrong(what + "it runs and has not joined", problem.next),
         None => Finding {
             is_wrong: false,
             what: what + "it runs, and may only wait for an operator",
-            next: Some(trouble.next),
+            next: Some(problem.next),
         },
     })
 }
 
-/// What keeps the pod from being ready: most often itself, or else its node.
-fn on_node(facts: &Facts, pod: &Pod) -> Trouble {
-    let found = trouble(pod, facts.now);
+/// What keeps the pod from being ready: the pod's own problem, or else that its node is not ready.
+fn on_node(facts: &Facts, pod: &Pod) -> PodProblem {
+    let found = diagnose(pod, facts.now);
     let node = pod.spec.as_ref().and_then(|spec| spec.node_name.as_ref());
     let mut nodes = facts.nodes.iter().flatten();
     match nodes.find(|it| Some(&it.name) == node && !it.is_ready) {
-        Some(node) if found.cause.is_none() => Trouble {
+        Some(node) if found.cause.is_none() => PodProblem {
             cause: Some("the node is not ready".to_owned()),
             next: format!("kubectl describe node {}", node.name),
             is_young: false,
@@ -176,8 +178,8 @@ pub(super) fn refused(facts: &Facts, cluster: &GossipCluster) -> Vec<Finding> {
 pub(super) fn confined(facts: &Facts, cluster: &GossipCluster) -> Option<Finding> {
     let pods = unready(facts, cluster);
     let pod = pods.into_iter().find(|pod| {
-        let trouble = trouble(pod, facts.now);
-        trouble.cause.is_none() && !trouble.is_young
+        let problem = diagnose(pod, facts.now);
+        problem.cause.is_none() && !problem.is_young
     })?;
     let policies = facts.policies.as_deref().unwrap_or_default();
     let policies = isolating(policies, pod, Direction::Egress);
@@ -201,14 +203,14 @@ pub(super) fn confined(facts: &Facts, cluster: &GossipCluster) -> Option<Finding
     Some(Finding::wrong(what, next))
 }
 
-/// Whether the policy lets something out to that port, wherever it is.
+/// Whether the policy allows egress to that UDP port, to any destination.
 fn lets_out(policy: &NetworkPolicy, port: u16) -> bool {
     use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
     let is_it = |allowed: &NetworkPolicyPort| {
         let first = match &allowed.port {
             None => return allowed.protocol.as_deref() == Some("UDP"),
             Some(IntOrString::Int(first)) => *first,
-            // The name of a port is that of the pod at the other end.
+            // A named port is resolved at the destination pod, so it may be this one.
             Some(IntOrString::String(_)) => return true,
         };
         let range = first..=allowed.end_port.unwrap_or(first);

@@ -3,11 +3,12 @@
 use kube::ResourceExt;
 use slotmesh_api::GossipCluster;
 
-use super::told::{Subject, place, told};
-use super::{agents, count};
+use super::agents;
+use super::conditions::{Subject, findings_of_conditions, place};
 use crate::doctor::facts::{Facts, Release};
 use crate::doctor::pods::START_SECONDS;
 use crate::doctor::report::{Check, Finding};
+use crate::screen::count;
 
 const NAMES: [&str; 7] = [
     "clusters",
@@ -56,25 +57,26 @@ pub(super) fn all(facts: &Facts) -> Vec<Check> {
         );
         return left_out(&why);
     }
-    let well = format!("{}{place}", count(found.len(), "GossipCluster"));
+    let summary = format!("{}{place}", count(found.len(), "GossipCluster"));
     let with =
-        |look: &dyn Fn(&GossipCluster) -> Vec<Finding>| found.iter().flat_map(look).collect();
-    // What the operator says counts only while it works.
+        |check: &dyn Fn(&GossipCluster) -> Vec<Finding>| found.iter().flat_map(check).collect();
+    // Conditions are up to date only while an operator works.
     let is_any_current = found.iter().any(|cluster| works(facts, cluster));
-    let says = |name, about, well: &str| {
+    let says = |name, about, summary: &str| {
         if !is_any_current {
             return Check::left_out(name, "only an operator that works can tell");
         }
         let current = found.iter().filter(|cluster| works(facts, cluster));
-        let findings = current.flat_map(|cluster| told(cluster, about, facts.now));
-        Check::new(name, findings.collect(), well)
+        let findings =
+            current.flat_map(|cluster| findings_of_conditions(cluster, about, facts.now));
+        Check::new(name, findings.collect(), summary)
     };
     let mut checks = vec![
-        Check::new(clusters, with(&|cluster| served(facts, cluster)), well),
+        Check::new(clusters, with(&|cluster| served(facts, cluster)), summary),
         unless_unread(agents, &facts.agents, || {
-            let look =
+            let check =
                 |cluster: &GossipCluster| agents::running(facts, cluster, works(facts, cluster));
-            Check::new(agents, with(&look), agents::summary(facts))
+            Check::new(agents, with(&check), agents::summary(facts))
         }),
         unless_unread(joins, &facts.refusals, || {
             let findings = with(&|cluster| agents::refused(facts, cluster));
@@ -172,7 +174,7 @@ fn served(facts: &Facts, cluster: &GossipCluster) -> Vec<Finding> {
         let next = format!("kubectl -n {home} logs deployment/{name} --all-pods --tail=20");
         return vec![Finding::wrong(what, next)];
     }
-    told(cluster, Subject::Spec, facts.now)
+    findings_of_conditions(cluster, Subject::Spec, facts.now)
 }
 
 /// Members that did not apply the newest map, though the operator sent it.
@@ -182,17 +184,17 @@ fn unheard(facts: &Facts, cluster: &GossipCluster) -> Option<Finding> {
     }
     let cells = cluster.status.iter().flat_map(|status| &status.cells);
     let mut late = cells.filter_map(|cell| {
-        let told = cell.convergence.as_ref()?;
-        (told.applied_members < told.members).then_some((cell, told))
+        let convergence = cell.convergence.as_ref()?;
+        (convergence.applied_members < convergence.members).then_some((cell, convergence))
     });
-    let (cell, told) = late.next()?;
+    let (cell, convergence) = late.next()?;
     let what = format!(
         "{}: {} of {} members of {} applied the map of epoch {}",
         place(cluster),
-        told.applied_members,
-        told.members,
+        convergence.applied_members,
+        convergence.members,
         cell.name,
-        told.epoch
+        convergence.epoch
     );
     let next = format!(
         "let the nodes reach each other on port {}/UDP: firewalls, security groups, \

@@ -1,5 +1,5 @@
-//! What the operator says itself, in the conditions of the clusters. It has examined them far
-//! better than anybody could from outside, so its messages are shown as they are.
+//! Findings from the conditions of the clusters. The operator knows more than any check from
+//! outside, so its messages are shown unchanged.
 
 use jiff::Timestamp;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Condition;
@@ -53,8 +53,12 @@ fn subject(kind: &str, reason: &str) -> Subject {
     }
 }
 
-/// What the operator says about this subject, if that is not as it should be.
-pub(super) fn told(cluster: &GossipCluster, about: Subject, now: Timestamp) -> Vec<Finding> {
+/// A finding for each condition about this subject that reports a problem.
+pub(super) fn findings_of_conditions(
+    cluster: &GossipCluster,
+    about: Subject,
+    now: Timestamp,
+) -> Vec<Finding> {
     let conditions = cluster.status.iter().flat_map(|status| &status.conditions);
     let matter = conditions.filter(|condition| {
         subject(&condition.type_, &condition.reason) == about && is_wrong(condition, now)
@@ -64,8 +68,7 @@ pub(super) fn told(cluster: &GossipCluster, about: Subject, now: Timestamp) -> V
         .collect()
 }
 
-/// Whether somebody should look. Slots that are moved by choice, and a spec that is just being
-/// carried out, are no problem.
+/// Whether a condition needs attention. Rebalancing, and a spec that is just being applied, do not.
 fn is_wrong(condition: &Condition, now: Timestamp) -> bool {
     match condition.type_.as_str() {
         types::READY => condition.status != "True",

@@ -7,14 +7,14 @@ use k8s_openapi::apiextensions_apiserver::pkg::apis::apiextensions::v1::{
 };
 use kube::ResourceExt;
 use slotmesh_api::VERSION;
+use slotmesh_planner::some;
 
-use super::some;
 use crate::doctor::facts::{Facts, Release};
 use crate::doctor::report::{Check, Finding};
 
 const NAME: &str = "definitions";
 const KINDS: [&str; 2] = ["gossipclusters", "gossipcells"];
-/// In the folder of the release that is installed.
+/// Installs the CRDs. It must be run in the folder of the installed release.
 const INSTALL: &str = "kubectl apply --server-side --force-conflicts -f crds/";
 
 pub(super) fn definitions(facts: &Facts) -> Check {
@@ -37,15 +37,15 @@ pub(super) fn definitions(facts: &Facts) -> Check {
         };
         return Check::new(NAME, vec![Finding::wrong(what, next)], "");
     }
-    let well = format!("{}, {VERSION}", KINDS.join(" and "));
+    let summary = format!("{}, {VERSION}", KINDS.join(" and "));
     let Ok(found) = &facts.definitions else {
-        return Check::new(NAME, Vec::new(), well);
+        return Check::new(NAME, Vec::new(), summary);
     };
     // Another release may have other fields.
     let own = env!("CARGO_PKG_VERSION");
     let releases = facts.releases.as_deref().unwrap_or_default();
     if releases.is_empty() || releases.iter().any(|it| version(it) != Some(own)) {
-        return Check::new(NAME, Vec::new(), well);
+        return Check::new(NAME, Vec::new(), summary);
     }
     let missing = missing_fields(found);
     let finding = (!missing.is_empty()).then(|| {
@@ -55,8 +55,8 @@ pub(super) fn definitions(facts: &Facts) -> Check {
         );
         Finding::wrong(what, INSTALL)
     });
-    let well = format!("{well}, with all fields of {own}");
-    Check::new(NAME, finding.into_iter().collect(), well)
+    let summary = format!("{summary}, with all fields of {own}");
+    Check::new(NAME, finding.into_iter().collect(), summary)
 }
 
 fn version(release: &Release) -> Option<&str> {

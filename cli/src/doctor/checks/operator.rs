@@ -2,13 +2,15 @@
 
 use std::collections::BTreeSet;
 
-use super::{count, some};
-use crate::doctor::facts::{Facts, Release};
-use crate::doctor::pods::{is_finished, is_ready, trouble};
-use crate::doctor::report::{Check, Finding};
-use crate::doctor::rights;
+use slotmesh_planner::some;
 
-/// The first step of somebody who has no operator.
+use crate::doctor::facts::{Facts, Release};
+use crate::doctor::pods::{diagnose, is_finished, is_ready};
+use crate::doctor::rbac;
+use crate::doctor::report::{Check, Finding};
+use crate::screen::count;
+
+/// The next step if no operator is installed.
 pub(super) const INSTALL: &str = "helm install slotmesh charts/slotmesh -n slotmesh-system \
     --create-namespace --set global.imageRegistry=YOUR_REGISTRY";
 
@@ -34,7 +36,7 @@ pub(super) fn operator(facts: &Facts) -> Check {
         .filter_map(|release| pods(release, facts))
         .collect();
     findings.extend(overlap(releases));
-    let well = releases.iter().map(|release| {
+    let summary = releases.iter().map(|release| {
         let pods = count(usize::try_from(release.ready()).unwrap_or(0), "pod");
         let served: Vec<&str> = release.namespaces().into_iter().collect();
         let served = match served.is_empty() {
@@ -43,8 +45,8 @@ pub(super) fn operator(facts: &Facts) -> Check {
         };
         format!("{}: {pods} ready, serves {served}", release.place())
     });
-    let well: Vec<String> = well.collect();
-    Check::new(NAME, findings, some(&well))
+    let summary: Vec<String> = summary.collect();
+    Check::new(NAME, findings, some(&summary))
 }
 
 /// What keeps the pods of an operator from running.
@@ -58,15 +60,9 @@ fn pods(release: &Release, facts: &Facts) -> Option<Finding> {
     }
     let begin = format!("{ready} of {wanted} pods of {place} are ready");
     let status = release.deployment.status.as_ref();
-    let mut conditions = status
-        .and_then(|it| {
-            it.conditions
-                .iter()
-                .flatten()
-                .find(|it| it.type_ == "ReplicaFailure" && it.status == "True")
-        })
-        .into_iter();
-    if let Some(failure) = conditions.next() {
+    let mut conditions = status.into_iter().flat_map(|it| &it.conditions).flatten();
+    if let Some(failure) = conditions.find(|it| it.type_ == "ReplicaFailure" && it.status == "True")
+    {
         let why = failure
             .message
             .as_deref()
@@ -77,29 +73,29 @@ fn pods(release: &Release, facts: &Facts) -> Option<Finding> {
     let pods = release.pods.iter().flatten();
     // Evicted pods stay for long after others have taken their place.
     let unready = pods.filter(|pod| !is_ready(pod) && !is_finished(pod));
-    let mut troubles: Vec<_> = unready.map(|pod| (pod, trouble(pod, facts.now))).collect();
-    // One with a cause first.
-    troubles.sort_by_key(|(_, trouble)| trouble.cause.is_none());
-    let first = troubles.into_iter().next();
+    let mut problems: Vec<_> = unready.map(|pod| (pod, diagnose(pod, facts.now))).collect();
+    // Sort pods with a known cause first.
+    problems.sort_by_key(|(_, problem)| problem.cause.is_none());
+    let first = problems.into_iter().next();
     // In a roll-out that is stuck, the old pods are still ready.
-    let is_stuck = matches!(&first, Some((_, trouble)) if trouble.cause.is_some());
+    let is_stuck = matches!(&first, Some((_, problem)) if problem.cause.is_some());
     if ready >= wanted && !is_stuck {
         return None;
     }
-    let Some((pod, trouble)) = first else {
+    let Some((pod, problem)) = first else {
         let next = format!("kubectl -n {namespace} describe deployment {name}");
         return Some(Finding::wrong(begin, next));
     };
-    if trouble.is_young {
+    if problem.is_young {
         return Some(Finding::early(format!("{begin}, the others are starting")));
     }
     let pod = pod.metadata.name.as_deref().unwrap_or_default();
-    let why = trouble
+    let why = problem
         .cause
         .unwrap_or_else(|| "it runs and is not ready; its log says what it waits for".to_owned());
     Some(Finding::wrong(
         format!("{begin}; {pod}: {why}"),
-        trouble.next,
+        problem.next,
     ))
 }
 
@@ -175,7 +171,7 @@ fn age(seconds: i64) -> String {
     }
 }
 
-pub(super) fn rights(facts: &Facts) -> Check {
+pub(super) fn permissions(facts: &Facts) -> Check {
     const NAME: &str = "rights";
     let releases = facts.releases.as_deref().unwrap_or_default();
     if releases.is_empty() {
@@ -189,15 +185,15 @@ pub(super) fn rights(facts: &Facts) -> Check {
         let mut clusters = facts.clusters.iter().flatten();
         let runs_routers = clusters
             .any(|it| it.spec.router.is_some() && release.serves(crate::clusters::place(it).0));
-        lacks.retain(|right| runs_routers || !right.is_for_routers());
+        lacks.retain(|permission| runs_routers || !permission.is_for_routers());
         if lacks.is_empty() {
             return None;
         }
         let what = format!(
             "the ServiceAccount {} in {} lacks permissions: {}",
-            rights::account(&release.deployment),
+            rbac::account(&release.deployment),
             release.namespace(),
-            some(&rights::list(&lacks))
+            some(&rbac::list(&lacks))
         );
         Some(Finding::wrong(what, release.repair()))
     });

@@ -48,7 +48,7 @@ pub(super) struct Connection<'a> {
 }
 
 impl Connection<'_> {
-    /// One of the policies that isolate that end of it, if none of them allows it.
+    /// If the policies that isolate this end of the connection all block it, the first of them.
     pub(super) fn blocked_by<'a>(
         &self,
         policies: &'a [NetworkPolicy],

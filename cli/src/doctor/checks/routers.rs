@@ -1,4 +1,4 @@
-//! Whether routers run, can reach the owners, and would outlive a node.
+//! Whether routers run, can reach the owners, and would survive the loss of a node.
 
 use std::collections::BTreeSet;
 
@@ -6,12 +6,12 @@ use kube::ResourceExt;
 use slotmesh_api::names;
 
 use super::clusters::works;
-use super::count;
+use super::conditions::{Subject, findings_of_conditions, place};
 use super::policies::{Connection, Direction, isolating, port_number};
-use super::told::{Subject, place, told};
 use crate::doctor::facts::{Facts, Routed};
-use crate::doctor::pods::{is_ready, trouble};
+use crate::doctor::pods::{diagnose, is_ready};
 use crate::doctor::report::{Check, Finding};
+use crate::screen::count;
 
 /// `None` if no cluster asks for routers.
 pub(super) fn routers(facts: &Facts) -> Option<Check> {
@@ -26,9 +26,11 @@ pub(super) fn routers(facts: &Facts) -> Option<Check> {
         // The operator sees only the Deployment, so a pod says more.
         match unready(facts, routed) {
             Some(finding) => findings.push(finding),
-            None if works(facts, &routed.cluster) => {
-                findings.extend(told(&routed.cluster, Subject::Routers, facts.now))
-            }
+            None if works(facts, &routed.cluster) => findings.extend(findings_of_conditions(
+                &routed.cluster,
+                Subject::Routers,
+                facts.now,
+            )),
             None => {}
         }
         findings.extend(blocked(facts, routed));
@@ -45,18 +47,18 @@ pub(super) fn routers(facts: &Facts) -> Option<Check> {
 
 fn unready(facts: &Facts, routed: &Routed) -> Option<Finding> {
     let pods = routed.routers.iter().filter(|pod| !is_ready(pod));
-    let troubles = pods.map(|pod| (pod, trouble(pod, facts.now)));
-    let (pod, trouble) = troubles.min_by_key(|(_, it)| (it.cause.is_none(), it.is_young))?;
+    let problems = pods.map(|pod| (pod, diagnose(pod, facts.now)));
+    let (pod, problem) = problems.min_by_key(|(_, it)| (it.cause.is_none(), it.is_young))?;
     let what = format!(
         "{}: router {} is not ready",
         place(&routed.cluster),
         pod.name_any()
     );
-    if trouble.is_young {
+    if problem.is_young {
         return Some(Finding::early(what));
     }
     let policies = facts.policies.as_deref().unwrap_or_default();
-    let cause = trouble.cause.unwrap_or_else(|| {
+    let cause = problem.cause.unwrap_or_else(|| {
         match isolating(policies, pod, Direction::Egress).first() {
             Some(policy) => format!(
                 "it may get no map: the NetworkPolicy {} must let it reach DNS, and the agents on \
@@ -67,7 +69,7 @@ fn unready(facts: &Facts, routed: &Routed) -> Option<Finding> {
             None => "it has no map from an agent, or its node is down".to_owned(),
         }
     });
-    Some(Finding::wrong(format!("{what}: {cause}"), trouble.next))
+    Some(Finding::wrong(format!("{what}: {cause}"), problem.next))
 }
 
 fn blocked(facts: &Facts, routed: &Routed) -> Option<Finding> {
@@ -95,8 +97,8 @@ fn blocked(facts: &Facts, routed: &Routed) -> Option<Finding> {
     })
 }
 
-/// One router, or one node, is the user's choice. Agents show that there are other nodes, to users
-/// who may not list them.
+/// Finds several routers on one node although there are other nodes. Those are inferred from the
+/// agents, because many users may not list nodes.
 fn on_one_node(facts: &Facts, routed: &Routed) -> Option<Finding> {
     let nodes = routed
         .routers

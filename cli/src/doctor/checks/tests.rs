@@ -6,15 +6,16 @@ mod routers;
 use fixture::{agent, cluster_with, event, facts, finding, from_yaml, operator_pod, result};
 
 use super::examine;
-use crate::doctor::facts::{Agent, Lodging};
+use crate::doctor::facts::{Agent, NodeFacts};
+use crate::doctor::rbac;
 use crate::doctor::report::{Outcome, sum};
-use crate::doctor::rights;
 use crate::failure::Failure;
 
 #[test]
 fn a_healthy_installation_has_no_findings() {
     let checks = examine(&facts());
-    let is_well = |check: &crate::doctor::report::Check| matches!(check.result, Outcome::Well(_));
+    let is_well =
+        |check: &crate::doctor::report::Check| matches!(check.result, Outcome::Healthy(_));
     assert!(checks.iter().all(is_well), "{checks:#?}");
     assert_eq!(checks.len(), 12);
 }
@@ -35,7 +36,7 @@ fn nothing_is_installed() {
     let (what, next) = finding(&facts, "definitions");
     assert!(what.contains("gossipclusters and gossipcells"), "{what}");
     assert!(next.starts_with("helm install slotmesh"), "{next}");
-    // All else follows from it, and is no finding of its own.
+    // The other faults follow from this one, and get no findings of their own.
     assert_eq!(sum(&examine(&facts)), (1, 0));
 }
 
@@ -96,7 +97,7 @@ fn the_operator_is_scaled_to_0() {
             "{name}"
         );
     }
-    assert!(matches!(result(&facts, "agents"), Outcome::Well(_)));
+    assert!(matches!(result(&facts, "agents"), Outcome::Healthy(_)));
 }
 
 #[test]
@@ -107,7 +108,8 @@ fn the_image_of_the_operator_cannot_be_pulled() {
     release.pods = Ok(vec![operator_pod(
         "phase: Pending
 containerStatuses:
-- {name: operator, image: x, imageID: '', ready: false, restartCount: 0, state: {waiting: {reason: ImagePullBackOff, message: no such image}}}",
+- {name: operator, image: x, imageID: '', ready: false, restartCount: 0,
+   state: {waiting: {reason: ImagePullBackOff, message: no such image}}}",
     )]);
     let (what, next) = finding(&facts, "operator");
     assert!(what.starts_with("0 of 2 pods"), "{what}");
@@ -131,7 +133,7 @@ reason: Evicted";
         "{what}"
     );
     facts.releases.as_mut().unwrap()[0].pods = Ok(vec![operator_pod(evicted)]);
-    assert!(matches!(result(&facts, "operator"), Outcome::Well(_)));
+    assert!(matches!(result(&facts, "operator"), Outcome::Healthy(_)));
 }
 
 #[test]
@@ -188,10 +190,10 @@ fn nobody_leads() {
 }
 
 #[test]
-fn the_operator_lacks_rights() {
+fn the_operator_lacks_permissions() {
     let mut facts = facts();
     let release = &mut facts.releases.as_mut().unwrap()[0];
-    let needed = rights::needed(&release.deployment, "slotmesh-operator", &[]);
+    let needed = rbac::needed(&release.deployment, "slotmesh-operator", &[]);
     let lacks = needed
         .into_iter()
         .filter(|it| it.resource == "configmaps" && it.verb != "get");
@@ -208,7 +210,7 @@ fn the_operator_lacks_rights() {
 }
 
 #[test]
-fn the_user_may_not_ask_and_the_other_checks_go_on() {
+fn the_user_may_not_ask_and_the_other_checks_still_run() {
     let mut facts = facts();
     let may_not = Failure::new("you may not ask").next("kubectl auth can-i create reviews");
     facts.releases.as_mut().unwrap()[0].lacks = Err(may_not);
@@ -221,7 +223,7 @@ fn the_user_may_not_ask_and_the_other_checks_go_on() {
 }
 
 #[test]
-fn a_user_who_sees_no_operator_sees_what_his_clusters_say() {
+fn a_user_who_sees_no_operator_sees_the_conditions() {
     let mut facts = facts();
     facts.releases = Err(Failure::new("you may not list deployments"));
     facts.nodes = Err(Failure::new("you may not list nodes"));
@@ -232,7 +234,7 @@ fn a_user_who_sees_no_operator_sees_what_his_clusters_say() {
         "somebody edited it",
     )]);
     assert!(finding(&facts, "records").0.contains("somebody edited it"));
-    assert!(matches!(result(&facts, "agents"), Outcome::Well(_)));
+    assert!(matches!(result(&facts, "agents"), Outcome::Healthy(_)));
 }
 
 #[test]
@@ -341,7 +343,8 @@ fn slots_without_an_owner_are_wrong_but_not_in_a_new_cluster() {
 fn an_agent_does_not_start() {
     let mut facts = facts();
     let pending = "phase: Pending
-conditions: [{type: PodScheduled, status: 'False', reason: Unschedulable, message: '0/3 nodes are available'}]";
+conditions: [{type: PodScheduled, status: 'False', reason: Unschedulable,
+  message: '0/3 nodes are available'}]";
     facts.agents = Ok(vec![agent(pending)]);
     let (what, next) = finding(&facts, "agents");
     assert!(
@@ -357,7 +360,9 @@ fn an_agent_crashes_again_and_again() {
     facts.agents = Ok(vec![agent(
         "phase: Running
 containerStatuses:
-- {name: agent, image: x, imageID: '', ready: false, restartCount: 9, state: {waiting: {reason: CrashLoopBackOff}}, lastState: {terminated: {exitCode: 137, reason: OOMKilled}}}",
+- {name: agent, image: x, imageID: '', ready: false, restartCount: 9,
+   state: {waiting: {reason: CrashLoopBackOff}},
+   lastState: {terminated: {exitCode: 137, reason: OOMKilled}}}",
     )]);
     let (what, next) = finding(&facts, "agents");
     assert!(
@@ -422,8 +427,8 @@ fn a_node_without_an_agent_is_named_with_its_taint() {
     let node = "{metadata: {name: gpu-1}, spec: {taints: [{key: dedicated, value: gpu, effect: \
                 NoSchedule}]}, status: {conditions: [{type: Ready, status: 'True'}]}}";
     let node: k8s_openapi::api::core::v1::Node = from_yaml(node);
-    facts.nodes.as_mut().unwrap().push(Lodging::from(node));
-    let Outcome::Well(text) = result(&facts, "agents") else {
+    facts.nodes.as_mut().unwrap().push(NodeFacts::from(node));
+    let Outcome::Healthy(text) = result(&facts, "agents") else {
         panic!("a taint is a choice");
     };
     assert!(
@@ -444,7 +449,7 @@ fn an_agent_was_refused() {
     assert_eq!(next, "kubectl -n default logs sessions-agent-a");
     // It has joined since then.
     facts.agents = self::facts().agents;
-    assert!(matches!(result(&facts, "joins"), Outcome::Well(_)));
+    assert!(matches!(result(&facts, "joins"), Outcome::Healthy(_)));
 }
 
 #[test]
@@ -470,7 +475,10 @@ fn a_policy_keeps_agents_from_joining() {
         "[{ports: [{port: 7400, endPort: 7401, protocol: UDP}]}]",
     ] {
         facts.policies = policy(open);
-        assert!(matches!(result(&facts, "mesh"), Outcome::Well(_)), "{open}");
+        assert!(
+            matches!(result(&facts, "mesh"), Outcome::Healthy(_)),
+            "{open}"
+        );
     }
 }
 

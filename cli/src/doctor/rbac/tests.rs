@@ -41,20 +41,30 @@ fn deployment() -> Deployment {
 }
 
 #[test]
-fn the_rights_are_those_of_the_installed_roles() {
+fn the_permissions_are_those_of_the_installed_roles() {
     let needed = needed(&deployment(), "slotmesh-operator", &[]);
     let needed: BTreeSet<_> = needed
         .iter()
-        .map(|right| (right.group.into(), right.resource.into(), right.verb.into()))
+        .map(|permission| {
+            (
+                permission.group.into(),
+                permission.resource.into(),
+                permission.verb.into(),
+            )
+        })
         .collect();
     assert_eq!(needed, allowed());
 }
 
 #[test]
-fn with_named_namespaces_only_their_rights_are_asked_for() {
+fn with_named_namespaces_only_their_permissions_are_asked_for() {
     let all = needed(&deployment(), "slotmesh-operator", &["team-a", "team-b"]);
-    let pods = all.iter().filter(|right| right.resource == "pods");
-    let places: BTreeSet<_> = pods.map(|right| right.namespace.as_deref()).collect();
+    let pods = all
+        .iter()
+        .filter(|permission| permission.resource == "pods");
+    let places: BTreeSet<_> = pods
+        .map(|permission| permission.namespace.as_deref())
+        .collect();
     assert_eq!(places, BTreeSet::from([Some("team-a"), Some("team-b")]));
 }
 

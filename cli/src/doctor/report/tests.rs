@@ -30,9 +30,9 @@ fn a_thousand_findings_are_five_and_a_number() {
 fn what_the_cluster_says_does_not_steer_the_terminal() {
     let finding = Finding::wrong("a\u{1b}[2Jb\u{9b}c\u{202e}d", "next\u{7}");
     let checks = [Check::new("agents", vec![finding], "")];
-    let steers = |it: char| it != '\n' && (it.is_control() || it == '\u{202e}');
-    assert!(!text(&checks).contains(steers));
-    assert!(!json(&checks).to_string().contains(steers));
+    let is_control = |it: char| it != '\n' && (it.is_control() || it == '\u{202e}');
+    assert!(!text(&checks).contains(is_control));
+    assert!(!json(&checks).to_string().contains(is_control));
 }
 
 #[test]
@@ -47,7 +47,7 @@ fn checks_that_are_left_out_for_one_reason_take_one_line() {
 }
 
 #[test]
-fn the_sum_tells_wrong_from_unknown() {
+fn the_sum_separates_wrong_from_unknown() {
     let both = vec![Finding::early("later"), Finding::wrong("now", "do")];
     let checks = [
         Check::new("a", vec![Finding::early("later")], ""),

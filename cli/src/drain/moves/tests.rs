@@ -1,17 +1,17 @@
 use super::*;
 use crate::fixture;
 
-fn foreseen(change: Change, own: &[(&str, u16)], edit: impl Fn(&mut GossipCluster)) -> Moves {
+fn predicted(change: Change, own: &[(&str, u16)], edit: impl Fn(&mut GossipCluster)) -> Moves {
     let mut cluster = fixture::stored().cluster;
     edit(&mut cluster);
     let own = own.iter().map(|(pod, it)| ((*pod).to_owned(), *it));
     let target = Target::node("worker-1");
-    foresee(change, &target, &cluster, &fixture::cells(), &own.collect()).unwrap()
+    predict(change, &target, &cluster, &fixture::cells(), &own.collect()).unwrap()
 }
 
 #[test]
 fn a_drained_node_gives_all_it_has() {
-    let moves = foreseen(Change::Drain, &[], |_| {});
+    let moves = predicted(Change::Drain, &[], |_| {});
     assert_eq!((moves.owners, moves.held, moves.slots), (1, 8000, 8000));
     assert_eq!((moves.others, moves.nodes), (1, 1));
     assert_eq!(moves.obstacles, []);
@@ -21,7 +21,7 @@ fn a_drained_node_gives_all_it_has() {
 fn a_node_without_owners_is_not_concerned() {
     let cluster = fixture::stored().cluster;
     let (target, own) = (Target::node("worker-9"), BTreeMap::new());
-    let moves = foresee(Change::Drain, &target, &cluster, &fixture::cells(), &own);
+    let moves = predict(Change::Drain, &target, &cluster, &fixture::cells(), &own);
     assert_eq!(moves, None);
 }
 
@@ -35,24 +35,24 @@ fn a_drained_node_gets_its_share_again() {
     let (target, own) = (Target::node("worker-1"), BTreeMap::new());
     assert!(is_done(Change::Drain, &target, &cells));
     assert!(!is_done(Change::Undrain, &target, &cells));
-    let moves = foresee(Change::Undrain, &target, &cluster, &cells, &own).unwrap();
+    let moves = predict(Change::Undrain, &target, &cluster, &cells, &own).unwrap();
     assert_eq!((moves.held, moves.slots, moves.others), (0, 8192, 1));
 }
 
 #[test]
-fn what_keeps_slots_in_place_is_told_with_the_next_command() {
-    let paused = foreseen(Change::Drain, &[], |cluster| cluster.spec.paused = true);
+fn what_keeps_slots_in_place_is_shown_with_the_next_command() {
+    let paused = predicted(Change::Drain, &[], |cluster| cluster.spec.paused = true);
     assert_eq!(
         paused.obstacles[0].1,
         "kubectl slotmesh resume rooms -n chat"
     );
-    let own = foreseen(Change::Drain, &[("rooms-1", 200)], |_| {});
+    let own = predicted(Change::Drain, &[("rooms-1", 200)], |_| {});
     assert_eq!(own.slots, 0);
     assert_eq!(
         own.obstacles[0].1,
         "kubectl slotmesh drain pod/rooms-1 -n chat"
     );
-    let frozen = foreseen(Change::Drain, &[], |cluster| {
+    let frozen = predicted(Change::Drain, &[], |cluster| {
         cluster.status.as_mut().unwrap().conditions[2].status = "True".to_owned();
     });
     assert_eq!(frozen.obstacles.len(), 1);
@@ -65,7 +65,7 @@ fn the_last_owner_of_a_cell_gives_to_other_cells_once_all_can_transfer() {
     for (wire_version, expected) in [(3, (8000, 0)), (2, (0, 1))] {
         records[1].spec.protocol.wire_version = wire_version;
         let cells = crate::ownership::read(&records).unwrap();
-        let moves = foresee(Change::Drain, &target, &cluster, &cells, &BTreeMap::new()).unwrap();
+        let moves = predict(Change::Drain, &target, &cluster, &cells, &BTreeMap::new()).unwrap();
         assert_eq!((moves.slots, moves.obstacles.len()), expected);
     }
 }

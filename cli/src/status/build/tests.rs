@@ -33,7 +33,7 @@ fn slots_of_pods_that_are_gone_are_not_served() {
     assert_eq!(reasons(&gathered), ["OwnersGone", "Degraded/MembersFailed"]);
     let found = report(&gathered, fixture::now()).unwrap();
     assert_eq!((found.ready, found.slots.served), (false, 8384));
-    // Nobody can tell without the pods.
+    // Without the pods, the report cannot know that.
     gathered.selected = None;
     assert_eq!(reasons(&gathered), ["Degraded/MembersFailed"]);
 }

@@ -19,7 +19,7 @@ fn events_of_one_map_are_one_change() {
 }
 
 #[test]
-fn other_news_stand_alone() {
+fn other_events_stand_alone() {
     let mut events = fixture::stored().events;
     events.truncate(2);
     for event in &mut events {

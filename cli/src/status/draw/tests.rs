@@ -19,7 +19,7 @@ fn drawn(clusters: Vec<ClusterReport>) -> String {
 }
 
 #[test]
-fn one_screen_tells_it_all() {
+fn one_screen_shows_everything() {
     let expected = include_str!("expected.txt");
     let found = drawn(vec![rooms()]);
     assert_eq!(found, expected, "\n{found}");

@@ -118,7 +118,7 @@ fn a_paused_cluster_is_one_problem() {
 }
 
 #[test]
-fn an_operator_that_does_not_look_is_a_problem() {
+fn a_cluster_that_no_operator_has_seen_is_a_problem() {
     let mut cluster = fixture::stored().cluster;
     cluster.metadata.generation = Some(2);
     let found = problems(&cluster, fixture::now());

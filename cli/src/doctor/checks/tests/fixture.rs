@@ -1,11 +1,11 @@
-//! A healthy installation, and parts of ill ones.
+//! A healthy installation, and parts of broken ones.
 
 use k8s_openapi::api::core::v1::{Event, Pod};
 use serde::de::DeserializeOwned;
 use slotmesh_api::GossipCluster;
 
 use super::super::examine;
-use crate::doctor::facts::{Agent, Facts, Lodging, Release};
+use crate::doctor::facts::{Agent, Facts, NodeFacts, Release};
 use crate::doctor::report::Outcome;
 
 const DEPLOYMENT: &str = "
@@ -37,11 +37,13 @@ metadata: {name: sessions, namespace: default, creationTimestamp: '2026-01-01T11
 spec: {}
 status:
   conditions:
-  - {type: Ready, status: 'True', reason: AllSlotsServed, message: '', lastTransitionTime: '2026-01-01T11:00:10Z'}
+  - {type: Ready, status: 'True', reason: AllSlotsServed, message: '',
+     lastTransitionTime: '2026-01-01T11:00:10Z'}
 ";
 const DAEMON_SET: &str = "
 metadata: {name: sessions-agent, namespace: default}
-status: {desiredNumberScheduled: 2, currentNumberScheduled: 2, numberMisscheduled: 0, numberReady: 2}
+status: {desiredNumberScheduled: 2, currentNumberScheduled: 2, numberMisscheduled: 0,
+  numberReady: 2}
 ";
 
 /// Reads an object.
@@ -72,7 +74,7 @@ pub fn facts() -> Facts {
         only: None,
         daemon_sets: Ok(vec![from_yaml(DAEMON_SET)]),
         agents: Ok(vec![agent("conditions: [{type: Ready, status: 'True'}]")]),
-        nodes: Ok(vec![Lodging {
+        nodes: Ok(vec![NodeFacts {
             name: "worker-1".to_owned(),
             is_ready: true,
             taints: Vec::new(),
@@ -124,7 +126,7 @@ pub fn cluster_with(kind: &str, reason: &str, message: &str) -> GossipCluster {
     cluster
 }
 
-/// What came of one check.
+/// The result of one check.
 pub fn result(facts: &Facts, name: &str) -> Outcome {
     let checks = examine(facts).into_iter();
     let mut found = checks.filter(|check| check.name == name);

@@ -1,7 +1,7 @@
 use super::fixture::{facts, finding, from_yaml, result};
 use crate::doctor::facts::{Facts, Routed};
+use crate::doctor::rbac::Permission;
 use crate::doctor::report::Outcome;
-use crate::doctor::rights::Right;
 
 fn with_routers_on(nodes: &[&str]) -> Facts {
     let mut facts = facts();
@@ -103,7 +103,7 @@ fn a_router_that_cannot_start_is_named_with_its_cause() {
 #[test]
 fn permissions_for_routers_are_missed_only_where_there_are_routers() {
     for (mut facts, is_enough) in [(facts(), true), (with_routers_on(&[]), false)] {
-        facts.releases.as_mut().unwrap()[0].lacks = Ok(vec![Right {
+        facts.releases.as_mut().unwrap()[0].lacks = Ok(vec![Permission {
             namespace: None,
             object: None,
             group: "apps",
