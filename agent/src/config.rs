@@ -67,8 +67,8 @@ pub struct Config {
 
     /// Folder that outlives a restart of the container (an emptyDir), for the last signed map:
     /// look-ups are then answered, marked as stale, before this agent has joined again. And for a
-    /// secret by which a process that restarts tells its peers that the one before it is gone.
-    /// Unset: nothing is kept.
+    /// secret by which a restarted process proves to its peers that its predecessor is gone. Unset:
+    /// nothing is kept.
     #[arg(long, env = "SLOTMESH_STATE_DIR")]
     pub state_dir: Option<PathBuf>,
 
@@ -143,13 +143,13 @@ pub enum LogFormat {
 pub enum LogLevel {
     /// Only what failed.
     Error,
-    /// And what may need a human.
+    /// Also what may need a human's attention.
     Warn,
-    /// And one line a decision.
+    /// Also one line for each decision.
     Info,
-    /// And what led to it.
+    /// Also the causes of each decision.
     Debug,
-    /// And each message.
+    /// Also each message.
     Trace,
 }
 

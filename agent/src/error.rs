@@ -15,7 +15,7 @@ const STOPPED: u8 = 1;
 /// Why the agent stops.
 #[derive(Debug, Error)]
 pub enum AgentError {
-    /// It cannot listen on an address.
+    /// The agent cannot listen on an address.
     #[error("cannot listen on {protocol}://{address}: {source}; {}", next_step(.source, .port))]
     Bind {
         /// `udp` or `tcp`.
@@ -33,7 +33,7 @@ pub enum AgentError {
     /// The first map does not list this agent.
     #[error(transparent)]
     Mesh(#[from] MemberError),
-    /// Metrics contradict each other.
+    /// A metric cannot be registered.
     #[error("metrics: {0}; this is a defect: please report it with this line")]
     Metrics(#[from] prometheus::Error),
     /// Signals cannot be caught.
@@ -61,7 +61,7 @@ impl AgentError {
     #[must_use]
     pub fn exit_code(&self) -> u8 {
         match self {
-            Self::Bind { source, .. } if is_of_the_value(source) => WRONG,
+            Self::Bind { source, .. } if is_caused_by_flag(source) => WRONG,
             _ => STOPPED,
         }
     }
@@ -73,7 +73,7 @@ impl AgentError {
     }
 }
 
-fn is_of_the_value(source: &io::Error) -> bool {
+fn is_caused_by_flag(source: &io::Error) -> bool {
     matches!(
         source.kind(),
         io::ErrorKind::AddrNotAvailable

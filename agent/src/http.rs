@@ -30,9 +30,10 @@ use axum::{Json, Router};
 use slotmesh_mesh::slot::{SLOT_COUNT, Slot, slot_of_key};
 
 use crate::metrics::Metrics;
-use crate::snapshot::{MapFreshness, Shared, Snapshot};
+use crate::shared::Shared;
+use crate::snapshot::{MapFreshness, Snapshot};
 use answers::MembersBody;
-use map::MapCache;
+use map::EncodedMapCache;
 use problem::Refusal;
 use watch::WatchPermits;
 
@@ -63,8 +64,8 @@ pub(crate) const PATHS: [&str; 11] = [
 /// What every handler needs.
 #[derive(Clone, Debug)]
 struct Api {
-    snapshots: Shared,
-    maps: Arc<MapCache>,
+    shared: Shared,
+    maps: Arc<EncodedMapCache>,
     permits: WatchPermits,
     pace: watch::Pace,
     /// The port on which all agents answer.
@@ -75,7 +76,7 @@ struct Api {
 
 impl Api {
     fn current(&self) -> Result<Arc<Snapshot>, Refusal> {
-        self.snapshots.load_full().ok_or_else(|| {
+        self.shared.snapshot().ok_or_else(|| {
             Problem::NotJoined
                 .because("this agent has not joined its cluster yet; its log says why")
         })
@@ -83,9 +84,9 @@ impl Api {
 }
 
 /// The local API, which accepts as many watchers as the limits say.
-pub(crate) fn api(snapshots: Shared, metrics: Metrics, limits: Limits, port: u16) -> Router {
+pub(crate) fn api(shared: Shared, metrics: Metrics, limits: Limits, port: u16) -> Router {
     let api = Api {
-        snapshots,
+        shared,
         maps: Arc::default(),
         permits: WatchPermits::new(limits.watchers, metrics),
         pace: limits.pace,
@@ -100,8 +101,8 @@ pub(crate) fn api(snapshots: Shared, metrics: Metrics, limits: Limits, port: u16
         .route("/v1/map", get(map::map))
         .route("/v1/self", get(holding::holding))
         .route("/v1/self/stopped", post(leases::stopped))
-        .route("/v1/load", post(load::told))
-        .route_layer(from_fn_with_state(api.clone(), reader))
+        .route("/v1/load", post(load::report_load))
+        .route_layer(from_fn_with_state(api.clone(), on_request))
         .route("/v1/self/acknowledged", post(leases::acknowledged))
         .route("/", get(page::page))
         .route("/livez", get(|| async { "ok\n" }))
@@ -111,12 +112,12 @@ pub(crate) fn api(snapshots: Shared, metrics: Metrics, limits: Limits, port: u16
         .with_state(api)
 }
 
-/// An agent that leaves closes each connection after its next answer: a new connection leads to
-/// another agent.
-async fn reader(State(api): State<Api>, request: Request, next: Next) -> Response {
-    api.snapshots.note_reader();
+/// Notes the request for the drain. An agent that is leaving closes each connection after its next
+/// response, so that the client's new connection reaches another agent.
+async fn on_request(State(api): State<Api>, request: Request, next: Next) -> Response {
+    api.shared.note_request();
     let mut response = next.run(request).await;
-    if api.snapshots.is_leaving() {
+    if api.shared.is_leaving() {
         let close = HeaderValue::from_static("close");
         response.headers_mut().insert(header::CONNECTION, close);
     }
@@ -193,7 +194,7 @@ fn no_store() -> (HeaderName, HeaderValue) {
 /// ready: it applies no newer map until the agent is restarted, so its answers get older without
 /// end, and it cannot tell which of the two maps is the cluster's.
 async fn readyz(State(api): State<Api>) -> Result<&'static str, Refusal> {
-    if api.snapshots.is_leaving() {
+    if api.shared.is_leaving() {
         return Err(problem::shutting_down());
     }
     let (problem, message) = match api.current()?.freshness {

@@ -59,9 +59,9 @@ pub(crate) enum Failure {
     Join(#[from] JoinError),
     #[error("cannot make a signing request: {0}")]
     Identity(#[from] IdentityError),
-    #[error("the operator that answered leads no longer")]
+    #[error("the operator that answered is no longer the leader")]
     NotLeader { leader: Option<SocketAddr> },
-    #[error("the trust ConfigMap names another CA or map key than this membership is of")]
+    #[error("the trust ConfigMap has a different CA or map key than when this agent joined")]
     TrustReplaced,
     #[error("the operator asks to try again: {reason}")]
     Retry { after: Duration, reason: String },
@@ -104,7 +104,7 @@ impl Failure {
 
     /// Whether to ask another operator at once, because this one does not lead and named the
     /// leader.
-    pub(crate) fn is_to_be_followed(&self, route: &mut Route) -> bool {
+    pub(crate) fn follow_redirect(&self, route: &mut Route) -> bool {
         match self {
             Self::Join(JoinError::NotLeader { leader, .. }) => route.follow(Some(*leader)),
             Self::NotLeader { leader } => route.follow(*leader),
@@ -145,7 +145,7 @@ impl Failure {
                 "kubectl describe the GossipCluster shows the event JoinRefused; this agent tries \
                  again by itself"
             }
-            Self::Map(_) => "the operator's log tells whether its signing key was replaced",
+            Self::Map(_) => "the operator's log shows whether its signing key was replaced",
             Self::NotListed
             | Self::Identity(_)
             | Self::Endpoint(_)
@@ -171,7 +171,7 @@ pub(crate) async fn join(config: &Config, mesh_port: &MeshPort, metrics: &Metric
             Err(failure) => failure,
         };
         metrics.join_attempt(failure.outcome());
-        if failure.is_to_be_followed(&mut route) {
+        if failure.follow_redirect(&mut route) {
             tracing::info!(cluster = config.cluster_name, "{failure}; asking there");
             continue;
         }
@@ -190,7 +190,7 @@ pub(crate) async fn join(config: &Config, mesh_port: &MeshPort, metrics: &Metric
     }
 }
 
-/// An operator that has certified this agent's key.
+/// A certificate for this agent's key, and the open request to the operator that issued it.
 pub(crate) struct Certified {
     pub(crate) joining: Joining,
     pub(crate) chain: Vec<CertificateDer<'static>>,
@@ -237,9 +237,10 @@ async fn attempt(
     await_admission(config, mesh_port, keypair, certified).await
 }
 
-/// Asks with the key of the present membership, until an operator answers. One that lists the key
-/// sends only a certificate, as for a renewal. Otherwise it admits the agent anew, and this returns
-/// the new membership.
+/// Sends a join request with the key of the present membership, until an operator answers. If the
+/// map still lists the key, the operator sends only a certificate, as for a renewal, and this
+/// returns `None`. Otherwise the operator admits the agent anew, and this returns the new
+/// membership.
 pub(crate) async fn check_in(
     config: &Config,
     mesh_port: &MeshPort,
@@ -262,7 +263,7 @@ pub(crate) async fn check_in(
             Err(failure) => failure,
         };
         tracing::debug!(%failure, "the check-in is not answered yet");
-        if !failure.is_to_be_followed(&mut route) {
+        if !failure.follow_redirect(&mut route) {
             failure.back_off(&mut pause).await;
         }
     }

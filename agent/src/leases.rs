@@ -1,18 +1,19 @@
 //! Which processes on this node may act for slots, where at most one may act for each.
 //!
-//! The mesh lends slots to this agent for a time. The agent grants them on to the process that acts
-//! for their owner, its *holder*, and until the same time at most. It grants a slot to another
-//! process, or gives it back to the mesh, only when the holder has said that it stopped, or its
-//! time is over.
+//! The voters grant this agent leases on slots. The agent passes each lease on to the process that
+//! acts for the slots' owner, the *holder*, with the same deadline at most. It grants a slot to
+//! another process, or releases it to the voters, only when the holder has reported that it
+//! stopped, or its lease has expired.
 //!
-//! The name of a holder is its secret: whoever knows it can end its leases. So it is in no answer
-//! and no log.
+//! The name of a holder is its secret: anyone who knows the name can end the holder's leases. So
+//! the name is in no answer and no log.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use slotmesh_mesh::identity::{Epoch, Uid};
 use slotmesh_mesh::lease::Terms;
 use slotmesh_mesh::lease::owner::Permit;
@@ -21,23 +22,23 @@ use slotmesh_mesh::slot::SlotSet;
 use slotmesh_mesh::time::Instant;
 use tokio::sync::{Notify, watch};
 
-/// A holder has to stop so much earlier than this agent.
+/// A holder's lease expires this much earlier than the agent's.
 const MARGIN: Duration = Duration::from_millis(20);
 
-/// What this agent may act for, and whom it has granted it to.
+/// The leases of this agent, and the holders to which it has granted them.
 #[derive(Debug, Default)]
 pub(crate) struct Leases {
     table: Mutex<Table>,
-    /// Changes when holders may get something else than before.
-    news: watch::Sender<()>,
+    /// Signals that the grants of holders may have changed.
+    changes: watch::Sender<()>,
     stopped: Notify,
 }
 
 #[derive(Debug, Default)]
 struct Table {
     permits: Vec<Permit>,
-    /// By their number. One of an owner is present; others were displaced, and stay until their
-    /// grants are over.
+    /// By serial number. Each owner has at most one current holder; displaced holders stay until
+    /// their grants expire.
     holders: BTreeMap<u64, Holder>,
     last_number: u64,
 }
@@ -48,31 +49,32 @@ struct Holder {
     owner: Uid,
     name: String,
     address: Option<IpAddr>,
-    /// It has asked from the owner's own address. Behind address translation nobody does.
+    /// The holder connected from the owner's own address. Behind address translation no holder
+    /// does.
     is_owner: bool,
     is_displaced: bool,
-    /// Its watches. While there are some, it stays the holder even without grants.
+    /// The number of its open watches. With one open, it stays the holder even without grants.
     watches: usize,
     granted: Vec<Permit>,
-    /// It has acknowledged a line, so it is a client that always does.
+    /// The holder has acknowledged a line before, so it is expected to acknowledge each line.
     acknowledges: bool,
     unacknowledged: Option<Unacknowledged>,
 }
 
-/// What follows if a holder does not acknowledge a line.
+/// The deadlines for a line that the holder has not acknowledged.
 #[derive(Clone, Copy, Debug)]
 struct Unacknowledged {
-    /// Each further renewal would only make the next owner wait longer.
+    /// When renewals stop: each further one would only make the next owner wait longer.
     renewals_end: Instant,
-    /// By then the lease of that line is over.
+    /// When the lease of that line has expired, and the holder counts as silent.
     silent_from: Instant,
 }
 
-/// A request that speaks for a holder.
+/// The sender of a request that names a holder.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Caller<'a> {
     pub(crate) name: &'a str,
-    /// Without one, the name alone counts.
+    /// Without an address, the name alone identifies the holder.
     pub(crate) address: Option<IpAddr>,
 }
 
@@ -81,7 +83,8 @@ impl Holder {
         self.name == caller.name && caller.address.is_none_or(|it| Some(it) == self.address)
     }
 
-    /// A frozen process keeps its watch open. One that has closed it is left to the probes.
+    /// A frozen process keeps its watch open. For a process that has closed its watch, the probes
+    /// decide.
     fn is_silent(&self, now: Instant) -> bool {
         let is_overdue = self.unacknowledged.is_some_and(|it| now >= it.silent_from);
         is_overdue && self.watches > 0 && !self.is_displaced
@@ -89,7 +92,7 @@ impl Holder {
 }
 
 impl Table {
-    /// Forgets what is over.
+    /// Removes expired grants, and holders that have neither a grant nor a watch.
     fn forget(&mut self, now: Instant) {
         self.holders.retain(|_, holder| {
             holder.granted.retain(|grant| grant.until > now);
@@ -97,15 +100,15 @@ impl Table {
         });
     }
 
-    /// The slots for which somebody else than that holder may act.
+    /// The slots that are granted to holders other than this one.
     fn granted_to_others(&self, holder: Option<u64>) -> SlotSet {
         let others = self.holders.iter().filter(|(it, _)| Some(**it) != holder);
         let grants = others.flat_map(|(_, holder)| &holder.granted);
         grants.fold(SlotSet::empty(), |all, grant| all.union(&grant.slots))
     }
 
-    /// The number of the holder that the caller is from now on, or the address of another one that
-    /// stays.
+    /// Registers the caller and returns its number as a holder. The error is the address of the
+    /// current holder, which the caller may not displace.
     fn admit(
         &mut self,
         now: Instant,
@@ -149,30 +152,26 @@ impl Table {
     }
 }
 
-/// A process that watches what it may act for. Dropping it ends the watch, and not yet what was
-/// granted.
+/// The watch of a holder. Dropping it ends the watch; grants stay until they expire.
 #[derive(Debug)]
 pub(crate) struct Acting {
     leases: Arc<Leases>,
     holder: u64,
     terms: Terms,
-    news: watch::Receiver<()>,
+    changes: watch::Receiver<()>,
 }
 
 impl Leases {
-    fn table(&self) -> MutexGuard<'_, Table> {
-        self.table.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    /// Takes what the mesh has lent, and what of it a newer map gives to others. Returns what can
-    /// be given back, because nobody here acts for it any more.
+    /// Stores this agent's leases. `ending` are those whose slots a newer map gives to other
+    /// owners. Returns the part of `ending` that can be released, because no holder has a grant for
+    /// it.
     pub(crate) fn take(
         &self,
         now: Instant,
         permits: Vec<Permit>,
         ending: Vec<Permit>,
     ) -> Vec<Permit> {
-        let mut table = self.table();
+        let mut table = self.table.lock();
         table.forget(now);
         let granted = table.granted_to_others(None);
         let free = ending.iter().map(|permit| Permit {
@@ -189,16 +188,16 @@ impl Leases {
         let left: Vec<Permit> = left.filter(|permit| !permit.slots.is_empty()).collect();
         if left != table.permits {
             table.permits = left;
-            self.news.send_replace(());
+            self.changes.send_replace(());
         }
         free
     }
 
-    /// Makes a process the one that acts for an owner. It displaces a stranger if it has the
-    /// owner's address, and its like if that is silent. What those were granted stands.
+    /// Registers a process as the holder for an owner. A caller from the owner's address displaces
+    /// a holder from another address. If both or neither have that address, the caller displaces
+    /// only a silent holder. The grants of a displaced holder stay valid.
     ///
-    /// # Errors
-    /// Returns the address of the present one.
+    /// # Errors Returns the address of the current holder.
     pub(crate) fn act(
         self: &Arc<Self>,
         now: Instant,
@@ -206,42 +205,48 @@ impl Leases {
         owner: &Owner,
         caller: Caller<'_>,
     ) -> Result<Acting, Option<IpAddr>> {
-        let mut table = self.table();
+        let mut table = self.table.lock();
         table.forget(now);
         let holder = table.admit(now, owner, caller)?;
-        self.news.send_replace(());
+        self.changes.send_replace(());
         Ok(Acting {
             leases: self.clone(),
             holder,
             terms,
-            news: self.news.subscribe(),
+            changes: self.changes.subscribe(),
         })
     }
 
-    /// A process has taken a line, so it runs.
+    /// Records that a holder has acknowledged a line, and so still runs.
     pub(crate) fn acknowledged(&self, now: Instant, caller: Caller<'_>) {
-        for holder in self.table().holders.values_mut().filter(|it| it.is(caller)) {
+        for holder in self
+            .table
+            .lock()
+            .holders
+            .values_mut()
+            .filter(|it| it.is(caller))
+        {
             holder.acknowledges = true;
             if holder
                 .unacknowledged
                 .take()
                 .is_some_and(|it| now >= it.renewals_end)
             {
-                self.news.send_replace(());
+                self.changes.send_replace(());
             }
         }
     }
 
     /// The owners whose holder has stopped acknowledging.
     pub(crate) fn silent(&self, now: Instant) -> BTreeSet<Uid> {
-        let table = self.table();
+        let table = self.table.lock();
         let silent = table.holders.values().filter(|it| it.is_silent(now));
         silent.map(|holder| holder.owner).collect()
     }
 
-    /// A process has stopped acting for slots.
+    /// Records that a holder has stopped acting for these slots.
     pub(crate) fn stopped(&self, caller: Caller<'_>, token: Epoch, slots: &SlotSet) {
-        let mut table = self.table();
+        let mut table = self.table.lock();
         let holders = table.holders.values_mut();
         for holder in holders.filter(|holder| holder.is(caller)) {
             for grant in holder.granted.iter_mut().filter(|it| it.token == token) {
@@ -251,17 +256,20 @@ impl Leases {
         }
         drop(table);
         self.stopped.notify_one();
-        self.news.send_replace(());
+        self.changes.send_replace(());
     }
 
-    /// A process will not act any more, for anything.
+    /// Removes a holder that has stopped for good, with all its grants.
     pub(crate) fn ended(&self, caller: Caller<'_>) {
-        self.table().holders.retain(|_, holder| !holder.is(caller));
+        self.table
+            .lock()
+            .holders
+            .retain(|_, holder| !holder.is(caller));
         self.stopped.notify_one();
-        self.news.send_replace(());
+        self.changes.send_replace(());
     }
 
-    /// Returns when a process has stopped, or at once if one has since the last call.
+    /// Returns when a holder releases slots, or at once if one has since the last call.
     pub(crate) async fn is_stopped(&self) {
         self.stopped.notified().await;
     }
@@ -269,9 +277,9 @@ impl Leases {
 
 impl Acting {
     /// Grants the holder what it may act for now; `slots` are those that the map gives to its
-    /// owner. `None` if it was displaced, or has said that it ended.
+    /// owner. `None` if the holder was displaced or has stopped for good.
     pub(crate) fn grant(&self, now: Instant, slots: &SlotSet) -> Option<Vec<Permit>> {
-        let mut table = self.leases.table();
+        let mut table = self.leases.table.lock();
         table.forget(now);
         let free = slots.difference(&table.granted_to_others(Some(self.holder)));
         let grants = table.permits.iter().map(|permit| Permit {
@@ -299,8 +307,8 @@ impl Acting {
             });
             return Some(kept.filter(|it| !it.slots.is_empty()).collect());
         }
-        // What is not renewed was promised all the same, until its time is over or the holder says
-        // that it stopped.
+        // A grant that is not renewed stays valid until it expires or the holder reports that it
+        // stopped.
         for old in &mut holder.granted {
             old.slots = taken_away(old);
         }
@@ -309,16 +317,16 @@ impl Acting {
         Some(grants)
     }
 
-    /// A line goes to the holder.
+    /// Records that a line was sent, which the holder has to acknowledge.
     pub(crate) fn sent(&self, now: Instant) {
-        let mut table = self.leases.table();
+        let mut table = self.leases.table.lock();
         if let Some(holder) = table
             .holders
             .get_mut(&self.holder)
             .filter(|it| it.acknowledges)
         {
             holder.unacknowledged.get_or_insert(Unacknowledged {
-                // Two more lines, in case an acknowledgement got lost.
+                // Allows two more renewals, in case an acknowledgement is lost.
                 renewals_end: now + self.terms.renewal() * 5 / 2,
                 silent_from: now + self.terms.lease,
             });
@@ -328,23 +336,23 @@ impl Acting {
     /// Whether the holder owes an acknowledgement. Then its watch has to stay open, or a frozen pod
     /// would seem healthy.
     pub(crate) fn is_awaited(&self) -> bool {
-        let table = self.leases.table();
+        let table = self.leases.table.lock();
         table
             .holders
             .get(&self.holder)
             .is_some_and(|it| it.unacknowledged.is_some())
     }
 
-    /// Returns when the holder may get something else.
+    /// Returns when the holder's grants may have changed.
     pub(crate) async fn changed(&mut self) {
         // The leases hold the sender, so the channel is open.
-        let _ = self.news.changed().await;
+        let _ = self.changes.changed().await;
     }
 }
 
 impl Drop for Acting {
     fn drop(&mut self) {
-        let mut table = self.leases.table();
+        let mut table = self.leases.table.lock();
         if let Some(holder) = table.holders.get_mut(&self.holder) {
             holder.watches = holder.watches.saturating_sub(1);
         }

@@ -2,33 +2,33 @@
 //! who owns a key. Of Kubernetes it knows only the name and the token of its own pod.
 //!
 //! ```text
-//!   trust ConfigMap, token ─▶ join ─▶ certificate, first map ─▶ member ─▶ snapshot ─▶ HTTP, metrics
-//!                              ▲                                  │
-//!                              └────── deposed, or alone ◀────────┘
+//!   trust, token ─▶ join ─▶ certificate, first map ─▶ member ─▶ snapshot ─▶ HTTP, metrics
+//!                    ▲                                  │
+//!                    └────── evicted, or alone ◀────────┘
 //! ```
 
 pub mod config;
+mod drain;
 mod error;
 mod http;
 mod jitter;
 mod join;
-mod keep;
 mod leases;
 mod loads;
 pub mod logging;
+mod map_cache;
 mod member;
 mod mesh_port;
 mod metrics;
 mod probe;
 mod provisional_owners;
 mod renewal;
-mod rerouting;
+mod reset_secret;
 mod run;
+mod shared;
 mod snapshot;
 mod state_folder;
-mod succession;
 mod table;
-mod task;
 mod trust;
 mod validity;
 mod valkey;

@@ -1,15 +1,16 @@
-//! What slots cost, as applications tell it: a rate for each slot. Whatever counts load calls
+//! What slots cost, as applications report it: a rate for each slot. Whatever counts load calls
 //! [`LoadMeter::add`]; the mesh gets a report of fixed size.
 //!
 //! Costs come in batches: from clients every 4 to 6 s, from Valkey every 10 s. A rate that gave the
 //! newest batch the most weight would jump with each. So the weight of a cost rises for 10 s and
 //! falls for 10 s: while one batch gains, another loses as much. The rate is linear in the costs,
-//! so the sum over all agents is right whichever of them a client tells, also while a slot moves.
+//! so the sum over all agents is right whichever agent a client reports to, also while a slot
+//! moves.
 
 use std::collections::BTreeMap;
-use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
+use parking_lot::Mutex;
 use slotmesh_mesh::identity::Uid;
 use slotmesh_mesh::limits;
 use slotmesh_mesh::load::LoadReport;
@@ -19,10 +20,10 @@ use slotmesh_mesh::slot::{Slot, SlotSet};
 /// Age at which a cost weighs the most. The operator asks at the same interval, so each cost counts
 /// fully in the sum of its rounds.
 const PEAK_SECONDS: usize = 10;
-/// Full seconds of which costs are kept: those that have a weight, and the two that still get
+/// The number of one-second buckets: those that have a weight, and the two that still receive
 /// costs.
 const SECONDS: usize = 2 * PEAK_SECONDS + 2;
-/// Most that one slot can cost: more than anybody measures, and no sum overflows.
+/// The highest cost of a slot: above any real measurement, and low enough that no sum overflows.
 pub(crate) const COST_MAX: f64 = 1e12;
 
 /// The rates of all slots that cost something.
@@ -31,7 +32,7 @@ pub(crate) struct LoadMeter(Mutex<Costs>);
 
 #[derive(Debug, Default)]
 struct Costs {
-    /// What each slot cost around the next full second, the last one, the one before, and so on.
+    /// The buckets of each slot: for the next full second, the last one, the one before, and so on.
     slots: BTreeMap<Slot, [f32; SECONDS]>,
     last_second: Option<Instant>,
 }
@@ -61,10 +62,11 @@ impl LoadMeter {
     }
 
     fn add_at(&self, now: Instant, costs: impl IntoIterator<Item = (Slot, f64)>) {
-        let mut kept = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut kept = self.0.lock();
         let fraction = kept.advance(now);
         for (slot, cost) in costs {
-            // Divided between two seconds, because rounding its time would be noise in the rate.
+            // The cost is divided between two buckets, because rounding its time would add noise to
+            // the rate.
             let [next, last, ..] = kept.slots.entry(slot).or_default();
             *next += cost as f32 * fraction;
             *last += cost as f32 * (1.0 - fraction);
@@ -107,7 +109,7 @@ impl LoadMeter {
 
     /// What slots cost a second, in thousandths.
     fn rates(&self, now: Instant) -> Vec<(Slot, u64)> {
-        let mut kept = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut kept = self.0.lock();
         let (fraction, peak) = (kept.advance(now), PEAK_SECONDS as f32);
         let weights: [f32; SECONDS] = std::array::from_fn(|index| {
             let age = index as f32 - 2.0 + fraction;
@@ -163,7 +165,7 @@ mod tests {
                 meter.add_at(now, [(slot(5), f64::from(*pause) / 10.0)]);
             }
             assert_eq!(meter.rates(now + Duration::from_secs(22)), []);
-            assert!(meter.0.lock().unwrap().slots.is_empty());
+            assert!(meter.0.lock().slots.is_empty());
         }
     }
 

@@ -1,8 +1,9 @@
 //! The agent's mesh port, and the certificate that it shows to peers that connect.
 
 use std::net::SocketAddr;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
+use parking_lot::Mutex;
 use quinn::{ClientConfig, Endpoint};
 use rustls_pki_types::CertificateDer;
 use slotmesh_mesh::identity::Uid;
@@ -10,13 +11,13 @@ use slotmesh_mesh::machine::PeerIdentity;
 use slotmesh_transport::endpoint::{Credentials, EndpointError, accept_as, client_config};
 use slotmesh_transport::verifier::PeerVerifier;
 
-use crate::snapshot::Shared;
+use crate::shared::Shared;
 
 /// The agent's mesh port. It is bound once and opened again with each new certificate.
 #[derive(Debug)]
 pub(crate) struct MeshPort {
     pub(crate) endpoint: Endpoint,
-    pub(crate) snapshots: Shared,
+    pub(crate) shared: Shared,
     state: Mutex<State>,
 }
 
@@ -38,10 +39,10 @@ struct ShownCertificate {
 }
 
 impl MeshPort {
-    pub(crate) fn new(endpoint: Endpoint, snapshots: Shared) -> Self {
+    pub(crate) fn new(endpoint: Endpoint, shared: Shared) -> Self {
         Self {
             endpoint,
-            snapshots,
+            shared,
             state: Mutex::default(),
         }
     }
@@ -54,10 +55,10 @@ impl MeshPort {
         credentials: Credentials,
     ) -> Result<(ClientConfig, Attempt<'_>), EndpointError> {
         // Members that the current map lists may show an expired certificate.
-        let listed = self.snapshots.clone();
+        let listed = self.shared.clone();
         let is_listed = move |peer: &PeerIdentity| match peer {
             PeerIdentity::Operator => false,
-            PeerIdentity::Agent { uid, key } => listed.load().as_ref().is_some_and(|snapshot| {
+            PeerIdentity::Agent { uid, key } => listed.snapshot().is_some_and(|snapshot| {
                 snapshot
                     .map
                     .member(*uid)
@@ -66,7 +67,7 @@ impl MeshPort {
         };
         let verifier = PeerVerifier::new(cluster, roots, Arc::new(is_listed));
         let client = accept_as(&self.endpoint, &credentials, &verifier)?;
-        self.state().trying = true;
+        self.state.lock().trying = true;
         let new = Some(ShownCertificate {
             credentials,
             verifier,
@@ -87,7 +88,7 @@ impl MeshPort {
         &self,
         credentials: Credentials,
     ) -> Result<Option<ClientConfig>, EndpointError> {
-        let mut state = self.state();
+        let mut state = self.state.lock();
         let Some(shown) = &mut state.shown else {
             return Ok(None);
         };
@@ -104,20 +105,16 @@ impl MeshPort {
 
     /// Stores where the operator answers joins, as the operator reported it to the mesh.
     pub(crate) fn set_leader(&self, leader: SocketAddr) {
-        self.state().leader = Some(leader);
+        self.state.lock().leader = Some(leader);
     }
 
     /// Where the leading operator answers joins, according to the last report in the mesh.
     pub(crate) fn leader(&self) -> Option<SocketAddr> {
-        self.state().leader
-    }
-
-    fn state(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock().leader
     }
 }
 
-/// A mesh_port that was opened for an attempt to join.
+/// An attempt to join, during which the port shows the new certificate.
 pub(crate) struct Attempt<'a> {
     mesh_port: &'a MeshPort,
     new: Option<ShownCertificate>,
@@ -126,13 +123,13 @@ pub(crate) struct Attempt<'a> {
 impl Attempt<'_> {
     /// Keeps the new certificate, because the attempt succeeded.
     pub(crate) fn keep(mut self) {
-        self.mesh_port.state().shown = self.new.take();
+        self.mesh_port.state.lock().shown = self.new.take();
     }
 }
 
 impl Drop for Attempt<'_> {
     fn drop(&mut self) {
-        let mut state = self.mesh_port.state();
+        let mut state = self.mesh_port.state.lock();
         state.trying = false;
         if self.new.is_none() {
             return;

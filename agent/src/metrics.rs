@@ -44,7 +44,7 @@ pub(crate) struct Metrics {
     refused: IntCounterVec,
     handshakes_failed: IntCounterVec,
     missing_slots: IntGauge,
-    troubled_servers: IntGauge,
+    servers_with_problems: IntGauge,
     server_commands: IntCounterVec,
     totals: BTreeMap<&'static str, IntCounter>,
 }
@@ -80,12 +80,12 @@ const TOTALS: [Total; 14] = [
     ),
     (
         "slotmesh_agent_evidence_received_total",
-        "Statements of others taken in.",
+        "Statements received from other members.",
         |c| c.statements_received,
     ),
     (
         "slotmesh_agent_maps_applied_total",
-        "Newer maps taken into force.",
+        "Newer maps applied.",
         |c| c.maps_applied,
     ),
     (
@@ -114,7 +114,7 @@ const TOTALS: [Total; 14] = [
     ),
     (
         "slotmesh_agent_pauses_total",
-        "Pauses of this process noticed.",
+        "Times that this process noticed that it had not run for a while.",
         |c| c.pauses,
     ),
     (
@@ -148,7 +148,7 @@ const RENEWALS: [&str; 9] = [
     "operator_unreachable",
     "error",
 ];
-/// What a Valkey server can be told.
+/// The commands that agents send to Valkey servers.
 const SERVER_COMMANDS: [&str; 4] = ["meet", "forget", "claim", "migrate"];
 /// Buckets around the time that a verdict takes with the default heartbeat, and with the slowest.
 const SILENCES: [f64; 12] = [
@@ -176,10 +176,12 @@ impl Metrics {
             register(&registry, gauge.clone())?;
             Ok(gauge)
         };
-        let vector = |name: &str, help: &str, label: &str| -> Result<IntCounterVec, AgentError> {
+        let vector = |name: &str, help: &str, label: &str, values: &[&str]| {
             let vector = IntCounterVec::new(Opts::new(name, help), &[label])?;
-            register(&registry, vector.clone())?;
-            Ok(vector)
+            for value in values {
+                vector.with_label_values(&[value]);
+            }
+            register(&registry, vector.clone()).map(|()| vector)
         };
         let counter = |name: &'static str, help: &str| -> Result<IntCounter, AgentError> {
             let counter = IntCounter::new(name, help)?;
@@ -208,18 +210,14 @@ impl Metrics {
             "slotmesh_agent_join_attempts_total",
             "Attempts to join, by outcome.",
             "outcome",
+            &OUTCOMES,
         )?;
-        for outcome in OUTCOMES {
-            joins.with_label_values(&[outcome]);
-        }
         let renewals = vector(
             "slotmesh_agent_certificate_renewals_total",
             "Attempts to renew this agent's certificate, by outcome.",
             "outcome",
+            &RENEWALS,
         )?;
-        for outcome in RENEWALS {
-            renewals.with_label_values(&[outcome]);
-        }
         let silence_to_verdict = Histogram::with_opts(
             HistogramOpts::new(
                 "slotmesh_agent_silence_to_verdict_seconds",
@@ -233,34 +231,26 @@ impl Metrics {
             "slotmesh_agent_handshakes_failed_total",
             "Connections to or from peers that did not come up, by cause.",
             "cause",
+            &Refusal::ALL.map(Refusal::category),
         )?;
-        for cause in Refusal::ALL {
-            handshakes_failed.with_label_values(&[cause.category()]);
-        }
         let refused = vector(
             "slotmesh_agent_refused_messages_total",
             "Messages of peers that were dropped, by cause.",
             "cause",
+            &REFUSED,
         )?;
-        for cause in REFUSED {
-            refused.with_label_values(&[cause]);
-        }
         let watches_ended = vector(
             "slotmesh_agent_map_watches_ended_total",
             "Watches of the map, and waits for a newer one, that ended, by cause.",
             "cause",
+            &WatchEnd::ALL.map(WatchEnd::cause),
         )?;
-        for ended in WatchEnd::ALL {
-            watches_ended.with_label_values(&[ended.cause()]);
-        }
         let server_commands = vector(
             "slotmesh_agent_valkey_commands_total",
             "Commands by which Valkey servers were made to follow the map.",
             "command",
+            &SERVER_COMMANDS,
         )?;
-        for command in SERVER_COMMANDS {
-            server_commands.with_label_values(&[command]);
-        }
         Ok(Self {
             server_commands,
             missing_slots: gauge(
@@ -268,9 +258,9 @@ impl Metrics {
                 "Slots that the map gives to Valkey servers of this node and that they do not have \
                  yet.",
             )?,
-            troubled_servers: gauge(
+            servers_with_problems: gauge(
                 "slotmesh_agent_valkey_troubled_servers",
-                "Valkey servers of this node that something keeps from following the map.",
+                "Valkey servers of this node that cannot follow the map because of an error.",
             )?,
             joins,
             renewals,
@@ -300,10 +290,13 @@ impl Metrics {
                 "slotmesh_agent_map_applied_timestamp_seconds",
                 "When the map in force was applied, Unix time.",
             )?,
-            verdicts: counter("slotmesh_agent_verdicts_total", "Verdicts come to.")?,
+            verdicts: counter(
+                "slotmesh_agent_verdicts_total",
+                "Verdicts that members have failed, as computed by this agent.",
+            )?,
             last_verdict: moment(
                 "slotmesh_agent_last_verdict_timestamp_seconds",
-                "When this agent last came to a verdict, Unix time.",
+                "When this agent last reached a verdict, Unix time.",
             )?,
             members: gauge(
                 "slotmesh_agent_members",
@@ -311,9 +304,12 @@ impl Metrics {
             )?,
             suspected_members: gauge(
                 "slotmesh_agent_suspected_members",
-                "Members that somebody reports, too few for a verdict.",
+                "Members that some observers report as silent, but too few for a verdict.",
             )?,
-            failed_members: gauge("slotmesh_agent_failed_members", "Members found failed.")?,
+            failed_members: gauge(
+                "slotmesh_agent_failed_members",
+                "Members that the verdict names as failed.",
+            )?,
             opening_edges: gauge(
                 "slotmesh_agent_opening_edges",
                 "Members that this agent watches and has not heard yet; should one die now, that \
@@ -339,7 +335,7 @@ impl Metrics {
             )?,
             suspicions_cleared: counter(
                 "slotmesh_agent_suspicions_cleared_total",
-                "Times that it heard such a member again.",
+                "Times that this agent heard a member again after it had reported it as silent.",
             )?,
             handshakes_failed,
             refused,
@@ -352,10 +348,10 @@ impl Metrics {
         self.watches_ended.with_label_values(&[ended.cause()]).inc();
     }
 
-    /// Number of slots that servers lack, and of servers in trouble.
-    pub(crate) fn servers(&self, (missing, troubled): (i64, i64)) {
+    /// Sets the number of slots that servers lack, and of servers with a problem.
+    pub(crate) fn servers(&self, (missing, with_problems): (i64, i64)) {
         self.missing_slots.set(missing);
-        self.troubled_servers.set(troubled);
+        self.servers_with_problems.set(with_problems);
     }
 
     pub(crate) fn server_command(&self, command: &str) {

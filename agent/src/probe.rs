@@ -1,8 +1,8 @@
 //! Probes the pods that own slots on this agent's node, and those on nodes whose agent may be dead.
-//! What it finds out goes to the mesh, which carries it to the operator and to all members.
+//! The results go to the mesh, which carries them to the operator and to all members.
 //!
 //! ```text
-//!   state of the mesh ──▶ targets ──▶ connections, requests ──▶ record of each owner ──▶ findings ──▶ mesh
+//!   snapshot ──▶ targets ──▶ attempts ──▶ a record for each owner ──▶ probe results ──▶ mesh
 //! ```
 
 mod attempt;
@@ -30,12 +30,12 @@ use crate::snapshot::Snapshot;
 use records::Records;
 use targets::{Target, targets};
 
-/// Time between two probes of a pod that could own slots and has not answered yet. Others wait for
-/// it.
-const PERIOD_OF_NEWCOMERS: Duration = Duration::from_millis(100);
-/// Time in which a pod on another node must answer. Its slots move if it does not, so nobody can
-/// wait longer.
-const PATIENCE_ELSEWHERE: Duration = Duration::from_millis(250);
+/// Time between two probes of a pod that could own slots and has not answered yet. It gets slots
+/// only after it has answered.
+const NEW_OWNER_PERIOD: Duration = Duration::from_millis(100);
+/// Time in which a pod on another node must answer. Its slots move if it does not, and that
+/// decision cannot wait longer.
+const INDIRECT_TIMEOUT: Duration = Duration::from_millis(250);
 
 /// Probes until it is dropped.
 #[derive(Debug)]
@@ -45,13 +45,13 @@ pub(crate) struct Prober {
 
 impl Prober {
     pub(crate) fn start(mesh: Handle<MemberMachine>, leases: Arc<Leases>) -> Self {
-        let (snapshots, news) = watch::channel(None);
-        tokio::spawn(run(mesh, leases, news));
+        let (snapshots, receiver) = watch::channel(None);
+        tokio::spawn(run(mesh, leases, receiver));
         Self { snapshots }
     }
 
-    /// Takes the newest state of the mesh.
-    pub(crate) fn look_at(&self, snapshot: &Arc<Snapshot>) {
+    /// Sets the snapshot from which the targets are chosen.
+    pub(crate) fn set_snapshot(&self, snapshot: &Arc<Snapshot>) {
         self.snapshots.send_replace(Some(snapshot.clone()));
     }
 }
@@ -59,19 +59,19 @@ impl Prober {
 async fn run(
     mesh: Handle<MemberMachine>,
     leases: Arc<Leases>,
-    mut news: watch::Receiver<Option<Arc<Snapshot>>>,
+    mut snapshots: watch::Receiver<Option<Arc<Snapshot>>>,
 ) {
     let mut records = Records::default();
-    let mut told: Vec<ProbeResult> = Vec::new();
+    let mut reported: Vec<ProbeResult> = Vec::new();
     let mut next_round = Instant::now();
-    let mut next_look = next_round;
+    let mut next_check = next_round;
     let mut known: BTreeSet<Uid> = BTreeSet::new();
     loop {
         tokio::select! {
-            changed = news.changed() => if changed.is_err() { return },
-            () = tokio::time::sleep_until(next_look) => {}
+            changed = snapshots.changed() => if changed.is_err() { return },
+            () = tokio::time::sleep_until(next_check) => {}
         }
-        let Some(snapshot) = news.borrow_and_update().clone() else {
+        let Some(snapshot) = snapshots.borrow_and_update().clone() else {
             continue;
         };
         let probe = snapshot.owner_probe();
@@ -95,19 +95,19 @@ async fn run(
         records.retain(&known);
         records.note_frozen(&leases.silent(clock::now()));
         let newcomers = all.iter().any(|it| it.waits && !records.answers(it.owner));
-        let soon = Instant::now() + PERIOD_OF_NEWCOMERS;
-        next_look = if newcomers {
+        let soon = Instant::now() + NEW_OWNER_PERIOD;
+        next_check = if newcomers {
             next_round.min(soon)
         } else {
             next_round
         };
-        let mut findings = records.findings(&all);
+        let mut results = records.results(&all);
         if snapshot.is_provisional() {
-            findings.extend(outdated_tokens(snapshot.signed.map(), &snapshot.map));
+            results.extend(outdated_tokens(snapshot.signed.map(), &snapshot.map));
         }
-        if findings != told {
-            told.clone_from(&findings);
-            if mesh.input(Input::Owners(findings)).await.is_err() {
+        if results != reported {
+            reported.clone_from(&results);
+            if mesh.input(Input::Owners(results)).await.is_err() {
                 return;
             }
         }
@@ -115,10 +115,10 @@ async fn run(
 }
 
 async fn attempt(target: &Target, probe: &OwnerProbe) -> (Uid, attempt::Outcome) {
-    let patience = match target.is_here() {
-        true => Duration::from_millis(probe.period_ms.into()).max(PATIENCE_ELSEWHERE),
-        false => PATIENCE_ELSEWHERE,
+    let timeout = match target.is_here() {
+        true => Duration::from_millis(probe.period_ms.into()).max(INDIRECT_TIMEOUT),
+        false => INDIRECT_TIMEOUT,
     };
-    let outcome = attempt::attempt(target.address, probe.http.as_ref(), patience).await;
+    let outcome = attempt::attempt(target.address, probe.http.as_ref(), timeout).await;
     (target.owner, outcome)
 }

@@ -1,8 +1,11 @@
-//! Owners that stand in for dead ones while no newer map replaces them, because the operator or the
-//! API server is away.
+//! Provisional owners take the slots of dead owners while no newer map does so, because the
+//! operator or the API server is unavailable.
 //!
 //! ```text
-//!   owner found dead ── 1 s without a newer map ──▶ a living owner stands in ── newer map, or not dead after all ──▶ over
+//!   owner found dead ── 1 s without a newer map ──▶ provisional owner
+//!                                                        │ newer map, or the owner is alive
+//!                                                        ▼
+//!                                                   recorded owner
 //! ```
 //!
 //! The operator may never have heard of the death. Then its maps still have the owner's old token,
@@ -24,14 +27,15 @@ use tokio::time::Instant;
 
 /// The map as readers see it.
 #[derive(Clone, Debug)]
-pub(crate) struct Seen {
+pub(crate) struct ShownMap {
     pub(crate) map: Arc<Map>,
-    /// Grows when another owner stands in, and is 0 in the map as the operator made it.
+    /// Grows with each change of provisional owners. It is 0 for the map as the operator recorded
+    /// it.
     pub(crate) revision: u32,
 }
 
-impl Seen {
-    /// Whether it has given out tokens that this recorded map neither confirms nor outranks.
+impl ShownMap {
+    /// Whether this map has shown tokens that the recorded map neither confirms nor outranks.
     fn outlasts(&self, recorded: &Map) -> bool {
         self.revision > 0
             && recorded.era == self.map.era
@@ -44,34 +48,34 @@ impl Seen {
     }
 }
 
-/// Who is dead, and who stands in.
+/// Tracks dead owners, and assigns their slots to provisional owners.
 #[derive(Debug, Default)]
-pub(crate) struct StandIns {
+pub(crate) struct ProvisionalOwners {
     version: (u32, Epoch),
     /// Time that the operator has for its next map.
     after: Duration,
     dead_since: BTreeMap<Uid, Instant>,
     replaced: BTreeSet<Uid>,
-    seen: Option<Seen>,
+    seen: Option<ShownMap>,
 }
 
-impl StandIns {
-    /// For an agent that joins again, and has shown this to readers.
-    pub(crate) fn after(seen: Option<Seen>) -> Self {
+impl ProvisionalOwners {
+    /// For an agent that joins again. `seen` is the map that it last showed to readers.
+    pub(crate) fn after(seen: Option<ShownMap>) -> Self {
         Self {
             seen,
             ..Self::default()
         }
     }
 
-    /// Takes the newest state of the mesh; returns the map with those who stand in.
-    pub(crate) fn seat(
+    /// Takes the newest state of the mesh; returns the map with its provisional owners.
+    pub(crate) fn update(
         &mut self,
         now: Instant,
         map: &Arc<Map>,
         failed: &BTreeSet<MemberId>,
         states: &BTreeMap<Uid, OwnerState>,
-    ) -> Seen {
+    ) -> ShownMap {
         let is_new = self.version != map.version();
         if is_new {
             self.version = map.version();
@@ -88,7 +92,7 @@ impl StandIns {
         let late: BTreeSet<Uid> = late.map(|(uid, _)| *uid).collect();
         let seen = match self.seen.take() {
             Some(before) if !is_new && late == self.replaced => before,
-            None if late.is_empty() => Seen {
+            None if late.is_empty() => ShownMap {
                 map: map.clone(),
                 revision: 0,
             },
@@ -99,9 +103,9 @@ impl StandIns {
                 let revision = same.map_or(0, |before| before.revision) + 1;
                 let moved_from = same.map_or(map, |before| &before.map).clone();
                 let before = before.map_or_else(|| map.clone(), |before| before.map);
-                let mut next = with_stand_ins(map, &before, &late, revision);
+                let mut next = with_provisional_owners(map, &before, &late, revision);
                 next.moves = moves(&moved_from, &next, &late, failed);
-                Seen {
+                ShownMap {
                     map: Arc::new(next),
                     revision,
                 }
@@ -112,7 +116,7 @@ impl StandIns {
         seen
     }
 
-    /// When the next owner stands in, if nothing else happens.
+    /// When the next dead owner is replaced provisionally, if nothing else happens.
     pub(crate) fn due(&self) -> Option<Instant> {
         let waiting = self.dead_since.iter();
         let waiting = waiting.filter(|(uid, _)| !self.replaced.contains(uid));
@@ -126,15 +130,15 @@ pub(crate) fn outdated_tokens(recorded: &Map, seen: &Map) -> Vec<ProbeResult> {
     let known = tokens(recorded);
     let outdated = higher(&tokens(seen), &known).difference(&recorded.outgoing());
     let outdated = known.within(&outdated);
-    let mut findings = Vec::new();
+    let mut results = Vec::new();
     for ((_, owner), (_, seen)) in recorded.owners().zip(seen.owners()) {
         let held = outdated.within(&owner.slots.intersection(&seen.slots));
-        findings.extend(
+        results.extend(
             held.iter()
                 .map(|(token, _)| ProbeResult::OutdatedToken(owner.uid, token)),
         );
     }
-    findings
+    results
 }
 
 fn tokens(map: &Map) -> Tokens {
@@ -142,7 +146,7 @@ fn tokens(map: &Map) -> Tokens {
     ownership.map(|it| it.tokens.clone()).unwrap_or_default()
 }
 
-/// The slots that have a token in both, and the higher one in the first.
+/// The slots whose token in `first` is higher than their token in `second`.
 fn higher(first: &Tokens, second: &Tokens) -> SlotSet {
     let (mut higher, mut lower) = (SlotSet::empty(), SlotSet::empty());
     let mut second = second.iter().peekable();
@@ -155,8 +159,8 @@ fn higher(first: &Tokens, second: &Tokens) -> SlotSet {
     higher
 }
 
-/// The tokens for the owners of `next`. Each slot goes on from what readers saw before or from the
-/// recorded map, whichever has the higher token.
+/// The tokens for the owners of `next`. Each slot continues from what readers saw before or from
+/// the recorded map, whichever has the higher token.
 fn tokens_after(before: &Map, recorded: &Map, next: &Map, revision: u32) -> Tokens {
     let shown = tokens(before);
     let unused = shown.iter().map(|(token, _)| token + 1).max().unwrap_or(0);
@@ -193,7 +197,7 @@ fn dead_owners(
     failed: &BTreeSet<MemberId>,
     states: &BTreeMap<Uid, OwnerState>,
 ) -> BTreeSet<Uid> {
-    // Where owners need leases, nobody can stand in.
+    // Mode Exclusive has no provisional owners.
     if map.ownership.is_none() || map.leases.is_some() {
         return BTreeSet::new();
     }
@@ -209,10 +213,10 @@ fn dead_owners(
     owners.map(|(_, owner)| owner.uid).collect()
 }
 
-/// The map in which others have the slots of the dead. Whoever gets a slot, also an owner that was
-/// not dead after all, has a higher token than the one before. The operator leaves room for them
-/// below its next epoch.
-fn with_stand_ins(map: &Map, before: &Map, dead: &BTreeSet<Uid>, revision: u32) -> Map {
+/// The map in which provisional owners have the slots of the dead. Each owner that gets a slot,
+/// even a recorded owner that turns out to be alive, gets a higher token than the slot had. The
+/// operator leaves room for these tokens below its next epoch.
+fn with_provisional_owners(map: &Map, before: &Map, dead: &BTreeSet<Uid>, revision: u32) -> Map {
     let provisional_owners = provisional_owners(map, dead);
     let outgoing = map.outgoing();
     let mut next = map.clone();

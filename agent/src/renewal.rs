@@ -1,4 +1,4 @@
-//! Renews a member's certificate, with the same key, in the middle of its life. Nothing else
+//! Renews a member's certificate, with the same key, halfway through its lifetime. Nothing else
 //! changes: no epoch, no connection. If no operator renews the certificate, members that the map
 //! lists still accept it after it has expired: only the map revokes a member, expiry does not.
 
@@ -19,7 +19,7 @@ use crate::trust::Anchors;
 use crate::validity::{PAUSE_MIN, Validity};
 
 /// Longest sleep before the clock is read again, because a machine that was suspended wakes late.
-const LOOK_MAX: Duration = Duration::from_secs(30);
+const SLEEP_MAX: Duration = Duration::from_secs(30);
 /// Number of different causes that are logged while one renewal is delayed.
 const CAUSES_MAX: usize = 16;
 
@@ -36,7 +36,7 @@ pub(crate) struct Renewal {
 
 impl Renewal {
     /// Renews the certificate again and again, for as long as the membership lasts.
-    pub(crate) async fn keep(mut self) {
+    pub(crate) async fn run(mut self) {
         loop {
             self.metrics.certificate(self.validity.until);
             wait_until(self.validity.renewal()).await;
@@ -60,7 +60,7 @@ impl Renewal {
                 Err(failure) => failure,
             };
             self.metrics.renewal(failure.outcome());
-            if failure.is_to_be_followed(&mut route) {
+            if failure.follow_redirect(&mut route) {
                 continue;
             }
             let cause = failure.to_string();
@@ -105,6 +105,6 @@ impl Renewal {
 /// Returns at that time by the machine's clock, or moments after it.
 async fn wait_until(time: SystemTime) {
     while let Ok(left) = time.duration_since(SystemTime::now()) {
-        tokio::time::sleep(left.min(LOOK_MAX).max(Duration::from_millis(1))).await;
+        tokio::time::sleep(left.min(SLEEP_MAX).max(Duration::from_millis(1))).await;
     }
 }

@@ -1,20 +1,20 @@
-//! The life of an agent: serve, join, be a member, join again when deposed, leave.
+//! The life of an agent: serve, join, be a member, join again when evicted, leave.
 
 use std::net::SocketAddr;
 use std::pin::Pin;
 use std::sync::Arc;
 
 use crate::config::Config;
+use crate::drain::Drain;
 use crate::error::AgentError;
 use crate::http::{self, Limits};
 use crate::join::{Joined, check_in, join};
-use crate::keep;
+use crate::map_cache;
 use crate::member::{Change, Member};
 use crate::mesh_port::MeshPort;
 use crate::metrics::Metrics;
-use crate::rerouting::Rerouting;
-use crate::snapshot::Shared;
-use crate::succession::bind_mesh_port;
+use crate::reset_secret::bind_mesh_port;
+use crate::shared::Shared;
 use crate::valkey;
 
 /// Runs until `shutdown` completes, then leaves the mesh, and answers until no Service leads
@@ -23,24 +23,24 @@ use crate::valkey;
 /// # Errors
 /// When a port is in use, or when an error occurs that no retry can fix.
 pub async fn run(config: Config, shutdown: impl Future<Output = ()>) -> Result<(), AgentError> {
-    let rerouting = Rerouting::of(config.pod_ip);
-    run_with(config, rerouting, shutdown).await
+    let drain = Drain::of(config.pod_ip);
+    run_with(config, drain, shutdown).await
 }
 
 pub(crate) async fn run_with(
     config: Config,
-    rerouting: Rerouting,
+    drain: Drain,
     shutdown: impl Future<Output = ()>,
 ) -> Result<(), AgentError> {
     let metrics = Metrics::new()?;
-    let snapshots = Shared::default();
+    let shared = Shared::default();
     let endpoint = bind_mesh_port(&config).map_err(AgentError::of_mesh_port)?;
     if let Some(folder) = &config.state_dir {
-        keep::start(&config, folder, &snapshots, &metrics);
+        map_cache::start(&config, folder, &shared, &metrics);
     }
-    serve(&config, &snapshots, &metrics).await?;
-    valkey::start(&config, &snapshots, &metrics);
-    let mesh_port = Arc::new(MeshPort::new(endpoint, snapshots.clone()));
+    serve(&config, &shared, &metrics).await?;
+    valkey::start(&config, &shared, &metrics);
+    let mesh_port = Arc::new(MeshPort::new(endpoint, shared.clone()));
     tracing::info!(
         cluster = config.cluster_name,
         pod = config.pod_name,
@@ -51,7 +51,7 @@ pub(crate) async fn run_with(
 
     let shutdown = async {
         shutdown.await;
-        snapshots.leave();
+        shared.leave();
     };
     tokio::pin!(shutdown);
     let mut joined = tokio::select! {
@@ -60,7 +60,7 @@ pub(crate) async fn run_with(
         () = &mut shutdown => return Ok(()),
     };
     // Runs while the agent leaves the mesh: neither waits for the other.
-    let rerouted = tokio::spawn(rerouting.is_over(snapshots.clone()));
+    let drained = tokio::spawn(drain.run(shared.clone()));
     loop {
         let (anchors, keypair) = (joined.anchors.clone(), joined.keypair.clone());
         let member = Member::start(&config, joined, &mesh_port, &metrics).await?;
@@ -77,18 +77,18 @@ pub(crate) async fn run_with(
         }
     }
     // The task cannot fail.
-    let _ = rerouted.await;
+    let _ = drained.await;
     Ok(())
 }
 
 /// Starts the local API and the metrics, each on its own port.
-async fn serve(config: &Config, snapshots: &Shared, metrics: &Metrics) -> Result<(), AgentError> {
+async fn serve(config: &Config, shared: &Shared, metrics: &Metrics) -> Result<(), AgentError> {
     let limits = Limits {
         owners_only: config.verify_source_address,
         load_token: config.load_token.as_deref().and_then(http::LoadToken::new),
         ..Limits::default()
     };
-    let api = http::api(snapshots.clone(), metrics.clone(), limits, config.http_port);
+    let api = http::api(shared.clone(), metrics.clone(), limits, config.http_port);
     let exposition = http::metrics(metrics.clone());
     for (number, router, port) in [
         (config.http_port, api, "--http-port (or SLOTMESH_HTTP_PORT)"),
@@ -137,14 +137,14 @@ async fn next_membership<J: Future<Output = Joined>, C: Future<Output = Option<J
         tokio::select! {
             change = member.change() => match change {
                 Change::Alone => {
-                    tracing::warn!("nobody is heard any more: asking the operator whether this \
+                    tracing::warn!("no peer is heard any more: asking the operator whether this \
                         agent is still a member");
                     joining.get_or_insert_with(|| Box::pin(join()));
                 }
                 Change::CheckIn { needed } => checking_in = needed.then(|| Box::pin(check_in())),
                 Change::Heard if outdated => {}
                 Change::Heard => {
-                    tracing::info!("others are heard again: this agent stays the member that it was");
+                    tracing::info!("peers are heard again: this agent keeps its membership");
                     joining = None;
                 }
                 Change::Evicted { epoch } => {
@@ -164,8 +164,8 @@ async fn next_membership<J: Future<Output = Joined>, C: Future<Output = Option<J
                 outdated = true;
                 joining.get_or_insert_with(|| Box::pin(join()));
             }
-            joined = underway(&mut joining) => break Some(joined),
-            answer = underway(&mut checking_in) => {
+            joined = await_if_running(&mut joining) => break Some(joined),
+            answer = await_if_running(&mut checking_in) => {
                 checking_in = None;
                 if answer.is_some() {
                     tracing::warn!("the operator no longer listed this agent, and has admitted it \
@@ -188,8 +188,8 @@ async fn next_membership<J: Future<Output = Joined>, C: Future<Output = Option<J
         member.stop().await;
         return Some(joined);
     }
-    // A request that is already under way serves this purpose as well. The map may even be the one
-    // that answers it.
+    // A join or check-in that is already under way is reused. The map that evicted the agent may
+    // even be its answer.
     let joining = async {
         if let Some(checking_in) = checking_in
             && let Some(joined) = checking_in.await
@@ -204,7 +204,7 @@ async fn next_membership<J: Future<Output = Joined>, C: Future<Output = Option<J
     }
 }
 
-async fn underway<F: Future>(request: &mut Option<Pin<Box<F>>>) -> F::Output {
+async fn await_if_running<F: Future>(request: &mut Option<Pin<Box<F>>>) -> F::Output {
     match request {
         Some(request) => request.await,
         None => std::future::pending().await,

@@ -1,7 +1,6 @@
 //! The agent's state, published for readers, so that look-ups never wait for the mesh.
 
 mod departures;
-mod published;
 
 use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -15,7 +14,6 @@ use slotmesh_mesh::signed::SignedMap;
 use slotmesh_mesh::statement::Edge;
 
 pub(crate) use departures::Departures;
-pub(crate) use published::{News, Shared};
 
 /// (era, epoch, revision) of a map.
 pub(crate) type Version = (u32, Epoch, u32);
@@ -23,9 +21,9 @@ pub(crate) type Version = (u32, Epoch, u32);
 /// The state of the agent at one moment.
 #[derive(Clone, Debug)]
 pub(crate) struct Snapshot {
-    /// The map within [`Self::signed`], with those that stand in for dead owners.
+    /// The map within [`Self::signed`], with provisional owners in place of dead ones.
     pub(crate) map: Arc<Map>,
-    /// Grows within an epoch when others stand in.
+    /// Grows within an epoch when provisional owners change.
     pub(crate) revision: u32,
     pub(crate) signed: SignedMap,
     pub(crate) me: MemberId,
@@ -123,7 +121,7 @@ impl Snapshot {
         (era, epoch, self.revision)
     }
 
-    /// Whether an owner stands in for a dead one.
+    /// Whether the map has provisional owners or their tokens.
     pub(crate) fn is_provisional(&self) -> bool {
         !Arc::ptr_eq(&self.map, self.signed.map())
     }
@@ -133,13 +131,13 @@ impl Snapshot {
         self.map.ownership.as_ref()?.settings.probe.clone()
     }
 
-    /// Whether nobody misses the heartbeats of that member.
+    /// Whether no observer reports that member.
     pub(crate) fn is_well(&self, member: Uid) -> bool {
         let mut health = self.health.iter();
         health.any(|known| known.id.uid == member && known.health == Health::Alive)
     }
 
-    /// The same state with another freshness.
+    /// A copy of this snapshot with another freshness.
     pub(crate) fn with_freshness(&self, freshness: MapFreshness) -> Self {
         Self {
             freshness,

@@ -28,12 +28,12 @@ use slotmesh_watch::claims::resolve;
 use cell_map::{CellMap, OtherCell, union};
 pub(crate) use claim::Claim;
 
-/// Cells that are kept or followed: those of the largest cluster, and as many that have just been
-/// replaced.
+/// Most cells that are kept or followed: as many as the largest cluster has, and as many again that
+/// have just been replaced.
 const CELLS_MAX: usize = 2 * (OTHER_CELLS_MAX + 1);
 /// Former cells that are remembered, for clients that were not connected when they ended.
 const FORMER_MAX: usize = 16;
-/// The place of a slot about which no map at hand says anything.
+/// The entry of `places` for a slot that no known map names.
 const UNKNOWN: (u16, u16) = (u16::MAX, u16::MAX);
 
 #[derive(Clone, Debug, Default)]
@@ -46,7 +46,8 @@ pub(crate) struct Table {
     follows_others: bool,
     /// Cells without a map here whose members do not answer.
     unreachable: BTreeSet<String>,
-    /// Cells that are no more, each with a version that its maps stay below. The newest is first.
+    /// Cells that were split or merged, the latest first, each with a version that all its maps are
+    /// below.
     former: VecDeque<(String, (u32, Epoch))>,
     /// Slots that left this agent's cell.
     given: SlotSet,
@@ -96,7 +97,7 @@ impl Table {
         self.cells().find(|cell| cell.map.cell == name)
     }
 
-    /// Those of an owner's slots that nobody in another cell is known to have taken.
+    /// The owner's slots, without those that an owner in another cell is known to have taken.
     pub(crate) fn not_taken(&self, owner: Uid, slots: &SlotSet) -> SlotSet {
         let others = self.cells().filter(|cell| cell.map.cell != self.own.cell);
         let claims = others.flat_map(|cell| &cell.claims);
@@ -104,17 +105,17 @@ impl Table {
         slots.difference(&union(taken.map(|claim| &claim.slots)))
     }
 
-    /// Whether no map is on its way: each cell has sent one, or cannot.
+    /// Whether each cell has sent its map, or is known to be unreachable or without members.
     pub(crate) fn has_heard_all(&self) -> bool {
         self.missing()
             .all(|other| other.entries.is_empty() || self.unreachable.contains(&other.cell))
     }
 
-    /// Whether, beyond that, no slot is between two cells.
+    /// Whether all cells were heard, and no slot is in transit between two cells.
     pub(crate) fn is_settled(&self) -> bool {
         let mut claims = self.cells().flat_map(|cell| &cell.claims);
-        // With a map of each cell in force, a slot that none of them names has left one and not
-        // reached the other.
+        // If each cell's map is in force, a slot that none of them names has left its giver and not
+        // reached its taker.
         let may_lack = self.missing().any(|it| !it.slots.is_empty())
             || self.cells().any(|cell| cell.map.stale);
         self.has_heard_all()
@@ -127,8 +128,9 @@ impl Table {
         claims.map(|claim| claim.slots.len()).sum::<u16>() == SLOT_COUNT
     }
 
-    /// The entries of all directories that count, this cell's first. It hears of another cell's
-    /// split some seconds after the parts, which name each other.
+    /// The entries of this cell's directory, then of the directories of all maps in force. This
+    /// cell's directory shows another cell's split only after some seconds, whereas the parts name
+    /// each other at once.
     fn directories(&self) -> impl Iterator<Item = &OtherCell> {
         let maps = self.cells().map(|cell| &cell.map);
         let in_force = maps.filter(|map| !map.stale && !self.is_former(&map.cell));
@@ -169,7 +171,7 @@ impl Table {
         if before.cell != map.cell {
             self.given = SlotSet::empty();
         } else if map.version() < before.version() {
-            // The records were made anew, so what was known of any cell compares with nothing.
+            // The records were recreated, so versions known of any cell are no longer comparable.
             self.cells.clear();
             self.former.clear();
         } else {
@@ -184,16 +186,16 @@ impl Table {
         self.insert(map);
     }
 
-    /// Takes a map that a member of another cell sent. Returns whether it was news.
+    /// Takes a map that a member of another cell sent. Returns whether the table changed.
     pub(crate) fn take(&mut self, map: CellMap) -> bool {
-        let is_news = match self.cell(&map.cell).map(|cell| &*cell.map) {
+        let is_update = match self.cell(&map.cell).map(|cell| &*cell.map) {
             // A member that is cut off sees deaths that did not happen.
             Some(known) if map.version() == known.version() => !map.stale && map != *known,
             Some(known) => map.version() > known.version(),
             None => self.cells.len() < CELLS_MAX,
         };
         let is_other = map.cluster == self.own.cluster && map.cell != self.own.cell;
-        if !(self.follows_others && is_other && is_news) {
+        if !(self.follows_others && is_other && is_update) {
             return false;
         }
         // A restored record can bring a cell back.
@@ -205,7 +207,7 @@ impl Table {
         true
     }
 
-    /// Notes that no member of a cell has a map in force. Returns whether that was news.
+    /// Notes that no member of a cell has a map in force. Returns whether the table changed.
     pub(crate) fn lose(&mut self, cell: &str, heard_at: Instant) -> bool {
         let Some(known) = self.cell(cell) else {
             return self.follows_others && self.unreachable.insert(cell.to_owned());
@@ -221,8 +223,8 @@ impl Table {
         true
     }
 
-    /// Without anybody who follows the other cells, what is known of them would only grow older, so
-    /// it is forgotten.
+    /// Starts or stops following the other cells. On a stop their maps are dropped, because they
+    /// would become outdated.
     pub(crate) fn follow_others(&mut self, follows: bool) {
         self.follows_others = follows;
         self.unreachable.clear();
@@ -245,7 +247,8 @@ impl Table {
             }
         }
         let before = self.cell(&map.cell).cloned();
-        // This agent may have followed a cell further than the map with which it enters that cell.
+        // When this agent enters a cell, it may already know a newer map of that cell from
+        // following it.
         if before
             .as_ref()
             .is_none_or(|it| it.map.version() <= map.version())
@@ -327,8 +330,8 @@ impl Table {
             if claims.is_empty() && !existing.contains(&cell.map.cell) {
                 continue;
             }
-            // A cell that did not change stays the same object, by which watches know that they
-            // have sent it.
+            // A cell that did not change keeps its `Arc`, which watches compare to know what they
+            // have sent.
             if claims != cell.claims {
                 cell = Arc::new(Cell {
                     map: cell.map.clone(),

@@ -16,10 +16,10 @@ use thiserror::Error;
 /// Maximum bytes of one file; a ConfigMap holds at most 1 MiB.
 const FILE_BYTES_MAX: u64 = 1 << 20;
 /// Interval at which the agent checks whether the cluster's keys were replaced. It is shorter than
-/// the grace time of a new member's edges. So an agent that read its folder just before the change
-/// joins before the agents that read it just after find it failed.
-const LOOK_INTERVAL: Duration = Duration::from_secs(1);
-const _: () = assert!(LOOK_INTERVAL.as_millis() < limits::EDGE_GRACE.as_millis());
+/// the grace time of a new member's edges. So an agent that notices the change one interval late
+/// still joins before the others report it as failed.
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
+const _: () = assert!(POLL_INTERVAL.as_millis() < limits::EDGE_GRACE.as_millis());
 
 /// The flags and variables that set the folder and the token.
 const TRUST_FLAG: &str = "--trust-dir (or SLOTMESH_TRUST_DIR)";
@@ -85,7 +85,7 @@ impl Anchors {
     /// Returns when the folder holds other keys than these.
     pub(crate) async fn replaced(&self, folder: &Path) {
         loop {
-            tokio::time::sleep(LOOK_INTERVAL).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
             if Self::read(folder).is_ok_and(|now| now != *self) {
                 return;
             }

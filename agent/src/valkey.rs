@@ -2,9 +2,9 @@
 //! that the owners are such.
 //!
 //! ```text
-//!   map in force ──▶ a task for each server of this node: look at its topology ──▶ steps ──▶ commands
-//!                                    │                                              (once a second, and for each new map)
-//!                                    └──▶ what keeps it from following ──▶ mesh ──▶ operator ──▶ condition
+//!   map ──▶ a task for each server of this node, once a second and for each new map:
+//!             poll its topology ──▶ steps ──▶ commands
+//!                    └──▶ problems ──▶ mesh ──▶ operator ──▶ condition
 //! ```
 //!
 //! Clients talk to the servers themselves. Should an agent end, its servers go on with the slots
@@ -26,74 +26,74 @@ use std::sync::Arc;
 
 use slotmesh_mesh::identity::Uid;
 use tokio::runtime::{Builder, Handle};
+use tokio_util::task::AbortOnDropHandle;
 
 use crate::config::Config;
 use crate::metrics::Metrics;
-use crate::snapshot::Shared;
+use crate::shared::Shared;
 use crate::table::follow;
-use crate::task::Task;
 
 use connection::Access;
 use server::Server;
 pub(crate) use states::ServerStates;
 
-/// Starts to lead the servers, if the owners are servers.
-pub(crate) fn start(config: &Config, snapshots: &Shared, metrics: &Metrics) {
+/// Starts to configure the servers, if the owners are Valkey or Redis servers.
+pub(crate) fn start(config: &Config, shared: &Shared, metrics: &Metrics) {
     if config.valkey {
         let access = Arc::new(Access::of(config));
-        tokio::spawn(lead(access, snapshots.clone(), metrics.clone()));
+        tokio::spawn(supervise(access, shared.clone(), metrics.clone()));
     }
 }
 
 /// A thread for the servers. An answer about thousands of slots takes so long to read that it would
 /// delay heartbeats.
 async fn own_thread() -> std::io::Result<Handle> {
-    let (tell, told) = tokio::sync::oneshot::channel();
+    let (sender, receiver) = tokio::sync::oneshot::channel();
     let run = move || match Builder::new_current_thread().enable_all().build() {
         Ok(runtime) => {
-            if tell.send(Ok(runtime.handle().clone())).is_ok() {
+            if sender.send(Ok(runtime.handle().clone())).is_ok() {
                 runtime.block_on(std::future::pending::<()>());
             }
         }
-        Err(error) => drop(tell.send(Err(error))),
+        Err(error) => drop(sender.send(Err(error))),
     };
     std::thread::Builder::new()
         .name("valkey".into())
         .spawn(run)?;
-    told.await.map_err(std::io::Error::other)?
+    receiver.await.map_err(std::io::Error::other)?
 }
 
 /// Runs a task for each server that the map lists on this node.
-async fn lead(access: Arc<Access>, snapshots: Shared, metrics: Metrics) {
+async fn supervise(access: Arc<Access>, shared: Shared, metrics: Metrics) {
     let runtime = own_thread().await.unwrap_or_else(|error| {
         tracing::warn!(%error, "no thread for the Valkey servers: they share that of the mesh; \
             raise the pod's limit of processes");
         Handle::current()
     });
-    let mut news = snapshots.subscribe();
-    let mut servers: BTreeMap<(Uid, SocketAddr), Task> = BTreeMap::new();
+    let mut status = shared.subscribe();
+    let mut servers: BTreeMap<(Uid, SocketAddr), AbortOnDropHandle<()>> = BTreeMap::new();
     let mut need = None;
     loop {
-        let _ = news.borrow_and_update();
-        if let Some(snapshot) = snapshots.load_full().filter(|it| !it.freshness.is_stale()) {
+        let _ = status.borrow_and_update();
+        if let Some(snapshot) = shared.snapshot().filter(|it| !it.freshness.is_stale()) {
             let here = snapshot.map.member(snapshot.me.uid);
             let here = here.into_iter().flat_map(|member| &member.owners);
             let here: Vec<_> = here.map(|owner| (owner.uid, owner.address)).collect();
             // The servers of all cells are one cluster, and slots move between any two of them.
-            need = (!here.is_empty()).then(|| need.unwrap_or_else(|| follow::need(&snapshots)));
+            need = (!here.is_empty()).then(|| need.unwrap_or_else(|| follow::need(&shared)));
             servers.retain(|server, _| here.contains(server));
-            snapshots
-                .servers()
+            shared
+                .servers
                 .retain(|owner| here.iter().any(|(uid, _)| *uid == owner));
             for server in here {
                 servers.entry(server).or_insert_with(|| {
                     let server =
-                        Server::new(server, access.clone(), snapshots.clone(), metrics.clone());
-                    Task::spawn_on(&runtime, server.follow())
+                        Server::new(server, access.clone(), shared.clone(), metrics.clone());
+                    AbortOnDropHandle::new(runtime.spawn(server.follow()))
                 });
             }
         }
-        if news.changed().await.is_err() {
+        if status.changed().await.is_err() {
             return;
         }
     }

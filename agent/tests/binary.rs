@@ -164,7 +164,7 @@ fn terminate(running: &Running) {
 }
 
 #[test]
-fn an_agent_told_to_end_while_it_tries_to_join_ends_with_exit_0() {
+fn an_agent_terminated_while_it_tries_to_join_ends_with_exit_0() {
     let mut running = trying_to_join();
     terminate(&running);
     assert_eq!(wait(&mut running.0), Some(0));

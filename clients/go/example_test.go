@@ -42,7 +42,7 @@ func Example() {
 	// user:42 belongs to 10.0.0.2:8080
 }
 
-// startAgent stands in for the agents of a cluster.
+// startAgent fakes the agents of a cluster.
 func startAgent() *httptest.Server {
 	return httptest.NewServer(http.HandlerFunc(func(response http.ResponseWriter, request *http.Request) {
 		fmt.Fprintln(response, `{"type": "MODIFIED", "object": {"cluster": "09090909", "cell": "sessions-bcdfg", "epoch": 7,`+

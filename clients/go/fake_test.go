@@ -17,7 +17,7 @@ import (
 )
 
 // Longest wait for a condition. Only a broken client takes so long.
-const patience = 20 * time.Second
+const waitMax = 20 * time.Second
 
 // agents are fake agents by the address at which clients find them. The dialer leads nowhere else.
 type agents struct {
@@ -31,7 +31,7 @@ type agent struct {
 	t      *testing.T
 	server *httptest.Server
 	steps  chan step
-	// The same for those who ask for leases.
+	// The lines for watches of leases.
 	leases chan step
 	// If set, all that a client ever gets.
 	only string
@@ -93,7 +93,7 @@ func (a *agent) ServeHTTP(response http.ResponseWriter, request *http.Request) {
 		case "/v1/self/stopped":
 			response.WriteHeader(http.StatusNoContent)
 		default:
-			a.t.Errorf("the client tells %s", url)
+			a.t.Errorf("the client posts to %s", url)
 		}
 		return
 	case strings.HasPrefix(url, "/v1/self?watch=true&owner=uid-1&holder="):
@@ -142,7 +142,7 @@ func (a *agent) sendTo(steps chan step, line string, then string) {
 	a.t.Helper()
 	select {
 	case steps <- step{line, then}:
-	case <-time.After(patience):
+	case <-time.After(waitMax):
 		a.t.Fatal("no client is connected")
 	}
 }
@@ -199,7 +199,7 @@ func (a *agents) client(config Config) *Client {
 
 func wait(t *testing.T, client *Client) {
 	t.Helper()
-	ctx, cancel := context.WithTimeout(context.Background(), patience)
+	ctx, cancel := context.WithTimeout(context.Background(), waitMax)
 	defer cancel()
 	if err := client.Wait(ctx); err != nil {
 		t.Fatal(err)
@@ -208,7 +208,7 @@ func wait(t *testing.T, client *Client) {
 
 func until(t *testing.T, what string, condition func() bool) {
 	t.Helper()
-	for deadline := time.Now().Add(patience); !condition(); time.Sleep(time.Millisecond) {
+	for deadline := time.Now().Add(waitMax); !condition(); time.Sleep(time.Millisecond) {
 		if time.Now().After(deadline) {
 			t.Fatal("this did not happen: " + what)
 		}

@@ -16,7 +16,7 @@ var ErrLeaseEnding = errors.New("slotmesh: the lease could end before the work d
 // Lease is a key for which only this process may act. It is for clusters of mode Exclusive.
 type Lease struct {
 	// Token grows with each owner of the key. Send it along with writes, and let the store refuse smaller ones: nothing
-	// else helps when a process is paused between its look at the clock and the write.
+	// else helps when a process is paused between its check of the deadline and the write.
 	Token   uint64
 	leases  *leases
 	term    *term
@@ -100,7 +100,7 @@ func (l *Lease) isMine() bool {
 type term struct {
 	token       uint64
 	deadline    time.Duration // As bootTime counts.
-	lender      *url.URL      // The watch that granted it.
+	grantor     *url.URL      // The watch that granted it.
 	isGivenBack bool
 }
 
@@ -116,9 +116,9 @@ func (t *term) left() time.Duration {
 type leases struct {
 	mutex   sync.Mutex
 	mine    map[int]*term
-	lost    map[int]*term // Others wait for these slots. What was promised stands until its deadline.
+	lost    map[int]*term // No longer granted, but valid until their deadline. Other pods wait for them.
 	work    map[*term]int // Pieces of work under way.
-	isEnded bool          // The agent is told that this process acts no more.
+	isEnded bool          // This process has stopped for good.
 	problem error
 	changed chan struct{} // Something may have to be given back.
 
@@ -145,7 +145,7 @@ func (l *leases) setProblem(err error) {
 	l.problem = err
 }
 
-// take replaces what this process may act for. What is missing now has to be given back.
+// take replaces what this process may act for. Slots that are no longer granted have to be given back.
 func (l *leases) take(granted map[int]term) {
 	l.mutex.Lock()
 	defer l.mutex.Unlock()
@@ -156,10 +156,11 @@ func (l *leases) take(granted map[int]term) {
 		if known == nil || known.token != next.token || known.deadline <= now {
 			known = &next
 		} else if known.isGivenBack {
-			// The agent may have sent this line before it was told, and may have lent the slot to others since.
+			// The agent may have sent this line before it learned of the release, and may have granted the slot to another
+			// holder since.
 			continue
 		}
-		known.deadline, known.lender = next.deadline, next.lender
+		known.deadline, known.grantor = next.deadline, next.grantor
 		mine[slot] = known
 		if l.lost[slot] == known {
 			delete(l.lost, slot)
@@ -174,18 +175,18 @@ func (l *leases) take(granted map[int]term) {
 	l.wake()
 }
 
-// stopped returns slots that others wait for and that nobody works on, all with the same lender and token. It returns none
-// when all is given back.
+// stopped returns lost slots without running work, all with the same grantor and token. It returns none when all are
+// given back.
 func (l *leases) stopped() (slots []int, of *term) {
 	l.mutex.Lock()
 	defer l.mutex.Unlock()
 	now := bootTime()
 	for slot, lost := range l.lost {
 		if lost.deadline <= now {
-			delete(l.lost, slot) // Others have it already.
+			delete(l.lost, slot) // An expired lease need not be given back.
 			continue
 		}
-		isAlike := of == nil || of.lender == lost.lender && of.token == lost.token
+		isAlike := of == nil || of.grantor == lost.grantor && of.token == lost.token
 		if isAlike && !lost.isGivenBack && l.work[lost] == 0 {
 			lost.isGivenBack, of = true, lost
 			slots = append(slots, slot)
@@ -204,7 +205,7 @@ func (l *leases) workLeft() (longest time.Duration) {
 	return longest
 }
 
-// end takes the time from all leases, before the agent is told.
+// end makes all leases expire, before the agent is notified.
 func (l *leases) end() {
 	l.mutex.Lock()
 	defer l.mutex.Unlock()

@@ -9,8 +9,8 @@ import (
 
 // "foo" has slot 12182.
 
-// lend sends leases: triples of slots, token and the time that is left.
-func (a *agent) lend(triples ...any) {
+// grant sends leases: triples of slots, token and the time that is left.
+func (a *agent) grant(triples ...any) {
 	a.t.Helper()
 	boot, err := bootID()
 	if err != nil {
@@ -53,7 +53,7 @@ func untilNoLease(t *testing.T, client *Client) {
 
 func untilLeaseErr(t *testing.T, client *Client, reason string) {
 	t.Helper()
-	until(t, reason+" is told", func() bool {
+	until(t, reason+" is reported", func() bool {
 		err := client.LeaseErr()
 		return err != nil && strings.Contains(err.Error(), reason)
 	})
@@ -61,7 +61,7 @@ func untilLeaseErr(t *testing.T, client *Client, reason string) {
 
 func TestErrorsOfDo(t *testing.T) {
 	agent, client := newAgents(t).exclusive()
-	agent.lend("0-16383", 7, time.Minute)
+	agent.grant("0-16383", 7, time.Minute)
 	lease := untilLease(t, client, time.Hour)
 	err := lease.Do(func() error { t.Error("the work is begun"); return nil })
 	if !errors.Is(err, ErrLeaseEnding) || !strings.Contains(err.Error(), "it can take 1h") {
@@ -72,7 +72,7 @@ func TestErrorsOfDo(t *testing.T) {
 	if err := lease.Do(func() error { return failure }); err != failure {
 		t.Errorf("Do returns %v", err)
 	}
-	agent.lend()
+	agent.grant()
 	untilNoLease(t, client)
 	if err := lease.Do(func() error { t.Error("the work is begun"); return nil }); !errors.Is(err, ErrLeaseEnding) {
 		t.Error(err)

@@ -15,7 +15,7 @@ const (
 	costMax     = 1e12 // Agents refuse more for a slot.
 	loadTimeout = 3 * time.Second
 	// Agents of the earlier release take no load. They get only each 12th batch, which is one a minute.
-	loadSpared = 11
+	loadSkippedBatches = 11
 )
 
 // load is what keys have cost, by slot.
@@ -24,13 +24,13 @@ type load struct {
 	costs map[int]float64 // Since the last batch.
 
 	// Only the goroutine that sends batches uses these.
-	failed map[int]float64 // The costs before, for one more try. Older ones are of no use.
-	spared int             // Batches to drop before an agent that takes none is asked again.
+	failed        map[int]float64 // The last batch that failed, for one more try.
+	batchesToSkip int             // Batches to drop before an agent without /v1/load is asked again.
 }
 
-// Record tells what a key has cost, so that the operator can balance slots by load. The unit is yours, if a busy pod does
-// more than 1 a second: 1 for each request, or milliseconds of work. It never waits for the network. A cost that is no
-// number from 0 to 1e12 does not count.
+// Record reports what a key has cost, so that the operator can balance slots by load. The unit is yours, if a busy pod
+// does more than 1 a second: 1 for each request, or milliseconds of work. It never waits for the network. A cost that
+// is no number from 0 to 1e12 does not count.
 func (c *Client) Record(key string, cost float64) {
 	if !(cost >= 0 && cost <= costMax) { // NaN is neither.
 		return
@@ -63,8 +63,8 @@ func (c *Client) sendBatch() {
 	costs := c.load.costs
 	c.load.costs = nil
 	c.load.mutex.Unlock()
-	if c.load.spared > 0 {
-		c.load.spared--
+	if c.load.batchesToSkip > 0 {
+		c.load.batchesToSkip--
 		return
 	}
 	batch := c.load.failed
@@ -81,7 +81,7 @@ func (c *Client) sendBatch() {
 	switch c.postLoad(batch) {
 	case http.StatusNoContent:
 	case http.StatusNotFound:
-		c.load.spared = loadSpared
+		c.load.batchesToSkip = loadSkippedBatches
 	default:
 		c.load.failed = costs
 	}

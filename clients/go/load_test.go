@@ -67,7 +67,7 @@ func TestLoadGoesOutByItself(t *testing.T) {
 			if body != `{"slots":{"12182":1}}` {
 				t.Errorf("the agent got %s", body)
 			}
-		case <-time.After(patience):
+		case <-time.After(waitMax):
 			t.Fatal("no batch came")
 		}
 	}

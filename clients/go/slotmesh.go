@@ -39,9 +39,9 @@ type Config struct {
 	// Me is the UID, name or address (with or without port) of this pod. Default: POD_UID. Without it the client can only
 	// ask for owners.
 	Me string
-	// OnChange is told which slots this pod gained and lost, and the epoch of the map that did it. A slot that another
-	// pod owned in between is in both lists, so handle lost first. Calls come one at a time, on a goroutine of their own.
-	// Changes during a call are told together by the next one.
+	// OnChange is called with the slots that this pod gained and lost, and the epoch of the map that did it. A slot that
+	// another pod owned in between is in both lists, so handle lost first. Calls come one at a time, on a goroutine of
+	// their own. Changes during a call are combined in the next call.
 	OnChange func(gained, lost []int, token uint64)
 
 	silenceMax time.Duration
@@ -56,7 +56,7 @@ type Client struct {
 	http    http.Client
 	table   atomic.Pointer[table]
 	problem atomic.Pointer[error]
-	agent   atomic.Pointer[url.URL] // The last one that sent a line.
+	agent   atomic.Pointer[url.URL] // The last agent that sent a line.
 	load    load
 	leases  leases
 	ready   chan struct{}
@@ -84,7 +84,7 @@ type table struct {
 type claim struct {
 	address string
 	token   uint64
-	isEpoch bool // Agents of the earlier release send no tokens, so the epoch of the map stands in.
+	isEpoch bool // Agents of the earlier release send no tokens, so the map's epoch is the token.
 	isMine  bool
 	move    *Move
 }
@@ -105,7 +105,7 @@ type cell struct {
 		Slots string
 		Move
 	}
-	connection int // The last one that named this cell.
+	connection int // The last connection that sent this cell.
 }
 
 type member struct{ Address string }
@@ -147,7 +147,7 @@ func New(ctx context.Context, config Config) (*Client, error) {
 	go c.sendLoad()
 	if config.OnChange != nil {
 		c.running.Add(1)
-		go c.tell()
+		go c.reportChanges()
 	}
 	return c, nil
 }
@@ -257,7 +257,7 @@ func (c *Client) run() {
 		} else {
 			attempt = -1
 		}
-		// Who was connected for a while, or waited long for an answer, need not wait again.
+		// After a long watch, or a long wait for an answer, the next attempt starts at once.
 		if time.Since(began) > pauseMax {
 			pause = 0
 		}
@@ -318,7 +318,7 @@ func (c *Client) watch(watch *url.URL, take func(from *url.URL, line []byte) err
 	}
 	lines := bufio.NewScanner(response.Body)
 	lines.Buffer(nil, lineBytesMax)
-	// Who ends the watch before the first line has not answered.
+	// A watch that ends before its first line counts as a failure.
 	ended := errLast
 	for ; lines.Scan(); ended = nil {
 		silence.Reset(c.config.silenceMax)
@@ -383,7 +383,7 @@ func (c *Client) take(line []byte) error {
 	if c.table.Load().isExclusive && !c.leases.isFollowed {
 		c.leases.isFollowed = true
 		c.running.Add(1)
-		go c.borrow()
+		go c.runLeases()
 	}
 	// The first map names the other cells, and their maps follow at once. Agents of the earlier release do not send them,
 	// so a bookmark will do.
@@ -464,7 +464,8 @@ func (c *Client) publish(cells map[string]*cell, cause *cell) error {
 	return nil
 }
 
-// eachSlot reads "0-5460,7000". It takes from left how many slots may still come, because no two owners share one.
+// eachSlot reads "0-5460,7000". It subtracts each range from left, the number of slots that may still come: no two
+// owners share a slot.
 func eachSlot(text string, left *int, do func(slot int)) error {
 	for _, part := range strings.Split(text, ",") {
 		if text == "" {
@@ -502,20 +503,20 @@ func (t *table) changes(next *table) (gained, lost []int) {
 	return gained, lost
 }
 
-// tell calls OnChange. It compares tables instead of keeping a queue, so a slow OnChange costs no memory.
-func (c *Client) tell() {
+// reportChanges calls OnChange. It compares tables instead of keeping a queue, so a slow OnChange costs no memory.
+func (c *Client) reportChanges() {
 	defer c.running.Done()
-	for told := (&table{}); ; {
+	for reported := (&table{}); ; {
 		select {
 		case <-c.ctx.Done():
 			return
 		case <-c.changed:
 		}
 		now := c.table.Load()
-		if gained, lost := told.changes(now); len(gained)+len(lost) > 0 {
+		if gained, lost := reported.changes(now); len(gained)+len(lost) > 0 {
 			c.config.OnChange(gained, lost, now.epoch)
 		}
-		told = now
+		reported = now
 	}
 }
 

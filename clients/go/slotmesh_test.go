@@ -19,15 +19,15 @@ func TestFirstMap(t *testing.T) {
 	if err := client.Wait(over); err == nil || !strings.Contains(err.Error(), "no map yet: context canceled: ") {
 		t.Errorf("Wait says %v", err)
 	}
-	until(t, "the reason is told", func() bool { return strings.Contains(client.Err().Error(), "nobody is at agents:7402") })
+	until(t, "the reason is reported", func() bool { return strings.Contains(client.Err().Error(), "nobody is at agents:7402") })
 
 	agent := agents.start("agents:7402")
 	agent.send(`{"error":"NotJoined"}`, "refuse")
-	until(t, "the refusal is told", func() bool { return strings.Contains(client.Err().Error(), "NotJoined") })
+	until(t, "the refusal is reported", func() bool { return strings.Contains(client.Err().Error(), "NotJoined") })
 	agent.send("", "end")
-	until(t, "the end is told", func() bool { return strings.Contains(client.Err().Error(), "ended the watch") })
+	until(t, "the end is reported", func() bool { return strings.Contains(client.Err().Error(), "ended the watch") })
 	agent.send(line("ERROR", object{"error": "ShuttingDown"}), "end")
-	until(t, "its reason is told", func() bool { return strings.Contains(client.Err().Error(), "ShuttingDown") })
+	until(t, "its reason is reported", func() bool { return strings.Contains(client.Err().Error(), "ShuttingDown") })
 	agent.send(line("MODIFIED", with(mapOf("a", 7, "1", "0-8191", "2", "8192-16383"), "new", "field")), "")
 	wait(t, client)
 	untilOwner(t, client, "2")
@@ -45,7 +45,7 @@ func TestFirstMap(t *testing.T) {
 	}
 	agent.send(line("FUTURE", object{"cell": 5}), "")
 	agent.send(line("BOOKMARK", object{"cell": "a", "epoch": 7, "stale": true}), "")
-	until(t, "the agent's doubt arrives", client.Stale)
+	until(t, "the map is stale", client.Stale)
 	untilOwner(t, client, "2")
 	client.Close()
 	if owner, ok := client.Owner("foo"); !ok || !client.Stale() {
@@ -79,7 +79,7 @@ func TestSilence(t *testing.T) {
 	agents := newAgents(t)
 	agents.start("mute:7402")
 	mute := agents.client(Config{URL: "http://mute:7402", silenceMax: 400 * time.Millisecond})
-	until(t, "the silence is told", func() bool { return strings.Contains(mute.Err().Error(), "fell silent") })
+	until(t, "the silence is reported", func() bool { return strings.Contains(mute.Err().Error(), "fell silent") })
 	// This connection stays open after the first line, but nothing comes any more.
 	first := agents.startWith("first:7402", line("MODIFIED", mapOf("a", 7, "1", "0-16383")))
 	agents.startWith("second:7402", line("MODIFIED", mapOf("a", 8, "2", "0-16383")))
@@ -104,14 +104,14 @@ func TestOnChangeWithoutTokens(t *testing.T) {
 			if got != want {
 				t.Errorf("OnChange got %s instead of %s", got, want)
 			}
-		case <-time.After(patience):
-			t.Fatal("OnChange was not told " + want)
+		case <-time.After(waitMax):
+			t.Fatal("OnChange was not called with " + want)
 		}
 	}
-	told := func(epoch uint64, slots string, pairs ...any) string {
+	withTokens := func(epoch uint64, slots string, pairs ...any) string {
 		return line("MODIFIED", with(mapOf("a", epoch, "1", slots), "tokens", tokens(pairs...)))
 	}
-	agent.send(told(7, "1-3", "1-3", 5), "")
+	agent.send(withTokens(7, "1-3", "1-3", 5), "")
 	expect("[1 2 3] [] 7")
 	goOn <- struct{}{}
 	// An agent of the earlier release sends no tokens: what stays is no change.

@@ -1,5 +1,5 @@
-//! The port for probes and metrics. It is apart, so that every path of the other port belongs to
-//! the application.
+//! The port for probes and metrics. It is a separate port, so that every path of the other port
+//! belongs to the application.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -17,7 +17,7 @@ use crate::router::Router;
 use crate::shutdown::Phase;
 use crate::sockets;
 
-/// Beyond these the oldest one is closed, so that idle connections cannot keep the kubelet out.
+/// With more connections the oldest is closed, so that idle ones cannot lock out the kubelet.
 const CONNECTIONS_MAX: usize = 64;
 const CONNECTION_TIME_MAX: Duration = Duration::from_secs(10);
 

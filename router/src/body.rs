@@ -34,7 +34,7 @@ impl RequestBody {
         }
     }
 
-    /// Lives until the whole body is sent: hyper drops it then.
+    /// Returns a handle that stays alive until the whole body is sent: hyper drops the body then.
     pub fn watch(&mut self) -> Weak<()> {
         Arc::downgrade(self.open.get_or_insert_default())
     }
@@ -80,7 +80,8 @@ impl Body for RequestBody {
 pub enum ResponseBody {
     /// An answer of the router itself.
     Own(Full<Bytes>),
-    /// Finishes wherever its key goes. If the owner fails, the client sees that it is incomplete.
+    /// Runs to its end even if its key moves. If the owner fails, the client sees that the body is
+    /// incomplete.
     Plain {
         body: Incoming,
         _running: Running,

@@ -35,7 +35,7 @@ impl Interruption {
 pub struct Exchange {
     pub client: Arc<Client>,
     pub route: Route,
-    /// Without one, the route's slot was picked at random and means nothing.
+    /// Without a key, the route's slot was picked at random and means nothing.
     pub has_key: bool,
 }
 
@@ -54,7 +54,7 @@ impl Exchange {
         self.client.router.metrics.count_closed(why);
     }
 
-    /// Ends when a stream should be opened anew.
+    /// Returns when a stream must be closed, so that its client reconnects.
     pub async fn interrupted(self) -> Interruption {
         let router = &self.client.router;
         let moved = async {
@@ -68,7 +68,7 @@ impl Exchange {
             () = self.route.upstream.failed() => Interruption::OwnerFailed,
             () = moved => Interruption::KeyMoved,
             () = shutdown::turn_to_close(router) => {
-                // Or the next stream would come over the same connection.
+                // Otherwise the client's next stream would come over the same connection.
                 self.client.close();
                 Interruption::Shutdown
             }

@@ -55,13 +55,14 @@ pub async fn run(router: Arc<Router>) {
 }
 
 impl Follower {
-    /// The agent on the own node is best: it does not fall silent together with another node's
-    /// owners.
+    /// Prefers the agent on the router's own node: it cannot fail together with the owners of
+    /// another node.
     fn choose(&self, last: &str) -> String {
         let others = self.maps.healthy_members().map(|it| self.address(it));
         let others: Vec<String> = others.filter(|it| it != last).collect();
         let other = others.get(random() as usize % others.len().max(1));
-        // All members of the last map may have been replaced.
+        // Every third attempt uses the Service, because all members of the last map may have been
+        // replaced.
         let other = other.filter(|_| self.failures % 3 != 2);
         self.local()
             .unwrap_or_else(|| other.unwrap_or(&self.router.config.url).clone())

@@ -30,7 +30,7 @@ impl Framing {
         })
     }
 
-    /// A flag, and a length of 32 bits.
+    /// The header of a gRPC message is a flag and a length of 32 bits.
     pub fn grpc() -> Self {
         Self::new(|header| Some(u32::from_be_bytes(header.get(1..)?.try_into().ok()?).into()))
     }
@@ -53,7 +53,7 @@ impl Framing {
         self.frames
     }
 
-    /// Lets all these bytes pass, and returns how many frames begin in them.
+    /// Consumes all these bytes, and returns how many frames begin in them.
     pub fn pass(&mut self, mut bytes: &[u8]) -> u64 {
         let before = self.frames;
         while !bytes.is_empty() {
@@ -62,7 +62,7 @@ impl Framing {
         self.frames - before
     }
 
-    /// Lets bytes pass up to the next boundary, and returns the rest.
+    /// Consumes bytes up to the next boundary, and returns the rest.
     pub fn pass_one<'a>(&mut self, mut bytes: &'a [u8]) -> &'a [u8] {
         while self.payload_left == 0
             && let Some(byte) = bytes.split_off_first()

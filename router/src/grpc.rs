@@ -1,6 +1,6 @@
 //! gRPC calls whose key moves. Streams must end, with the status `UNAVAILABLE`: a reset would read
-//! as `INTERNAL`, on which nobody reconnects. Unary calls must finish. Nothing on the wire says
-//! which is which, so a call counts as a stream once it behaves like one: the client goes on
+//! as `INTERNAL`, on which clients do not reconnect. Unary calls must finish. Nothing on the wire
+//! says which is which, so a call counts as a stream once it behaves like one: the client goes on
 //! sending, or the owner has sent a message and no status.
 
 use std::future::poll_fn;
@@ -31,7 +31,8 @@ const END_WAIT: Duration = Duration::from_millis(250);
 /// Time for a call without an answer so far: it is slow, or a subscription that the former owner
 /// will never answer.
 const ANSWER_WAIT: Duration = Duration::from_secs(5);
-/// The same if the client has set a deadline, which subscriptions seldom have.
+/// Time for a call without an answer whose client has set a deadline, which subscriptions seldom
+/// have.
 const ANSWER_WAIT_WITH_DEADLINE: Duration = Duration::from_secs(60);
 
 fn status(code: u16, message: &str) -> HeaderMap {

@@ -113,7 +113,7 @@ pub fn count_hop(request: &mut request::Parts) -> bool {
     hops != Some(0)
 }
 
-/// Says where the request has been.
+/// Adds this hop to `Via` and `X-Forwarded-For`.
 pub fn add_hop(request: &mut request::Parts, client: &HeaderValue) {
     let via = match request.version {
         Version::HTTP_2 => const { HeaderValue::from_static("2 slotmesh") },
@@ -171,7 +171,7 @@ pub fn translate(
     Ok(())
 }
 
-/// Tells the owner what the map says about the request's key.
+/// Adds the headers with the key's slot, token and previous owner.
 pub fn add_ownership(headers: &mut HeaderMap, slot: Slot, assignment: &Assignment) {
     headers.insert(SLOT, slot.number().into());
     headers.insert(TOKEN, assignment.token.into());
@@ -184,7 +184,7 @@ pub fn add_ownership(headers: &mut HeaderMap, slot: Slot, assignment: &Assignmen
     };
 }
 
-/// Makes an owner's response fit for the client.
+/// Checks an owner's response, and removes its hop-by-hop headers.
 pub fn pass_back(response: &mut response::Parts, kind: Kind) -> Result<(), Refusal> {
     let headers = &mut response.headers;
     let switches = response.status == StatusCode::SWITCHING_PROTOCOLS;

@@ -18,8 +18,8 @@ use crate::router::Router;
 use crate::table::Table;
 
 const PERIOD: Duration = Duration::from_secs(5);
-/// An agent names only its 128 busiest slots to the operator, so several of them give a finer
-/// picture.
+/// An agent names only its 128 busiest slots to the operator, so reporting to several agents gives
+/// a finer picture.
 const AGENTS_A_CELL: usize = 8;
 const REPORTS_AT_ONCE: usize = 32;
 

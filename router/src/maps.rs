@@ -130,8 +130,8 @@ impl Maps {
         if known.is_none() && self.by_cell.len() >= CELLS_MAX {
             return Err(MapError::TooManyCells);
         }
-        // Provisional owners come and go within one version. An agent that is cut off may not know
-        // of them, so its first word replaces nothing.
+        // Provisional owners come and go within one version. So on a new watch, a stale map must
+        // not replace one of the same version: its agent is cut off, and may not know of them.
         let is_first = self.sent.insert(map.cell.clone());
         let is_outdated = |known: &Map| match map.stale && is_first {
             true => map.version() <= known.version(),

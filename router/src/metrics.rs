@@ -1,10 +1,10 @@
 //! The router's metrics. Every series exists from the start, so that `rate` sees its first
 //! increase.
 
-use std::sync::Mutex;
 use std::time::{Duration, Instant};
 
 use hyper::StatusCode;
+use parking_lot::Mutex;
 use prometheus::core::Collector;
 use prometheus::{
     Gauge, Histogram, HistogramOpts, IntCounter, IntCounterVec, IntGauge, Opts, Registry, Result,
@@ -13,7 +13,6 @@ use prometheus::{
 
 use crate::exchange::Interruption;
 use crate::refusal::Reason;
-use crate::router::lock;
 
 const CODES: [&str; 5] = ["1xx", "2xx", "3xx", "4xx", "5xx"];
 const SECONDS: [f64; 13] = [
@@ -129,18 +128,18 @@ impl Metrics {
     }
 
     pub fn confirm_map(&self) {
-        *lock(&self.confirmed_at) = Instant::now();
+        *self.confirmed_at.lock() = Instant::now();
     }
 
     pub fn encode(&self) -> Result<String> {
         self.map_age
-            .set(lock(&self.confirmed_at).elapsed().as_secs_f64());
+            .set(self.confirmed_at.lock().elapsed().as_secs_f64());
         TextEncoder::new().encode_to_string(&self.registry.gather())
     }
 }
 
-/// One of the things that a gauge counts, until it is dropped. So the limits count exactly what the
-/// metrics show.
+/// Adds one to a gauge until it is dropped. Limits are checked against the same gauges, so they
+/// count exactly what the metrics show.
 pub struct Counted(IntGauge);
 
 impl Counted {

@@ -83,8 +83,9 @@ async fn forward(
     headers::translate(&mut head, kind, router.config.owner_protocol, has_length)?;
 
     let (version, is_get) = (head.version, head.method == Method::GET);
-    // Not PUT and DELETE: they are idempotent at one pod, but two pods would each keep the result.
-    // And only once, or a request that kills its pod would kill them all.
+    // Only safe methods are repeated: PUT and DELETE are idempotent at one pod, but two pods would
+    // each keep the result. A request is repeated only once, or one that kills its pod would kill
+    // them all.
     let mut repetition = (head.method.is_safe() && body.is_end_stream()).then(|| head.clone());
     let mut request = Request::from_parts(head, RequestBody::new(body));
     let mut closed_connections = 0;
@@ -139,8 +140,8 @@ async fn forward(
             unsent
         } else if let Some(head) = repetition.take() {
             router.metrics.retries.inc();
-            // A dying process closes its sockets one by one. The only repetition must not go to the
-            // next of them.
+            // A dying process closes its sockets one by one. The only repetition must not use
+            // another of its connections.
             let _ = Box::pin(timeout(RECONNECT_PAUSE, route.moved(&router.routes))).await;
             route.upstream.forget_connections();
             Request::from_parts(head, RequestBody::default())
@@ -161,8 +162,8 @@ async fn forward(
         && body.size_hint().exact().is_none()
         && headers::has_media_type(&head.headers, "text/event-stream")
     {
-        // Only for GET: nobody reconnects to the events that answer a POST, so that is a request
-        // like any other.
+        // Only for GET: clients do not reconnect to events that answer a POST, so those run to
+        // their end.
         ResponseBody::events(body, running)
     } else {
         ResponseBody::Plain {

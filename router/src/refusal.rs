@@ -13,7 +13,7 @@ pub enum Reason {
     BadRequest,
     NoOwner,
     OwnerUnreachable,
-    /// The only one after which an owner may have acted on the request.
+    /// The only reason after which an owner may have acted on the request.
     OwnerFailed,
     Overloaded,
 }

@@ -1,6 +1,6 @@
 //! What all tasks of the router share.
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use tokio::sync::watch;
 
@@ -28,10 +28,6 @@ impl Router {
             metrics: Metrics::new()?,
         })
     }
-}
-
-pub fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 /// For spreading work, never for secrets.

@@ -82,8 +82,8 @@ impl Routes {
         usable.or_else(|| routes.next())
     }
 
-    /// Whether the route's pod has had the slot all the time. The token tells if another one had it
-    /// in between.
+    /// Whether the route's pod has had the slot all the time. A changed token shows that another
+    /// pod had it in between.
     pub fn still_has(&self, route: &Route) -> bool {
         self.table.get(route.slot).is_some_and(|(assignment, pod)| {
             assignment.token == route.assignment.token
@@ -94,7 +94,7 @@ impl Routes {
 }
 
 impl Route {
-    /// Ends when the slot has moved.
+    /// Returns when the slot has moved.
     pub async fn moved(&self, routes: &watch::Sender<Arc<Routes>>) {
         let _ = routes
             .subscribe()

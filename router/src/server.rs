@@ -25,7 +25,7 @@ const FIRST_REQUEST_WAIT: Duration = Duration::from_secs(30);
 const IDLE_MAX: Duration = Duration::from_secs(620);
 /// Time for a connection without a request to end in good order.
 const CLOSE_WAIT: Duration = Duration::from_secs(2);
-/// Connections beyond the limit that are told so. Further ones are closed without a word.
+/// Connections beyond the limit that get an error response. Further ones are closed at once.
 const REFUSALS_MAX: u32 = 256;
 
 /// One connection. Each of its running requests holds it.
@@ -40,7 +40,7 @@ pub struct Client {
 }
 
 impl Client {
-    /// Lets the running requests finish, and has the client open another connection for the next
+    /// Lets the running requests finish, and makes the client open another connection for the next
     /// ones.
     pub fn close(&self) {
         self.closing.notify_one();
@@ -62,7 +62,7 @@ pub async fn serve(listener: TcpListener, router: Arc<Router>) {
     loop {
         let (stream, peer) = sockets::accept(&listener).await;
         match admit(&router, peer) {
-            Some(client) => drop(tokio::spawn(converse(
+            Some(client) => drop(tokio::spawn(serve_connection(
                 http.clone(),
                 stream,
                 Arc::new(client),
@@ -84,12 +84,17 @@ fn admit(router: &Arc<Router>, peer: SocketAddr) -> Option<Client> {
     })
 }
 
-async fn converse(http: Arc<Builder<TokioExecutor>>, stream: TcpStream, client: Arc<Client>) {
+async fn serve_connection(
+    http: Arc<Builder<TokioExecutor>>,
+    stream: TcpStream,
+    client: Arc<Client>,
+) {
     let service = service_fn(|request| {
         client.was_used.store(true, Relaxed);
         proxy::answer(client.clone(), request).map(Ok::<_, Infallible>)
     });
-    // Boxed, so that a WebSocket, whose socket remembers this task, does not keep all its memory.
+    // Boxed, so that a WebSocket, whose socket keeps this task's waker, does not keep the
+    // connection's memory.
     let mut connection =
         Box::pin(http.serve_connection_with_upgrades(TokioIo::new(stream), service));
     let first_wait = if client.is_beyond_limit {
@@ -111,7 +116,8 @@ async fn converse(http: Arc<Builder<TokioExecutor>>, stream: TcpStream, client: 
     }
 }
 
-/// Ends when no request has run for a whole period. That costs less than a timer for each request.
+/// Returns when no request has run for a whole period. That costs less than a timer for each
+/// request.
 async fn idle(client: &Arc<Client>, first: Duration, period: Duration) {
     sleep(first).await;
     loop {

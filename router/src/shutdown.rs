@@ -11,9 +11,9 @@ use crate::router::{Router, random};
 const ENDPOINTS_WAIT: Duration = Duration::from_secs(5);
 /// Streams are closed over this time, so that their clients do not all reconnect at once.
 const STREAMS_SPREAD: Duration = Duration::from_secs(15);
-/// A few streams need not take so long.
+/// The spread grows by this with each open stream, so that a few streams close sooner.
 const SPREAD_A_STREAM: Duration = Duration::from_millis(20);
-/// After this time without a request, nobody is expected to send one.
+/// After this time without a request, no further request is expected.
 const QUIET: Duration = Duration::from_secs(2);
 /// With [`ENDPOINTS_WAIT`], less than the pod's grace period of 40 s.
 const DRAIN_MAX: Duration = Duration::from_secs(30);
@@ -52,7 +52,7 @@ pub async fn drain(router: &Router) {
     }
 }
 
-/// Ends when it is one stream's turn to be closed.
+/// Returns when the calling stream is to be closed: at a random time after the drain has begun.
 pub async fn turn_to_close(router: &Router) {
     let _ = router
         .phase

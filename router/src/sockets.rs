@@ -8,7 +8,8 @@ use nix::sys::resource::{Resource, getrlimit, setrlimit};
 use socket2::{SockRef, TcpKeepalive};
 use tokio::net::{TcpListener, TcpSocket, TcpStream};
 
-/// The kernel would send its second SYN only then; a new attempt does the same, by the newest map.
+/// The kernel would repeat its SYN only after this time. A new attempt does the same, and uses the
+/// newest map.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 /// A peer that acknowledges or takes nothing for so long is gone, whatever the map says.
 const SILENCE_MAX: Duration = Duration::from_secs(60);

@@ -22,7 +22,7 @@ pub struct Table {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Pod {
     pub name: String,
-    /// What tells pods apart: names and addresses are used again.
+    /// Identifies the pod: names and addresses are reused.
     pub uid: String,
     pub address: SocketAddr,
     node: String,
@@ -170,7 +170,8 @@ impl Table {
             }
         }
         failed.extend(self.died_while_draining(before));
-        // The router can miss a map, and then it was an owner in between that failed.
+        // A pod that is healthy and has slots has not failed. The router may have missed a map, and
+        // the failure was that of an owner in between.
         for pod in serving.into_iter().filter_map(|index| self.pods.get(index)) {
             failed.remove(&*pod.uid);
         }

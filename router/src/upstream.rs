@@ -3,8 +3,8 @@
 use std::io;
 use std::net::SocketAddr;
 use std::pin::{Pin, pin};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
-use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use hyper::body::Incoming;
@@ -12,18 +12,19 @@ use hyper::client::conn::{TrySendError, http1, http2};
 use hyper::rt::Executor;
 use hyper::{Request, Response, Version};
 use hyper_util::rt::TokioIo;
+use parking_lot::Mutex;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
 use crate::body::RequestBody;
-use crate::router::lock;
 use crate::table::Pod;
 use crate::{limits, sockets};
 
 /// Less than servers keep an idle connection (gunicorn 2 s, Node.js 5 s): a POST that crosses their
 /// FIN is lost.
 const IDLE_MAX: Duration = Duration::from_millis(1500);
-/// While a pod takes no connections, one request in this time tries it, however many wait.
+/// While a pod takes no connections, only one connection is attempted in this time, however many
+/// requests wait.
 pub const RECONNECT_PAUSE: Duration = Duration::from_millis(100);
 /// How long requests are held back from a pod that has become unhealthy. By then it has a
 /// successor, also without an operator, or it will get none and is worth a try.
@@ -35,7 +36,7 @@ pub struct Upstream {
     pub name: String,
     pub uid: String,
     pub address: SocketAddr,
-    /// All tasks that drive its connections end with this.
+    /// All tasks that drive its connections end when this is cancelled.
     failed: CancellationToken,
     state: Mutex<State>,
     /// Lets a burst of calls share one new HTTP/2 connection.
@@ -109,18 +110,18 @@ impl Upstream {
     }
 
     pub fn set_unhealthy(&self, unhealthy: bool) {
-        let since = &mut lock(&self.state).unhealthy_since;
+        let since = &mut self.state.lock().unhealthy_since;
         *since = unhealthy.then(|| since.unwrap_or_else(Instant::now));
     }
 
     pub fn is_usable(&self, now: Instant) -> bool {
-        let state = lock(&self.state);
+        let state = self.state.lock();
         state.unhealthy_since.is_none() && state.unreachable.is_none_or(|(at, _)| at <= now)
     }
 
     /// An open connection, if there is one and the pod is healthy.
     pub fn reuse(&self, version: Version, now: Instant) -> Option<Connection> {
-        let mut state = lock(&self.state);
+        let mut state = self.state.lock();
         if state.awaits_successor(now) {
             return None;
         }
@@ -141,27 +142,27 @@ impl Upstream {
             return;
         };
         if sender.is_ready() {
-            lock(&self.state).idle.push((Instant::now(), sender));
+            self.state.lock().idle.push((Instant::now(), sender));
         } else if !sender.is_closed() {
             // Its task has not seen the end yet, or the request is still being sent.
             let upstream = self.clone();
             tokio::spawn(async move {
                 if sender.ready().await.is_ok() {
-                    lock(&upstream.state).idle.push((Instant::now(), sender));
+                    upstream.state.lock().idle.push((Instant::now(), sender));
                 }
             });
         }
     }
 
-    /// Sends no more requests over the present connections. Those that run there go on.
+    /// Sends no more requests over the present connections. Running requests continue.
     pub fn forget_connections(&self) {
-        let mut state = lock(&self.state);
+        let mut state = self.state.lock();
         state.idle.clear();
         state.multiplexed.clear();
     }
 
     pub fn close_idle(&self, now: Instant) {
-        let mut state = lock(&self.state);
+        let mut state = self.state.lock();
         state.idle.retain(|(since, _)| now < *since + IDLE_MAX);
         let mut is_first = true;
         state
@@ -212,15 +213,15 @@ impl Upstream {
             sender,
             streams_max,
         };
-        lock(&self.state).multiplexed.push(shared.clone());
+        self.state.lock().multiplexed.push(shared.clone());
         Ok(Connection(Sender::Http2(shared)))
     }
 
     async fn dial(&self) -> io::Result<TokioIo<tokio::net::TcpStream>> {
-        lock(&self.state).take_turn(Instant::now())?;
+        self.state.lock().take_turn(Instant::now())?;
         let stream = sockets::connect(self.address).await;
         let failure = stream.as_ref().err().map(io::Error::kind);
-        lock(&self.state).unreachable =
+        self.state.lock().unreachable =
             failure.map(|kind| (Instant::now() + RECONNECT_PAUSE, kind));
         stream.map(TokioIo::new)
     }

@@ -139,9 +139,9 @@ impl<'a> Direction<'a> {
     /// In the middle of a frame there is no place for a close frame. The other end then sees the
     /// code 1006, after which clients reconnect too.
     async fn close(mut self, frame: &[u8]) -> io::Result<()> {
-        let mut farewell = self.unsent.chain(frame);
+        let mut last_bytes = self.unsent.chain(frame);
         if self.framing.is_at_boundary() {
-            let _ = self.to.write_all_buf(&mut farewell).await;
+            let _ = self.to.write_all_buf(&mut last_bytes).await;
         }
         let _ = self.to.shutdown().await;
         // Closing a socket with unread bytes resets it, and the peer may lose the close frame.

@@ -31,7 +31,7 @@ pub(super) struct LocationBody {
     epoch: u64,
     mode: Mode,
     guarantee: &'static str,
-    /// The operator has not replaced a dead owner yet, and this one stands in for it.
+    /// The operator has not replaced a dead owner yet, and this is its provisional owner.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     provisional: bool,
     #[serde(flatten)]
@@ -45,7 +45,7 @@ struct OwnerBody {
     uid: String,
     address: SocketAddr,
     node: String,
-    /// It fails its probes or is gone, and nobody has replaced it yet.
+    /// The owner fails its probes or is gone, and has not been replaced yet.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     unhealthy: bool,
 }
@@ -155,7 +155,7 @@ impl HoldingBody {
         self
     }
 
-    /// The part that does not change with every map.
+    /// The fields that do not change with every map, encoded for comparison.
     pub(super) fn holding(&self) -> String {
         // Encoding a plain structure cannot fail.
         serde_json::to_string(&(&self.owner, &self.held, &self.moves, &self.leases))
@@ -303,7 +303,7 @@ impl Freshness {
     }
 }
 
-/// The number of the map. A silent watch sends it to show that it still works.
+/// The version of the map. An idle watch sends it to show that the connection works.
 #[derive(Serialize)]
 #[serde(rename_all = "camelCase")]
 pub(super) struct BookmarkBody<'a> {

@@ -3,7 +3,9 @@
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
+
+use parking_lot::Mutex;
 
 /// Number of connections of each address. There are never more addresses than connections.
 #[derive(Clone, Debug, Default)]
@@ -19,7 +21,7 @@ pub(super) struct Held {
 impl Clients {
     /// None when this client already holds as many connections as it may.
     pub(super) fn hold(&self, address: IpAddr, most: usize) -> Option<Held> {
-        let mut clients = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut clients = self.0.lock();
         let count = clients.get(&address).copied().unwrap_or(0);
         if count >= most {
             return None;
@@ -35,7 +37,7 @@ impl Clients {
 impl Drop for Held {
     fn drop(&mut self) {
         let clients = &self.clients.0;
-        let mut clients = clients.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut clients = clients.lock();
         match clients.get_mut(&self.address) {
             Some(count) if *count > 1 => *count -= 1,
             _ => drop(clients.remove(&self.address)),

@@ -14,7 +14,7 @@ use slotmesh_mesh::map::{Map, Member, Owner};
 use super::answers::HoldingBody;
 use super::connection::Connection;
 use super::leases::act;
-use super::location::{PATIENCE, is_redirected, redirected};
+use super::location::{MAP_WAIT, is_redirected, redirected};
 use super::map::SECONDS_MAX;
 use super::problem::{Problem, Refusal, shutting_down};
 use super::watch::{Subject, Watch};
@@ -95,7 +95,7 @@ pub(super) async fn holding(
     let name = OwnerName(named.or_else(caller).unwrap_or_default());
     let holder = query::text(&query, "holder").map_err(wrong)?;
     wait_for_other_cells(&api, &name, &query).await?;
-    let (snapshot, table) = (api.current()?, api.snapshots.table());
+    let (snapshot, table) = (api.current()?, api.shared.table());
     let (member, owner) = match name.find(&snapshot.map) {
         Ok(found) => found,
         Err(refusal) => {
@@ -110,7 +110,7 @@ pub(super) async fn holding(
         let body = HoldingBody::of(&snapshot, &table, &name)?;
         return Ok(marked(&snapshot, Json(body)));
     }
-    if api.snapshots.subscribe().borrow().closing {
+    if api.shared.subscribe().borrow().closing {
         return Err(shutting_down());
     }
     let acting = match holder {
@@ -127,7 +127,7 @@ pub(super) async fn holding(
     let timeout = Duration::from_secs(seconds.unwrap_or(SECONDS_MAX));
     let subject = Subject::Owner {
         name,
-        told: None,
+        sent: None,
         acting,
     };
     Ok(Watch::new(&api, permit, subject, (0, 0), timeout).into_response())
@@ -137,20 +137,20 @@ pub(super) async fn holding(
 async fn wait_for_other_cells(api: &Api, name: &OwnerName, query: &str) -> Result<(), Refusal> {
     let map = &api.current()?.map;
     if name.gives_slots(map) {
-        follow::until(&api.snapshots, PATIENCE, Table::has_heard_all).await;
+        follow::until(&api.shared, MAP_WAIT, Table::has_heard_all).await;
     } else if !map.directory.is_empty() && name.find(map).is_err() {
         let is_enough = |table: &Table| match is_redirected(query) {
             // Another agent has seen the owner in a map that is on its way here.
             true => name.within(table.own()).is_some(),
             false => name.anywhere(table).is_some() || table.has_heard_all(),
         };
-        follow::until(&api.snapshots, PATIENCE, is_enough).await;
+        follow::until(&api.shared, MAP_WAIT, is_enough).await;
     }
     Ok(())
 }
 
-/// Leads the client to the owner's agent in another cell, or to another member there while that one
-/// is dead.
+/// Redirects the client to the owner's agent in another cell or, if that agent has failed, to
+/// another member of that cell.
 fn to_another_cell(table: &Table, name: &OwnerName, port: u16, query: &str) -> Option<Response> {
     let (map, owner) = name.anywhere(table).filter(|_| !is_redirected(query))?;
     let living = map.members.iter().filter(|member| !member.failed);
@@ -170,7 +170,8 @@ fn redirect(agent: SocketAddr, query: &str, body: serde_json::Value) -> Option<R
     Some(response)
 }
 
-/// Leads the client to the agent on the owner's node. While that one is dead, this agent answers.
+/// Redirects the client to the agent on the owner's node. `None` if this agent answers itself: it
+/// is that agent, or that agent is unhealthy.
 fn to_its_agent(snapshot: &Snapshot, member: &Member, port: u16, query: &str) -> Option<Response> {
     if member.uid == snapshot.me.uid || member.failed || !snapshot.is_well(member.uid) {
         return None;

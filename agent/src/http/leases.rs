@@ -1,6 +1,6 @@
-//! Leases over HTTP: what `GET /v1/self` with a `holder` grants, `POST /v1/self/stopped`, by which
-//! a holder gives slots back before its time is over, and `POST /v1/self/acknowledged`, by which it
-//! shows that it runs.
+//! Leases over HTTP. `GET /v1/self` with a `holder` grants them, `POST /v1/self/stopped` releases
+//! slots before their lease expires, and `POST /v1/self/acknowledged` shows that the holder still
+//! runs.
 
 use std::net::{IpAddr, SocketAddr};
 
@@ -25,7 +25,7 @@ use crate::snapshot::Snapshot;
 const BODY_BYTES_MAX: usize = 128 * 1024;
 /// Longest name of a holder.
 const HOLDER_BYTES_MAX: usize = 128;
-/// Linux draws this anew with each start of the machine.
+/// Linux generates a new ID at each boot.
 const BOOT_ID: &str = "/proc/sys/kernel/random/boot_id";
 
 /// Slots for which a holder may act, and until when.
@@ -48,7 +48,7 @@ impl LeaseBody {
     }
 }
 
-/// By which a holder notices that its clock is not that of the agent.
+/// A holder compares this ID with its own, to detect that it does not share the agent's clock.
 pub(super) fn boot_id() -> String {
     let id = std::fs::read_to_string(BOOT_ID).unwrap_or_default();
     id.trim().to_owned()
@@ -57,11 +57,11 @@ pub(super) fn boot_id() -> String {
 /// The watch of a holder.
 pub(super) struct Granting {
     pub(super) acting: Acting,
-    /// This very agent: through the Service, an acknowledgement could reach another one.
+    /// This agent's own address: through the Service, an acknowledgement could reach another agent.
     pub(super) acknowledge_at: SocketAddr,
 }
 
-/// Makes the client the one that acts for an owner.
+/// Registers the client as the holder that acts for an owner.
 pub(super) fn act(
     api: &Api,
     snapshot: &Snapshot,
@@ -89,10 +89,7 @@ pub(super) fn act(
         return Err(wrong_address(address, &owner.name));
     }
     let caller = Caller { name, address };
-    let acting = api
-        .snapshots
-        .leases()
-        .act(clock::now(), terms, owner, caller);
+    let acting = api.shared.leases.act(clock::now(), terms, owner, caller);
     let acting = acting.map_err(|present| {
         Problem::HeldByAnother.because(format!(
             "another process, at {}, acts for {}; if it has ended, its leases end within seconds",
@@ -132,15 +129,15 @@ pub(super) fn wrong_address(address: Option<IpAddr>, owner: &str) -> Refusal {
 }
 
 #[derive(Deserialize)]
-struct Told {
+struct HolderRequest {
     holder: String,
-    /// None if the holder will not act any more, for anything.
+    /// `None` releases all leases of the holder, for good.
     token: Option<u64>,
-    /// All slots with that token, if it names none.
+    /// `None` means all slots with that token.
     slots: Option<String>,
 }
 
-impl Told {
+impl HolderRequest {
     async fn read(body: Body) -> Result<Self, Refusal> {
         let wrong = |message: String| Problem::BadParameter.because(message);
         let body = to_bytes(body, BODY_BYTES_MAX).await;
@@ -148,7 +145,8 @@ impl Told {
             body.map_err(|_| wrong(format!("the body is longer than {BODY_BYTES_MAX} bytes")))?;
         serde_json::from_slice(&body).map_err(|error| {
             wrong(format!(
-                r#"{error}; a body is like {{"holder": "web-0/8c1f"}}, with "token": 7, "slots": "0-99" to give slots back"#
+                "{error}; a body is like {{\"holder\": \"web-0/8c1f\"}}, with \"token\": 7, \
+                 \"slots\": \"0-99\" to give slots back"
             ))
         })
     }
@@ -161,23 +159,21 @@ impl Told {
     }
 }
 
-/// The answer is the same for a name that nobody has, so it confirms no guess.
+/// An unknown holder gets the same response as a known one, so names cannot be guessed by it.
 pub(super) async fn stopped(
     State(api): State<Api>,
     connection: Option<Extension<Connection>>,
     body: Body,
 ) -> Result<StatusCode, Refusal> {
-    let told = Told::read(body).await?;
-    let slots = told
+    let request = HolderRequest::read(body).await?;
+    let slots = request
         .slots
         .as_deref()
         .map_or_else(|| Ok(SlotSet::full()), str::parse);
     let slots = slots.map_err(|error| Problem::BadParameter.because(error.to_string()))?;
-    let (leases, caller) = (
-        api.snapshots.leases(),
-        told.caller(&api, connection.as_deref()),
-    );
-    match told.token {
+    let leases = &api.shared.leases;
+    let caller = request.caller(&api, connection.as_deref());
+    match request.token {
         Some(token) => leases.stopped(caller, token, &slots),
         None => leases.ended(caller),
     }
@@ -189,8 +185,8 @@ pub(super) async fn acknowledged(
     connection: Option<Extension<Connection>>,
     body: Body,
 ) -> Result<StatusCode, Refusal> {
-    let told = Told::read(body).await?;
-    let caller = told.caller(&api, connection.as_deref());
-    api.snapshots.leases().acknowledged(clock::now(), caller);
+    let request = HolderRequest::read(body).await?;
+    let caller = request.caller(&api, connection.as_deref());
+    api.shared.leases.acknowledged(clock::now(), caller);
     Ok(StatusCode::NO_CONTENT)
 }

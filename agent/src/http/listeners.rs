@@ -8,8 +8,8 @@ use std::task::Poll;
 
 use tokio::net::{TcpListener, TcpSocket, TcpStream};
 
-/// Bytes that wait in the kernel until a client reads them (it takes twice as many). So a thousand
-/// clients that do not read take up 32 MiB.
+/// The send buffer of a connection, which the kernel doubles. So a thousand clients that do not
+/// read take up 32 MiB.
 const SEND_BUFFER_BYTES: u32 = 16 * 1024;
 /// Connections that wait to be accepted.
 const BACKLOG: u32 = 1024;
@@ -52,9 +52,9 @@ fn listen(address: SocketAddr) -> io::Result<TcpListener> {
     socket.listen(BACKLOG)
 }
 
-/// Listens on the loopback where possible. People use it for convenience, so the agent runs without
-/// it: where pods share the network of their node, another agent may have the port, and not every
-/// machine has both IPv4 and IPv6.
+/// Listens on the loopback where possible. It is only a convenience, so a failure is ignored: where
+/// pods share the network of their node, another agent may have the port, and not every machine has
+/// both IPv4 and IPv6.
 fn on_loopback(port: u16) -> impl Iterator<Item = TcpListener> {
     let both = [IpAddr::V4(Ipv4Addr::LOCALHOST), Ipv6Addr::LOCALHOST.into()];
     both.into_iter().filter_map(move |ip| {

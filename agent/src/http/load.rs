@@ -1,4 +1,4 @@
-//! `POST /v1/load`: an application tells what its slots have cost since it last did.
+//! `POST /v1/load`: an application reports what its slots have cost since its last report.
 
 use std::collections::BTreeMap;
 
@@ -20,7 +20,7 @@ use crate::loads::COST_MAX;
 /// Longest body: all slots, with a cost of many digits each.
 const BODY_BYTES_MAX: usize = 1024 * 1024;
 
-/// The token of routers, whose addresses no map lists. Digests are compared, so timing tells
+/// The token of routers, whose addresses no map lists. Digests are compared, so timing reveals
 /// nothing about the token.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct LoadToken([u8; 32]);
@@ -41,12 +41,12 @@ impl LoadToken {
 }
 
 #[derive(Deserialize)]
-struct Told {
+struct LoadRequest {
     /// Cost by the number of the slot.
     slots: BTreeMap<String, f64>,
 }
 
-pub(super) async fn told(
+pub(super) async fn report_load(
     State(api): State<Api>,
     connection: Option<Extension<Connection>>,
     headers: HeaderMap,
@@ -62,13 +62,13 @@ pub(super) async fn told(
     let body = to_bytes(body, BODY_BYTES_MAX).await;
     let body =
         body.map_err(|_| wrong(format!("the body is longer than {BODY_BYTES_MAX} bytes")))?;
-    let told: Told = serde_json::from_slice(&body).map_err(|error| {
+    let request: LoadRequest = serde_json::from_slice(&body).map_err(|error| {
         wrong(format!(
             r#"{error}; a body is like {{"slots": {{"7123": 42.5}}}}"#
         ))
     })?;
-    let mut costs = Vec::with_capacity(told.slots.len());
-    for (slot, cost) in &told.slots {
+    let mut costs = Vec::with_capacity(request.slots.len());
+    for (slot, cost) in &request.slots {
         let number = slot.parse().ok().and_then(Slot::new);
         let number = number.ok_or_else(|| {
             let slot: String = slot.chars().take(20).collect();
@@ -83,6 +83,6 @@ pub(super) async fn told(
         }
         costs.push((number, *cost));
     }
-    api.snapshots.loads().add(costs);
+    api.shared.loads.add(costs);
     Ok(StatusCode::NO_CONTENT)
 }

@@ -2,8 +2,8 @@
 //! cell.
 //!
 //! While slots cross cells, two agents can each believe that the other one's cell has them. So a
-//! redirect carries a marker, and whoever gets it answers from the table over all cells: there is
-//! never a second hop.
+//! redirect carries a marker, and an agent that gets a marked request answers from the table over
+//! all cells: there is never a second hop.
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -23,9 +23,9 @@ use crate::table::{Claim, Table, follow};
 /// The parameter that marks a request as redirected from another cell.
 pub(super) const REDIRECTED: &str = "redirected";
 /// Longest wait for the map that answers a request.
-pub(super) const PATIENCE: Duration = Duration::from_secs(2);
+pub(super) const MAP_WAIT: Duration = Duration::from_secs(2);
 
-/// Tells the client which cell and which members to ask.
+/// Names the cell and the members to ask.
 #[derive(Serialize)]
 #[serde(rename_all = "camelCase")]
 struct RedirectBody<'a> {
@@ -46,7 +46,7 @@ pub(super) async fn answer(
     (path, query): (&str, &str),
 ) -> Result<Response, Refusal> {
     let snapshot = api.current()?;
-    let mut table = api.snapshots.table();
+    let mut table = api.shared.table();
     let found = table.locate(slot);
     if !found.is_some_and(|(map, claim)| map.cell == table.own().cell && !claim.in_transit) {
         if !is_redirected(query)
@@ -54,7 +54,7 @@ pub(super) async fn answer(
         {
             return Ok(marked(&snapshot, redirect));
         }
-        table = follow::until(&api.snapshots, PATIENCE, |table| can_answer(table, slot)).await;
+        table = follow::until(&api.shared, MAP_WAIT, |table| can_answer(table, slot)).await;
     }
     let number = slot.number();
     let Some((map, claim)) = table.locate(slot) else {
@@ -75,7 +75,7 @@ pub(super) async fn answer(
 }
 
 pub(super) fn is_redirected(query: &str) -> bool {
-    // A marker that is given twice is a marker.
+    // A repeated or malformed marker counts as a marker.
     query::flag(query, REDIRECTED).unwrap_or(true)
 }
 
@@ -114,12 +114,12 @@ fn by_directory(table: &Table, slot: Slot) -> Option<&OtherCell> {
     others.find(|other| other.slots.contains(slot))
 }
 
-/// None where no member is known that could answer better than this agent.
+/// `None` if no known member could answer better than this agent.
 fn redirect(table: &Table, slot: Slot, path: &str, query: &str) -> Option<Response> {
     let own = table.own();
     let OtherCell { cell, entries, .. } = match table.locate(slot) {
         Some((map, claim)) if map.stale || claim.in_transit => None,
-        // The directory hears of a transfer some seconds after the table.
+        // The directory shows a transfer some seconds later than the table.
         Some((map, _)) => own.other(&map.cell),
         None => by_directory(table, slot),
     }?;

@@ -1,7 +1,7 @@
 //! `GET /v1/map`: answers at once with the map if it is newer than the client's, or sends each
 //! newer map ([`super::watch`]).
 
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use axum::Extension;
@@ -9,6 +9,7 @@ use axum::body::Bytes;
 use axum::extract::{RawQuery, State};
 use axum::http::{HeaderValue, header};
 use axum::response::{IntoResponse, Response};
+use parking_lot::Mutex;
 use slotmesh_mesh::identity::Epoch;
 use tokio::time::Instant;
 
@@ -16,7 +17,8 @@ use super::connection::Connection;
 use super::problem::{Problem, Refusal, shutting_down};
 use super::watch::{Subject, Watch, WatchEnd};
 use super::{Api, marked, query};
-use crate::snapshot::{Shared, Snapshot};
+use crate::shared::Shared;
+use crate::snapshot::Snapshot;
 use crate::table::cell_map::CellMap;
 use crate::table::feed::Feed;
 use crate::table::{Table, follow};
@@ -33,7 +35,7 @@ pub(super) async fn map(
     if !query.watch && !query.all_cells && (is_newer || query.timeout.is_zero()) {
         return Ok(whole(&api, &snapshot));
     }
-    if api.snapshots.subscribe().borrow().closing {
+    if api.shared.subscribe().borrow().closing {
         return Err(shutting_down());
     }
     let mut permit = api.permits.take(connection.map(|Extension(it)| it))?;
@@ -52,42 +54,44 @@ pub(super) async fn map(
             false => watch.into_response(),
         });
     }
-    let snapshot = newer(&api.snapshots, snapshot, query).await;
+    let snapshot = newer(&api.shared, snapshot, query).await;
     permit.ended = WatchEnd::InTime;
     Ok(whole(&api, &snapshot))
 }
 
-/// Waits for the other cells first: a client that connects again must not be told less than it
-/// knows.
+/// Waits for the other cells first: a client that connects again must not get fewer cells than it
+/// had.
 async fn all_cells(api: &Api, query: MapQuery<'_>) -> Subject {
-    let patience = match query.watch {
+    let wait_max = match query.watch {
         true => OTHER_CELLS_WAIT,
         false => OTHER_CELLS_WAIT.max(query.timeout),
     };
-    // Who asks once gets no later line, and so waits also for a cell that did not answer at first.
+    // A request without `watch` gets one response, so it also waits for cells that did not answer
+    // at first.
     let is_enough = |table: &Table| table.is_settled() && (query.watch || table.knows_all_slots());
-    follow::until(&api.snapshots, patience, is_enough).await;
+    follow::until(&api.shared, wait_max, is_enough).await;
     Subject::Cells {
         feed: Feed::new(query.newer_than, query.watch),
-        on: query.watch,
+        is_watch: query.watch,
     }
 }
 
 /// Waits for a newer map and returns it, or returns the current one when the time is over.
-async fn newer(snapshots: &Shared, at_hand: Arc<Snapshot>, query: MapQuery<'_>) -> Arc<Snapshot> {
-    let mut news = snapshots.subscribe();
+async fn newer(shared: &Shared, at_hand: Arc<Snapshot>, query: MapQuery<'_>) -> Arc<Snapshot> {
+    let mut changes = shared.subscribe();
     let (era, epoch) = query.newer_than;
     let had = at_hand.version().max((era, epoch, 0));
-    let is_there = news.wait_for(|news| news.closing || news.version.is_some_and(|it| it > had));
+    let is_there =
+        changes.wait_for(|status| status.closing || status.version.is_some_and(|it| it > had));
     let _ = tokio::time::timeout_at(Instant::now() + query.timeout, is_there).await;
-    snapshots.load_full().unwrap_or(at_hand)
+    shared.snapshot().unwrap_or(at_hand)
 }
 
 fn whole(api: &Api, snapshot: &Snapshot) -> Response {
     let json = HeaderValue::from_static("application/json");
     let body = (
         [(header::CONTENT_TYPE, json)],
-        api.maps.encoded(api.snapshots.table().own()).json,
+        api.maps.encoded(api.shared.table().own()).json,
     );
     marked(snapshot, body)
 }
@@ -107,9 +111,9 @@ pub(super) struct MapQuery<'a> {
     follower: bool,
     /// The cell to which the client's epoch belongs.
     cell: Option<&'a str>,
-    /// The client wants only maps newer than this (era, epoch). If the request names no era, the
-    /// first one counts: after a record was restored, the client then gets a map once too often
-    /// instead of never.
+    /// The client wants only maps newer than this (era, epoch). If the request names no era, era 0
+    /// is assumed: after a record was restored, the client then gets a map once too often instead
+    /// of never.
     pub(super) newer_than: (u32, Epoch),
     pub(super) timeout: Duration,
 }
@@ -154,7 +158,7 @@ impl<'a> MapQuery<'a> {
 
 /// The newest map as bytes, encoded once for all clients.
 #[derive(Debug, Default)]
-pub(super) struct MapCache(Mutex<Option<Entry>>);
+pub(super) struct EncodedMapCache(Mutex<Option<Entry>>);
 
 #[derive(Debug)]
 struct Entry {
@@ -181,10 +185,10 @@ impl Encoded {
     }
 }
 
-impl MapCache {
+impl EncodedMapCache {
     pub(super) fn encoded(&self, map: &Arc<CellMap>) -> Encoded {
         let stale_seconds = map.confirmed_at.map(|at| at.elapsed().as_secs());
-        let mut newest = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut newest = self.0.lock();
         if let Some(entry) = newest.as_ref()
             && Arc::ptr_eq(&entry.map, map)
             && entry.stale_seconds == stale_seconds

@@ -26,7 +26,7 @@ const SCRIPT: &str = concat!(
 
 static PAGE: LazyLock<Page> = LazyLock::new(Page::assemble);
 
-/// The document, and what it may do.
+/// The document and its Content-Security-Policy.
 struct Page {
     document: Bytes,
     policy: HeaderValue,
@@ -37,9 +37,9 @@ impl Page {
         let document = HTML
             .replace("<style></style>", &format!("<style>{STYLE}</style>"))
             .replace("<script></script>", &format!("<script>{SCRIPT}</script>"));
-        // The browser runs only this script, also if a name in the cluster ever became markup. Only
-        // a page below the same address may show this one in a frame, as a portal does that is a
-        // proxy for the agent.
+        // The browser runs only this script, even if a name in the cluster were ever parsed as
+        // markup. Only a page of the same origin may frame this one, such as a portal that proxies
+        // the agent.
         let policy = format!(
             "default-src 'none'; script-src {}; style-src {}; img-src data:; connect-src 'self'; \
              base-uri 'none'; form-action 'none'; frame-ancestors 'self'",
@@ -56,7 +56,7 @@ impl Page {
     }
 }
 
-/// The hash by which a policy names what stands in the document.
+/// The hash by which the policy allows an inline script or style.
 fn source(text: &str) -> String {
     format!("'sha256-{}'", STANDARD.encode(Sha256::digest(text)))
 }

@@ -145,7 +145,7 @@ impl Refusal {
     }
 }
 
-/// The answer once this agent ends.
+/// The response of an agent that is terminating.
 pub(super) fn shutting_down() -> Refusal {
     Problem::ShuttingDown
         .because("this agent ends; ask again, and the Service leads to another one")

@@ -78,8 +78,8 @@ pub(super) fn number(query: &str, name: &str, max: u64) -> Result<Option<u64>, S
     }
 }
 
-/// Reads a number that consists of digits only. The library also takes a sign, which no answer of
-/// the API contains (and in a query `+` is a space).
+/// Reads a number that consists of digits only. `str::parse` also accepts a sign, which no answer
+/// of the API contains (and in a query `+` is a space).
 pub(super) fn digits<N: FromStr>(text: &str) -> Option<N> {
     let is_plain = text.bytes().all(|byte| byte.is_ascii_digit());
     text.parse().ok().filter(|_| is_plain)

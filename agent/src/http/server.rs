@@ -16,7 +16,7 @@ use tokio::sync::{Notify, Semaphore};
 use tower::util::MapRequest;
 
 use super::clients::Clients;
-use super::connection::{Connection, Patient};
+use super::connection::{Connection, WriteTimeout};
 use super::listeners::Listeners;
 use super::problem::Problem;
 use super::watch::Pace;
@@ -34,9 +34,9 @@ pub(crate) struct Limits {
     /// Connections at once; HTTP/1 has one request at a time on each. Further clients wait until
     /// the server accepts them, and the server closes idle connections to make room.
     pub(crate) connections: usize,
-    /// How many of these one client may have. The server refuses more.
+    /// Connections of one client. The server refuses more.
     pub(crate) connections_per_client: usize,
-    /// How many of these may watch the map or wait for a newer one. The server refuses more.
+    /// Connections that watch the map or wait for a newer one. The server refuses more.
     pub(crate) watchers: usize,
     /// The times of a watch.
     pub(crate) pace: Pace,
@@ -47,11 +47,12 @@ pub(crate) struct Limits {
     /// Maximum age of a connection. When it is reached, the current answer is the last. A watch has
     /// its own time limit.
     pub(crate) connection_age: Duration,
-    /// Time for that last answer. After it the server cuts off a client that does not read.
+    /// Time for the last response of a connection. After it the server disconnects a client that
+    /// does not read.
     pub(crate) last_answer: Duration,
     /// Only requests from the address of an owner get leases and report load.
     pub(crate) owners_only: bool,
-    /// Whoever sends it may report load from any address.
+    /// A request with this token may report load from any address.
     pub(crate) load_token: Option<super::LoadToken>,
 }
 
@@ -110,7 +111,7 @@ async fn accept(listeners: Listeners, router: Router, limits: Limits) {
         };
         let (router, crowded) = (router.clone(), crowded.clone());
         tokio::spawn(async move {
-            converse(stream, remote, router, limits, &crowded).await;
+            serve_connection(stream, remote, router, limits, &crowded).await;
             drop((permit, held));
         });
     }
@@ -135,7 +136,7 @@ fn refuse(stream: &TcpStream, limits: Limits) {
 }
 
 /// Serves one connection until it ends or reaches a limit.
-async fn converse(
+async fn serve_connection(
     stream: TcpStream,
     remote: SocketAddr,
     router: Router,
@@ -143,10 +144,10 @@ async fn converse(
     crowded: &Notify,
 ) {
     let known = Connection::new(remote);
-    let stream = Patient::new(stream, known.clone(), limits.write_stall);
-    let told = known.clone();
+    let stream = WriteTimeout::new(stream, known.clone(), limits.write_stall);
+    let extension = known.clone();
     let service = MapRequest::new(router, move |mut request: Request<Incoming>| {
-        request.extensions_mut().insert(told.clone());
+        request.extensions_mut().insert(extension.clone());
         request
     });
     let connection = http1::Builder::new()

@@ -1,9 +1,9 @@
 //! A watch of the map, or of what one owner holds, in the form of a Kubernetes watch, with one JSON
 //! object on each line: `MODIFIED` with each newer state, `BOOKMARK` with only the map's number,
-//! `DELETED` for a cell that is no more, and `ERROR` as the last line.
+//! `DELETED` for a cell that was split or merged, and `ERROR` as the last line.
 //!
-//! There is no queue: when a line has left, the agent makes the next one from the newest map. So a
-//! slow client misses epochs but never the newest one, and costs no memory. The agent drops a
+//! There is no queue: when a line has been sent, the agent makes the next one from the newest map.
+//! So a slow client misses epochs but never the newest one, and costs no memory. The agent drops a
 //! client that is too slow.
 
 use std::convert::Infallible;
@@ -26,11 +26,12 @@ use super::answers::{BookmarkBody, HoldingBody};
 use super::connection::Connection;
 use super::holding::OwnerName;
 use super::leases::{Granting, displaced};
-use super::map::MapCache;
+use super::map::EncodedMapCache;
 use super::problem::{Problem, Refusal, RefusalBody, shutting_down};
 use super::{Api, no_store};
 use crate::metrics::Metrics;
-use crate::snapshot::{News, Shared, Snapshot, Version};
+use crate::shared::{Shared, Status};
+use crate::snapshot::{Snapshot, Version};
 use crate::table::Table;
 use crate::table::cell_map::CellMap;
 use crate::table::feed::Feed;
@@ -59,25 +60,25 @@ impl Default for Pace {
 pub(super) enum Subject {
     /// The map of this agent's cell.
     Map,
-    /// The same for an agent of another cell, which also needs to know when an owner's health
-    /// changes.
+    /// The map of this agent's cell for a router or an agent of another cell, which also gets a
+    /// line when an owner's health changes.
     Follower { sent: Option<Arc<CellMap>> },
-    /// The maps of all cells. Without `on`, the watch ends when each was sent.
-    Cells { feed: Feed, on: bool },
-    /// What one owner holds, and the last answer without the map's number.
+    /// The maps of all cells. Without `is_watch`, the response ends when each was sent once.
+    Cells { feed: Feed, is_watch: bool },
+    /// What one owner holds. `sent` is the content of the last line, without the map's version.
     Owner {
         name: OwnerName,
-        told: Option<String>,
-        /// The client acts for the owner.
+        sent: Option<String>,
+        /// Set if the client is the holder of the owner's leases.
         acting: Option<Granting>,
     },
 }
 
 /// One watch.
 pub(super) struct Watch {
-    snapshots: Shared,
-    maps: Arc<MapCache>,
-    news: Receiver<News>,
+    shared: Shared,
+    maps: Arc<EncodedMapCache>,
+    status: Receiver<Status>,
     tables: Receiver<Arc<Table>>,
     /// Held while the subject depends on other cells.
     need: Option<Need>,
@@ -88,10 +89,10 @@ pub(super) struct Watch {
     subject: Subject,
     /// Version of the newest map that the client has.
     seen: Version,
-    /// This agent's cell at the last look.
+    /// This agent's cell at the last check.
     cell: Option<String>,
     /// Whether the last line said that answers may be outdated.
-    told_stale: Option<bool>,
+    sent_stale: Option<bool>,
     /// When the server took the last line.
     handed_at: Option<Instant>,
 }
@@ -121,19 +122,19 @@ impl Watch {
     ) -> Self {
         let is_of_all = matches!(subject, Subject::Cells { .. });
         Self {
-            tables: api.snapshots.tables(),
-            need: is_of_all.then(|| follow::need(&api.snapshots)),
+            tables: api.shared.tables(),
+            need: is_of_all.then(|| follow::need(&api.shared)),
             cell: None,
-            snapshots: api.snapshots.clone(),
+            shared: api.shared.clone(),
             maps: api.maps.clone(),
-            news: api.snapshots.subscribe(),
+            status: api.shared.subscribe(),
             permit,
             pace: api.pace,
             is_follower: false,
             until: Instant::now() + timeout,
             subject,
             seen: (newer_than.0, newer_than.1, 0),
-            told_stale: None,
+            sent_stale: None,
             handed_at: None,
         }
     }
@@ -166,8 +167,8 @@ impl Watch {
         let silence = tokio::time::sleep(self.pace.bookmark);
         tokio::pin!(silence);
         loop {
-            let closing = self.news.borrow_and_update().closing;
-            if let Some(next) = self.snapshots.load_full().and_then(|it| self.news(&it)) {
+            let closing = self.status.borrow_and_update().closing;
+            if let Some(next) = self.shared.snapshot().and_then(|it| self.next_line(&it)) {
                 return next;
             }
             if closing {
@@ -184,24 +185,26 @@ impl Watch {
                 }
             };
             tokio::select! {
-                changed = self.news.changed() => if changed.is_err() { return Next::End },
+                changed = self.status.changed() => if changed.is_err() { return Next::End },
                 _ = self.tables.changed() => {}
                 () = others => {}
                 () = tokio::time::sleep_until(self.until) => {
-                    if matches!(&self.subject, Subject::Owner { acting: Some(it), .. } if it.acting.is_awaited()) {
+                    if let Subject::Owner { acting: Some(it), .. } = &self.subject
+                        && it.acting.is_awaited()
+                    {
                         self.until = Instant::now() + Duration::from_secs(1);
                         continue;
                     }
                     self.permit.ended = WatchEnd::InTime;
                     return Next::End;
                 }
-                () = &mut silence => self.told_stale = None,
+                () = &mut silence => self.sent_stale = None,
             }
         }
     }
 
     /// The next line, if the client does not know the newest state yet.
-    fn news(&mut self, snapshot: &Snapshot) -> Option<Next> {
+    fn next_line(&mut self, snapshot: &Snapshot) -> Option<Next> {
         let table = self.tables.borrow_and_update().clone();
         let cell = self.cell.replace(snapshot.map.cell.clone());
         let has_moved = cell.as_ref().is_some_and(|it| *it != snapshot.map.cell);
@@ -211,14 +214,14 @@ impl Watch {
         }
         if let Subject::Owner { name, .. } = &self.subject {
             if has_moved && name.find(&snapshot.map).is_err() {
-                // The owner went to the other part of a split. The client asks again, and is led
-                // there.
+                // The owner went to the other part of a split. The client asks again, and is
+                // redirected there.
                 self.permit.ended = WatchEnd::InTime;
                 return Some(Next::End);
             }
             self.need = name
                 .gives_slots(&snapshot.map)
-                .then(|| follow::need(&self.snapshots));
+                .then(|| follow::need(&self.shared));
         }
         let stale = snapshot.freshness.is_stale();
         let is_newer = snapshot.version() > self.seen;
@@ -231,13 +234,13 @@ impl Watch {
                 acting: Some(_),
                 ..
             } if is_elsewhere(snapshot, name) => {
-                // The client asks again, and is led to the agent that can lend it slots now. Until
-                // then it acts by the leases that it has.
+                // The client asks again, and is redirected to the agent that can grant it leases
+                // now. Until then it acts under the leases that it has.
                 self.permit.ended = WatchEnd::InTime;
                 return Some(Next::End);
             }
-            Subject::Owner { name, told, acting } => {
-                match holds(snapshot, &table, name, told, acting) {
+            Subject::Owner { name, sent, acting } => {
+                match holds(snapshot, &table, name, sent, acting) {
                     Ok(modified) => modified,
                     Err(refusal) => return Some(Next::Last(line(&Line::Error(refusal.body())))),
                 }
@@ -248,19 +251,19 @@ impl Watch {
                 let is_sent = before.is_some_and(|it| Arc::ptr_eq(&it, table.own()));
                 (!is_sent).then(|| self.maps.encoded(table.own()).line)
             }
-            Subject::Cells { feed, on } => {
-                // A bookmark names this agent's cell, and tells clients that no further map is to
-                // be waited for.
+            Subject::Cells { feed, is_watch } => {
+                // A bookmark names this agent's cell, and signals that the initial maps are
+                // complete.
                 if has_moved {
-                    self.told_stale = None;
+                    self.sent_stale = None;
                 }
                 if let Some(line) = feed.next(&table) {
                     if cell.is_none() && snapshot.map.directory.is_empty() {
-                        self.told_stale = Some(stale);
+                        self.sent_stale = Some(stale);
                     }
                     return Some(Next::Line(line));
                 }
-                if !*on {
+                if !*is_watch {
                     self.permit.ended = WatchEnd::InTime;
                     return Some(Next::End);
                 }
@@ -268,25 +271,25 @@ impl Watch {
             }
         };
         if let Some(modified) = modified {
-            self.told_stale = Some(stale);
+            self.sent_stale = Some(stale);
             return Some(Next::Line(modified));
         }
-        if self.told_stale == Some(stale) {
+        if self.sent_stale == Some(stale) {
             return None;
         }
-        self.told_stale = Some(stale);
+        self.sent_stale = Some(stale);
         Some(Next::Line(line(&Line::Bookmark(BookmarkBody::of(
             snapshot,
         )))))
     }
 }
 
-/// A line if the owner holds something else than the client was told.
+/// A line, if what the owner holds differs from the last line sent.
 fn holds(
     snapshot: &Snapshot,
     table: &Table,
     name: &OwnerName,
-    told: &mut Option<String>,
+    sent: &mut Option<String>,
     acting: &Option<Granting>,
 ) -> Result<Option<Bytes>, Refusal> {
     let mut body = HoldingBody::of(snapshot, table, name)?;
@@ -298,25 +301,25 @@ fn holds(
         let (_, owner) = name.find(&snapshot.map)?;
         let grants = acting.grant(clock::now(), &owner.slots);
         let grants = grants.ok_or_else(|| displaced(owner))?;
-        // While this agent takes the place of an earlier one, the process may still act by what
-        // that one lent it. A line without leases would end that.
-        if told.is_none() && grants.is_empty() && !owner.slots.is_empty() {
+        // While this agent replaces an earlier one, the process may still act under leases from the
+        // earlier agent. A line without leases would revoke those.
+        if sent.is_none() && grants.is_empty() && !owner.slots.is_empty() {
             return Ok(None);
         }
         body = body.with_grants(&grants, *acknowledge_at);
     }
     let holding = body.holding();
-    if told.as_ref() == Some(&holding) {
+    if sent.as_ref() == Some(&holding) {
         return Ok(None);
     }
-    *told = Some(holding);
+    *sent = Some(holding);
     if let Some(granting) = acting {
         granting.acting.sent(clock::now());
     }
     Ok(Some(line(&Line::Modified(&body))))
 }
 
-/// Whether another agent is the one on the owner's node by now.
+/// Whether the map now lists the owner on another agent.
 fn is_elsewhere(snapshot: &Snapshot, name: &OwnerName) -> bool {
     let found = name.find(&snapshot.map);
     found.is_ok_and(|(member, _)| member.uid != snapshot.me.uid)
@@ -357,7 +360,7 @@ pub(crate) enum WatchEnd {
     SlowReader,
     /// The client took no byte for too long.
     Stalled,
-    /// This agent ends.
+    /// This agent is terminating.
     ShuttingDown,
 }
 

@@ -7,7 +7,7 @@ use std::net::SocketAddr;
 /// operators that point to each other do not keep it in a loop.
 const HOPS_MAX: usize = 3;
 
-/// The way to the leader.
+/// The redirects that the agent has followed towards the leader.
 #[derive(Debug, Default)]
 pub(crate) struct Route {
     hops: usize,

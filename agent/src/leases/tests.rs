@@ -55,7 +55,7 @@ fn act(
     leases.act(at(ms), terms, &owner, Caller { name, address })
 }
 
-/// The mesh renews for 2.5 s, and a line goes out. Returns the holder's deadline.
+/// The voters renew the lease for 2.5 s, and a line is sent. Returns the holder's deadline.
 fn renew(holder: &Acting, ms: u64) -> Option<Instant> {
     holder
         .leases

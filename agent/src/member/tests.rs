@@ -5,10 +5,10 @@ use slotmesh_mesh::wire::Frame;
 
 use super::*;
 use crate::join::join;
-use crate::succession::bind_mesh_port;
+use crate::reset_secret::bind_mesh_port;
 use crate::tests::fixture::map_key;
 use crate::tests::life::agent::{Agent, config};
-use crate::tests::life::operator::{Operator, WatchPermit};
+use crate::tests::life::operator::{AgentPod, Operator};
 use crate::tests::life::{DEADLINE, until, until_members};
 
 async fn member_of(operator: &Operator) -> (Member, Shared) {
@@ -16,18 +16,18 @@ async fn member_of(operator: &Operator) -> (Member, Shared) {
     let config = config(operator, name, uid);
     operator.expect(
         uid,
-        WatchPermit {
+        AgentPod {
             name: name.into(),
             mesh: config.mesh_address(),
             http: (config.pod_ip, config.http_port).into(),
         },
     );
-    let (metrics, snapshots) = (Metrics::new().unwrap(), Shared::default());
+    let (metrics, shared) = (Metrics::new().unwrap(), Shared::default());
     let endpoint = bind_mesh_port(&config).unwrap();
-    let mesh_port = Arc::new(MeshPort::new(endpoint, snapshots.clone()));
+    let mesh_port = Arc::new(MeshPort::new(endpoint, shared.clone()));
     let joined = join(&config, &mesh_port, &metrics).await;
     let member = Member::start(&config, joined, &mesh_port, &metrics).await;
-    (member.unwrap(), snapshots)
+    (member.unwrap(), shared)
 }
 
 /// Gives the machine the map as if an operator had sent it.
@@ -55,9 +55,9 @@ async fn hand_over(member: &Member, map: &SignedMap) {
 #[tokio::test]
 async fn after_two_maps_of_one_epoch_answers_are_stale_since_the_last_confirmation() {
     let operator = Operator::start();
-    let (mut member, snapshots) = member_of(&operator).await;
+    let (mut member, shared) = member_of(&operator).await;
     let view = member.publish().await.unwrap();
-    let before = snapshots.load_full().unwrap();
+    let before = shared.snapshot().unwrap();
     assert_eq!(before.freshness, MapFreshness::Member);
     let mut other = (**view.signed.map()).clone();
     other.protocol.observers -= 1;
@@ -65,7 +65,7 @@ async fn after_two_maps_of_one_epoch_answers_are_stale_since_the_last_confirmati
     hand_over(&member, &other).await;
     for _ in 0..2 {
         member.publish().await.unwrap();
-        let now = snapshots.load_full().unwrap();
+        let now = shared.snapshot().unwrap();
         assert_eq!(now.freshness, MapFreshness::Conflict);
         assert_eq!(now.confirmed_at, before.confirmed_at);
     }
@@ -73,7 +73,7 @@ async fn after_two_maps_of_one_epoch_answers_are_stale_since_the_last_confirmati
     // unconfirmed.
     member.alone = true;
     member.publish().await.unwrap();
-    let now = snapshots.load_full().unwrap();
+    let now = shared.snapshot().unwrap();
     assert_eq!(
         (now.freshness, now.confirmed_at),
         (MapFreshness::Conflict, before.confirmed_at)
@@ -83,12 +83,12 @@ async fn after_two_maps_of_one_epoch_answers_are_stale_since_the_last_confirmati
 #[tokio::test]
 async fn a_leaving_agent_goes_on_answering_from_the_newest_map() {
     let operator = Operator::start();
-    let (member, snapshots) = member_of(&operator).await;
+    let (member, shared) = member_of(&operator).await;
     operator.let_nobody_go();
     let reading = async {
         let epoch = operator.publish();
         until("the newer map", async || {
-            snapshots.load_full().unwrap().map.epoch == epoch
+            shared.snapshot().unwrap().map.epoch == epoch
         })
         .await;
     };
@@ -98,19 +98,19 @@ async fn a_leaving_agent_goes_on_answering_from_the_newest_map() {
     }
 }
 
-/// While very many events arrive, the queue may be full when this one comes.
+/// While very many events arrive, the queue may be full and drop `Event::Evicted`.
 #[tokio::test]
 async fn a_leaving_agent_notices_its_removal_without_the_event_too() {
     let operator = Operator::start();
-    let (mut member, snapshots) = member_of(&operator).await;
+    let (mut member, shared) = member_of(&operator).await;
     let other = Agent::start(&operator, 2);
     until_members(&[&other], 2).await;
     let (_silent, lost) = mpsc::channel(1);
     let _unread = std::mem::replace(&mut member.events, lost);
     let handle = member.driver.handle();
     handle.input(Input::Leave).await.unwrap();
-    let gone = tokio::time::timeout(DEADLINE, member.lost_its_place());
+    let gone = tokio::time::timeout(DEADLINE, member.wait_until_removed());
     gone.await.expect("it finds that it has gone");
-    let last = snapshots.load_full().unwrap();
+    let last = shared.snapshot().unwrap();
     assert_eq!(last.freshness, MapFreshness::Former);
 }

@@ -14,10 +14,10 @@ const SECOND_TRY: Duration = Duration::from_millis(80);
 /// Bytes of an answer up to its status: `HTTP/1.1 200`.
 const STATUS_LINE: usize = 12;
 
-/// What came of it.
+/// The outcome of one attempt.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Outcome {
-    /// The owner is well.
+    /// The owner is healthy.
     Answered,
     /// No process uses its port.
     Refused,
@@ -31,7 +31,7 @@ pub(super) enum Outcome {
 pub(super) async fn attempt(
     owner: SocketAddr,
     http: Option<&HttpProbe>,
-    patience: Duration,
+    timeout: Duration,
 ) -> Outcome {
     let port = http.and_then(|http| http.port).unwrap_or(owner.port());
     let address = SocketAddr::new(owner.ip(), port);
@@ -42,7 +42,7 @@ pub(super) async fn attempt(
             None => Ok(true),
         }
     };
-    match tokio::time::timeout(patience, probed).await {
+    match tokio::time::timeout(timeout, probed).await {
         Ok(Ok(true)) => Outcome::Answered,
         Ok(Ok(false)) => Outcome::Failed,
         Ok(Err(error)) if error.kind() == io::ErrorKind::ConnectionRefused => Outcome::Refused,
@@ -82,7 +82,7 @@ mod tests {
 
     use super::*;
 
-    const PATIENCE: Duration = Duration::from_secs(5);
+    const TIMEOUT: Duration = Duration::from_secs(5);
 
     /// Answers one request with that text, or none if there is no text.
     async fn server(answer: Option<&'static str>) -> SocketAddr {
@@ -108,9 +108,9 @@ mod tests {
     async fn an_open_port_answers_and_a_closed_one_refuses() {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap();
-        assert_eq!(attempt(address, None, PATIENCE).await, Outcome::Answered);
+        assert_eq!(attempt(address, None, TIMEOUT).await, Outcome::Answered);
         drop(listener);
-        assert_eq!(attempt(address, None, PATIENCE).await, Outcome::Refused);
+        assert_eq!(attempt(address, None, TIMEOUT).await, Outcome::Refused);
     }
 
     #[tokio::test]
@@ -133,7 +133,7 @@ mod tests {
                 port: Some(address.port()),
             };
             assert_eq!(
-                attempt(owner, Some(&http), PATIENCE).await,
+                attempt(owner, Some(&http), TIMEOUT).await,
                 expected,
                 "{answer:?}"
             );

@@ -1,4 +1,4 @@
-//! What probes have shown about each owner so far, and what the mesh is told of it.
+//! What probes have shown about each owner so far, and which results go to the mesh.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -15,9 +15,9 @@ struct Record {
     refuses: bool,
     /// Probes in a row without an answer.
     missed: u8,
-    /// It missed as many as it may.
+    /// The owner has reached the failure threshold.
     silent: bool,
-    /// It does not acknowledge its leases, whatever its kernel answers to probes.
+    /// The owner does not acknowledge its leases, although its kernel may answer probes.
     frozen: bool,
 }
 
@@ -37,14 +37,15 @@ impl Records {
                     };
                 }
                 Outcome::Refused => record.refuses = true,
-                // A bad answer shows that nothing keeps probes out. Only a pod that has worked is
-                // given more tries.
+                // An error status shows that no network policy blocks probes. Only a pod that has
+                // been healthy gets further tries.
                 Outcome::Failed => {
                     record.missed = record.missed.saturating_add(1);
                     record.silent |= record.missed >= threshold || !record.heard || record.refuses;
                     (record.heard, record.refuses) = (true, false);
                 }
-                // Once the pod is deleted, its address no longer refuses either.
+                // `refuses` stays set: once the pod is deleted, its address is silent instead of
+                // refusing.
                 Outcome::Nothing => {
                     record.missed = record.missed.saturating_add(1);
                     record.silent |= record.missed >= threshold;
@@ -63,12 +64,11 @@ impl Records {
         self.0.retain(|owner, _| known.contains(owner));
     }
 
-    /// What the mesh needs to know, the most urgent first: a statement has room for some of it
-    /// only.
-    pub(super) fn findings(&self, targets: &[Target]) -> Vec<ProbeResult> {
+    /// The results for the mesh, the most urgent first, because a statement has room only for some.
+    pub(super) fn results(&self, targets: &[Target]) -> Vec<ProbeResult> {
         let answering = targets.iter().filter(|target| self.answers(target.owner));
         let reached: BTreeSet<Uid> = answering.filter_map(|target| target.elsewhere).collect();
-        let mut findings: Vec<(u8, ProbeResult)> = Vec::new();
+        let mut results: Vec<(u8, ProbeResult)> = Vec::new();
         for target in targets {
             let state = match target.elsewhere {
                 None => self.state_here(target),
@@ -76,7 +76,7 @@ impl Records {
                     .exception(target.owner)
                     .filter(|_| reached.contains(&member)),
             };
-            findings.extend(state.map(|state| {
+            results.extend(state.map(|state| {
                 let urgency = match state {
                     OwnerState::Refuses if !target.waits => 0,
                     OwnerState::Answers | OwnerState::Silent => 2,
@@ -85,17 +85,17 @@ impl Records {
                 (urgency, ProbeResult::Owner(state, target.owner))
             }));
         }
-        findings.extend(
+        results.extend(
             reached
                 .into_iter()
                 .map(|member| (1, ProbeResult::AllAnswer(member))),
         );
-        findings.sort_unstable();
-        findings.into_iter().map(|(_, finding)| finding).collect()
+        results.sort_unstable();
+        results.into_iter().map(|(_, result)| result).collect()
     }
 
-    /// The state of an owner on this node, if it is worth a word: that an owner with slots answers
-    /// is not.
+    /// The state of an owner on this node, if it must be reported. A healthy owner that has slots
+    /// is not reported.
     fn state_here(&self, target: &Target) -> Option<OwnerState> {
         match self.0.get(&target.owner)? {
             Record { refuses: true, .. } => Some(OwnerState::Refuses),

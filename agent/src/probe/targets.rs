@@ -1,5 +1,5 @@
 //! Which owners this agent probes: those on its own node, and those of members that may be dead and
-//! whose deputy it is.
+//! for which it is an indirect prober.
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
@@ -11,8 +11,8 @@ use slotmesh_mesh::owners::indirect_probers;
 
 use crate::snapshot::Snapshot;
 
-/// Members for which one agent stands as deputy at once. More are dead together only when no slot
-/// moves anyway.
+/// Most members for which one agent is an indirect prober at once. If more are dead together, no
+/// slot moves anyway.
 const MEMBERS_MAX: usize = 8;
 
 /// An owner to probe.
@@ -20,9 +20,9 @@ const MEMBERS_MAX: usize = 8;
 pub(super) struct Target {
     pub(super) owner: Uid,
     pub(super) address: SocketAddr,
-    /// The member that it is listed on, unless that is this agent.
+    /// The member on which the map lists the owner; `None` for this agent.
     pub(super) elsewhere: Option<Uid>,
-    /// It could own slots, and holds none yet.
+    /// The owner could have slots, and holds none yet.
     pub(super) waits: bool,
 }
 
@@ -44,17 +44,17 @@ impl Target {
 pub(super) fn targets(snapshot: &Snapshot) -> Vec<Target> {
     let map = snapshot.signed.map();
     let me = snapshot.me.uid;
-    let doubtful: BTreeSet<Uid> = snapshot
+    let suspected: BTreeSet<Uid> = snapshot
         .health
         .iter()
         .filter(|member| member.health != Health::Alive)
         .map(|member| member.id.uid)
         .collect();
     let is_mine = |member: &&Member| {
-        doubtful.contains(&member.uid)
-            && indirect_probers(map, member.uid, |uid| doubtful.contains(&uid)).contains(&me)
+        suspected.contains(&member.uid)
+            && indirect_probers(map, member.uid, |uid| suspected.contains(&uid)).contains(&me)
     };
-    // An agent is no pod of a selection.
+    // An agent that owns slots itself is not probed.
     let pods = |member: &Member, elsewhere: Option<Uid>| -> Vec<Target> {
         let owners = member.owners.iter().filter(|owner| owner.uid != member.uid);
         owners.map(|owner| Target::of(owner, elsewhere)).collect()

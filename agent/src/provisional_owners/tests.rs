@@ -19,18 +19,18 @@ fn nobody() -> BTreeMap<Uid, OwnerState> {
 }
 
 #[test]
-fn another_owner_stands_in_after_a_second_and_until_the_next_map() {
+fn a_provisional_owner_takes_over_after_a_second_and_until_the_next_map() {
     let (map, start) = (map(7), Instant::now());
     let dead = map.members[1].id();
     let at = |milliseconds| start + Duration::from_millis(milliseconds);
-    let mut provisional_owners = StandIns::default();
-    let seen = provisional_owners.seat(start, &map, &[dead].into(), &nobody());
+    let mut provisional_owners = ProvisionalOwners::default();
+    let seen = provisional_owners.update(start, &map, &[dead].into(), &nobody());
     assert!(Arc::ptr_eq(&seen.map, &map));
     assert_eq!(
         (seen.revision, provisional_owners.due()),
         (0, Some(at(1000)))
     );
-    let seen = provisional_owners.seat(at(1000), &map, &[dead].into(), &nobody());
+    let seen = provisional_owners.update(at(1000), &map, &[dead].into(), &nobody());
     assert_eq!((seen.revision, provisional_owners.due()), (1, None));
     assert_eq!(seen.map.members[0].slots().len(), 16_000);
     assert!(seen.map.members[1].slots().is_empty());
@@ -40,24 +40,24 @@ fn another_owner_stands_in_after_a_second_and_until_the_next_map() {
         .map(|(token, slots)| (token, slots.len()))
         .collect();
     assert_eq!(tokens, [(7, 8000), (8, 8000)]);
-    let again = provisional_owners.seat(at(1500), &map, &[dead].into(), &nobody());
+    let again = provisional_owners.update(at(1500), &map, &[dead].into(), &nobody());
     assert!(Arc::ptr_eq(&again.map, &seen.map));
     let next = self::map(9);
-    let seen = provisional_owners.seat(at(1600), &next, &BTreeSet::new(), &nobody());
+    let seen = provisional_owners.update(at(1600), &next, &BTreeSet::new(), &nobody());
     assert!(Arc::ptr_eq(&seen.map, &next));
     assert_eq!(seen.revision, 0);
 }
 
 #[test]
-fn a_verdict_that_is_withdrawn_ends_it() {
+fn a_withdrawn_verdict_ends_provisional_ownership() {
     let (map, start) = (map(7), Instant::now());
     let dead = map.members[1].id();
-    let mut provisional_owners = StandIns::default();
-    provisional_owners.seat(start, &map, &[dead].into(), &nobody());
+    let mut provisional_owners = ProvisionalOwners::default();
+    provisional_owners.update(start, &map, &[dead].into(), &nobody());
     let late = start + Duration::from_secs(1);
-    provisional_owners.seat(late, &map, &[dead].into(), &nobody());
-    let seen = provisional_owners.seat(late, &map, &BTreeSet::new(), &nobody());
-    assert_eq!(seen.revision, 2, "watchers are told");
+    provisional_owners.update(late, &map, &[dead].into(), &nobody());
+    let seen = provisional_owners.update(late, &map, &BTreeSet::new(), &nobody());
+    assert_eq!(seen.revision, 2, "watchers get a line");
     assert_eq!(seen.map.members, map.members);
     let tokens = &seen.map.ownership.as_ref().unwrap().tokens;
     let tokens: Vec<(u64, u16)> = tokens
@@ -67,7 +67,7 @@ fn a_verdict_that_is_withdrawn_ends_it() {
     assert_eq!(
         tokens,
         [(7, 8000), (9, 8000)],
-        "higher than that of the stand-in"
+        "higher than that of the provisional owner"
     );
 }
 
@@ -76,7 +76,7 @@ fn no_token_falls_with_a_map_whose_operator_knows_of_no_death() {
     let (map, start) = (map(7), Instant::now());
     let (dead, owner) = (map.members[1].id(), &map.members[1].owners[0]);
     let late = start + Duration::from_secs(1);
-    let token = |seen: &Seen| {
+    let token = |seen: &ShownMap| {
         tokens(&seen.map)
             .within(&owner.slots)
             .iter()
@@ -91,38 +91,39 @@ fn no_token_falls_with_a_map_whose_operator_knows_of_no_death() {
         })
     };
     for joins_again in [false, true] {
-        let mut provisional_owners = StandIns::default();
-        provisional_owners.seat(start, &map, &[dead].into(), &nobody());
-        provisional_owners.seat(late, &map, &[dead].into(), &nobody());
-        let seen = provisional_owners.seat(late, &unaware(8), &[dead].into(), &nobody());
+        let mut provisional_owners = ProvisionalOwners::default();
+        provisional_owners.update(start, &map, &[dead].into(), &nobody());
+        provisional_owners.update(late, &map, &[dead].into(), &nobody());
+        let seen = provisional_owners.update(late, &unaware(8), &[dead].into(), &nobody());
         assert_eq!(token(&seen), 8, "the provisional owner keeps its token");
         assert_eq!(outdated_tokens(&unaware(8), &seen.map), []);
         if joins_again {
-            provisional_owners = StandIns::after(Some(seen));
+            provisional_owners = ProvisionalOwners::after(Some(seen));
         }
         for epoch in [9, 10] {
-            let seen = provisional_owners.seat(late, &unaware(epoch), &BTreeSet::new(), &nobody());
+            let seen =
+                provisional_owners.update(late, &unaware(epoch), &BTreeSet::new(), &nobody());
             assert_eq!((token(&seen), &seen.map.members), (10, &map.members));
             let asked = outdated_tokens(&unaware(epoch), &seen.map);
             assert_eq!(asked, [ProbeResult::OutdatedToken(owner.uid, 7)]);
         }
         let renewed = self::map(26);
-        let seen = provisional_owners.seat(late, &renewed, &BTreeSet::new(), &nobody());
+        let seen = provisional_owners.update(late, &renewed, &BTreeSet::new(), &nobody());
         assert!(Arc::ptr_eq(&seen.map, &renewed));
     }
 }
 
 #[test]
-fn nobody_stands_in_for_pods_that_answer_or_under_an_earlier_wire_version() {
+fn no_provisional_owner_for_pods_that_answer_or_under_an_earlier_wire_version() {
     let (map, start) = (map(7), Instant::now());
     let dead = map.members[1].id();
     let late = start + Duration::from_secs(1);
     let answers = BTreeMap::from([(dead.uid, OwnerState::Answers)]);
     let old = Arc::new(fixture::map(7));
     for (map, states) in [(&map, answers), (&old, nobody())] {
-        let mut provisional_owners = StandIns::default();
-        provisional_owners.seat(start, map, &[dead].into(), &states);
-        let seen = provisional_owners.seat(late, map, &[dead].into(), &states);
+        let mut provisional_owners = ProvisionalOwners::default();
+        provisional_owners.update(start, map, &[dead].into(), &states);
+        let seen = provisional_owners.update(late, map, &[dead].into(), &states);
         assert_eq!((seen.revision, provisional_owners.due()), (0, None));
     }
 }
@@ -136,7 +137,7 @@ fn slots_in_transfer_keep_their_dead_owner_and_their_token() {
         owner: Uid::from_bytes([9; 16]),
         slots: slots.clone(),
     }];
-    let next = with_stand_ins(&map, &map, &[map.members[1].owners[0].uid].into(), 1);
+    let next = with_provisional_owners(&map, &map, &[map.members[1].owners[0].uid].into(), 1);
     assert_eq!(next.members[1].slots(), slots);
     assert_eq!(next.members[0].slots().len(), 15_900);
     assert_eq!(
@@ -168,9 +169,9 @@ fn provisional_moves_name_no_dead_owner_and_the_way_back_names_the_provisional_o
             [(dead.uid, OwnerState::Refuses)].into(),
         ),
     ] {
-        let mut provisional_owners = StandIns::default();
-        provisional_owners.seat(start, &map, &failed, &states);
-        let seen = provisional_owners.seat(late, &map, &failed, &states);
+        let mut provisional_owners = ProvisionalOwners::default();
+        provisional_owners.update(start, &map, &failed, &states);
+        let seen = provisional_owners.update(late, &map, &failed, &states);
         assert_eq!(
             seen.map.moves,
             [
@@ -178,7 +179,7 @@ fn provisional_moves_name_no_dead_owner_and_the_way_back_names_the_provisional_o
                 moved("0", MoveReason::Load, None)
             ]
         );
-        let seen = provisional_owners.seat(late, &map, &BTreeSet::new(), &nobody());
+        let seen = provisional_owners.update(late, &map, &BTreeSet::new(), &nobody());
         let provisional = Some((&living.owners[0]).into());
         assert_eq!(
             seen.map.moves[0],

@@ -47,7 +47,7 @@ pub(crate) struct CellMap {
     pub(crate) transfers: Vec<Transfer>,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(crate) moves: Vec<Move>,
-    /// Whether slots can cross cells. Known only of this agent's cell.
+    /// Whether slots can cross cells. Known only for this agent's cell.
     #[serde(skip)]
     pub(crate) allows_transfers: bool,
 }
@@ -81,13 +81,13 @@ pub(crate) struct Owner {
     pub(crate) capacity: u16,
     #[serde(with = "text")]
     pub(crate) slots: SlotSet,
-    /// It fails its probes, or its node is gone.
+    /// The owner fails its probes, or its node is gone.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(crate) unhealthy: bool,
-    /// Its cell, in a line that bridges the time until the map of that cell ([`super::feed`]).
+    /// The owner's cell. Set only in a line that bridges another cell's slots ([`super::feed`]).
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) cell: Option<String>,
-    /// The slots that it has in place of a dead owner. Known only in this agent's cell.
+    /// The slots that it has as a provisional owner. Known only for this agent's cell.
     #[serde(skip)]
     pub(crate) provisional: Option<SlotSet>,
 }
@@ -116,7 +116,7 @@ pub(crate) struct Transfer {
 pub(crate) struct Move {
     #[serde(with = "text")]
     pub(crate) slots: SlotSet,
-    /// Text, because another cell may run a later release.
+    /// A string, because another cell may run a later release with more reasons.
     reason: String,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     previous_owner: Option<PreviousOwner>,

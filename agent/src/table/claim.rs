@@ -56,8 +56,8 @@ pub(super) fn claims(map: &CellMap) -> Vec<Claim> {
 }
 
 impl Claim {
-    /// What is left of a claim when its cell has a newer map: the last known owner, with its health
-    /// by that map.
+    /// A claim to slots that the cell's newer map no longer has at rest. It keeps the last known
+    /// owner, with its health by the newer map.
     pub(super) fn remembered(&self, slots: SlotSet, newer: &CellMap) -> Self {
         let by_now = |owner: &Arc<Owner>| {
             let listed = newer.owners.iter().find(|it| it.uid == owner.uid);

@@ -28,10 +28,10 @@ use super::{Cell, Table};
 pub(crate) struct Feed {
     /// The table that the client has after the pending lines.
     table: Option<Arc<Table>>,
-    /// At most two for each cell. No newer table is looked at before they have left.
+    /// At most two for each cell. No newer table is read before they are sent.
     pending: VecDeque<Pending>,
-    /// Cells of which the client has a line.
-    told: BTreeSet<String>,
+    /// Cells for which the client has got a line.
+    announced: BTreeSet<String>,
     /// The client has the map of this agent's cell up to this version.
     has_own: (u32, Epoch),
     /// The client follows the lines as they come, and may remember maps of an earlier watch.
@@ -63,13 +63,13 @@ impl Feed {
         Self {
             table: None,
             pending: VecDeque::new(),
-            told: BTreeSet::new(),
+            announced: BTreeSet::new(),
             has_own,
             is_watch,
         }
     }
 
-    /// The next line; none when the client has that table.
+    /// The next line; none when the client is up to date with `newest`.
     pub(crate) fn next(&mut self, newest: &Arc<Table>) -> Option<Bytes> {
         if self.pending.is_empty() {
             match self.table.replace(newest.clone()) {
@@ -116,8 +116,8 @@ impl Feed {
         self.send(&cells, |cell, later| {
             let mut slots = later.slots().intersection(&open);
             if later.map.version() < cell.map.version() {
-                // Only this agent's cell comes out of turn, and of that it is known which slots it
-                // had.
+                // Only this agent's cell is sent out of epoch order, and the slots that it has or
+                // had are known.
                 slots = slots.intersection(&table.given.union(&cell.map.slots()));
             }
             open.remove(&slots);
@@ -126,15 +126,15 @@ impl Feed {
         let is_whole = table.knows_all_slots();
         for other in table.missing() {
             let stale = !is_whole && !other.slots.is_empty();
-            // Who asks once finds out by the directory that slots are missing.
+            // Without a watch, the client sees from the directory that slots are missing.
             if self.is_watch || !stale {
                 let cell = other.cell.clone();
-                self.told.insert(cell.clone());
+                self.announced.insert(cell.clone());
                 self.pending.push_back(Pending::Empty { cell, stale });
             }
         }
         if self.is_watch {
-            self.told
+            self.announced
                 .extend(table.former.iter().map(|(cell, _)| cell.clone()));
             self.delete(table);
         }
@@ -168,7 +168,7 @@ impl Feed {
     /// Whether the client lacks this map: it may have named the version of this agent's cell that
     /// it has.
     fn wants(&mut self, table: &Table, cell: &Cell) -> bool {
-        self.told.insert(cell.map.cell.clone());
+        self.announced.insert(cell.map.cell.clone());
         if cell.map.cell != table.own.cell {
             return true;
         }
@@ -197,13 +197,13 @@ impl Feed {
     }
 
     fn delete(&mut self, table: &Table) {
-        // What the client remembers of a former cell may be all that anybody here knows of some
-        // slots.
+        // While slots are unknown here, the client's map of a former cell may be its only source
+        // for them.
         if table.knows_all_slots() {
             let missing: BTreeSet<&String> = table.missing().map(|it| &it.cell).collect();
             let is_gone = |cell: &String| table.cell(cell).is_none() && !missing.contains(cell);
             self.pending
-                .extend(self.told.extract_if(.., is_gone).map(Pending::Deleted));
+                .extend(self.announced.extract_if(.., is_gone).map(Pending::Deleted));
         }
     }
 }

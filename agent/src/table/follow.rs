@@ -1,4 +1,5 @@
-//! Brings the maps of the other cells into the table, and only while somebody needs them.
+//! Brings the maps of the other cells into the table, and only while a request or a Valkey server
+//! needs them.
 //!
 //! ```text
 //!   a task for each cell ── GET /v1/map?watch=true&follower=true ──▶ one of its members
@@ -11,21 +12,22 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::hash::{BuildHasher, RandomState};
 use std::net::SocketAddr;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use hyper::Request;
 use hyper::client::conn::http1;
 use hyper_util::rt::TokioIo;
+use parking_lot::Mutex;
 use slotmesh_watch::reader::{Event, Line, Reader, SILENCE_MAX};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
+use tokio_util::task::AbortOnDropHandle;
 
 use super::Table;
 use super::cell_map::CellMap;
 use crate::jitter::jittered;
-use crate::snapshot::Shared;
-use crate::task::Task;
+use crate::shared::Shared;
 
 const CONNECT_TIMEOUT: Duration = Duration::from_millis(500);
 /// The pause between attempts grows by this with each failure.
@@ -33,28 +35,22 @@ const PAUSE: Duration = Duration::from_millis(50);
 const PAUSE_MAX: Duration = Duration::from_secs(1);
 /// Failures in a row after which a cell's map counts as stale.
 const FAILURES_MAX: u32 = 3;
-/// Cells are followed at least so long after the last need, so that a row of look-ups does not
-/// connect anew for each.
+/// Cells are followed at least this long after the last need, so that a series of look-ups does not
+/// reconnect for each.
 const LINGER: Duration = Duration::from_secs(10);
 
-/// The other cells are followed while somebody holds one.
+/// A guard: the other cells are followed while a clone of it exists.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Need(Arc<()>);
 
-/// While cells are followed: the need that is handed out, and whether it was held since the last
-/// look.
+/// While cells are followed: the guard that callers get, and whether one was held since the last
+/// check.
 #[derive(Debug, Default)]
 pub(crate) struct Demand(Mutex<Option<(Need, bool)>>);
 
-impl Demand {
-    fn lock(&self) -> MutexGuard<'_, Option<(Need, bool)>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-}
-
-/// Has the other cells followed.
+/// Starts following the other cells, until the returned guard is dropped.
 pub(crate) fn need(shared: &Shared) -> Need {
-    let mut demand = shared.demand().lock();
+    let mut demand = shared.demand.0.lock();
     let (need, was_held) = demand.get_or_insert_with(|| {
         set_following(shared, true);
         tokio::spawn(follow_all(shared.clone()));
@@ -68,13 +64,13 @@ pub(crate) fn need(shared: &Shared) -> Need {
 /// table.
 pub(crate) async fn until(
     shared: &Shared,
-    patience: Duration,
+    wait_max: Duration,
     is_enough: impl Fn(&Table) -> bool,
 ) -> Arc<Table> {
     let _need = need(shared);
     let mut tables = shared.tables();
     // The caller finds out from the table what is missing.
-    let _ = timeout(patience, tables.wait_for(|table| is_enough(table))).await;
+    let _ = timeout(wait_max, tables.wait_for(|table| is_enough(table))).await;
     shared.table()
 }
 
@@ -85,28 +81,28 @@ fn set_following(shared: &Shared, follows: bool) {
     });
 }
 
-/// Runs a task for each other cell, until nobody needs them.
+/// Runs a task for each other cell, until no [`Need`] is held any more.
 async fn follow_all(shared: Shared) {
     let mut tables = shared.tables();
-    let mut running: BTreeMap<String, Task> = BTreeMap::new();
-    let mut looks = tokio::time::interval(LINGER);
+    let mut running: BTreeMap<String, AbortOnDropHandle<()>> = BTreeMap::new();
+    let mut idle_checks = tokio::time::interval(LINGER);
     loop {
         let table = tables.borrow_and_update().clone();
         let others = table.others();
         running.retain(|cell, _| others.contains(cell));
         for cell in others {
-            let start = || Task::spawn(Follower::new(&shared, cell).run());
+            let start = || AbortOnDropHandle::new(tokio::spawn(Follower::new(&shared, cell).run()));
             running.entry(cell.clone()).or_insert_with(start);
         }
         tokio::select! {
             _ = tables.changed() => {}
-            _ = looks.tick() => if stops(&shared) { return },
+            _ = idle_checks.tick() => if stops(&shared) { return },
         }
     }
 }
 
 fn stops(shared: &Shared) -> bool {
-    let mut demand = shared.demand().lock();
+    let mut demand = shared.demand.0.lock();
     if let Some((need, was_held)) = demand.as_mut() {
         let is_held = Arc::strong_count(&need.0) > 1;
         if std::mem::replace(was_held, is_held) || is_held {
@@ -123,7 +119,7 @@ fn stops(shared: &Shared) -> bool {
 pub(super) struct Sources<H> {
     /// Orders members, differently in each agent.
     pub(super) order: H,
-    /// Those that failed in this round.
+    /// The members that failed in this round.
     pub(super) tried: BTreeSet<SocketAddr>,
 }
 
@@ -184,7 +180,7 @@ impl Follower {
                 let Err(error) = self.watch(member).await else {
                     continue;
                 };
-                tracing::debug!(cell = self.cell, %member, %error, "the map of another cell");
+                tracing::debug!(cell = self.cell, %member, %error, "cannot watch another cell");
                 self.sources.tried.insert(member);
             }
             self.failures = self.failures.saturating_add(1);
@@ -203,8 +199,8 @@ impl Follower {
         let mut is_first = self.shared.table().cell(&self.cell).is_none();
         let stream = timeout(CONNECT_TIMEOUT, TcpStream::connect(member)).await??;
         let (mut sender, connection) = http1::handshake::<_, String>(TokioIo::new(stream)).await?;
-        // The body tells of the connection's errors.
-        let _connection = Task::spawn(async move { drop(connection.await) });
+        // Errors of the connection surface in the body.
+        let _connection = AbortOnDropHandle::new(tokio::spawn(connection));
         let request = Request::get("/v1/map?watch=true&follower=true")
             .header("host", member.to_string())
             .body(String::new())?;

@@ -38,7 +38,7 @@ struct Client {
 }
 
 impl Client {
-    /// Reads so many lines at most, and returns them in short.
+    /// Reads at most `most` lines, and returns a summary of each.
     fn read(&mut self, feed: &mut Feed, table: &Table, most: usize) -> Vec<String> {
         let table = Arc::new(table.clone());
         let lines = std::iter::from_fn(|| feed.next(&table)).take(most);
@@ -289,12 +289,18 @@ fn operate(cluster: &mut Cluster, kind: u8, (x, y): (usize, usize)) {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig { failure_persistence: None, max_shrink_iters: 50, ..ProptestConfig::default() })]
+    #![proptest_config(ProptestConfig {
+        failure_persistence: None,
+        max_shrink_iters: 50,
+        ..ProptestConfig::default()
+    })]
 
     /// Maps of transfers, splits and merges reach the agent of member 1 late, twice or never. One
     /// client reads slowly, and another one is connected only now and then.
     #[test]
-    fn no_client_sees_a_gap_or_a_falling_token(events in prop::collection::vec((0..14_u8, 0..999_usize, 0..999_usize), 60)) {
+    fn no_client_sees_a_gap_or_a_falling_token(
+        events in prop::collection::vec((0..14_u8, 0..999_usize, 0..999_usize), 60),
+    ) {
         let mut cluster = Cluster::new(&[
             ("a", &[(1, "0-4095"), (2, "4096-6143")]),
             ("b", &[(3, "6144-10239"), (4, "")]),
@@ -302,7 +308,8 @@ proptest! {
         ]);
         let mut table = table_of(&cluster, "a");
         let deliver = |table: &mut Table, map: CellMap| {
-            if map.members.iter().any(|it| it.uid == uid(1)) && map.version() > table.own.version() {
+            let is_own = map.members.iter().any(|it| it.uid == uid(1));
+            if is_own && map.version() > table.own.version() {
                 table.set_own(map);
             } else {
                 table.take(map);
@@ -332,7 +339,8 @@ proptest! {
         for cell in [cluster.cells(), cluster.cells()].concat() {
             cluster.write(&cell, 1, |_| {});
             deliver(&mut table, cluster.sent(&cell));
-            for gone in table.clone().others().into_iter().filter(|it| !cluster.cells().contains(it)) {
+            let known = table.clone();
+            for gone in known.others().into_iter().filter(|it| !cluster.cells().contains(it)) {
                 table.lose(gone, Instant::now());
             }
         }

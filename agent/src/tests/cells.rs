@@ -9,10 +9,11 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 
 use super::life::until;
-use super::watch::{Lines, patient};
+use super::watch::{Lines, long_limits};
 use crate::http;
 use crate::metrics::Metrics;
-use crate::snapshot::{MapFreshness, Shared, Snapshot};
+use crate::shared::Shared;
+use crate::snapshot::{MapFreshness, Snapshot};
 use crate::table::follow;
 use crate::table::tests::{Cluster, address, uid};
 
@@ -43,10 +44,10 @@ impl Agents {
             let api = http::api(
                 shared.clone(),
                 Metrics::new().unwrap(),
-                patient(),
+                long_limits(),
                 at.port(),
             );
-            http::serve(at, api, patient()).await.unwrap();
+            http::serve(at, api, long_limits()).await.unwrap();
         }
         agents.apply(&[1, 2, 3]);
         agents
@@ -69,7 +70,7 @@ impl Agents {
         let mut snapshot = self.cluster.snapshot(&cell.unwrap());
         snapshot.me.uid = uid(agent);
         change(&mut snapshot);
-        self.shared[usize::from(agent) - 1].store(Arc::new(snapshot));
+        self.shared[usize::from(agent) - 1].publish(Arc::new(snapshot));
     }
 
     /// The answer, which is at most one redirect away.
@@ -165,7 +166,7 @@ async fn an_owner_holds_given_slots_until_they_are_taken_and_keeps_its_own_in_a_
     agents.cluster.forget("b");
     agents.cluster.merge("b", "a");
     agents.apply(&[1]);
-    until("news of the merge", async || {
+    until("the map of the merge", async || {
         agents.shared[1]
             .table()
             .cell("a")
@@ -181,7 +182,7 @@ async fn an_owner_holds_given_slots_until_they_are_taken_and_keeps_its_own_in_a_
 }
 
 #[tokio::test]
-async fn one_watch_follows_a_split_that_its_agent_was_not_told_of_and_a_merge() {
+async fn one_watch_follows_a_split_that_its_agent_missed_and_a_merge() {
     let mut agents = Agents::start().await;
     let mut once = agents.watch(1, "/v1/map?cells=all").await;
     assert_eq!(up_to(&mut once, "").await, ["MODIFIED a", "MODIFIED b"]);

@@ -14,7 +14,8 @@ use slotmesh_mesh::slot::SlotSet;
 
 use crate::http::{self, Limits};
 use crate::metrics::Metrics;
-use crate::snapshot::{Degraded, Departed, MapFreshness, Shared, Snapshot};
+use crate::shared::Shared;
+use crate::snapshot::{Degraded, Departed, MapFreshness, Snapshot};
 
 pub(crate) const CLUSTER: Uid = Uid::from_bytes([9; 16]);
 
@@ -103,7 +104,7 @@ pub(crate) fn snapshot() -> Snapshot {
 
 pub(crate) fn published(snapshot: Snapshot) -> Shared {
     let shared = Shared::default();
-    shared.store(Arc::new(snapshot));
+    shared.publish(Arc::new(snapshot));
     shared
 }
 

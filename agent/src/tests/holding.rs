@@ -5,7 +5,7 @@ use slotmesh_mesh::map::{Map, Move, MoveReason, OwnerSettings, Ownership, Tokens
 use tokio::net::TcpStream;
 
 use super::fixture::map;
-use super::watch::{Lines, Server, patient, sign};
+use super::watch::{Lines, Server, long_limits, sign};
 
 /// The map of the fixture, in which members have held their slots since that epoch.
 fn with_tokens(epoch: u64, since: u64) -> Map {
@@ -24,8 +24,8 @@ async fn ask(server: &Server, path: &str) -> Lines {
 }
 
 #[tokio::test]
-async fn an_owner_is_told_what_it_holds_and_only_when_that_changes() {
-    let server = Server::start(patient()).await;
+async fn an_owner_gets_a_line_only_when_its_slots_change() {
+    let server = Server::start(long_limits()).await;
     server.publish(sign(with_tokens(7, 5)));
     let mut lines = ask(&server, "/v1/self?owner=sessions-agent-a&watch=true").await;
     let first = lines.next().await.unwrap();
@@ -56,7 +56,7 @@ async fn an_owner_is_told_what_it_holds_and_only_when_that_changes() {
 
 #[tokio::test]
 async fn an_owner_is_found_by_uid_name_and_address_and_led_to_its_agent() {
-    let server = Server::start(patient()).await;
+    let server = Server::start(long_limits()).await;
     let uid = "01010101-0101-0101-0101-010101010101";
     for name in [
         uid,
@@ -82,8 +82,8 @@ async fn an_owner_is_found_by_uid_name_and_address_and_led_to_its_agent() {
 }
 
 #[tokio::test]
-async fn an_owner_is_told_who_had_its_slots_and_when_that_pod_is_gone() {
-    let server = Server::start(patient()).await;
+async fn an_owner_sees_the_previous_owner_until_that_pod_is_gone() {
+    let server = Server::start(long_limits()).await;
     let mut map = with_tokens(8, 5);
     map.protocol.wire_version = WIRE_VERSION;
     let previous = map.members[1].owners[0].clone();

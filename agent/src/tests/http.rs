@@ -7,7 +7,8 @@ use serde_json::{Value, json};
 use tower::ServiceExt;
 
 use super::fixture::{api, published, snapshot};
-use crate::snapshot::{MapFreshness, Shared, Snapshot};
+use crate::shared::Shared;
+use crate::snapshot::{MapFreshness, Snapshot};
 
 async fn answer(shared: &Shared, method: Method, path: &str) -> (StatusCode, HeaderMap, Vec<u8>) {
     let request = Request::builder().method(method).uri(path);
@@ -30,8 +31,8 @@ fn freshness(freshness: MapFreshness) -> Snapshot {
 
 #[tokio::test]
 async fn look_ups_name_slot_owner_and_epoch() {
-    let snapshots: Shared = published(snapshot());
-    let (status, body) = ask(&snapshots, "/v1/locate?key=foo").await;
+    let shared: Shared = published(snapshot());
+    let (status, body) = ask(&shared, "/v1/locate?key=foo").await;
     assert_eq!(status, StatusCode::OK);
     assert_eq!(
         (&body["slot"], &body["owner"]["name"]),
@@ -41,21 +42,21 @@ async fn look_ups_name_slot_owner_and_epoch() {
         (&body["epoch"], &body["mode"], &body["stale"]),
         (&7.into(), &"Affinity".into(), &false.into())
     );
-    let (_, body) = ask(&snapshots, "/v1/slots/15999").await;
+    let (_, body) = ask(&shared, "/v1/slots/15999").await;
     assert_eq!(body["owner"]["node"], "worker-2");
-    let (_, body) = ask(&snapshots, "/v1/members").await;
+    let (_, body) = ask(&shared, "/v1/members").await;
     assert_eq!(body["members"][0]["state"], "Suspect");
     assert_eq!(body["members"][0]["reportedBy"][0], "operator");
-    let (_, body) = ask(&snapshots, "/v1/map").await;
+    let (_, body) = ask(&shared, "/v1/map").await;
     assert_eq!(body["owners"][0]["slots"], "0-7999");
     assert_eq!(body["members"][1]["slots"], "8000-15999");
     assert_eq!(body["guarantee"], "best effort");
-    assert_eq!(ask(&snapshots, "/readyz").await.0, StatusCode::OK);
+    assert_eq!(ask(&shared, "/readyz").await.0, StatusCode::OK);
 }
 
 #[tokio::test]
 async fn a_refused_request_gets_an_error_with_a_reason() {
-    let snapshots: Shared = published(snapshot());
+    let shared: Shared = published(snapshot());
     let long = format!("/v1/locate?key={}", "x".repeat(5000));
     for (path, status, error) in [
         ("/v1/locate", StatusCode::BAD_REQUEST, "KeyMissing"),
@@ -92,7 +93,7 @@ async fn a_refused_request_gets_an_error_with_a_reason() {
             "BadParameter",
         ),
     ] {
-        let (found, body) = ask(&snapshots, path).await;
+        let (found, body) = ask(&shared, path).await;
         assert_eq!((found, &body["error"]), (status, &error.into()), "{path}");
         assert!(
             body["message"]
@@ -104,26 +105,26 @@ async fn a_refused_request_gets_an_error_with_a_reason() {
 
 #[tokio::test]
 async fn answers_before_and_after_membership() {
-    let snapshots: Shared = Shared::default();
+    let shared: Shared = Shared::default();
     assert_eq!(
-        ask(&snapshots, "/readyz").await.0,
+        ask(&shared, "/readyz").await.0,
         StatusCode::SERVICE_UNAVAILABLE
     );
     assert_eq!(
-        ask(&snapshots, "/v1/locate?key=a").await.1["error"],
+        ask(&shared, "/v1/locate?key=a").await.1["error"],
         "NotJoined"
     );
-    assert_eq!(ask(&snapshots, "/livez").await.0, StatusCode::OK);
+    assert_eq!(ask(&shared, "/livez").await.0, StatusCode::OK);
     for freshness in [MapFreshness::Member, MapFreshness::Alone] {
-        snapshots.store(Arc::new(self::freshness(freshness)));
-        let stale = ask(&snapshots, "/v1/locate?key=foo").await.1["stale"].clone();
+        shared.publish(Arc::new(self::freshness(freshness)));
+        let stale = ask(&shared, "/v1/locate?key=foo").await.1["stale"].clone();
         assert_eq!(stale, freshness == MapFreshness::Alone);
-        assert_eq!(ask(&snapshots, "/readyz").await.0, StatusCode::OK);
+        assert_eq!(ask(&shared, "/readyz").await.0, StatusCode::OK);
     }
     for freshness in [MapFreshness::Former, MapFreshness::Kept] {
-        snapshots.store(Arc::new(self::freshness(freshness)));
-        assert_eq!(ask(&snapshots, "/v1/locate?key=foo").await.1["stale"], true);
-        let (status, body) = ask(&snapshots, "/readyz").await;
+        shared.publish(Arc::new(self::freshness(freshness)));
+        assert_eq!(ask(&shared, "/v1/locate?key=foo").await.1["stale"], true);
+        let (status, body) = ask(&shared, "/readyz").await;
         assert_eq!(status, StatusCode::SERVICE_UNAVAILABLE);
         assert_eq!(body["error"], "NotAMember");
     }
@@ -131,26 +132,26 @@ async fn answers_before_and_after_membership() {
 
 #[tokio::test]
 async fn a_leaving_agent_answers_and_closes_connections() {
-    let snapshots = published(snapshot());
+    let shared = published(snapshot());
     let ask = async || {
-        let (status, headers, _) = answer(&snapshots, Method::GET, "/v1/locate?key=foo").await;
+        let (status, headers, _) = answer(&shared, Method::GET, "/v1/locate?key=foo").await;
         (status, headers.get("connection").cloned())
     };
     assert_eq!(ask().await, (StatusCode::OK, None));
-    snapshots.leave();
+    shared.leave();
     let close = Some("close".parse().unwrap());
     assert_eq!(ask().await, (StatusCode::OK, close));
-    let (status, body) = self::ask(&snapshots, "/readyz").await;
+    let (status, body) = self::ask(&shared, "/readyz").await;
     assert_eq!(status, StatusCode::SERVICE_UNAVAILABLE);
     assert_eq!(body["error"], "ShuttingDown");
-    assert_eq!(self::ask(&snapshots, "/livez").await.0, StatusCode::OK);
+    assert_eq!(self::ask(&shared, "/livez").await.0, StatusCode::OK);
 }
 
 #[tokio::test]
 async fn everything_is_read_only() {
-    let snapshots = published(snapshot());
+    let shared = published(snapshot());
     for method in [Method::POST, Method::PUT, Method::DELETE, Method::OPTIONS] {
-        let (status, headers, bytes) = answer(&snapshots, method, "/v1/map").await;
+        let (status, headers, bytes) = answer(&shared, method, "/v1/map").await;
         assert_eq!(status, StatusCode::METHOD_NOT_ALLOWED);
         assert_eq!(headers["allow"], "GET,HEAD");
         assert_eq!(headers["content-type"], "application/json");
@@ -161,7 +162,7 @@ async fn everything_is_read_only() {
 
 #[tokio::test]
 async fn head_has_the_headers_of_get_and_no_body() {
-    let snapshots = published(snapshot());
+    let shared = published(snapshot());
     for (path, kind) in [
         ("/v1/locate?key=a", "application/json"),
         ("/v1/map", "application/json"),
@@ -170,7 +171,7 @@ async fn head_has_the_headers_of_get_and_no_body() {
         ("/livez", "text/plain; charset=utf-8"),
         ("/v1/locate", "application/json"),
     ] {
-        let (_, headers, body) = answer(&snapshots, Method::HEAD, path).await;
+        let (_, headers, body) = answer(&shared, Method::HEAD, path).await;
         assert_eq!(headers["content-type"], kind, "{path}");
         assert!(body.is_empty(), "{path}");
     }
@@ -178,7 +179,7 @@ async fn head_has_the_headers_of_get_and_no_body() {
 
 #[tokio::test]
 async fn outdated_answers_are_marked_in_body_and_headers() {
-    let snapshots = published(snapshot());
+    let shared = published(snapshot());
     let paths = [
         "/v1/locate?key=foo",
         "/v1/slots/7",
@@ -188,14 +189,14 @@ async fn outdated_answers_are_marked_in_body_and_headers() {
         "/v1/map?epoch=6&timeoutSeconds=60",
     ];
     for path in paths {
-        let (_, headers, _) = answer(&snapshots, Method::GET, path).await;
+        let (_, headers, _) = answer(&shared, Method::GET, path).await;
         assert!(!headers.contains_key("slotmesh-stale"), "{path}");
         assert!(!headers.contains_key("age"), "{path}");
         assert_eq!(headers["cache-control"], "no-store", "{path}");
     }
-    snapshots.store(Arc::new(confirmed_42_seconds_ago(MapFreshness::Alone)));
+    shared.publish(Arc::new(confirmed_42_seconds_ago(MapFreshness::Alone)));
     for path in paths {
-        let (status, headers, bytes) = answer(&snapshots, Method::GET, path).await;
+        let (status, headers, bytes) = answer(&shared, Method::GET, path).await;
         assert_eq!(
             (status, &headers["slotmesh-stale"]),
             (StatusCode::OK, &"true".parse().unwrap())
@@ -217,25 +218,25 @@ fn confirmed_42_seconds_ago(freshness: MapFreshness) -> Snapshot {
 
 #[tokio::test]
 async fn an_agent_in_conflict_marks_answers_as_stale_and_is_not_ready() {
-    let snapshots = published(confirmed_42_seconds_ago(MapFreshness::Conflict));
-    let (status, headers, bytes) = answer(&snapshots, Method::GET, "/v1/locate?key=foo").await;
+    let shared = published(confirmed_42_seconds_ago(MapFreshness::Conflict));
+    let (status, headers, bytes) = answer(&shared, Method::GET, "/v1/locate?key=foo").await;
     assert_eq!(status, StatusCode::OK);
     assert_eq!(headers["slotmesh-stale"], "true");
     let body: Value = serde_json::from_slice(&bytes).unwrap();
     assert_eq!(body["stale"], true);
     assert!(body["staleSeconds"].as_u64().unwrap() >= 42, "{body}");
-    let (status, body) = ask(&snapshots, "/readyz").await;
+    let (status, body) = ask(&shared, "/readyz").await;
     assert_eq!(status, StatusCode::SERVICE_UNAVAILABLE);
     assert_eq!(body["error"], "MapConflict");
     let message = body["message"].as_str().unwrap();
     assert!(message.contains("delete this agent's pod"), "{message}");
-    assert_eq!(ask(&snapshots, "/livez").await.0, StatusCode::OK);
+    assert_eq!(ask(&shared, "/livez").await.0, StatusCode::OK);
 }
 
 #[tokio::test]
 async fn a_changed_snapshot_is_encoded_again() {
-    let snapshots = published(snapshot());
-    let router = api(&snapshots);
+    let shared = published(snapshot());
+    let router = api(&shared);
     let ask = async || {
         let request = Request::get("/v1/map").body(Body::empty()).unwrap();
         let response = router.clone().oneshot(request).await.unwrap();
@@ -243,10 +244,10 @@ async fn a_changed_snapshot_is_encoded_again() {
         serde_json::from_slice::<Value>(&bytes.unwrap()).unwrap()
     };
     assert_eq!(ask().await["epoch"], 7);
-    snapshots.store(Arc::new(super::fixture::at_epoch(8)));
+    shared.publish(Arc::new(super::fixture::at_epoch(8)));
     assert_eq!(ask().await["epoch"], 8);
     assert_eq!(ask().await["stale"], false);
-    snapshots.store(Arc::new(
+    shared.publish(Arc::new(
         super::fixture::at_epoch(8).with_freshness(MapFreshness::Former),
     ));
     assert_eq!(ask().await["stale"], true);
@@ -279,7 +280,7 @@ async fn requests_for_slots_of_other_cells_are_redirected() {
     map.validate().unwrap();
     snapshot.map = Arc::new(map);
     let shared = Shared::default();
-    shared.store(Arc::new(snapshot));
+    shared.publish(Arc::new(snapshot));
     for (slot, entry) in [(16000, "10.0.1.1"), (16001, "10.0.1.2")] {
         let path = format!("/v1/slots/{slot}");
         let (status, headers, body) = answer(&shared, Method::GET, &path).await;

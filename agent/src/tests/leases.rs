@@ -14,7 +14,7 @@ use tokio::net::{TcpSocket, TcpStream};
 
 use super::fixture::map;
 use super::life::until;
-use super::watch::{Lines, Server, patient, sign};
+use super::watch::{Lines, Server, long_limits, sign};
 use crate::http::{Limits, LoadToken};
 
 pub(super) const OWNER: Ipv4Addr = Ipv4Addr::new(127, 0, 0, 2);
@@ -26,7 +26,7 @@ const HOUR: Duration = Duration::from_secs(3600);
 pub(super) async fn exclusive(owners_only: bool) -> Server {
     let server = Server::start(Limits {
         owners_only,
-        ..patient()
+        ..long_limits()
     })
     .await;
     let mut map = map(8);
@@ -56,7 +56,7 @@ fn renew(server: &Server, time: Duration) {
     };
     server
         .shared
-        .leases()
+        .leases
         .take(clock::now(), vec![permit], Vec::new());
 }
 
@@ -91,7 +91,7 @@ async fn send(server: &Server, from: Ipv4Addr, request: &str) -> (u16, String) {
     (answer.split(' ').nth(1).unwrap().parse().unwrap(), answer)
 }
 
-async fn tell(server: &Server, from: Ipv4Addr, what: &str, holder: &str) {
+async fn post_holder(server: &Server, from: Ipv4Addr, what: &str, holder: &str) {
     let (path, body) = (format!("/v1/self/{what}"), json!({"holder": holder}));
     assert_eq!(ask(server, from, &path, Some(&body)).await.0, 204);
 }
@@ -131,7 +131,7 @@ async fn a_process_that_names_the_wrong_pod_does_not_lock_that_out() {
         "HeldByAnother"
     );
     assert_eq!(watch(&server, STRANGER, "stranger").await.status, 409);
-    tell(&server, STRANGER, "stopped", "stranger").await;
+    post_holder(&server, STRANGER, "stopped", "stranger").await;
     granted(&mut owner).await;
 }
 
@@ -141,9 +141,9 @@ async fn where_addresses_are_verified_only_owners_count() {
     assert_eq!(watch(&server, STRANGER, "first").await.status, 403);
     let mut owner = watch(&server, OWNER, "owner").await;
     granted(&mut owner).await;
-    tell(&server, STRANGER, "stopped", "owner").await;
+    post_holder(&server, STRANGER, "stopped", "owner").await;
     assert_eq!(watch(&server, OWNER, "next").await.status, 409);
-    tell(&server, OWNER, "stopped", "owner").await;
+    post_holder(&server, OWNER, "stopped", "owner").await;
     assert_eq!(watch(&server, OWNER, "next").await.status, 200);
 
     let load = json!({"slots": {"7": 1}});
@@ -164,7 +164,7 @@ async fn routers_report_load_with_their_token() {
         let server = Server::start(Limits {
             owners_only: true,
             load_token: LoadToken::new(token),
-            ..patient()
+            ..long_limits()
         })
         .await;
         let body = json!({"slots": {"7": 1}}).to_string();
@@ -184,7 +184,7 @@ async fn routers_report_load_with_their_token() {
 #[tokio::test]
 async fn a_frozen_holder_is_silent_beyond_the_time_of_its_watch_until_it_ends() {
     let server = exclusive(false).await;
-    let is_silent = async || !server.shared.leases().silent(clock::now()).is_empty();
+    let is_silent = async || !server.shared.leases.silent(clock::now()).is_empty();
     // The watch is over before the lease is. On a slow machine even before the second line: then
     // try again.
     let mut frozen = None;
@@ -194,7 +194,7 @@ async fn a_frozen_holder_is_silent_beyond_the_time_of_its_watch_until_it_ends() 
             granted(&mut lines).await["object"]["acknowledgeAt"],
             "10.0.0.1:7402"
         );
-        tell(&server, OWNER, "acknowledged", "frozen").await;
+        post_holder(&server, OWNER, "acknowledged", "frozen").await;
         renew(&server, HOUR * hours);
         if lines.next().await.is_some() {
             frozen = Some(lines);

@@ -12,7 +12,7 @@ use slotmesh_mesh::join::JoinResponse;
 use agent::Agent;
 use operator::Operator;
 
-use crate::rerouting::Rerouting;
+use crate::drain::Drain;
 
 pub(crate) const DEADLINE: Duration = Duration::from_secs(120);
 
@@ -85,16 +85,16 @@ async fn agents_join_agree_on_owners_and_leave() {
 async fn an_agent_that_has_left_goes_on_answering() {
     let operator = Operator::start();
     let stays = Agent::start(&operator, 1);
-    let without_end = Rerouting {
+    let without_end = Drain {
         watches: DEADLINE * 10,
         quiet: DEADLINE * 10,
         whole: DEADLINE * 10,
     };
-    let leaves = Agent::start_rerouting(&operator, 2, without_end);
+    let leaves = Agent::start_with_drain(&operator, 2, without_end);
     until_ready(&[&stays, &leaves]).await;
     until_members(&[&stays, &leaves], 2).await;
     let ask = leaves.asker();
-    let thread = leaves.tell_to_end();
+    let thread = leaves.terminate();
     until_members(&[&stays], 1).await;
     until("an answer that may be outdated", async || {
         let (status, body) = ask("/v1/locate?key=user:42").await;
@@ -108,7 +108,7 @@ async fn an_agent_that_has_left_goes_on_answering() {
 }
 
 #[tokio::test]
-async fn an_agent_told_to_retry_joins_later() {
+async fn an_agent_asked_to_retry_joins_later() {
     let operator = Operator::start();
     operator.answer_first(JoinResponse::Retry {
         after_ms: 1,

@@ -151,8 +151,8 @@ async fn the_agent_reads_each_parameter() {
 
 /// The cell with all that is optional: it is stale, has an unhealthy owner and moves, and gives a
 /// slot to another cell.
-fn troubled(server: &Server, other: &Server) -> Snapshot {
-    let mut map = (*server.shared.load_full().unwrap().map).clone();
+fn degraded(server: &Server, other: &Server) -> Snapshot {
+    let mut map = (*server.shared.snapshot().unwrap().map).clone();
     (map.epoch, map.leases, map.protocol) = (9, None, snapshot().map.protocol);
     map.protocol.wire_version = WIRE_VERSION_WITH_TRANSFERS;
     map.slots = "0-15999".parse().unwrap();
@@ -197,7 +197,7 @@ async fn each_answer_is_described_and_each_described_one_is_given() {
         assert_eq!(description.ask(&server, path, Some(&json!({}))).await, 400);
     }
     let other = exclusive(false).await;
-    for _ in ["healthy", "troubled"] {
+    for _ in ["healthy", "degraded"] {
         for path in [
             "/",
             "/livez",
@@ -216,7 +216,7 @@ async fn each_answer_is_described_and_each_described_one_is_given() {
         ] {
             description.ask(&server, path, None).await;
         }
-        server.publish(troubled(&server, &other));
+        server.publish(degraded(&server, &other));
     }
     for (path, item) in entries(&paths) {
         let responses = entries(item).flat_map(|(_, it)| entries(&it["responses"]));
@@ -238,7 +238,7 @@ async fn the_lines_about_ends_are_described() {
     let mut maps = Lines::ask(stream, "/v1/map?watch=true&cells=all").await;
     let mut leases = watch(&server, OWNER, "first").await;
     description.follow("/v1/map", &mut maps, "MODIFIED").await;
-    let mut map = (*server.shared.load_full().unwrap().map).clone();
+    let mut map = (*server.shared.snapshot().unwrap().map).clone();
     (map.cell, map.epoch) = ("successor".into(), 9);
     server.publish(sign(map));
     description.follow("/v1/map", &mut maps, "DELETED").await;

@@ -15,7 +15,8 @@ use tokio::net::{TcpSocket, TcpStream};
 use super::fixture::{at_epoch, map, map_key, published, snapshot};
 use crate::http::{self, Limits, Pace};
 use crate::metrics::Metrics;
-use crate::snapshot::{MapFreshness, Shared, Snapshot};
+use crate::shared::Shared;
+use crate::snapshot::{MapFreshness, Snapshot};
 
 const DEADLINE: Duration = Duration::from_secs(30);
 
@@ -26,7 +27,7 @@ pub(super) struct Server {
 }
 
 /// Limits with such long times that a watch wakes only when something happens.
-pub(super) fn patient() -> Limits {
+pub(super) fn long_limits() -> Limits {
     Limits {
         pace: Pace {
             bookmark: DEADLINE * 10,
@@ -51,7 +52,7 @@ impl Server {
     }
 
     pub(super) fn publish(&self, snapshot: Snapshot) {
-        self.shared.store(Arc::new(snapshot));
+        self.shared.publish(Arc::new(snapshot));
     }
 
     async fn watch(&self, query: &str) -> Lines {
@@ -172,7 +173,7 @@ pub(crate) fn sign(map: Map) -> Snapshot {
 
 #[tokio::test]
 async fn a_watch_sends_the_current_map_and_each_newer_one() {
-    let server = Server::start(patient()).await;
+    let server = Server::start(long_limits()).await;
     let mut from_the_first = server.watch("").await;
     let mut from_the_last = server.watch("&epoch=7").await;
     assert_eq!(from_the_first.status, 200);
@@ -194,7 +195,7 @@ async fn a_watch_sends_the_current_map_and_each_newer_one() {
 
 #[tokio::test]
 async fn a_watch_from_a_future_epoch_waits_for_the_epoch_after_it() {
-    let server = Server::start(patient()).await;
+    let server = Server::start(long_limits()).await;
     let mut ahead = server.watch("&epoch=9").await;
     assert_eq!(ahead.expect().await, line("BOOKMARK", 7));
     server.publish(at_epoch(9));
@@ -204,7 +205,7 @@ async fn a_watch_from_a_future_epoch_waits_for_the_epoch_after_it() {
 
 #[tokio::test]
 async fn a_client_with_an_epoch_of_another_cell_gets_the_map() {
-    let server = Server::start(patient()).await;
+    let server = Server::start(long_limits()).await;
     let mut elsewhere = server.watch("&cell=sessions-zzzzz&era=1&epoch=9").await;
     assert_eq!(elsewhere.expect().await, line("MODIFIED", 7));
     let mut here = server.watch("&cell=sessions-bcdfg&epoch=9").await;
@@ -213,23 +214,23 @@ async fn a_client_with_an_epoch_of_another_cell_gets_the_map() {
 
 #[tokio::test]
 async fn a_watch_reports_when_answers_become_stale_and_current_again() {
-    let server = Server::start(patient()).await;
+    let server = Server::start(long_limits()).await;
     let mut watch = server.watch("&epoch=7").await;
     assert_eq!(watch.next().await.unwrap()["object"]["stale"], false);
     for (freshness, stale) in [(MapFreshness::Former, true), (MapFreshness::Member, false)] {
         server.publish(snapshot().with_freshness(freshness));
-        let told = watch.next().await.unwrap();
+        let last_line = watch.next().await.unwrap();
         assert_eq!(
-            (&told["type"], &told["object"]["stale"]),
+            (&last_line["type"], &last_line["object"]["stale"]),
             (&"BOOKMARK".into(), &stale.into())
         );
-        assert_eq!(told["object"]["staleSeconds"].is_u64(), stale);
+        assert_eq!(last_line["object"]["staleSeconds"].is_u64(), stale);
     }
 }
 
 #[tokio::test]
 async fn a_silent_watch_sends_bookmarks() {
-    let mut limits = patient();
+    let mut limits = long_limits();
     limits.pace.bookmark = Duration::from_millis(20);
     let server = Server::start(limits).await;
     let mut watch = server.watch("&epoch=7").await;
@@ -240,7 +241,7 @@ async fn a_silent_watch_sends_bookmarks() {
 
 #[tokio::test]
 async fn a_watch_ends_in_time_and_its_connection_stays_open() {
-    let server = Server::start(patient()).await;
+    let server = Server::start(long_limits()).await;
     let mut watch = server.watch("&timeoutSeconds=0").await;
     assert_eq!(watch.expect().await, line("MODIFIED", 7));
     assert_eq!(watch.next().await, None);
@@ -251,7 +252,7 @@ async fn a_watch_ends_in_time_and_its_connection_stays_open() {
 
 #[tokio::test]
 async fn a_waiting_client_gets_the_newer_map_or_after_its_time_the_current_one() {
-    let server = Server::start(patient()).await;
+    let server = Server::start(long_limits()).await;
     let waiting = async {
         let stream = TcpStream::connect(server.address).await.unwrap();
         let mut answer = Lines::ask(stream, "/v1/map?epoch=7&timeoutSeconds=3600").await;
@@ -278,7 +279,7 @@ async fn a_waiting_client_gets_the_newer_map_or_after_its_time_the_current_one()
 async fn watchers_beyond_the_limit_are_refused_until_one_ends() {
     let server = Server::start(Limits {
         watchers: 1,
-        ..patient()
+        ..long_limits()
     })
     .await;
     let mut first = server.watch("").await;
@@ -307,9 +308,9 @@ async fn a_watch_may_exceed_the_age_limit_and_is_the_last_answer_of_its_connecti
         last_answer: Duration::from_millis(20),
         pace: Pace {
             bookmark: Duration::from_secs(1),
-            ..patient().pace
+            ..long_limits().pace
         },
-        ..patient()
+        ..long_limits()
     })
     .await;
     let mut watch = server.watch("&epoch=7").await;
@@ -326,7 +327,7 @@ async fn a_watch_may_exceed_the_age_limit_and_is_the_last_answer_of_its_connecti
 
 #[tokio::test]
 async fn a_watch_reports_in_its_last_line_that_the_agent_ends() {
-    let server = Server::start(patient()).await;
+    let server = Server::start(long_limits()).await;
     let mut watch = server.watch("").await;
     assert_eq!(watch.expect().await, line("MODIFIED", 7));
     server.shared.close();
@@ -344,7 +345,7 @@ async fn a_watch_reports_in_its_last_line_that_the_agent_ends() {
 async fn a_leaving_agent_closes_a_connection_after_the_next_answer() {
     let server = Server::start(Limits {
         head_timeout: DEADLINE * 10,
-        ..patient()
+        ..long_limits()
     })
     .await;
     let kept = TcpStream::connect(server.address).await.unwrap();
@@ -365,7 +366,7 @@ async fn narrow(server: &Server) -> TcpStream {
 async fn a_client_that_does_not_read_is_dropped_and_delays_no_other() {
     let server = Server::start(Limits {
         write_stall: Duration::from_secs(5),
-        ..patient()
+        ..long_limits()
     })
     .await;
     server.publish(large(8));
@@ -388,7 +389,7 @@ async fn a_client_that_does_not_read_is_dropped_and_delays_no_other() {
 
 #[tokio::test]
 async fn a_client_that_reads_too_slowly_gets_the_reason_before_it_is_dropped() {
-    let mut limits = patient();
+    let mut limits = long_limits();
     limits.pace.line = Duration::from_millis(100);
     let server = Server::start(limits).await;
     server.publish(large(8));
@@ -404,19 +405,19 @@ async fn a_client_that_reads_too_slowly_gets_the_reason_before_it_is_dropped() {
         stream.read_exact(&mut text[end..]).await.unwrap();
         tokio::time::sleep(Duration::from_millis(10)).await;
     }
-    let told = async {
+    let last_line = async {
         while !String::from_utf8_lossy(&text).contains("SlowReader") {
             assert!(stream.read_buf(&mut text).await.unwrap() > 0, "cut off");
         }
     };
-    let told = tokio::time::timeout(DEADLINE, told).await;
-    told.expect("the last line says why");
+    let last_line = tokio::time::timeout(DEADLINE, last_line).await;
+    last_line.expect("the last line says why");
     server.until_ended("slow_reader").await;
 }
 
 #[tokio::test]
 async fn a_slow_client_misses_epochs_but_never_the_newest() {
-    let server = Server::start(patient()).await;
+    let server = Server::start(long_limits()).await;
     server.publish(large(8));
     let mut slow = Lines::ask(narrow(&server).await, "/v1/map?watch=true").await;
     for epoch in 9..40 {

@@ -28,7 +28,7 @@ pub(super) struct Memory {
     /// `maxmemory`; 0 is no limit.
     pub(super) limit: u64,
     pub(super) used: u64,
-    /// The part of it that an empty server needs too.
+    /// The part of `used` that an empty server needs too.
     pub(super) at_start: u64,
 }
 
@@ -117,10 +117,10 @@ impl Connection {
         self.ask(&migrate).await
     }
 
-    /// Takes slots over, whoever had them. The other servers believe whoever has the highest epoch.
-    /// Hearing of it from each other would take them seconds; but when a server ends an import, it
-    /// tells all of them at once. So the last slot is "imported", from any server. A server refuses
-    /// that while it moves keys.
+    /// Takes slots over from any server. The other servers believe the claim with the highest
+    /// epoch. Their gossip would take seconds to spread it, but a server that ends an import
+    /// broadcasts its slots at once. So the last slot is "imported", from any server. A server
+    /// refuses that while it migrates keys.
     pub(super) async fn claim_by_import(
         &mut self,
         (slots, taken): (&SlotSet, &SlotSet),
@@ -156,7 +156,7 @@ impl Connection {
     }
 
     /// Returns whether the epoch rose, which it does unless it is the highest. Only then does
-    /// Valkey 9 tell the others.
+    /// Valkey 9 broadcast its slots.
     pub(super) async fn bump_epoch(&mut self) -> RedisResult<bool> {
         self.claim_by_epoch((&SlotSet::empty(), &SlotSet::empty()))
             .await

@@ -19,14 +19,14 @@ use slotmesh_mesh::load::ServerProblem;
 use tokio::io::{AsyncBufReadExt, AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, BufReader};
 use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
+use tokio_util::task::AbortOnDropHandle;
 
 use crate::config::Config;
-use crate::task::Task;
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 /// Longest wait for an answer to a command.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
-/// More than any answer to `PING`, be it a refusal.
+/// More than any answer to `PING`, even an error.
 const PONG_BYTES_MAX: u64 = 4096;
 /// Files in the folder of secrets.
 const PASSWORD: &str = "password";
@@ -44,7 +44,7 @@ pub(super) struct Access {
 /// An open connection.
 pub(super) struct Connection {
     pub(super) commands: MultiplexedConnection,
-    _task: Task,
+    _task: AbortOnDropHandle<()>,
 }
 
 impl Access {
@@ -83,7 +83,7 @@ impl Access {
         match tokio::time::timeout(ANSWER_TIMEOUT, secured).await {
             Ok(Ok(stream)) => self.log_in(stream).await,
             Ok(Err(error)) => {
-                tracing::debug!(%server, %error, "TLS to a server");
+                tracing::debug!(%server, %error, "TLS handshake with a server failed");
                 Err(ServerProblem::TlsRefused(tls_cause(&error).as_str().into()))
             }
             Err(_) => Err(ServerProblem::Unreachable),
@@ -103,7 +103,7 @@ impl Access {
                 .secret(PASSWORD)
                 .and_then(|it| String::from_utf8(it).ok());
             let password = password.ok_or(ServerProblem::PasswordMissing)?;
-            // Many an editor ends a file with a new line, and no password does.
+            // Many editors end a file with a newline, which is not part of the password.
             user = user.set_password(password.trim_end_matches(['\r', '\n']));
         }
         let config = AsyncConnectionConfig::new().set_response_timeout(Some(ANSWER_TIMEOUT));
@@ -118,11 +118,11 @@ impl Access {
             })?;
         Ok(Connection {
             commands,
-            _task: Task::spawn(driver),
+            _task: AbortOnDropHandle::new(tokio::spawn(driver)),
         })
     }
 
-    /// A file of the folder, without the mark that some editors put in front.
+    /// A file of the folder, without the byte order mark that some editors put in front.
     fn secret(&self, name: &str) -> Option<Vec<u8>> {
         let content = std::fs::read(self.secrets.join(name)).ok()?;
         let text = content.strip_prefix(b"\xef\xbb\xbf");
@@ -149,8 +149,8 @@ fn tls_cause(error: &std::io::Error) -> String {
     use CertificateError::{BadSignature, UnknownIssuer};
     use rustls::Error::{AlertReceived, InvalidCertificate, InvalidMessage};
 
-    // The library has no variants for these two, which are what `openssl` makes unless it is told
-    // otherwise.
+    // rustls has no variants for the first two errors, which certificates made with the defaults of
+    // `openssl` cause.
     let text = error.to_string();
     let advice = match error.get_ref().and_then(|it| it.downcast_ref()) {
         _ if text.contains("CaUsedAsEndEntity") => {
@@ -177,7 +177,7 @@ fn tls_cause(error: &std::io::Error) -> String {
 }
 
 /// What an answer of the server means for the user.
-pub(super) fn trouble(error: &RedisError) -> ServerProblem {
+pub(super) fn problem_of(error: &RedisError) -> ServerProblem {
     match error.code() {
         Some("WRONGPASS" | "NOAUTH") => ServerProblem::PasswordRefused,
         // A transaction is refused as a whole if one of its commands is.

@@ -10,7 +10,8 @@ use slotmesh_mesh::slot::SlotSet;
 
 use super::commands::Memory;
 
-/// The wait after the first failure. It doubles with each further one, so often at most.
+/// The wait after the first failure. It doubles with each further failure, at most
+/// [`DOUBLINGS_MAX`] times.
 const BACKOFF: Duration = Duration::from_secs(1);
 const DOUBLINGS_MAX: u32 = 6;
 /// The share of a target's `maxmemory` that moves leave free, for buffers and for what clients
@@ -36,13 +37,13 @@ impl Sizes {
 /// The moves to one target, for as long as slots are to go there.
 #[derive(Debug, Default)]
 pub(super) struct Handover {
-    /// A migration was started, and nobody has looked at its outcome yet.
+    /// A migration was started, and its outcome was not checked yet.
     pub(super) is_started: bool,
     /// Why the last attempt failed.
     pub(super) failure: Option<String>,
     failures: u32,
     retry_at: Option<Instant>,
-    /// Estimated bytes of the last portion, and the limit that failed portions have taught.
+    /// Estimated bytes of the last portion, and the limit derived from failed portions.
     last_bytes: u64,
     bytes_max: Option<u64>,
 }
@@ -58,14 +59,14 @@ impl Handover {
             .min(room(target, sources) / 2)
     }
 
-    /// Whether all that the source holds would fit, so that nobody needs to count its keys.
+    /// Whether all that the source holds would fit, so that its keys need not be counted.
     pub(super) fn fits_all(&mut self, source: Memory, target: Memory, sources: u64) -> bool {
         self.last_bytes = source.used.saturating_sub(source.at_start);
         self.last_bytes <= self.budget(target, sources)
     }
 
-    /// The slots to move next, to a target that so many sources fill at once. They take half of its
-    /// room, because sizes are estimates; the next portion sees what this one really took.
+    /// The slots to move next, to a target that `sources` servers fill at once. They take half of
+    /// its room, because sizes are estimates; the next portion sees what this one really took.
     pub(super) fn portion(
         &mut self,
         slots: &SlotSet,

@@ -9,18 +9,18 @@ use slotmesh_mesh::slot::{SLOT_COUNT, Slot};
 
 const CPU: &str = "cpu-usec";
 
-/// The sums that the server gave at the last look.
+/// The sums that the server gave at the last poll.
 #[derive(Debug, Default)]
 pub(super) struct SlotCosts(BTreeMap<Slot, i64>);
 
 impl SlotCosts {
-    /// What each slot has cost since the last look, in milliseconds of CPU.
+    /// What each slot has cost since the last poll, in milliseconds of CPU.
     pub(super) async fn since_last(
         &mut self,
         commands: &mut MultiplexedConnection,
     ) -> RedisResult<Vec<(Slot, f64)>> {
         let mut ask = redis::cmd("CLUSTER");
-        // Without this order the server would also answer if it does not count.
+        // Ordering by CPU makes a server that does not count CPU answer with an error.
         ask.arg("SLOT-STATS").arg("ORDERBY").arg(CPU);
         ask.arg("LIMIT").arg(SLOT_COUNT).arg("DESC");
         let answer: Vec<(u16, HashMap<String, i64>)> = ask.query_async(commands).await?;
@@ -38,7 +38,7 @@ impl SlotCosts {
             let microseconds = u32::try_from(sum - before.unwrap_or(0)).unwrap_or(u32::MAX);
             (microseconds > 0).then(|| (*slot, f64::from(microseconds) / 1000.0))
         });
-        // The first look shows what was spent at any time before.
+        // The first poll has only totals since the server's start, which give no rate.
         if before.is_empty() {
             Vec::new()
         } else {

@@ -1,4 +1,5 @@
-//! Leads one server: looks at its topology, and tells it what differs from the table.
+//! Keeps one server in line with the table: polls its topology, and sends commands for what
+//! differs.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -11,25 +12,25 @@ use slotmesh_mesh::load::ServerProblem;
 use slotmesh_mesh::slot::SlotSet;
 
 use super::commands::{Memory, Migration};
-use super::connection::{Access, Connection, trouble};
+use super::connection::{Access, Connection, problem_of};
 use super::handover::{Handover, Sizes};
 use super::load::SlotCosts;
 use super::states::ServerState;
-use super::steps::{Ability, Move, Patience, Step};
+use super::steps::{Ability, Move, Step, StepPlanner};
 use super::topology::Topology;
 use super::wanted::Wanted;
 use crate::metrics::Metrics;
-use crate::snapshot::Shared;
+use crate::shared::Shared;
 use crate::table::Table;
 
-/// Time between two looks at a server, and after a look that found something to do.
+/// Time between two polls of a server, and after a poll that led to commands.
 const PAUSE: Duration = Duration::from_secs(1);
 const PAUSE_AFTER_STEPS: Duration = Duration::from_millis(100);
-/// Time between two looks at what its slots cost.
+/// Time between two polls of the cost of its slots.
 const LOAD_PAUSE: Duration = Duration::from_secs(10);
-/// A server that lacks slots for longer is in trouble. Most moves take less, and large ones are
-/// seen to go on.
-const PATIENCE: Duration = Duration::from_secs(30);
+/// A server that lacks slots for longer is reported as a problem. Most moves take less, and a
+/// running migration resets the time.
+const MISSING_SLOTS_TIMEOUT: Duration = Duration::from_secs(30);
 /// First version that hands slots over with their keys.
 const MOVES_KEYS_SINCE: u32 = 9;
 /// How often, and after which pause, a server is asked whether it has heard of another one's epoch.
@@ -41,11 +42,11 @@ pub(super) struct Server {
     owner: Uid,
     address: SocketAddr,
     access: Arc<Access>,
-    snapshots: Shared,
+    shared: Shared,
     metrics: Metrics,
     /// Major version of Valkey; 0 for any other server.
     version: u32,
-    patience: Patience,
+    planner: StepPlanner,
     /// By the ID of the target.
     handovers: BTreeMap<String, Handover>,
     lacks_since: Option<Instant>,
@@ -53,17 +54,17 @@ pub(super) struct Server {
     next_costs: Option<Instant>,
 }
 
-/// What one look at the server found.
-struct Look<'a> {
+/// What one poll of the server found.
+struct Observation<'a> {
     wanted: &'a Wanted,
     seen: Topology,
     ability: Ability,
     migrations: Vec<Migration>,
-    /// Asked for when the first portion needs them.
+    /// Fetched when the first portion of a move needs them.
     sizes: Option<Sizes>,
 }
 
-impl Look<'_> {
+impl Observation<'_> {
     async fn sizes(&mut self, server: &mut Connection, held: Memory) -> &Sizes {
         match &mut self.sizes {
             Some(sizes) => sizes,
@@ -82,17 +83,17 @@ impl Server {
     pub(super) fn new(
         (owner, address): (Uid, SocketAddr),
         access: Arc<Access>,
-        snapshots: Shared,
+        shared: Shared,
         metrics: Metrics,
     ) -> Self {
         Self {
             owner,
             address,
             access,
-            snapshots,
+            shared,
             metrics,
             version: 0,
-            patience: Patience::default(),
+            planner: StepPlanner::default(),
             handovers: BTreeMap::new(),
             lacks_since: None,
             costs: SlotCosts::default(),
@@ -100,9 +101,9 @@ impl Server {
         }
     }
 
-    /// Leads the server until the task is dropped.
+    /// Polls and configures the server until the task is dropped.
     pub(super) async fn follow(mut self) {
-        let mut tables = self.snapshots.tables();
+        let mut tables = self.shared.tables();
         let mut connection = None;
         loop {
             let table = tables.borrow_and_update().clone();
@@ -110,53 +111,57 @@ impl Server {
             // An outdated map would take slots from their new owners.
             if !table.own().stale {
                 let wanted = Wanted::of(&table, self.owner, self.address);
-                let state = match self.look(&mut connection, &wanted).await {
+                let state = match self.poll(&mut connection, &wanted).await {
                     Ok((state, is_busy)) => {
                         if is_busy {
                             pause = PAUSE_AFTER_STEPS;
                         }
                         state
                     }
-                    Err(trouble) => {
+                    Err(problem) => {
                         connection = None;
-                        self.failed(&table, &wanted, trouble)
+                        self.failed(&table, &wanted, problem)
                     }
                 };
-                self.snapshots.servers().set(self.owner, state);
-                self.metrics.servers(self.snapshots.servers().sums());
+                self.shared.servers.set(self.owner, state);
+                self.metrics.servers(self.shared.servers.sums());
             }
-            // `self` holds the sender, so this ends by news or by time.
+            // `self` holds the sender, so this ends with a new table or the timeout.
             let _ = tokio::time::timeout(pause, tables.changed()).await;
         }
     }
 
     async fn connect(&mut self) -> Result<Connection, ServerProblem> {
         let mut connection = self.access.connect(self.address).await?;
-        self.version = connection.version().await.map_err(|it| trouble(&it))?;
+        self.version = connection.version().await.map_err(|it| problem_of(&it))?;
         self.costs = SlotCosts::default();
         self.next_costs = Some(Instant::now());
         Ok(connection)
     }
 
-    /// Looks, and does what is due. Returns whether there was something.
-    async fn look(
+    /// Polls the server, and carries out the steps that are due. Returns its state, and whether
+    /// there were any steps.
+    async fn poll(
         &mut self,
         connection: &mut Option<Connection>,
         wanted: &Wanted,
     ) -> Result<(ServerState, bool), ServerProblem> {
-        let mut news = self.snapshots.subscribe();
+        let mut status = self.shared.subscribe();
         let server = match connection {
             Some(server) => server,
             None => connection.insert(self.connect().await?),
         };
-        let look = self.read(server, wanted).await.map_err(|it| trouble(&it))?;
-        let mut look = look.ok_or(ServerProblem::NotInClusterMode)?;
-        if !look.seen.me.is_primary {
+        let observed = self
+            .read(server, wanted)
+            .await
+            .map_err(|it| problem_of(&it))?;
+        let mut observed = observed.ok_or(ServerProblem::NotInClusterMode)?;
+        if !observed.seen.me.is_primary {
             return Err(ServerProblem::Replica);
         }
         let steps = self
-            .patience
-            .steps(Instant::now(), wanted, &look.seen, look.ability)?;
+            .planner
+            .steps(Instant::now(), wanted, &observed.seen, observed.ability)?;
         self.handovers.retain(|target, _| {
             steps
                 .iter()
@@ -167,28 +172,28 @@ impl Server {
                 biased;
                 // Another server that does not answer must not delay the claim of a dead one's
                 // slots.
-                _ = news.changed(), if !matches!(step, Step::Claim { .. }) => break,
-                taken = self.take(server, step, &mut look) => taken,
+                _ = status.changed(), if !matches!(step, Step::Claim { .. }) => break,
+                taken = self.take(server, step, &mut observed) => taken,
             };
             if let Err(error) = taken {
-                match trouble(&error) {
-                    // The topology changed since the look. The next look shows how.
+                match problem_of(&error) {
+                    // The topology has changed since the poll. The next poll shows how.
                     ServerProblem::Unreachable if error.code().is_some() => {
-                        tracing::debug!(server = %self.address, ?step, %error, "not taken");
+                        tracing::debug!(server = %self.address, ?step, %error, "step refused");
                     }
-                    trouble => return Err(trouble),
+                    problem => return Err(problem),
                 }
             }
         }
         self.count_costs(server).await;
-        let missing = wanted.slots.difference(&look.seen.me.slots);
+        let missing = wanted.slots.difference(&observed.seen.me.slots);
         let late = self
-            .is_late(&missing, look.ability)
+            .is_late(&missing, observed.ability)
             .then_some(ServerProblem::Differs);
         let failure = self.handovers.values().find_map(|it| it.failure.as_deref());
         let state = ServerState {
             missing: missing.len(),
-            trouble: failure
+            problem: failure
                 .map(|it| ServerProblem::MoveFailed(it.into()))
                 .or(late),
         };
@@ -200,7 +205,7 @@ impl Server {
         &self,
         server: &mut Connection,
         wanted: &'a Wanted,
-    ) -> RedisResult<Option<Look<'a>>> {
+    ) -> RedisResult<Option<Observation<'a>>> {
         let Some(mut seen) = server.topology().await? else {
             return Ok(None);
         };
@@ -217,7 +222,7 @@ impl Server {
             is_moving: migrations.iter().any(|it| it.is_running),
             is_writable: !differs || moves_keys || server.is_writable().await?,
         };
-        Ok(Some(Look {
+        Ok(Some(Observation {
             wanted,
             seen,
             ability,
@@ -226,15 +231,15 @@ impl Server {
         }))
     }
 
-    /// Tells the server one thing.
+    /// Carries out one step.
     async fn take(
         &mut self,
         server: &mut Connection,
         step: &Step,
-        look: &mut Look<'_>,
+        observed: &mut Observation<'_>,
     ) -> RedisResult<()> {
         match step {
-            Step::Meet(address) => self.meet(server, *address, look).await,
+            Step::Meet(address) => self.meet(server, *address, observed).await,
             Step::Forget(id) => {
                 self.count("forget", id);
                 server.forget(id).await
@@ -245,24 +250,24 @@ impl Server {
                 witness,
             } => {
                 self.count("claim", slots);
-                self.claim(server, (slots, taken), witness.as_deref(), look)
+                self.claim(server, (slots, taken), witness.as_deref(), observed)
                     .await
             }
-            Step::Hand(wanted) => self.hand(server, wanted, look).await,
+            Step::Hand(wanted) => self.hand(server, wanted, observed).await,
         }
     }
 
     fn count(&self, command: &'static str, about: &dyn std::fmt::Debug) {
         self.metrics.server_command(command);
-        tracing::debug!(server = %self.address, command, ?about, "a server is told");
+        tracing::debug!(server = %self.address, command, ?about, "command sent to a server");
     }
 
-    /// Asks first who has the address: `MEET` joins two clusters for good.
+    /// First checks which server has the address, because `MEET` joins two clusters for good.
     async fn meet(
         &self,
         server: &mut Connection,
         address: SocketAddr,
-        look: &Look<'_>,
+        observed: &Observation<'_>,
     ) -> RedisResult<()> {
         let theirs = async {
             self.access
@@ -273,15 +278,16 @@ impl Server {
                 .await
                 .ok()?
         };
-        // What is wrong with that server, its own agent tells.
+        // If that server has a problem, its own agent reports it.
         let Some(theirs) = theirs.await else {
             return Ok(());
         };
         if !self
-            .patience
-            .may_meet(look.wanted, &look.seen, address, &theirs)
+            .planner
+            .may_meet(observed.wanted, &observed.seen, address, &theirs)
         {
-            tracing::debug!(server = %self.address, %address, "not met: known already, or of another cluster");
+            let server = self.address;
+            tracing::debug!(%server, %address, "no MEET: known already, or of another cluster");
             return Ok(());
         }
         self.count("meet", &address);
@@ -293,23 +299,23 @@ impl Server {
         server: &mut Connection,
         slots: (&SlotSet, &SlotSet),
         witness: Option<&str>,
-        look: &Look<'_>,
+        observed: &Observation<'_>,
     ) -> RedisResult<()> {
-        if let Some(witness) = witness.filter(|_| !look.ability.is_moving) {
+        if let Some(witness) = witness.filter(|_| !observed.ability.is_moving) {
             return server
-                .claim_by_import(slots, witness, &look.seen.me.id)
+                .claim_by_import(slots, witness, &observed.seen.me.id)
                 .await;
         }
         if server.claim_by_epoch(slots).await? {
             return Ok(());
         }
-        // The server had the highest epoch, as after each import, and so has told nobody. It does
-        // once another server has passed it. That one must hold none of the slots, or it would win
-        // them back.
-        let others = look.seen.others.iter();
+        // The server already had the highest epoch, as after each import, so it has broadcast
+        // nothing. It broadcasts when it bumps its epoch past another server's, so another server
+        // bumps first. That server must hold none of the slots, or it would win them back.
+        let others = observed.seen.others.iter();
         let others = others.filter(|it| it.is_up && it.slots.intersection(slots.0).is_empty());
         let mut others = others.filter_map(|node| node.address);
-        if let Some(other) = others.find(|it| look.wanted.peers.contains_key(it))
+        if let Some(other) = others.find(|it| observed.wanted.peers.contains_key(it))
             && let Ok(mut other) = self.access.connect(other).await
             && other.bump_epoch().await.is_ok()
         {
@@ -328,7 +334,7 @@ impl Server {
         &mut self,
         server: &mut Connection,
         wanted: &Move,
-        look: &mut Look<'_>,
+        observed: &mut Observation<'_>,
     ) -> RedisResult<()> {
         let Move {
             slots,
@@ -337,14 +343,15 @@ impl Server {
             sources,
         } = wanted;
         let handover = self.handovers.entry(target.clone()).or_default();
-        let mut running = look.migrations.iter().filter(|it| it.is_running);
-        if running.any(|it| [target, &look.seen.me.id].contains(&&it.target))
+        let mut running = observed.migrations.iter().filter(|it| it.is_running);
+        if running.any(|it| [target, &observed.seen.me.id].contains(&&it.target))
             || !handover.is_due(Instant::now())
         {
             return Ok(());
         }
         let fail = |handover: &mut Handover, cause: &str| {
-            tracing::warn!(server = %self.address, target = %address, cause, "keys cannot be moved");
+            let server = self.address;
+            tracing::warn!(%server, target = %address, cause, "keys cannot be moved");
             handover.failed(Instant::now(), format!("to {address}: {cause}"));
             Ok(())
         };
@@ -355,18 +362,19 @@ impl Server {
         let Some((memory, mut other)) = asked.await else {
             return fail(
                 handover,
-                "it does not tell this node's agent how much memory it has",
+                "this node's agent cannot read how much memory it has",
             );
         };
         if std::mem::take(&mut handover.is_started) {
-            let last = look.migrations.iter().find(|it| it.target == *target);
+            let last = observed.migrations.iter().find(|it| it.target == *target);
             if let Some(Migration {
                 name,
                 failure: Some(here),
                 ..
             }) = last
             {
-                // One of the two knows the cause, and the other only that the connection was lost.
+                // One of the two servers knows the cause, and the other only that the connection
+                // was lost.
                 let mut there = other.migrations().await.unwrap_or_default().into_iter();
                 let there = there.find(|it| it.name == *name).and_then(|it| it.failure);
                 let there = there.filter(|_| here.contains("on the target node"));
@@ -378,7 +386,7 @@ impl Server {
         let held = server.memory().await?;
         let portion = match handover.fits_all(held, memory, *sources) {
             true => slots.clone(),
-            false => handover.portion(slots, look.sizes(server, held).await, memory, *sources),
+            false => handover.portion(slots, observed.sizes(server, held).await, memory, *sources),
         };
         if portion.is_empty() {
             let (used, limit, count) = (memory.used, memory.limit, slots.len());
@@ -406,16 +414,16 @@ impl Server {
             self.lacks_since = None;
             return false;
         }
-        self.lacks_since.get_or_insert_with(Instant::now).elapsed() >= PATIENCE
+        self.lacks_since.get_or_insert_with(Instant::now).elapsed() >= MISSING_SLOTS_TIMEOUT
     }
 
-    fn failed(&self, table: &Table, wanted: &Wanted, trouble: ServerProblem) -> ServerState {
-        // Whether a server is dead, the probes tell.
+    fn failed(&self, table: &Table, wanted: &Wanted, problem: ServerProblem) -> ServerState {
+        // A dead server is reported by the probes, not as a problem here.
         let mut owners = table.own().owners.iter();
         let is_dead = owners.any(|owner| owner.uid == self.owner && owner.unhealthy);
         ServerState {
             missing: wanted.slots.len(),
-            trouble: (!is_dead).then_some(trouble),
+            problem: (!is_dead).then_some(problem),
         }
     }
 
@@ -425,8 +433,8 @@ impl Server {
         }
         self.next_costs = Some(Instant::now() + LOAD_PAUSE);
         match self.costs.since_last(&mut server.commands).await {
-            Ok(costs) => self.snapshots.loads().add(costs),
-            // It does not count, or is too old to.
+            Ok(costs) => self.shared.loads.add(costs),
+            // The server has slot statistics turned off, or is too old to have them.
             Err(_) => self.next_costs = None,
         }
     }

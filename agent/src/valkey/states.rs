@@ -1,12 +1,12 @@
 //! How well the servers of this node follow the map, for metrics and for the mesh.
 
 use std::collections::BTreeMap;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 
+use parking_lot::Mutex;
 use slotmesh_mesh::identity::Uid;
 use slotmesh_mesh::load::ServerProblem;
 
-/// The state of each server, by the owner that it is.
+/// The state of each server, by the UID of its pod.
 #[derive(Debug, Default)]
 pub(crate) struct ServerStates(Mutex<BTreeMap<Uid, ServerState>>);
 
@@ -15,36 +15,32 @@ pub(crate) struct ServerStates(Mutex<BTreeMap<Uid, ServerState>>);
 pub(super) struct ServerState {
     /// Slots that the map gives it and that it does not have.
     pub(super) missing: u16,
-    pub(super) trouble: Option<ServerProblem>,
+    pub(super) problem: Option<ServerProblem>,
 }
 
 impl ServerStates {
-    fn all(&self) -> MutexGuard<'_, BTreeMap<Uid, ServerState>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     pub(super) fn set(&self, owner: Uid, state: ServerState) {
-        self.all().insert(owner, state);
+        self.0.lock().insert(owner, state);
     }
 
     pub(super) fn retain(&self, is_here: impl Fn(Uid) -> bool) {
-        self.all().retain(|owner, _| is_here(*owner));
+        self.0.lock().retain(|owner, _| is_here(*owner));
     }
 
     /// What keeps servers from following the map.
     pub(crate) fn problems(&self, wire_version: u16) -> Vec<(Uid, ServerProblem)> {
-        let all = self.all();
+        let all = self.0.lock();
         let problems = all.iter().filter_map(|(uid, it)| {
-            Some((*uid, it.trouble.clone()?.at_wire_version(wire_version)))
+            Some((*uid, it.problem.clone()?.at_wire_version(wire_version)))
         });
         problems.collect()
     }
 
-    /// Number of missing slots, and of servers in trouble.
+    /// Number of missing slots, and of servers with a problem.
     pub(super) fn sums(&self) -> (i64, i64) {
-        let all = self.all();
+        let all = self.0.lock();
         let missing = all.values().map(|it| i64::from(it.missing)).sum();
-        let troubled = all.values().filter(|it| it.trouble.is_some()).count();
-        (missing, i64::try_from(troubled).unwrap_or(i64::MAX))
+        let with_problems = all.values().filter(|it| it.problem.is_some()).count();
+        (missing, i64::try_from(with_problems).unwrap_or(i64::MAX))
     }
 }

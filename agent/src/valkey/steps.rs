@@ -1,9 +1,8 @@
-//! What a server must be told so that it follows the maps: a pure function of table, topology and
-//! time.
+//! The commands that make a server follow the maps: a pure function of table, topology and time.
 //!
-//! Each agent leads the servers on its own node only. A server claims the slots that the map gives
-//! it; those that it lost, the new owner's claim takes from it. So a server that nobody can reach
-//! keeps nobody waiting.
+//! Each agent configures only the servers on its own node. A server claims the slots that the map
+//! gives it, and loses slots through the claim of their new owner. So an unreachable server delays
+//! no other.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
@@ -16,12 +15,12 @@ use super::topology::{Node, Topology};
 use super::wanted::Wanted;
 use crate::table::cell_map::union;
 
-/// Servers that are introduced in one look. The others hear of them from each other.
+/// Servers that are introduced in one poll. The others hear of them from each other.
 const MEET_MAX: usize = 4;
 /// Time after which the same server is introduced again.
 const MEET_PAUSE: Duration = Duration::from_secs(1);
 /// Time that a living server has to hand over the next slots with their keys, not counting the time
-/// while keys flow. Then they are claimed without.
+/// while keys flow. After it, the slots are claimed without their keys.
 const HANDOVER: Duration = Duration::from_secs(20);
 /// Time after which a server is forgotten that is neither up nor in the map.
 const FORGET_AFTER: Duration = Duration::from_secs(10);
@@ -37,19 +36,19 @@ pub(super) struct Ability {
     pub(super) is_writable: bool,
 }
 
-/// One thing to tell a server.
+/// One change to make on a server.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Step {
     /// Get to know another server.
     Meet(SocketAddr),
-    /// Strike a server off that is gone.
+    /// Remove a server that is gone from the list of nodes.
     Forget(String),
     /// Own these slots from now on.
     Claim {
         slots: SlotSet,
         /// Those among them that another server owned.
         taken: SlotSet,
-        /// Any other server.
+        /// Any other server, to name as the source of the import.
         witness: Option<String>,
     },
     /// Give slots with their keys to another server.
@@ -66,11 +65,11 @@ pub(super) struct Move {
     pub(super) sources: u64,
 }
 
-/// What is remembered from one look to the next.
+/// Plans the steps for one server, and remembers what it needs from one poll to the next.
 #[derive(Debug, Default)]
-pub(super) struct Patience {
-    is_acquainted: bool,
-    /// When this server had heard from each other one as it first knew it.
+pub(super) struct StepPlanner {
+    knows_peer_slots: bool,
+    /// For each other server, its `heard_at` when it first appeared in this server's topology.
     first_heard: BTreeMap<String, u64>,
     wait: Option<Wait>,
     /// Servers that are neither up nor in the map.
@@ -85,7 +84,7 @@ pub(super) struct Patience {
 #[derive(Debug)]
 struct Wait {
     slots: SlotSet,
-    looked_at: Instant,
+    polled_at: Instant,
     /// Time without a move since the last slots arrived.
     idle: Duration,
 }
@@ -94,7 +93,7 @@ struct Wait {
 /// it.
 type Peer<'a> = (SocketAddr, &'a SlotSet, Option<&'a Node>);
 
-impl Patience {
+impl StepPlanner {
     /// The steps that are due, the most urgent first.
     pub(super) fn steps(
         &mut self,
@@ -145,8 +144,9 @@ impl Patience {
             .others
             .iter()
             .any(|it| it.is_up && it.id == theirs.me.id);
-        // A cache of one server has no others that would give it away. But two servers of this one
-        // can each have had all slots while the other was cut off, and must find together.
+        // A foreign cache with a single server has no peers by which to recognize it, only that it
+        // has all slots. But two servers of this cache can each have had all slots while the other
+        // was cut off, and must meet again.
         let is_alone = seen.me.slots == SlotSet::full() && !seen.others.iter().any(|it| it.is_up);
         let is_a_cache = theirs.me.slots == SlotSet::full()
             && wanted
@@ -165,8 +165,8 @@ impl Patience {
         seen: &Topology,
         peers: &[Peer<'_>],
     ) -> Vec<Step> {
-        // A server learns its own address from whoever meets it. Until then some clients cannot use
-        // it, so one that is alone meets itself.
+        // A server learns its own address from the first server that meets it. Until then some
+        // clients cannot use it, so one that is alone meets itself.
         let me = seen.me.address.is_none().then_some(wanted.address);
         let unknown = peers.iter().filter(|(.., node)| node.is_none());
         let mut due: Vec<_> = me
@@ -209,26 +209,26 @@ impl Patience {
         steps
     }
 
-    /// Whether the server knows by now which slots the others have. It hears that from each message
-    /// but the first, and one that has started anew knows nobody.
-    fn is_acquainted(&mut self, seen: &Topology, peers: &[Peer<'_>]) -> bool {
+    /// Whether the server knows by now which slots the others have. It learns a peer's slots from
+    /// each message but the first, and a restarted server knows no peer.
+    fn knows_peer_slots(&mut self, seen: &Topology, peers: &[Peer<'_>]) -> bool {
         if !peers.is_empty() && seen.others.is_empty() {
             self.first_heard.clear();
-            self.is_acquainted = false;
+            self.knows_peer_slots = false;
         }
-        if !self.is_acquainted {
-            let mut has_told = |node: &Node| {
+        if !self.knows_peer_slots {
+            let mut has_reported_slots = |node: &Node| {
                 let first = self.first_heard.entry(node.id.clone());
                 node.heard_at > *first.or_insert(node.heard_at)
             };
             let known = peers
                 .iter()
                 .map(|(.., node)| node.filter(|it| it.is_up && !it.is_new));
-            // Each is looked at, so that the wait for all of them begins now.
-            let silent = known.filter(|node| !node.is_some_and(&mut has_told));
-            self.is_acquainted = silent.count() == 0;
+            // `count` visits every peer, so that the wait for all of them begins now.
+            let silent = known.filter(|node| !node.is_some_and(&mut has_reported_slots));
+            self.knows_peer_slots = silent.count() == 0;
         }
-        self.is_acquainted
+        self.knows_peer_slots
     }
 
     fn claim(
@@ -242,8 +242,8 @@ impl Patience {
         // To claim a slot in transit back from its taker would delete the keys there.
         let unowned = wanted.in_transit.difference(&seen.held_by_others());
         let mut missing = wanted.slots.union(&unowned).difference(&seen.me.slots);
-        let knows_peers = self.is_acquainted || !wanted.awaits_maps;
-        let coming = if knows_peers && self.is_acquainted(seen, peers) {
+        let knows_peers = self.knows_peer_slots || !wanted.awaits_maps;
+        let coming = if knows_peers && self.knows_peer_slots(seen, peers) {
             let living = peers.iter().filter_map(|(.., node)| *node);
             let unlisted = seen
                 .others
@@ -259,7 +259,7 @@ impl Patience {
         if is_worth_waiting && !coming.is_empty() {
             let idle = match before.filter(|it| it.slots.intersection(&seen.me.slots).is_empty()) {
                 Some(wait) if ability.is_moving => wait.idle,
-                Some(wait) => wait.idle + now.saturating_duration_since(wait.looked_at),
+                Some(wait) => wait.idle + now.saturating_duration_since(wait.polled_at),
                 None => Duration::ZERO,
             };
             if idle < HANDOVER {
@@ -267,7 +267,7 @@ impl Patience {
             }
             self.wait = Some(Wait {
                 slots: coming,
-                looked_at: now,
+                polled_at: now,
                 idle,
             });
         }
@@ -281,8 +281,8 @@ impl Patience {
     }
 }
 
-/// The other healthy servers, beginning after this one: so that the first to be introduced are
-/// others for each server.
+/// The other healthy servers, beginning after this one's address, so that each server is introduced
+/// to different peers first.
 fn peers<'a>(wanted: &'a Wanted, seen: &'a Topology) -> Vec<Peer<'a>> {
     // A server that was replaced, or is being met again, is listed twice. The entry that works
     // comes last and counts.

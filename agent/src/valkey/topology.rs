@@ -11,7 +11,7 @@ pub(super) struct Topology {
     pub(super) others: Vec<Node>,
 }
 
-/// A server in the eyes of another, or in its own.
+/// One line of `CLUSTER NODES`: the asked server itself, or another one as it sees it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Node {
     /// Its name in the cluster of servers.
@@ -24,7 +24,7 @@ pub(super) struct Node {
     pub(super) is_primary: bool,
     /// It was contacted, and has not answered yet.
     pub(super) is_new: bool,
-    /// There is a connection to it, and nobody thinks that it failed.
+    /// There is a connection to it, and it is not flagged as failing.
     pub(super) is_up: bool,
     /// When it last answered, in milliseconds by the clock of the server that says so.
     pub(super) heard_at: u64,

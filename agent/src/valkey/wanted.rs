@@ -47,8 +47,8 @@ impl Wanted {
             )
         };
         let maps = || table.cells().map(|cell| &cell.map);
-        // Nobody vouches for the servers of a cell without members, and nobody would make them hand
-        // over their keys.
+        // A cell without members has no agents that probe its servers or make them hand over their
+        // keys.
         let has_members = |cell| {
             table
                 .own()

@@ -4,7 +4,7 @@
 use std::io;
 use std::time::Duration;
 
-/// Linux draws this anew with each start of the machine.
+/// Linux generates a new ID at each boot.
 const ID: &str = "/proc/sys/kernel/random/boot_id";
 
 /// The time since this machine started, with the time that it slept. The clocks of the standard

@@ -20,7 +20,7 @@ const ADDRESSES: usize = 4;
 pub(crate) struct Agent {
     host: String,
     port: u16,
-    /// Before `/v1/map`; a proxy may want one.
+    /// A prefix before `/v1/map`, which a proxy may need.
     path: String,
 }
 
@@ -99,13 +99,13 @@ impl fmt::Display for Agent {
     }
 }
 
-/// Where an agent says that another one answers.
-pub(crate) struct Elsewhere {
+/// The target of a redirect to another agent.
+pub(crate) struct Redirect {
     pub(crate) agent: Agent,
     pub(crate) path: String,
 }
 
-impl Elsewhere {
+impl Redirect {
     fn parse(url: &str) -> io::Result<Self> {
         let start = url.find("/v1/");
         let parts = start.and_then(|start| url.split_at_checked(start));
@@ -139,17 +139,17 @@ impl Answer {
         Self::any(agent, path, stream, silence)?.accepted()
     }
 
-    /// The same, but the agent may lead to another one.
-    pub(crate) fn or_elsewhere(
+    /// Like [`Self::to`], but returns a redirect instead of failing on it.
+    pub(crate) fn or_redirect(
         agent: &Agent,
         path: &str,
         stream: TcpStream,
         silence: Duration,
-    ) -> io::Result<Result<Self, Elsewhere>> {
+    ) -> io::Result<Result<Self, Redirect>> {
         let mut answer = Self::any(agent, path, stream, silence)?;
         let location = answer.location.take();
         match location.filter(|_| answer.code() == Some("307")) {
-            Some(url) => Elsewhere::parse(&url).map(Err),
+            Some(url) => Redirect::parse(&url).map(Err),
             None => answer.accepted().map(Ok),
         }
     }
@@ -198,7 +198,7 @@ impl Answer {
             return Ok(self);
         }
         let (status, mut body) = (self.status.clone(), Vec::new());
-        // Whatever came of it helps.
+        // Even a partial body helps in the error message.
         let _ = self.take(QUOTED_BYTES).read_to_end(&mut body);
         let body = String::from_utf8_lossy(&body);
         Err(io::Error::other(format!("{status}: {}", body.trim())))

@@ -27,7 +27,7 @@ pub struct Lease<'client> {
 
 impl Lease<'_> {
     /// Send it along with writes, and let the store refuse smaller ones: nothing else helps when a
-    /// process is paused between its look at the clock and the write.
+    /// process is paused between its check of the deadline and the write.
     #[must_use]
     pub fn token(&self) -> u64 {
         self.token
@@ -88,9 +88,9 @@ struct Term {
     token: u64,
     /// On the clock of [`boot::time`].
     deadline: Duration,
-    /// Number of the line that began it.
+    /// Number of the watch's line that began the term.
     since: u64,
-    lender: Arc<Agent>,
+    grantor: Arc<Agent>,
     is_given_back: bool,
 }
 
@@ -99,39 +99,42 @@ pub(crate) type Grant = (u64, Duration);
 
 /// Slots that this process has stopped acting for.
 pub(crate) struct Stopped {
-    pub(crate) lender: Arc<Agent>,
+    pub(crate) grantor: Arc<Agent>,
     pub(crate) token: u64,
     pub(crate) slots: Vec<u16>,
 }
 
 pub(crate) struct Leases {
-    /// By which agents know this process. It ends the leases, so nobody may guess it.
+    /// The name by which agents know this process. It suffices to end the leases, so it must not be
+    /// guessable.
     holder: String,
     state: Mutex<State>,
-    /// Something may have to be given back, or the client is closed.
+    /// Signals that slots may have to be given back, or that the client is closed.
     changed: Condvar,
 }
 
 struct State {
     mine: BTreeMap<u16, Term>,
-    /// Others wait for these slots. What was promised stands until its deadline.
+    /// Slots that are no longer granted, and that other pods wait for. Their leases stay valid
+    /// until the deadline.
     lost: BTreeMap<u16, Term>,
     /// Pieces of work under way.
     work: BTreeMap<u16, usize>,
-    /// Lines that came.
+    /// The number of lines received.
     lines: u64,
-    /// Why no agent lends anything.
+    /// Why no agent grants leases.
     problem: Option<String>,
-    /// The last one that sent a line.
-    lender: Option<Arc<Agent>>,
-    /// For the client to close.
+    /// The last agent that sent a line.
+    grantor: Option<Arc<Agent>>,
+    /// The connection of the watch, so that dropping the client can close it.
     stream: Option<TcpStream>,
     closed: bool,
 }
 
 impl Default for Leases {
     fn default() -> Self {
-        // Linux allows a name of 64 bytes, and agents a holder of 128. The number alone would do.
+        // A host name has at most 64 bytes, and a holder's name 128. The random part alone would be
+        // unique.
         let host = std::fs::read_to_string("/proc/sys/kernel/hostname").unwrap_or_default();
         Self {
             holder: format!("{}/{:016x}{:016x}", host.trim(), random(), random()),
@@ -141,7 +144,7 @@ impl Default for Leases {
                 work: BTreeMap::new(),
                 lines: 0,
                 problem: Some("no agent has named a cluster of mode Exclusive yet".to_owned()),
-                lender: None,
+                grantor: None,
                 stream: None,
                 closed: false,
             }),
@@ -179,12 +182,13 @@ impl Leases {
 
     pub(crate) fn fail(&self, problem: String) {
         let mut state = self.state();
-        // While the connection is open, the agent goes on granting to it.
+        // Closes the connection, because the agent keeps granting leases to an open one.
         (state.problem, state.stream) = (Some(problem), None);
     }
 
-    /// Replaces what this process may act for. What is missing now has to be given back.
-    pub(crate) fn take(&self, lender: &Arc<Agent>, granted: BTreeMap<u16, Grant>) {
+    /// Replaces what this process may act for. Slots that are no longer granted have to be given
+    /// back.
+    pub(crate) fn take(&self, grantor: &Arc<Agent>, granted: BTreeMap<u16, Grant>) {
         let mut state = self.state();
         if state.closed {
             return;
@@ -192,14 +196,14 @@ impl Leases {
         let now = boot::time();
         state.lines += 1;
         state.problem = None;
-        state.lender = Some(lender.clone());
+        state.grantor = Some(grantor.clone());
         let mut before = std::mem::take(&mut state.mine);
         for (slot, (token, deadline)) in granted {
             let known = before.get(&slot).or_else(|| state.lost.get(&slot));
             let known = known.filter(|term| term.token == token && term.deadline > now);
             if known.is_some_and(|term| term.is_given_back) {
-                // The agent may have sent this line before it was told, and may have lent the slot
-                // to others since.
+                // The agent may have sent this line before it learned of the release, and may have
+                // granted the slot to another holder since.
                 continue;
             }
             let since = known.map(|term| term.since);
@@ -210,7 +214,7 @@ impl Leases {
                 token,
                 deadline,
                 since: since.unwrap_or(state.lines),
-                lender: lender.clone(),
+                grantor: grantor.clone(),
                 is_given_back: false,
             };
             state.mine.insert(slot, term);
@@ -219,8 +223,8 @@ impl Leases {
         self.changed.notify_all();
     }
 
-    /// Waits for slots that others wait for and that nobody works on, all with the same lender and
-    /// token. None: the client is closed.
+    /// Waits for lost slots without running work, and returns those with the same grantor and
+    /// token. `None` if the client is closed.
     pub(crate) fn stopped(&self) -> Option<Stopped> {
         let mut state = self.state();
         while !state.closed {
@@ -233,7 +237,7 @@ impl Leases {
         None
     }
 
-    /// Ends all leases. Returns the agent that has to be told.
+    /// Ends all leases. Returns the agent that must be notified.
     pub(crate) fn close(&self) -> Option<Arc<Agent>> {
         let mut state = self.state();
         state.closed = true;
@@ -243,14 +247,14 @@ impl Leases {
             let _ = stream.shutdown(Shutdown::Both);
         }
         self.changed.notify_all();
-        state.lender.take()
+        state.grantor.take()
     }
 }
 
 impl State {
     fn stopped(&mut self) -> Option<Stopped> {
         let now = boot::time();
-        // Others have the rest already.
+        // Expired leases need not be given back.
         self.lost.retain(|_, term| term.deadline > now);
         let mut stopped: Option<Stopped> = None;
         for (slot, term) in &mut self.lost {
@@ -258,11 +262,11 @@ impl State {
                 continue;
             }
             let stopped = stopped.get_or_insert_with(|| Stopped {
-                lender: term.lender.clone(),
+                grantor: term.grantor.clone(),
                 token: term.token,
                 slots: Vec::new(),
             });
-            if stopped.token == term.token && Arc::ptr_eq(&stopped.lender, &term.lender) {
+            if stopped.token == term.token && Arc::ptr_eq(&stopped.grantor, &term.grantor) {
                 term.is_given_back = true;
                 stopped.slots.push(*slot);
             }

@@ -3,7 +3,7 @@
 mod boot;
 mod http;
 mod lease;
-mod lender;
+mod lease_client;
 mod load;
 mod map;
 mod watch;
@@ -80,7 +80,10 @@ impl Client {
     pub fn wait(&self, limit: Duration) -> io::Result<()> {
         let is_missing = |_: &mut Link| self.shared.table().number == 0;
         let link = self.shared.link();
-        let waited = self.shared.news.wait_timeout_while(link, limit, is_missing);
+        let waited = self
+            .shared
+            .changed
+            .wait_timeout_while(link, limit, is_missing);
         let (link, waited) = waited.unwrap_or_else(PoisonError::into_inner);
         if waited.timed_out() {
             let message = format!("no map after {limit:?}; {}", link.problem);
@@ -89,8 +92,8 @@ impl Client {
         Ok(())
     }
 
-    /// The address of the pod that owns the key, if one is known. It asks nobody and never waits
-    /// for the network.
+    /// The address of the pod that owns the key, if one is known. It sends no request and never
+    /// waits for the network.
     pub fn owner(&self, key: impl AsRef<[u8]>) -> Option<Arc<str>> {
         self.shared.slot(slot(key), |slot| slot.owner.clone())
     }
@@ -132,7 +135,7 @@ impl Client {
         self.shared.lease(slot(key), at_least)
     }
 
-    /// Tells what the key has cost, so that the operator can balance slots by load. The unit is
+    /// Reports what the key has cost, so that the operator can balance slots by load. The unit is
     /// yours, if a busy pod does more than 1 a second: 1 for each request, or milliseconds of work.
     /// It never waits for the network; a thread sends the sums every 5 s.
     ///
@@ -168,13 +171,13 @@ impl Client {
         }
         let shared = self.shared.clone();
         spawn("slotmesh-changes", move || {
-            let mut told = Arc::new(Table::default());
-            while let Some(table) = shared.newer_than(&told) {
-                let (gained, lost) = table.changes_since(&told);
+            let mut reported = Arc::new(Table::default());
+            while let Some(table) = shared.newer_than(&reported) {
+                let (gained, lost) = table.changes_since(&reported);
                 if !gained.is_empty() || !lost.is_empty() {
                     changed(&gained, &lost, table.changed_by);
                 }
-                told = table;
+                reported = table;
             }
         })
     }
@@ -196,9 +199,9 @@ impl Drop for Client {
             let _ = stream.shutdown(Shutdown::Both);
         }
         drop(link);
-        // Nobody follows the map any more, so no hold may count on it.
+        // The map is no longer followed, so no hold may rely on it.
         self.shared.replace(Table::default());
-        lender::end(&self.shared.leases);
+        lease_client::end(&self.shared.leases);
     }
 }
 
@@ -237,18 +240,19 @@ struct Shared {
     table: RwLock<Arc<Table>>,
     stale: AtomicBool,
     link: Mutex<Link>,
-    /// Since the last batch. None: nothing was ever recorded, so no thread sends batches.
+    /// The costs since the last batch. `None` if nothing was ever recorded, so no thread sends
+    /// batches.
     costs: Mutex<Option<Costs>>,
     leases: Leases,
-    /// The table was replaced, or the client closed.
-    news: Condvar,
+    /// Signals that the table was replaced, or the client closed.
+    changed: Condvar,
 }
 
 struct Link {
     closed: bool,
-    /// For the client to close.
+    /// The connection of the watch, so that dropping the client can close it.
     stream: Option<TcpStream>,
-    /// The last one that sent a map.
+    /// The last agent that sent a map.
     agent: Option<Agent>,
     /// Why there is no connection.
     problem: String,
@@ -267,7 +271,7 @@ impl Default for Shared {
             }),
             costs: Mutex::default(),
             leases: Leases::default(),
-            news: Condvar::new(),
+            changed: Condvar::new(),
         }
     }
 }
@@ -301,9 +305,9 @@ impl Shared {
         let mut table = Arc::new(table);
         let mut present = self.table.write().unwrap_or_else(PoisonError::into_inner);
         std::mem::swap(&mut *present, &mut table);
-        // The old one is freed after the lock.
+        // The old table is freed after the lock is released.
         drop(present);
-        self.news.notify_all();
+        self.changed.notify_all();
     }
 
     fn publish(&self, table: Table) {
@@ -323,25 +327,25 @@ impl Shared {
         Ok(())
     }
 
-    /// Notes why there is no connection, and waits. False: the client is closed.
+    /// Notes why there is no connection, and waits. Returns false if the client is closed.
     fn pause(&self, pause: Duration, problem: String) -> bool {
         self.stale.store(true, Ordering::Relaxed);
         let mut link = self.link();
         (link.stream, link.problem) = (None, problem);
-        self.rest(link, pause)
+        self.sleep(link, pause)
     }
 
-    /// Waits. False: the client is closed.
-    fn rest(&self, link: MutexGuard<'_, Link>, pause: Duration) -> bool {
+    /// Waits. Returns false if the client is closed.
+    fn sleep(&self, link: MutexGuard<'_, Link>, pause: Duration) -> bool {
         let is_open = |link: &mut Link| !link.closed;
-        let waited = self.news.wait_timeout_while(link, pause, is_open);
+        let waited = self.changed.wait_timeout_while(link, pause, is_open);
         !waited.unwrap_or_else(PoisonError::into_inner).0.closed
     }
 
-    /// Waits for another table than `known`. None: the client is closed.
+    /// Waits for another table than `known`. `None` if the client is closed.
     fn newer_than(&self, known: &Arc<Table>) -> Option<Arc<Table>> {
         let is_known = |link: &mut Link| !link.closed && self.table().number == known.number;
-        let link = self.news.wait_while(self.link(), is_known);
+        let link = self.changed.wait_while(self.link(), is_known);
         let link = link.unwrap_or_else(PoisonError::into_inner);
         (!link.closed).then(|| self.table())
     }

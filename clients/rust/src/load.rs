@@ -10,7 +10,7 @@ use serde_json::json;
 use crate::Shared;
 use crate::watch::random;
 
-/// Agents refuse more for a slot.
+/// The highest cost that agents accept for a slot.
 const COST: f64 = 1e12;
 /// Between two batches, in milliseconds. Pods that start together do not send together.
 const SHORTEST_PAUSE: u64 = 4000;
@@ -18,7 +18,7 @@ const LONGEST_PAUSE: u64 = 6000;
 const LIMIT: Duration = Duration::from_secs(3);
 /// Agents of the earlier release take no load. They get only each 12th batch, which is one a
 /// minute.
-const SPARED: u32 = 11;
+const SKIPPED_BATCHES: u32 = 11;
 
 /// By slot.
 pub(crate) type Costs = BTreeMap<u16, f64>;
@@ -38,10 +38,10 @@ pub(crate) fn add(costs: &mut Costs, slot: u16, cost: f64) {
 
 pub(crate) struct Sender {
     shared: Arc<Shared>,
-    /// The costs before, for one more try. Older ones are of no use.
+    /// The costs of the last batch that failed, for one more try. Older costs are of no use.
     failed: Costs,
-    /// Batches to drop before an agent that takes none is asked again.
-    spared: u32,
+    /// Batches to drop before an agent without `/v1/load` is asked again.
+    batches_to_skip: u32,
 }
 
 impl Sender {
@@ -49,7 +49,7 @@ impl Sender {
         Self {
             shared,
             failed: Costs::new(),
-            spared: 0,
+            batches_to_skip: 0,
         }
     }
 
@@ -57,7 +57,7 @@ impl Sender {
         loop {
             let pause = SHORTEST_PAUSE + random() % (LONGEST_PAUSE - SHORTEST_PAUSE);
             let pause = Duration::from_millis(pause);
-            if !self.shared.rest(self.shared.link(), pause) {
+            if !self.shared.sleep(self.shared.link(), pause) {
                 return;
             }
             self.send();
@@ -67,8 +67,8 @@ impl Sender {
     fn send(&mut self) {
         let costs = self.shared.costs().as_mut().map(std::mem::take);
         let costs = costs.unwrap_or_default();
-        if self.spared > 0 {
-            self.spared -= 1;
+        if self.batches_to_skip > 0 {
+            self.batches_to_skip -= 1;
             return;
         }
         let mut batch = std::mem::take(&mut self.failed);
@@ -82,8 +82,8 @@ impl Sender {
         let body = json!({"slots": batch}).to_string();
         match agent.map(|agent| agent.post("/v1/load", &body, LIMIT)) {
             Some(Ok(204)) => {}
-            Some(Ok(404)) => self.spared = SPARED,
-            // The watch has the same agent, so `wait` and `stale` tell of it.
+            Some(Ok(404)) => self.batches_to_skip = SKIPPED_BATCHES,
+            // The watch uses the same agent, so `wait` and `stale` report the failure.
             _ => self.failed = costs,
         }
     }

@@ -171,7 +171,7 @@ impl Ranges {
         self.0.iter().flat_map(|(first, last)| *first..=*last)
     }
 
-    /// Of slots in ascending order.
+    /// The ranges of slots that are given in ascending order.
     pub(crate) fn of(slots: &[u16]) -> Self {
         let runs = slots.chunk_by(|before, next| before + 1 == *next);
         Self(

@@ -12,7 +12,7 @@ use serde::Deserialize;
 use serde_json::value::RawValue;
 
 use crate::http::{Agent, Answer};
-use crate::lender::Lender;
+use crate::lease_client::LeaseClient;
 use crate::map::{Map, Table};
 use crate::{Options, Shared};
 
@@ -31,7 +31,7 @@ pub(crate) struct Watch {
     maps: BTreeMap<String, Map>,
     /// When the present agent sent its first line.
     answered: Option<Instant>,
-    /// Other threads ask for leases.
+    /// Whether the threads that ask for leases were started.
     is_exclusive: bool,
 }
 
@@ -73,8 +73,8 @@ impl Watch {
         let mut failures = 0;
         while let Some(agent) = self.agent(failures) {
             let Err(problem) = self.follow(&agent);
-            // A watch ends now and then, and another agent goes on at once. Whoever ends it again
-            // and again must wait.
+            // A watch that has lasted ends normally, and the next one starts at once. Watches that
+            // end early lead to a back-off.
             let lasted = self.answered.take().map(|since| since.elapsed());
             let has_lasted = lasted > Some(Duration::from_millis(LONGEST_PAUSE));
             failures = if has_lasted { 0 } else { failures + 1 };
@@ -149,7 +149,7 @@ impl Watch {
             self.maps.clear();
         }
         let (epoch, is_exclusive) = (map.epoch, map.is_exclusive());
-        // A map with the same version can name a stand-in for an owner that has died.
+        // A map with the same version can name a provisional owner for an owner that has died.
         let known = self.maps.remove(&map.cell);
         let mut map = known
             .filter(|known| known.version() > map.version())
@@ -165,7 +165,7 @@ impl Watch {
         self.publish(epoch);
         if is_exclusive && !self.is_exclusive {
             self.is_exclusive = true;
-            if let Err(problem) = Lender::start(&self.shared, &self.agents, &self.options) {
+            if let Err(problem) = LeaseClient::start(&self.shared, &self.agents, &self.options) {
                 self.shared.leases.fail(problem.to_string());
             }
         }

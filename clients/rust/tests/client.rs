@@ -100,7 +100,10 @@ fn is(condition: impl Fn() -> bool) {
 
 /// A map in which each owner has the slots, and got them at the token.
 fn map(cell: &str, epoch: u64, owners: &[(&str, &str, u64)]) -> Value {
-    let owner = |(name, slots, _): &(&str, &str, u64)| json!({"name": name, "uid": format!("uid-{name}"), "address": format!("{name}:8080"), "slots": slots});
+    let owner = |(name, slots, _): &(&str, &str, u64)| {
+        let (uid, address) = (format!("uid-{name}"), format!("{name}:8080"));
+        json!({"name": name, "uid": uid, "address": address, "slots": slots})
+    };
     let token = |(_, slots, token): &(&str, &str, u64)| json!({"slots": slots, "token": token});
     json!({
         "cluster": "one", "cell": cell, "era": 0, "epoch": epoch, "stale": false,
@@ -197,7 +200,10 @@ fn a_silent_connection_is_given_up() {
 #[test]
 fn bad_answers_are_named_and_another_agent_is_asked() {
     let line = |text: &str| format!("{OK}{:x}\r\n{text}\n\r\n", text.len() + 1);
-    let slots = r#"{"type":"MODIFIED","object":{"cluster":"c","cell":"x","epoch":1,"owners":[{"address":"a","slots":"9-16384"}]}}"#;
+    let slots = concat!(
+        r#"{"type":"MODIFIED","object":{"cluster":"c","cell":"x","epoch":1,"#,
+        r#""owners":[{"address":"a","slots":"9-16384"}]}}"#,
+    );
     let refusal = "HTTP/1.1 503 Service Unavailable\r\nContent-Length: 9\r\n\r\ntoo many!and more";
     let cases = [
         (String::new(), "the connection ended"),

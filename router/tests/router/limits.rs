@@ -37,7 +37,7 @@ async fn only_so_many_wait_and_a_client_that_leaves_makes_room() {
 }
 
 #[tokio::test]
-async fn a_connection_too_many_is_told_so() {
+async fn a_connection_too_many_gets_a_refusal() {
     let (pod, address) = pod().await;
     let rig = Rig::start(map(1, address), "--max-connections=1").await;
     let idle = Wire::to(rig.address, "").await;

@@ -5,7 +5,9 @@ use super::{KEY_BYTES_MAX, KeyError, flag, key, number};
 proptest! {
     /// The server decodes an escaped key to the bytes that the client escaped.
     #[test]
-    fn an_escaped_key_is_decoded_to_the_original(bytes in proptest::collection::vec(any::<u8>(), 1..200)) {
+    fn an_escaped_key_is_decoded_to_the_original(
+        bytes in proptest::collection::vec(any::<u8>(), 1..200),
+    ) {
         let escaped: String = bytes.iter().map(|byte| format!("%{byte:02X}")).collect();
         prop_assert_eq!(key(&format!("key={escaped}")), Ok(bytes));
     }

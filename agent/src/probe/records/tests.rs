@@ -23,19 +23,19 @@ fn note(records: &mut Records, outcomes: &[(u8, Outcome)]) {
 #[test]
 fn a_frozen_owner_is_silent_although_it_answers_and_also_without_slots() {
     let mut records = Records::default();
-    let mut look = |waits, frozen: &[Uid]| {
+    let mut results_with = |waits, frozen: &[Uid]| {
         note(&mut records, &[(1, Outcome::Answered)]);
         records.note_frozen(&frozen.iter().copied().collect());
-        records.findings(&[target(1, None, waits)])
+        records.results(&[target(1, None, waits)])
     };
     for waits in [false, true] {
         assert_eq!(
-            look(waits, &[uid(1)]),
+            results_with(waits, &[uid(1)]),
             [ProbeResult::Owner(OwnerState::Silent, uid(1))]
         );
     }
     assert_eq!(
-        look(true, &[]),
+        results_with(true, &[]),
         [ProbeResult::Owner(OwnerState::Answers, uid(1))]
     );
 }
@@ -45,20 +45,20 @@ fn an_owner_is_silent_after_three_misses_and_refuses_at_once() {
     let targets = [target(1, None, false), target(2, None, false)];
     let mut records = Records::default();
     assert!(
-        records.findings(&targets).is_empty(),
+        records.results(&targets).is_empty(),
         "nobody was probed yet"
     );
     note(
         &mut records,
         &[(1, Outcome::Answered), (2, Outcome::Answered)],
     );
-    assert!(records.findings(&targets).is_empty());
+    assert!(records.results(&targets).is_empty());
     note(
         &mut records,
         &[(1, Outcome::Nothing), (2, Outcome::Refused)],
     );
     assert_eq!(
-        records.findings(&targets),
+        records.results(&targets),
         [ProbeResult::Owner(OwnerState::Refuses, uid(2))]
     );
     note(
@@ -67,15 +67,15 @@ fn an_owner_is_silent_after_three_misses_and_refuses_at_once() {
     );
     note(&mut records, &[(1, Outcome::Nothing)]);
     assert_eq!(
-        records.findings(&targets),
+        records.results(&targets),
         [ProbeResult::Owner(OwnerState::Silent, uid(1))]
     );
     note(&mut records, &[(1, Outcome::Answered)]);
-    assert!(records.findings(&targets).is_empty());
+    assert!(records.results(&targets).is_empty());
 }
 
 #[test]
-fn an_owner_that_waits_is_told_when_it_answers() {
+fn an_owner_without_slots_is_reported_when_it_answers() {
     let targets = [target(1, None, true), target(2, None, true)];
     let mut records = Records::default();
     note(
@@ -86,11 +86,11 @@ fn an_owner_that_waits_is_told_when_it_answers() {
         ProbeResult::Owner(OwnerState::Answers, uid(1)),
         ProbeResult::Owner(OwnerState::Unheard, uid(2)),
     ];
-    assert_eq!(records.findings(&targets), expected);
+    assert_eq!(records.results(&targets), expected);
 }
 
 #[test]
-fn of_the_owners_on_another_node_only_exceptions_are_told() {
+fn of_the_owners_on_another_node_only_exceptions_are_reported() {
     let targets = [
         target(1, Some(9), false),
         target(2, Some(9), false),
@@ -110,7 +110,7 @@ fn of_the_owners_on_another_node_only_exceptions_are_told() {
         ProbeResult::Owner(OwnerState::Silent, uid(2)),
     ];
     assert_eq!(
-        records.findings(&targets),
+        records.results(&targets),
         expected,
         "nobody answers on node 8"
     );
@@ -128,7 +128,7 @@ fn a_bad_answer_is_an_answer() {
         ],
     );
     assert_eq!(
-        records.findings(&[target(1, None, true), target(2, None, false)]),
+        records.results(&[target(1, None, true), target(2, None, false)]),
         [ProbeResult::Owner(OwnerState::Silent, uid(1))]
     );
 }

@@ -12,9 +12,9 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::sync::{mpsc, oneshot};
 
-use super::operator::{Operator, WatchPermit};
+use super::operator::{AgentPod, Operator};
 use crate::Config;
-use crate::rerouting::Rerouting;
+use crate::drain::Drain;
 
 const LOCAL: Ipv4Addr = Ipv4Addr::LOCALHOST;
 
@@ -32,26 +32,21 @@ pub(in crate::tests) struct Asleep(#[expect(dead_code)] std::sync::mpsc::Sender<
 
 impl Agent {
     pub(crate) fn start(operator: &Operator, n: u8) -> Self {
-        Self::start_as(operator, n, None, Rerouting::of(LOCAL.into()))
+        Self::start_as(operator, n, None, Drain::of(LOCAL.into()))
     }
 
-    /// Starts an agent with these times for its last seconds.
-    pub(in crate::tests) fn start_rerouting(operator: &Operator, n: u8, it: Rerouting) -> Self {
+    /// Starts an agent with these times for its drain.
+    pub(in crate::tests) fn start_with_drain(operator: &Operator, n: u8, it: Drain) -> Self {
         Self::start_as(operator, n, None, it)
     }
 
     /// Starts an agent that keeps its map in this folder.
     pub(in crate::tests) fn start_with_state(operator: &Operator, n: u8, folder: &Path) -> Self {
-        let rerouting = Rerouting::of(LOCAL.into());
-        Self::start_as(operator, n, Some(folder.to_owned()), rerouting)
+        let drain = Drain::of(LOCAL.into());
+        Self::start_as(operator, n, Some(folder.to_owned()), drain)
     }
 
-    fn start_as(
-        operator: &Operator,
-        n: u8,
-        state_dir: Option<PathBuf>,
-        rerouting: Rerouting,
-    ) -> Self {
+    fn start_as(operator: &Operator, n: u8, state_dir: Option<PathBuf>, drain: Drain) -> Self {
         let (name, uid) = (format!("agent-{n}"), Uid::from_bytes([n; 16]));
         let config = Config {
             state_dir,
@@ -59,7 +54,7 @@ impl Agent {
         };
         operator.expect(
             uid,
-            WatchPermit {
+            AgentPod {
                 name: name.clone(),
                 mesh: config.mesh_address(),
                 http: SocketAddr::from((LOCAL, config.http_port)),
@@ -83,7 +78,7 @@ impl Agent {
                 let shutdown = async {
                     let _ = ended.await;
                 };
-                crate::run::run_with(running, rerouting, shutdown)
+                crate::run::run_with(running, drain, shutdown)
                     .await
                     .map_err(|error| error.to_string())
             })
@@ -104,14 +99,14 @@ impl Agent {
         Asleep(wake)
     }
 
-    /// Tells the agent to end; its thread ends when the agent has ended.
-    pub(in crate::tests) fn tell_to_end(self) -> JoinHandle<Result<(), String>> {
+    /// Starts the agent's shutdown; its thread ends when the agent has ended.
+    pub(in crate::tests) fn terminate(self) -> JoinHandle<Result<(), String>> {
         self.shutdown.send(()).unwrap();
         self.thread
     }
 
     pub(in crate::tests) async fn shut_down(self) -> Result<(), String> {
-        let thread = self.tell_to_end();
+        let thread = self.terminate();
         tokio::task::spawn_blocking(|| thread.join().unwrap())
             .await
             .unwrap()

@@ -33,7 +33,7 @@ const BEAT_MS: u32 = 500;
 
 /// The addresses of an agent.
 #[derive(Clone)]
-pub(crate) struct WatchPermit {
+pub(crate) struct AgentPod {
     pub(crate) name: String,
     pub(crate) mesh: SocketAddr,
     pub(crate) http: SocketAddr,
@@ -52,7 +52,7 @@ struct State {
     lifetime: Duration,
     lets_go: bool,
     map: Map,
-    places: BTreeMap<Uid, WatchPermit>,
+    places: BTreeMap<Uid, AgentPod>,
     answers: VecDeque<JoinResponse>,
     watch: Option<Driver<OperatorMachine>>,
     map_key: Keypair,
@@ -110,7 +110,7 @@ impl Operator {
         operator
     }
 
-    pub(crate) fn expect(&self, uid: Uid, place: WatchPermit) {
+    pub(crate) fn expect(&self, uid: Uid, place: AgentPod) {
         self.state.lock().unwrap().places.insert(uid, place);
     }
 
@@ -209,7 +209,7 @@ impl Operator {
         let _ = task.await;
     }
 
-    /// Gives up the cell and its members without a word to them, and goes on with an empty one.
+    /// Gives up the cell and its members without notifying them, and continues with an empty one.
     pub(super) async fn abandon_cell(&self) {
         self.go_away().await;
         {

@@ -35,7 +35,7 @@ fn topology(mine: &str, others: Vec<Node>) -> Topology {
 
 struct Case {
     wanted: Wanted,
-    patience: Patience,
+    planner: StepPlanner,
     start: Instant,
 }
 
@@ -50,15 +50,15 @@ impl Case {
                 listed: [address(1).ip(), address(2).ip()].into(),
                 awaits_maps: false,
             },
-            patience: Patience::default(),
+            planner: StepPlanner::default(),
             start: Instant::now(),
         }
     }
 
-    /// What the first server is told after so many seconds.
+    /// The steps for the first server after this many seconds.
     fn steps(&mut self, seconds: u64, seen: &Topology, ability: Ability) -> Vec<Step> {
         let now = self.start + Duration::from_secs(seconds);
-        self.patience
+        self.planner
             .steps(now, &self.wanted, seen, ability)
             .unwrap()
     }
@@ -92,7 +92,7 @@ const NEW: Ability = Ability {
 };
 
 #[test]
-fn a_server_that_follows_is_told_nothing() {
+fn a_server_that_follows_gets_no_command() {
     let seen = topology(FIRST, vec![node(2, SECOND)]);
     assert_eq!(Case::new().steps(0, &seen, NEW), []);
 }
@@ -102,10 +102,10 @@ fn a_new_server_meets_the_others_and_claims_its_slots() {
     let other = Step::Meet(address(2));
     let steps = Case::new().steps(0, &topology("", Vec::new()), OLD);
     assert_eq!(steps, [claim(FIRST, "", None), other.clone()]);
-    // One that others could hand keys to waits until it knows them.
+    // A server that could receive keys waits until it knows its peers.
     let mut case = Case::new();
     assert_eq!(case.steps(0, &topology("", Vec::new()), NEW), [other]);
-    // And until these have told it which slots they have.
+    // It also waits until it knows their slots.
     let seen = topology("", vec![node(2, SECOND)]);
     assert_eq!(case.steps(1, &seen, NEW), []);
     let seen = topology("", vec![heard(node(2, SECOND))]);
@@ -124,7 +124,7 @@ fn the_slots_of_a_dead_server_are_claimed_at_once() {
 }
 
 #[test]
-fn a_new_server_claims_nothing_before_all_others_told_it_their_slots() {
+fn a_new_server_claims_nothing_before_it_knows_the_slots_of_all_others() {
     let gone = Node {
         is_up: false,
         ..node(9, "4000-7999")
@@ -137,7 +137,7 @@ fn a_new_server_claims_nothing_before_all_others_told_it_their_slots() {
     let mut case = Case::new();
     let seen = topology("", vec![gone.clone(), unknown]);
     assert_eq!(case.steps(0, &seen, NEW), []);
-    // The first answer tells no slots, the next one does.
+    // The first answer lists no slots, the next one does.
     let seen = topology("", vec![gone.clone(), node(2, "")]);
     assert_eq!(case.steps(5, &seen, NEW), []);
     let seen = topology("", vec![gone, heard(node(2, "2000-15999"))]);
@@ -160,7 +160,7 @@ fn a_living_server_gets_time_to_hand_over_its_slots() {
     assert_eq!(case.steps(60, &seen, moving), []);
     assert_eq!(case.steps(79, &seen, NEW), []);
     assert_eq!(case.steps(80, &seen, NEW), claimed);
-    // One that has just started takes no writes yet.
+    // A server that has just started takes no writes yet.
     let starting = Ability {
         is_writable: false,
         ..OLD
@@ -276,7 +276,7 @@ fn the_giver_hands_keys_to_another_cell_once_taken_and_claims_nothing_back() {
 }
 
 #[test]
-fn a_server_of_another_cache_is_neither_met_nor_led() {
+fn a_server_of_another_cache_is_neither_met_nor_changed() {
     let mut case = Case::new();
     let seen = topology(FIRST, vec![node(2, SECOND)]);
     case.wanted.peers.insert(address(3), SlotSet::empty());
@@ -291,17 +291,17 @@ fn a_server_of_another_cache_is_neither_met_nor_led() {
             others,
         };
         let may = case
-            .patience
+            .planner
             .may_meet(&case.wanted, &seen, address(3), &theirs);
         assert_eq!(may, is_met, "{theirs:?}");
         let has_all = topology("0-16383", vec![node(2, "")]);
         let may = case
-            .patience
+            .planner
             .may_meet(&case.wanted, &has_all, address(3), &theirs);
         assert_eq!(may, is_met, "{theirs:?}");
     }
     let foreign = topology("", vec![node(9, FIRST)]);
-    let steps = case.patience.steps(case.start, &case.wanted, &foreign, OLD);
+    let steps = case.planner.steps(case.start, &case.wanted, &foreign, OLD);
     assert_eq!(steps, Err(ServerProblem::OfAnotherCluster));
     // A server that the map has dropped is no stranger.
     case.steps(0, &seen, OLD);

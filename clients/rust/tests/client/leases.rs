@@ -19,7 +19,7 @@ fn exclusive(agent: &Agent) -> (Client, Watch) {
 }
 
 /// The next watch of leases.
-fn lender(agent: &Agent) -> Watch {
+fn accept_lease_watch(agent: &Agent) -> Watch {
     let (mut watch, request) = agent.accept();
     let wanted = "GET /v1/self?watch=true&owner=uid-a&holder=";
     assert!(request.starts_with(wanted), "{request}");
@@ -28,32 +28,32 @@ fn lender(agent: &Agent) -> Watch {
 }
 
 /// Slots, token, and the time that is left.
-type Loan<'a> = (&'a str, u64, Duration);
+type Grant<'a> = (&'a str, u64, Duration);
 
-fn lend(watch: &mut Watch, loans: &[Loan]) {
+fn grant(watch: &mut Watch, grants: &[Grant]) {
     let boot = std::fs::read_to_string("/proc/sys/kernel/random/boot_id").unwrap();
-    watch.send("MODIFIED", &leases(boot.trim(), loans));
+    watch.send("MODIFIED", &leases(boot.trim(), grants));
 }
 
-fn leases(boot: &str, loans: &[Loan]) -> Value {
+fn leases(boot: &str, grants: &[Grant]) -> Value {
     let now = Duration::from(clock_gettime(ClockId::CLOCK_BOOTTIME).unwrap());
-    let loan = |(slots, token, left): &Loan| {
+    let entry = |(slots, token, left): &Grant| {
         let deadline = u64::try_from((now + *left).as_millis()).unwrap();
         json!({"slots": slots, "token": token, "deadlineBootTimeMilliseconds": deadline})
     };
-    json!({"bootID": boot, "leases": loans.iter().map(loan).collect::<Vec<_>>()})
+    json!({"bootID": boot, "leases": grants.iter().map(entry).collect::<Vec<_>>()})
 }
 
-/// What the client tells next.
+/// The body of the client's next POST.
 fn stopped(agent: &Agent) -> Value {
     let (mut watch, request, body) = agent.accept_with_body();
     watch.write("HTTP/1.1 204 No Content\r\n\r\n");
     assert_eq!(request, "POST /v1/self/stopped HTTP/1.1");
-    let mut told: Value = serde_json::from_str(&body).unwrap();
-    let holder = told.as_object_mut().unwrap().remove("holder").unwrap();
+    let mut posted: Value = serde_json::from_str(&body).unwrap();
+    let holder = posted.as_object_mut().unwrap().remove("holder").unwrap();
     let length = holder.as_str().unwrap().len();
     assert!((16..=128).contains(&length), "{holder}");
-    told
+    posted
 }
 
 /// Drops the client, and takes all leases back.
@@ -68,7 +68,7 @@ fn is_mine(client: &Client) -> bool {
     client.lease(KEY, Duration::ZERO).is_ok()
 }
 
-fn is_told(client: &Client, problem: &str) {
+fn shows_problem(client: &Client, problem: &str) {
     is(|| {
         let lease = client.lease(KEY, Duration::ZERO);
         lease.is_err_and(|reason| reason.to_string().contains(problem))
@@ -76,11 +76,11 @@ fn is_told(client: &Client, problem: &str) {
 }
 
 #[test]
-fn work_that_does_not_begin_is_told_why() {
+fn work_that_does_not_begin_gets_the_reason() {
     let agent = Agent::start();
     let (client, _map) = exclusive(&agent);
-    let mut watch = lender(&agent);
-    lend(&mut watch, &[("15880", 7, MINUTE)]);
+    let mut watch = accept_lease_watch(&agent);
+    grant(&mut watch, &[("15880", 7, MINUTE)]);
     is(|| is_mine(&client));
     let refused = client.lease(KEY, 2 * MINUTE).unwrap_err();
     assert!(matches!(refused, NoLease::Ending(left) if left <= MINUTE));
@@ -102,11 +102,11 @@ fn endless_redirects_are_named() {
         ));
     };
     (0..4).for_each(|_| redirect(&agent));
-    is_told(&client, "more than 3 redirects");
+    shows_problem(&client, "more than 3 redirects");
 }
 
 #[test]
-fn who_is_refused_asks_again_after_a_pause() {
+fn a_refused_client_asks_again_after_a_pause() {
     let agent = Agent::start();
     let (client, _map) = exclusive(&agent);
     let began = Instant::now();
@@ -115,17 +115,17 @@ fn who_is_refused_asks_again_after_a_pause() {
         watch.write("HTTP/1.1 409 Conflict\r\n\r\n{\"error\": \"HeldByAnother\"}");
     }
     assert!(began.elapsed() > Duration::from_millis(375));
-    is_told(&client, "HeldByAnother");
+    shows_problem(&client, "HeldByAnother");
 
-    let mut watch = lender(&agent);
-    lend(&mut watch, &[("0-16384", 7, MINUTE)]);
-    is_told(&client, "no range of slots");
-    let mut watch = lender(&agent);
+    let mut watch = accept_lease_watch(&agent);
+    grant(&mut watch, &[("0-16384", 7, MINUTE)]);
+    shows_problem(&client, "no range of slots");
+    let mut watch = accept_lease_watch(&agent);
     watch.send("MODIFIED", &leases("another", &[]));
-    is_told(&client, "another kernel");
-    let mut watch = lender(&agent);
+    shows_problem(&client, "another kernel");
+    let mut watch = accept_lease_watch(&agent);
     watch.send("ERROR", &json!({"error": "NotAnOwner"}));
-    is_told(&client, "NotAnOwner");
+    shows_problem(&client, "NotAnOwner");
 }
 
 #[test]
@@ -137,10 +137,10 @@ fn a_client_without_a_pod_names_the_next_step() {
         silence: DEADLINE,
     };
     let client = Client::start(options).unwrap();
-    is_told(&client, "mode Exclusive");
+    shows_problem(&client, "mode Exclusive");
     let mut watch = agent.watch();
     let mut map = map("x", 9, &[("a", "0-16383", 7)]);
     map["mode"] = json!("Exclusive");
     watch.send("MODIFIED", &map);
-    is_told(&client, "POD_UID");
+    shows_problem(&client, "POD_UID");
 }

@@ -1,27 +1,27 @@
-//! The last seconds of an agent that was told to end. It leaves the mesh at once, but the
-//! kube-proxy of each node learns this a moment later and sends look-ups to this agent until then.
-//! The agent answers them.
+//! The last seconds of a terminating agent. It begins to leave the mesh at once, but the kube-proxy
+//! of each node learns this a moment later and sends look-ups to this agent until then. The agent
+//! answers them.
 
 use std::net::IpAddr;
 use std::time::Duration;
 
 use tokio::time::{sleep, timeout};
 
-use crate::snapshot::Shared;
+use crate::shared::Shared;
 
 /// How long an agent goes on answering.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Rerouting {
+pub(crate) struct Drain {
     /// Time until watches end. By then Services lead a client that asks again to another agent.
     pub(crate) watches: Duration,
     /// When no request has come for this time, Services no longer lead to this agent.
     pub(crate) quiet: Duration,
-    /// Time for all of this. It ends even if clients still ask, because some clients know the pod's
-    /// address.
+    /// Limit for the whole drain. It ends even if requests still arrive, because some clients know
+    /// the pod's address.
     pub(crate) whole: Duration,
 }
 
-impl Rerouting {
+impl Drain {
     const NONE: Self = Self {
         watches: Duration::ZERO,
         quiet: Duration::ZERO,
@@ -42,16 +42,16 @@ impl Rerouting {
         }
     }
 
-    /// Waits until this agent is told to end, and returns when it may end.
-    pub(crate) async fn is_over(self, snapshots: Shared) {
-        snapshots.is_told_to_leave().await;
-        let rerouted = async {
+    /// Waits until the agent begins to terminate, drains, and returns when the process may exit.
+    pub(crate) async fn run(self, shared: Shared) {
+        shared.wait_until_leaving().await;
+        let drained = async {
             sleep(self.watches).await;
-            snapshots.close();
-            while timeout(self.quiet, snapshots.reader()).await.is_ok() {}
+            shared.close();
+            while timeout(self.quiet, shared.next_request()).await.is_ok() {}
         };
-        if timeout(self.whole, rerouted).await.is_err() {
-            snapshots.close();
+        if timeout(self.whole, drained).await.is_err() {
+            shared.close();
         }
     }
 }
@@ -63,32 +63,32 @@ mod tests {
     const LONG: Duration = Duration::from_secs(3600);
     const SHORT: Duration = Duration::from_millis(50);
 
-    /// Runs the rerouting to its end, with or without a client that asks all the time.
-    async fn ends(rerouting: Rerouting, is_asked: bool) {
-        let snapshots = Shared::default();
-        let reader = snapshots.clone();
+    /// Runs the drain to its end, with or without a client that asks all the time.
+    async fn ends(drain: Drain, is_asked: bool) {
+        let shared = Shared::default();
+        let reader = shared.clone();
         let asking = async {
             loop {
                 if is_asked {
-                    reader.note_reader();
+                    reader.note_request();
                 }
                 tokio::time::sleep(SHORT / 10).await;
             }
         };
-        let over = tokio::spawn(rerouting.is_over(snapshots.clone()));
-        assert!(!snapshots.subscribe().borrow().closing);
-        snapshots.leave();
+        let over = tokio::spawn(drain.run(shared.clone()));
+        assert!(!shared.subscribe().borrow().closing);
+        shared.leave();
         tokio::select! {
             over = over => over.unwrap(),
             () = asking => unreachable!("somebody asks for ever"),
             () = tokio::time::sleep(LONG / 60) => panic!("it goes on"),
         }
-        assert!(snapshots.subscribe().borrow().closing, "watches have ended");
+        assert!(shared.subscribe().borrow().closing, "watches have ended");
     }
 
     #[tokio::test]
-    async fn rerouting_ends_when_no_client_asks_any_more() {
-        let quiet = Rerouting {
+    async fn the_drain_ends_when_no_client_asks_any_more() {
+        let quiet = Drain {
             watches: SHORT,
             quiet: SHORT,
             whole: LONG,
@@ -98,13 +98,13 @@ mod tests {
 
     #[tokio::test]
     async fn a_client_that_never_stops_asking_does_not_delay_the_end() {
-        let whole = Rerouting {
+        let whole = Drain {
             watches: Duration::ZERO,
             quiet: LONG,
             whole: SHORT,
         };
         ends(whole, true).await;
-        let watches = Rerouting {
+        let watches = Drain {
             watches: LONG,
             ..whole
         };
@@ -113,7 +113,7 @@ mod tests {
 
     #[tokio::test]
     async fn an_agent_to_which_no_service_leads_ends_without_waiting() {
-        ends(Rerouting::of("127.21.1.2".parse().unwrap()), true).await;
-        assert!(Rerouting::of("10.0.0.1".parse().unwrap()).quiet > Duration::ZERO);
+        ends(Drain::of("127.21.1.2".parse().unwrap()), true).await;
+        assert!(Drain::of("10.0.0.1".parse().unwrap()).quiet > Duration::ZERO);
     }
 }

@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 use serde::Deserialize;
 use serde_json::{Value, json};
 
-use crate::http::{Agent, Answer, Elsewhere};
+use crate::http::{Agent, Answer, Redirect};
 use crate::lease::{self, Grant, Stopped};
 use crate::map::{Ranges, SLOTS};
 use crate::watch::{Line, random};
@@ -20,14 +20,14 @@ use crate::{Options, Shared, boot, spawn};
 const SHORTEST_PAUSE: u64 = 50;
 const LONGEST_PAUSE: u64 = 1000;
 const REDIRECTS: usize = 3;
-/// For an agent to hear what this process tells it.
+/// Timeout of a POST to an agent.
 const LIMIT: Duration = Duration::from_secs(1);
 
-pub(crate) struct Lender {
+pub(crate) struct LeaseClient {
     shared: Arc<Shared>,
     agents: Vec<Agent>,
     path: String,
-    /// Agents with another one have another clock.
+    /// This machine's boot ID. An agent with another ID has another clock.
     boot: String,
     silence: Duration,
     /// An agent that waits for an acknowledgement.
@@ -39,7 +39,7 @@ struct Leases {
     #[serde(rename = "bootID", default)]
     boot: String,
     #[serde(default)]
-    leases: Vec<Loan>,
+    leases: Vec<GrantedLease>,
     /// Agents of the earlier release name none.
     #[serde(rename = "acknowledgeAt")]
     acknowledge_at: Option<String>,
@@ -47,7 +47,7 @@ struct Leases {
 
 #[derive(Deserialize)]
 #[serde(rename_all = "camelCase")]
-struct Loan {
+struct GrantedLease {
     slots: Ranges,
     token: u64,
     deadline_boot_time_milliseconds: u64,
@@ -59,7 +59,7 @@ struct Problem {
     error: String,
 }
 
-impl Lender {
+impl LeaseClient {
     /// Begins to ask for leases.
     pub(crate) fn start(
         shared: &Arc<Shared>,
@@ -72,7 +72,7 @@ impl Lender {
         }
         let (owner, holder) = (encoded(&options.me), encoded(shared.leases.holder()));
         let (unacknowledged, waiting) = sync_channel(1);
-        let lender = Self {
+        let client = Self {
             unacknowledged,
             shared: shared.clone(),
             agents: agents.to_vec(),
@@ -88,7 +88,7 @@ impl Lender {
                 let _ = agent.post("/v1/self/acknowledged", &body, LIMIT);
             }
         })?;
-        spawn("slotmesh-leases", move || lender.run())?;
+        spawn("slotmesh-leases", move || client.run())?;
         let shared = shared.clone();
         spawn("slotmesh-stopped", move || give_back(&shared.leases))
     }
@@ -104,14 +104,14 @@ impl Lender {
             }
             // Processes that are refused together do not ask together.
             let part = Duration::from_millis(pause / 2 + random() % (pause / 2));
-            if !self.shared.rest(self.shared.link(), part) {
+            if !self.shared.sleep(self.shared.link(), part) {
                 return;
             }
             pause = (2 * pause).min(LONGEST_PAUSE);
         }
     }
 
-    /// Asks an agent, or the one on this node to which it leads.
+    /// Watches the leases at an agent, following its redirect to the agent on this node.
     fn follow(&self, mut agent: Agent) -> io::Result<Infallible> {
         if !self.shared.table().is_exclusive {
             return Err(io::Error::other(
@@ -122,9 +122,9 @@ impl Lender {
         for _ in 0..=REDIRECTS {
             let stream = agent.connect()?;
             self.shared.leases.attach(&stream)?;
-            match Answer::or_elsewhere(&agent, &path, stream, self.silence)? {
+            match Answer::or_redirect(&agent, &path, stream, self.silence)? {
                 Ok(answer) => return self.read(answer, &Arc::new(agent)),
-                Err(elsewhere) => Elsewhere { agent, path } = elsewhere,
+                Err(redirect) => Redirect { agent, path } = redirect,
             }
         }
         let message = format!("more than {REDIRECTS} redirects");
@@ -139,18 +139,18 @@ impl Lender {
             let line: Line = serde_json::from_slice(&line)?;
             match line.r#type.as_str() {
                 "MODIFIED" => {
-                    let news: Leases = serde_json::from_str(line.object())?;
-                    if news.boot != self.boot {
+                    let granted_now: Leases = serde_json::from_str(line.object())?;
+                    if granted_now.boot != self.boot {
                         leases.take(agent, BTreeMap::new());
                         let message = format!(
                             "the agent has another kernel (bootID {}, here {}), so its times mean \
                              nothing here",
-                            news.boot, self.boot
+                            granted_now.boot, self.boot
                         );
                         return Err(io::Error::other(message));
                     }
-                    leases.take(agent, granted(&news.leases));
-                    let at = news.acknowledge_at;
+                    leases.take(agent, granted(&granted_now.leases));
+                    let at = granted_now.acknowledge_at;
                     acknowledge_at = at.and_then(|at| Agent::parse(&format!("http://{at}")).ok());
                 }
                 "ERROR" => {
@@ -165,52 +165,53 @@ impl Lender {
                 _ => {}
             }
             if let Some(agent) = &acknowledge_at {
-                // One that is still waiting to be sent counts for this line too.
+                // An acknowledgement that is still queued counts for this line too.
                 let _ = self.unacknowledged.try_send(agent.clone());
             }
         }
     }
 }
 
-fn granted(loans: &[Loan]) -> BTreeMap<u16, Grant> {
-    let slots = loans.iter().flat_map(|loan| {
-        let deadline = Duration::from_millis(loan.deadline_boot_time_milliseconds);
-        let grant = (loan.token, deadline);
-        loan.slots.numbers().map(move |slot| (slot, grant))
+fn granted(leases: &[GrantedLease]) -> BTreeMap<u16, Grant> {
+    let slots = leases.iter().flat_map(|lease| {
+        let deadline = Duration::from_millis(lease.deadline_boot_time_milliseconds);
+        let grant = (lease.token, deadline);
+        lease.slots.numbers().map(move |slot| (slot, grant))
     });
-    // Each slot is there once, so more of them say nothing new.
+    // A valid line names each slot once, so this bounds the work for an invalid one.
     slots.take(SLOTS.into()).collect()
 }
 
-/// If an agent does not hear it, others get the slots when the lease is over.
+/// Releases lost slots once their work has ended. If a request fails, other pods get the slots when
+/// the lease expires.
 fn give_back(leases: &lease::Leases) {
     while let Some(Stopped {
-        lender,
+        grantor,
         token,
         slots,
     }) = leases.stopped()
     {
         let slots = Ranges::of(&slots).to_string();
-        tell(
-            &lender,
+        post_stopped(
+            &grantor,
             &json!({"holder": leases.holder(), "token": token, "slots": slots}),
         );
     }
 }
 
-/// Tells an agent that this process will not act any more.
+/// Reports to the agent that this process has stopped for good.
 pub(crate) fn end(leases: &lease::Leases) {
-    if let Some(lender) = leases.close() {
-        tell(&lender, &json!({"holder": leases.holder()}));
+    if let Some(grantor) = leases.close() {
+        post_stopped(&grantor, &json!({"holder": leases.holder()}));
     }
 }
 
-fn tell(lender: &Agent, what: &Value) {
-    // An error costs others a few seconds of waiting, and nothing can be done about it.
-    let _ = lender.post("/v1/self/stopped", &what.to_string(), LIMIT);
+fn post_stopped(grantor: &Agent, what: &Value) {
+    // An error costs other pods a few seconds of waiting, and nothing can be done about it.
+    let _ = grantor.post("/v1/self/stopped", &what.to_string(), LIMIT);
 }
 
-/// For a query.
+/// Percent-encodes a value for a query.
 fn encoded(text: &str) -> String {
     let sign = |byte: u8| match byte {
         b'0'..=b'9' | b'a'..=b'z' | b'A'..=b'Z' | b'-' | b'.' => char::from(byte).to_string(),

@@ -7,7 +7,7 @@ use slotmesh_mesh::identity::Keypair;
 
 const POD: Uid = Uid::from_bytes([1; 16]);
 
-fn read_back(folder: &TempDir) -> Result<Option<Kept>, KeepError> {
+fn read_back(folder: &TempDir) -> Result<Option<Kept>, CacheError> {
     load(folder.path(), CLUSTER, POD, &[map_key().public()])
 }
 
@@ -142,20 +142,20 @@ async fn a_failed_write_is_counted_and_the_agent_goes_on() {
     let folder = TempDir::new().unwrap();
     let missing = folder.path().join("missing");
     let metrics = Metrics::new().unwrap();
-    let mut keeper = Keeper {
+    let mut writer = CacheWriter {
         folder: missing.clone(),
         pod: POD,
         written: None,
         failing: false,
         metrics: metrics.clone(),
     };
-    keeper.keep(signed(7)).await;
-    keeper.keep(signed(7)).await;
-    assert_eq!((metrics.keeping_failed.get(), keeper.written), (2, None));
+    writer.keep(signed(7)).await;
+    writer.keep(signed(7)).await;
+    assert_eq!((metrics.keeping_failed.get(), writer.written), (2, None));
     std::fs::create_dir(&missing).unwrap();
-    keeper.keep(signed(7)).await;
-    assert_eq!(keeper.written, Some((0, 7)));
-    assert!(!keeper.failing);
+    writer.keep(signed(7)).await;
+    assert_eq!(writer.written, Some((0, 7)));
+    assert!(!writer.failing);
 }
 
 #[test]

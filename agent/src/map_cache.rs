@@ -21,7 +21,8 @@ use tokio::time::MissedTickBehavior;
 
 use crate::config::Config;
 use crate::metrics::Metrics;
-use crate::snapshot::{MapFreshness, Shared, Snapshot};
+use crate::shared::Shared;
+use crate::snapshot::{MapFreshness, Snapshot};
 use crate::state_folder;
 use crate::trust::{TrustError, map_keys};
 
@@ -42,7 +43,7 @@ const _: () = assert!(BYTES_MAX < 2 << 20);
 
 /// Why a map cannot be kept, or a kept one cannot be used.
 #[derive(Debug, Error)]
-pub(crate) enum KeepError {
+pub(crate) enum CacheError {
     #[error("cannot read {path}: {source}")]
     Read { path: PathBuf, source: io::Error },
     #[error("cannot write {path}: {source}")]
@@ -58,9 +59,9 @@ pub(crate) enum KeepError {
 }
 
 /// Publishes the map that was kept, then keeps each newer one.
-pub(crate) fn start(config: &Config, folder: &Path, snapshots: &Shared, metrics: &Metrics) {
+pub(crate) fn start(config: &Config, folder: &Path, shared: &Shared, metrics: &Metrics) {
     let kept = map_keys(&config.trust_dir)
-        .map_err(KeepError::from)
+        .map_err(CacheError::from)
         .and_then(|keys| load(folder, config.cluster_uid, config.pod_uid, &keys));
     let mut version = None;
     match kept {
@@ -73,7 +74,7 @@ pub(crate) fn start(config: &Config, folder: &Path, snapshots: &Shared, metrics:
             );
             version = Some(map.version());
             let snapshot = Snapshot::kept(kept.signed, config.pod_uid, kept.age);
-            snapshots.store(Arc::new(snapshot));
+            shared.publish(Arc::new(snapshot));
         }
         Ok(None) => {}
         Err(error) => tracing::warn!(
@@ -81,14 +82,14 @@ pub(crate) fn start(config: &Config, folder: &Path, snapshots: &Shared, metrics:
             "the map kept on disk is ignored: {error}"
         ),
     }
-    let keeper = Keeper {
+    let writer = CacheWriter {
         folder: folder.to_owned(),
         pod: config.pod_uid,
         written: version,
         failing: false,
         metrics: metrics.clone(),
     };
-    tokio::spawn(keeper.follow(snapshots.clone()));
+    tokio::spawn(writer.follow(shared.clone()));
 }
 
 /// A map read from the file.
@@ -105,20 +106,20 @@ fn load(
     cluster: Uid,
     pod: Uid,
     keys: &[PublicKey],
-) -> Result<Option<Kept>, KeepError> {
+) -> Result<Option<Kept>, CacheError> {
     let path = folder.join(FILE);
     let (bytes, written) = match state_folder::read(&path, BYTES_MAX) {
         Ok(found) => found,
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
-        Err(source) => return Err(KeepError::Read { path, source }),
+        Err(source) => return Err(CacheError::Read { path, source }),
     };
     let body = bytes.strip_prefix(HEAD);
     let Some((uid, map)) = body.and_then(|body| body.split_first_chunk::<UID_BYTES>()) else {
-        return Err(KeepError::Foreign { path });
+        return Err(CacheError::Foreign { path });
     };
     let kept_by = Uid::from_bytes(*uid);
     if kept_by != pod {
-        return Err(KeepError::OtherPod { path, pod: kept_by });
+        return Err(CacheError::OtherPod { path, pod: kept_by });
     }
     match SignedMap::decode(map, cluster, keys) {
         Ok(signed) => Ok(Some(Kept {
@@ -127,29 +128,29 @@ fn load(
                 .duration_since(written)
                 .unwrap_or_default(),
         })),
-        Err(source) => Err(KeepError::Map { path, source }),
+        Err(source) => Err(CacheError::Map { path, source }),
     }
 }
 
 /// Replaces the file.
-fn write(folder: &Path, pod: Uid, signed: &SignedMap) -> Result<(), KeepError> {
+fn write(folder: &Path, pod: Uid, signed: &SignedMap) -> Result<(), CacheError> {
     let bytes = [HEAD, pod.as_bytes(), &signed.encode()].concat();
-    state_folder::replace(folder, FILE, &bytes).map_err(|source| KeepError::Write {
+    state_folder::replace(folder, FILE, &bytes).map_err(|source| CacheError::Write {
         path: folder.join(FILE),
         source,
     })
 }
 
 /// Records that the map on disk is still in force.
-fn confirm(folder: &Path) -> Result<(), KeepError> {
+fn confirm(folder: &Path) -> Result<(), CacheError> {
     let path = folder.join(FILE);
     let file = OpenOptions::new().write(true).open(&path);
     file.and_then(|file| file.set_modified(SystemTime::now()))
-        .map_err(|source| KeepError::Write { path, source })
+        .map_err(|source| CacheError::Write { path, source })
 }
 
-/// Keeps each newer map.
-struct Keeper {
+/// Writes each newer map to disk.
+struct CacheWriter {
     folder: PathBuf,
     pod: Uid,
     /// Version of the map in the file.
@@ -158,14 +159,14 @@ struct Keeper {
     metrics: Metrics,
 }
 
-impl Keeper {
-    async fn follow(mut self, snapshots: Shared) {
-        let mut news = snapshots.subscribe();
+impl CacheWriter {
+    async fn follow(mut self, shared: Shared) {
+        let mut status = shared.subscribe();
         let mut confirmation = tokio::time::interval(CONFIRM_INTERVAL);
         confirmation.set_missed_tick_behavior(MissedTickBehavior::Delay);
         loop {
             let due = tokio::select! {
-                changed = news.changed() => {
+                changed = status.changed() => {
                     if changed.is_err() {
                         return;
                     }
@@ -173,7 +174,7 @@ impl Keeper {
                 }
                 _ = confirmation.tick() => true,
             };
-            let Some(snapshot) = snapshots.load_full() else {
+            let Some(snapshot) = shared.snapshot() else {
                 continue;
             };
             // A new membership can begin in a cell with a lower epoch.
@@ -198,7 +199,7 @@ impl Keeper {
     /// in a row.
     async fn attempt(
         &mut self,
-        what: impl FnOnce(&Path) -> Result<(), KeepError> + Send + 'static,
+        what: impl FnOnce(&Path) -> Result<(), CacheError> + Send + 'static,
     ) -> bool {
         let folder = self.folder.clone();
         let done = tokio::task::spawn_blocking(move || what(&folder)).await;

@@ -35,7 +35,7 @@ pub(crate) fn bind_mesh_port(config: &Config) -> Result<Endpoint, EndpointError>
                 folder = %folder.display(),
                 next_step = "is the folder of --state-dir (or SLOTMESH_STATE_DIR) there, writable \
                              and not full?",
-                "when the container restarts, peers find that by its silence: {error}"
+                "no reset secret: peers notice a restart of the container only by timeout: {error}"
             );
             bind(address)
         }

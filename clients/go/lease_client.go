@@ -16,16 +16,16 @@ import (
 )
 
 const (
-	lenderPauseMin = 50 * time.Millisecond
-	lenderPauseMax = time.Second
-	tellTimeout    = time.Second
+	leasePauseMin = 50 * time.Millisecond
+	leasePauseMax = time.Second
+	postTimeout   = time.Second
 )
 
-// borrow gets leases from the agent on this node, and gives them back.
-func (c *Client) borrow() {
+// runLeases gets leases from the agent on this node, and gives them back.
+func (c *Client) runLeases() {
 	defer c.running.Done()
 	boot, err := bootID()
-	// The name of the holder ends its leases, so nobody may guess it. Programs can seed math/rand.
+	// The holder's name suffices to end its leases, so it must not be guessable. Programs can seed math/rand.
 	var secret [16]byte
 	if err == nil {
 		_, err = cryptorand.Read(secret[:])
@@ -37,7 +37,7 @@ func (c *Client) borrow() {
 		c.leases.setProblem(err)
 		return
 	}
-	host, _ := os.Hostname() // Linux allows 64 bytes, and an agent 128. The number alone would do.
+	host, _ := os.Hostname() // At most 64 bytes of a holder's 128. The secret alone would be unique.
 	holder := fmt.Sprintf("%s/%x", host, secret)
 	c.running.Add(1)
 	go c.acknowledge(holder)
@@ -47,7 +47,7 @@ func (c *Client) borrow() {
 		select {
 		case <-c.leases.changed:
 			c.giveBack(holder)
-		case lender := <-ended:
+		case grantor := <-ended:
 			c.leases.take(nil)
 			for left := c.leases.workLeft(); left > 0; left = c.leases.workLeft() {
 				select {
@@ -56,17 +56,18 @@ func (c *Client) borrow() {
 				}
 			}
 			c.leases.end()
-			if lender != nil {
-				c.tellStopped(lender, map[string]any{"holder": holder})
+			if grantor != nil {
+				c.postStopped(grantor, map[string]any{"holder": holder})
 			}
 			return
 		}
 	}
 }
 
-// followLeases asks one agent after the other for leases, until the client is closed. It returns the last that answered.
-func (c *Client) followLeases(holder, boot string) (lender *url.URL) {
-	pause := lenderPauseMin
+// followLeases asks one agent after the other for leases, until the client is closed. It returns the last agent that
+// answered.
+func (c *Client) followLeases(holder, boot string) (grantor *url.URL) {
+	pause := leasePauseMin
 	for attempt := 0; c.ctx.Err() == nil; attempt++ {
 		agent, began := c.urls[attempt%len(c.urls)], time.Now()
 		watch := agent.JoinPath("v1/self")
@@ -74,8 +75,8 @@ func (c *Client) followLeases(holder, boot string) (lender *url.URL) {
 		err := errors.New("the cluster is not of mode Exclusive any more")
 		if c.table.Load().isExclusive {
 			err = c.watch(watch, func(from *url.URL, line []byte) error {
-				lender = from
-				err := c.takeLeases(lender, line, boot)
+				grantor = from
+				err := c.takeLeases(grantor, line, boot)
 				if err == nil {
 					notify(c.leases.unacknowledged)
 				}
@@ -83,21 +84,21 @@ func (c *Client) followLeases(holder, boot string) (lender *url.URL) {
 			})
 		}
 		c.leases.setProblem(fmt.Errorf("%s: %w", agent.Redacted(), cmp.Or(err, errLast)))
-		if time.Since(began) > 2*lenderPauseMax {
-			pause = lenderPauseMin
+		if time.Since(began) > 2*leasePauseMax {
+			pause = leasePauseMin
 		}
 		select {
 		case <-c.ctx.Done():
 		case <-time.After(pause/2 + time.Duration(rand.Int63n(int64(pause/2)))):
 		}
-		pause = min(2*pause, lenderPauseMax)
+		pause = min(2*pause, leasePauseMax)
 	}
 	c.leases.setProblem(errors.New("the client is closed"))
-	return lender
+	return grantor
 }
 
 // takeLeases reads one line of the watch.
-func (c *Client) takeLeases(lender *url.URL, line []byte, boot string) error {
+func (c *Client) takeLeases(grantor *url.URL, line []byte, boot string) error {
 	var event struct {
 		Type   string
 		Object struct {
@@ -129,7 +130,7 @@ func (c *Client) takeLeases(lender *url.URL, line []byte, boot string) error {
 	granted, left := map[int]term{}, slotCount
 	for _, lease := range event.Object.Leases {
 		deadline := time.Duration(lease.DeadlineBootTimeMilliseconds) * time.Millisecond
-		next := term{token: lease.Token, deadline: deadline, lender: lender}
+		next := term{token: lease.Token, deadline: deadline, grantor: grantor}
 		if err := eachSlot(lease.Slots, &left, func(slot int) { granted[slot] = next }); err != nil {
 			return err
 		}
@@ -140,11 +141,11 @@ func (c *Client) takeLeases(lender *url.URL, line []byte, boot string) error {
 	return nil
 }
 
-// giveBack tells the agents for which slots nobody works any more. If an agent does not hear it, others get the slots when
-// the lease is over.
+// giveBack releases lost slots whose work has ended. If a request fails, other pods get the slots when the lease
+// expires.
 func (c *Client) giveBack(holder string) {
 	for slots, of := c.leases.stopped(); of != nil; slots, of = c.leases.stopped() {
-		c.tellStopped(of.lender, map[string]any{"holder": holder, "token": of.token, "slots": ranges(slots)})
+		c.postStopped(of.grantor, map[string]any{"holder": holder, "token": of.token, "slots": ranges(slots)})
 	}
 }
 
@@ -177,18 +178,18 @@ func (c *Client) acknowledge(holder string) {
 		case <-c.leases.unacknowledged:
 		}
 		if at := c.leases.acknowledgeAt.Load(); at != nil && *at != "" {
-			ctx, cancel := context.WithTimeout(c.ctx, tellTimeout)
+			ctx, cancel := context.WithTimeout(c.ctx, postTimeout)
 			c.post(ctx, &url.URL{Scheme: "http", Host: *at, Path: "/v1/self/acknowledged"}, map[string]any{"holder": holder})
 			cancel()
 		}
 	}
 }
 
-func (c *Client) tellStopped(lender *url.URL, what map[string]any) {
-	// Also after the client was closed.
-	ctx, cancel := context.WithTimeout(context.Background(), tellTimeout)
+func (c *Client) postStopped(grantor *url.URL, what map[string]any) {
+	// Not c.ctx: this must also work after the client was closed.
+	ctx, cancel := context.WithTimeout(context.Background(), postTimeout)
 	defer cancel()
-	stopped := lender.JoinPath("stopped")
+	stopped := grantor.JoinPath("stopped")
 	stopped.RawQuery = ""
 	c.post(ctx, stopped, what)
 }

@@ -1,0 +1,139 @@
+//! The metrics and the log of a membership.
+
+use std::collections::BTreeMap;
+use std::time::{SystemTime, UNIX_EPOCH};
+
+use slotmesh_mesh::counters::Counters;
+use slotmesh_mesh::identity::MemberId;
+use slotmesh_mesh::machine::Event;
+use slotmesh_mesh::member::{Health, MemberMachine};
+use slotmesh_transport::driver::{Driver, TrafficSums};
+use slotmesh_transport::refusal::Refusal;
+
+use super::View;
+use crate::metrics::Metrics;
+
+/// Each membership counts from zero, so the metrics grow by the difference to the last values.
+#[derive(Debug)]
+pub(super) struct Telemetry {
+    metrics: Metrics,
+    counters: Counters,
+    traffic: TrafficSums,
+    refusals: BTreeMap<Refusal, u64>,
+}
+
+impl Telemetry {
+    pub(super) fn new(metrics: Metrics) -> Self {
+        Self {
+            metrics,
+            counters: Counters::default(),
+            traffic: TrafficSums::default(),
+            refusals: BTreeMap::new(),
+        }
+    }
+
+    pub(super) fn on_view(&mut self, view: &View, is_alone: bool, driver: &Driver<MemberMachine>) {
+        let (metrics, map) = (&self.metrics, view.signed.map());
+        let count = |health| view.health.iter().filter(|it| it.health == health).count();
+        for (gauge, value) in [
+            (&metrics.joined, usize::from(!view.evicted)),
+            (&metrics.alone, usize::from(is_alone)),
+            (&metrics.map_conflict, usize::from(view.conflict)),
+            (&metrics.members, map.members.len()),
+            (&metrics.degraded_links, view.degraded.count),
+            (&metrics.suspected_members, count(Health::Suspect)),
+            (&metrics.failed_members, count(Health::Failed)),
+            (&metrics.connections, view.connections),
+            (&metrics.opening_edges, view.opening_edges),
+        ] {
+            gauge.set(value.try_into().unwrap_or(i64::MAX));
+        }
+        metrics
+            .map_epoch
+            .set(map.epoch.try_into().unwrap_or(i64::MAX));
+        let (traffic, refusals) = (driver.traffic(), driver.refusals());
+        metrics.follow(&self.counters, &view.counters);
+        metrics.follow_traffic(self.traffic, traffic);
+        metrics.follow_handshakes(&self.refusals, &refusals);
+        self.counters = view.counters.clone();
+        self.traffic = traffic;
+        self.refusals = refusals;
+    }
+
+    pub(super) fn on_membership_ended(&self) {
+        self.metrics.joined.set(0);
+        self.metrics.alone.set(0);
+    }
+
+    /// Logs one line for each decision, and counts it.
+    pub(super) fn on_event(&self, event: &Event, me: Option<MemberId>) {
+        match event {
+            Event::MapApplied { epoch } => {
+                self.metrics.map_applied.set(unix_seconds());
+                tracing::info!(epoch, "map applied");
+            }
+            Event::Verdict {
+                epoch,
+                failed,
+                silent_for,
+            } => {
+                self.metrics.verdicts.inc();
+                if let Some(silence) = silent_for {
+                    let seconds = silence.as_secs_f64();
+                    self.metrics.silence_to_verdict.observe(seconds);
+                }
+                self.metrics.last_verdict.set(unix_seconds());
+                let failed: Vec<String> = failed.iter().map(ToString::to_string).collect();
+                tracing::warn!(epoch, failed = failed.join(","), "verdict: failed");
+            }
+            Event::VerdictWithdrawn { epoch } => tracing::info!(epoch, "verdict withdrawn"),
+            // Each observer logs its own reports. Otherwise every member would log every report.
+            Event::Suspected { observer, subject } if me == Some(*observer) => {
+                self.metrics.suspicions.inc();
+                tracing::info!(%observer, %subject, "suspected");
+            }
+            Event::Cleared { observer, subject } if me == Some(*observer) => {
+                self.metrics.suspicions_cleared.inc();
+                tracing::info!(%observer, %subject, "cleared");
+            }
+            Event::Suspected { .. } | Event::Cleared { .. } => tracing::debug!(?event, "mesh"),
+            Event::Leaving { member } => tracing::info!(%member, "leaving"),
+            Event::Evicted { .. } => {}
+            Event::LocallyUnhealthy { on: true } => {
+                tracing::warn!(
+                    "this agent is late, drops messages or hears no peer: the fault may be local, \
+                     so it reports no peer as failed"
+                );
+            }
+            Event::LocallyUnhealthy { on: false } => tracing::info!("locally healthy again"),
+            Event::MapConflict { epoch } => tracing::error!(
+                epoch,
+                "two different maps of one epoch: no further map is applied; restart the agent \
+                 once the operator's record is sound"
+            ),
+            Event::CellChanged { from, to } => {
+                tracing::info!(
+                    from,
+                    to,
+                    "the cell was split or merged: this agent belongs to another one now"
+                )
+            }
+            Event::LeasesChanged => tracing::trace!("leases changed"),
+            // Only operators get these events.
+            Event::Converged(_) | Event::VerdictAwaited { .. } => {}
+            Event::OwnersJudged { by } => tracing::debug!(%by, "probe results for owners received"),
+            Event::NewerMapSeen { version } => tracing::debug!(?version, "newer map seen"),
+            Event::JoinAddress { address } => {
+                tracing::debug!(%address, "join address of the leading operator");
+            }
+            Event::Refused { cause } => tracing::debug!(cause, "message refused"),
+        }
+    }
+}
+
+fn unix_seconds() -> f64 {
+    SystemTime::now()
+        .duration_since(UNIX_EPOCH)
+        .unwrap_or_default()
+        .as_secs_f64()
+}

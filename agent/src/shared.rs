@@ -1,0 +1,128 @@
+//! The state that the agent's tasks share: the membership, the HTTP API and the Valkey tasks.
+//! Readers get the newest snapshot without waiting; watchers wake only for the changes that they
+//! watch for.
+
+use std::sync::Arc;
+
+use arc_swap::ArcSwapOption;
+use tokio::sync::{Notify, watch};
+
+use crate::leases::Leases;
+use crate::loads::LoadMeter;
+use crate::snapshot::{Snapshot, Version};
+use crate::table::Table;
+use crate::table::cell_map::CellMap;
+use crate::table::follow::Demand;
+use crate::valkey::ServerStates;
+
+/// The changes that wake watchers.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Status {
+    /// Version of the map.
+    pub(crate) version: Option<Version>,
+    /// Whether answers may be outdated.
+    pub(crate) stale: bool,
+    /// Whether this agent is terminating: it leaves the mesh, and clients should ask another agent.
+    pub(crate) leaving: bool,
+    /// Whether there will be no more changes.
+    pub(crate) closing: bool,
+}
+
+#[derive(Debug, Default)]
+pub(crate) struct SharedState {
+    snapshot: ArcSwapOption<Snapshot>,
+    status: watch::Sender<Status>,
+    table: watch::Sender<Arc<Table>>,
+    requests: Notify,
+    /// Whether the maps of the other cells are needed.
+    pub(crate) demand: Demand,
+    /// The cost of slots, as applications report it.
+    pub(crate) loads: LoadMeter,
+    /// How well the Valkey servers of this node follow the map.
+    pub(crate) servers: ServerStates,
+    /// Which processes of this node may act for slots.
+    pub(crate) leases: Arc<Leases>,
+}
+
+pub(crate) type Shared = Arc<SharedState>;
+
+impl SharedState {
+    /// The newest snapshot; none before the agent has a map.
+    pub(crate) fn snapshot(&self) -> Option<Arc<Snapshot>> {
+        self.snapshot.load_full()
+    }
+
+    pub(crate) fn publish(&self, snapshot: Arc<Snapshot>) {
+        let (version, stale) = (snapshot.version(), snapshot.freshness.is_stale());
+        // Most snapshots differ only in the health of members.
+        let is_same = self.snapshot().is_some_and(|before| {
+            Arc::ptr_eq(&before.map, &snapshot.map)
+                && before.freshness == snapshot.freshness
+                && before.lost_owners == snapshot.lost_owners
+        });
+        if !is_same {
+            self.change_table(|table| {
+                table.set_own(CellMap::of(&snapshot));
+                true
+            });
+        }
+        self.snapshot.store(Some(snapshot));
+        self.status.send_if_modified(|status| {
+            let next = Status {
+                version: Some(version),
+                stale,
+                ..*status
+            };
+            std::mem::replace(status, next) != next
+        });
+    }
+
+    /// Who owns each slot: of this cell always, of the others while they are followed.
+    pub(crate) fn table(&self) -> Arc<Table> {
+        self.table.borrow().clone()
+    }
+
+    pub(crate) fn tables(&self) -> watch::Receiver<Arc<Table>> {
+        self.table.subscribe()
+    }
+
+    /// `change` returns whether readers are to be woken. Readers that hold the old table keep it
+    /// unchanged.
+    pub(crate) fn change_table(&self, change: impl FnOnce(&mut Table) -> bool) {
+        self.table
+            .send_if_modified(|table| change(Arc::make_mut(table)));
+    }
+
+    /// Notes that this agent is terminating.
+    pub(crate) fn leave(&self) {
+        self.status.send_modify(|status| status.leaving = true);
+    }
+
+    pub(crate) fn is_leaving(&self) -> bool {
+        self.status.borrow().leaving
+    }
+
+    pub(crate) async fn wait_until_leaving(&self) {
+        // `self` holds the sender, so the channel is open.
+        let _ = self.subscribe().wait_for(|status| status.leaving).await;
+    }
+
+    /// Notes that a request has arrived.
+    pub(crate) fn note_request(&self) {
+        self.requests.notify_one();
+    }
+
+    /// Returns when a request arrives, or at once if one has since the last call.
+    pub(crate) async fn next_request(&self) {
+        self.requests.notified().await;
+    }
+
+    /// Ends all watches: there will be no more changes.
+    pub(crate) fn close(&self) {
+        self.status.send_modify(|status| status.closing = true);
+    }
+
+    pub(crate) fn subscribe(&self) -> watch::Receiver<Status> {
+        self.status.subscribe()
+    }
+}
