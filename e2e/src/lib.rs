@@ -14,6 +14,7 @@ pub mod control_plane;
 mod conventions;
 pub mod demo;
 pub mod deploy;
+pub mod events;
 pub mod http;
 pub mod image;
 pub mod jobs;

@@ -15,7 +15,7 @@ use serde::Deserialize;
 use crate::node::Nodes;
 use crate::record::{Moves, Record};
 use crate::test_cluster::{Agent, NAMESPACE, TestCluster};
-use crate::{http, wait};
+use crate::{events, http, wait};
 
 const DEADLINE: Duration = Duration::from_secs(60);
 const VERDICT: &str = "slotmesh_agent_last_verdict_timestamp_seconds";
@@ -385,23 +385,18 @@ fn slowest(moments: &[f64]) -> f64 {
 /// The moves and their minimum according to the operator: the sum of all events of a cluster about
 /// later epochs.
 async fn told_since(test_cluster: &TestCluster, cluster: &str, epoch: i64) -> Result<(u64, u64)> {
-    let path = "jsonpath={range .items[?(@.reason==\"SlotsFailedOver\")]}{.involvedObject.name}{\" \
-                \"}{.message}{\"\\n\"}{end}";
-    wait::until("an event that tells the moves", DEADLINE, async || {
-        let text = test_cluster
-            .plane
-            .kubectl(&["get", "events", "-n", NAMESPACE, "-o", path])
-            .await?;
-        let mine = text
-            .lines()
-            .filter_map(|line| line.strip_prefix(&format!("{cluster} ")));
+    wait::until("an event that reports the moves", DEADLINE, async || {
+        let events = events::about(test_cluster, cluster).await?;
         let (mut moves, mut minimum, mut found) = (0, 0, false);
-        for line in mine {
-            let told = parse_moves(line).with_context(|| format!("unexpected event: {line}"))?;
-            if told.0 > epoch {
+        for (_, note) in events
+            .iter()
+            .filter(|(reason, _)| reason == "SlotsFailedOver")
+        {
+            let event = parse_moves(note).with_context(|| format!("unexpected event: {note}"))?;
+            if event.0 > epoch {
                 found = true;
-                moves += told.1;
-                minimum += told.2;
+                moves += event.1;
+                minimum += event.2;
             }
         }
         Ok(found.then_some((moves, minimum)))

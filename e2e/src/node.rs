@@ -114,7 +114,7 @@ pub(crate) struct Host {
     pub(crate) folder: PathBuf,
     pub(crate) server: String,
     pub(crate) ca: PathBuf,
-    pub(crate) logs: logs::LogBook,
+
     pub(crate) services: services::Services,
     /// What a node may not read itself.
     pub(crate) admin: Client,
@@ -275,7 +275,7 @@ impl Host {
             folder: run.path().join("nodes").join(node),
             server: plane.server().to_owned(),
             ca: plane.certificates().ca(),
-            logs: logs::LogBook::default(),
+
             services: services::Services::default(),
             admin: plane.client(),
             log_server: logs::Server::new(plane.certificates(), node, address)?,
@@ -368,7 +368,7 @@ async fn follow(
         if running.remove(&uid).is_none() {
             host.forget(&uid);
         }
-        host.logs.forget(&key);
+
         lock(switches).remove(&key);
         return;
     }

@@ -6,33 +6,55 @@ use anyhow::{Result, bail};
 
 /// Pause between two checks.
 const PAUSE: Duration = Duration::from_millis(50);
-/// After this time a waiting program prints what it waits for, and repeats that each time the same
-/// time has passed.
-const TELL: Duration = Duration::from_secs(15);
+/// Pause between two checks that start a program.
+const LONG_PAUSE: Duration = Duration::from_millis(400);
+/// How often a waiting program prints what it waits for.
+const PRINT_PERIOD: Duration = Duration::from_secs(15);
 
-/// Calls `look` until it returns something; the error names `what`.
+/// Calls `check` until it returns something; the error names `what`.
 ///
 /// # Errors
-/// When the deadline passes; the error contains the last error of `look`.
-pub async fn until<T, F>(what: &str, deadline: Duration, mut look: F) -> Result<T>
+/// When the deadline passes; the error contains the last error of `check`.
+pub async fn until<T, F>(what: &str, deadline: Duration, check: F) -> Result<T>
+where
+    F: AsyncFnMut() -> Result<Option<T>>,
+{
+    poll(what, deadline, PAUSE, check).await
+}
+
+/// Like [`until`], for checks that run kubectl: at the usual pace those would take most of a core.
+///
+/// # Errors
+/// When the deadline passes; the error contains the last error of `check`.
+pub async fn slowly_until<T, F>(what: &str, deadline: Duration, check: F) -> Result<T>
+where
+    F: AsyncFnMut() -> Result<Option<T>>,
+{
+    poll(what, deadline, LONG_PAUSE, check).await
+}
+
+async fn poll<T, F>(what: &str, deadline: Duration, pause: Duration, mut check: F) -> Result<T>
 where
     F: AsyncFnMut() -> Result<Option<T>>,
 {
     let begun = Instant::now();
-    let mut tell = TELL;
+    let mut print_at = PRINT_PERIOD;
     loop {
-        let complaint = match look().await {
+        let last_error = match check().await {
             Ok(Some(found)) => return Ok(found),
             Ok(None) => "not yet".to_owned(),
             Err(error) => format!("{error:#}"),
         };
         if begun.elapsed() > deadline {
-            bail!("waited {} s for {what}: {complaint}", deadline.as_secs());
+            bail!("waited {} s for {what}: {last_error}", deadline.as_secs());
         }
-        if begun.elapsed() > tell {
-            eprintln!("  waiting for {what} for {} s: {complaint}", tell.as_secs());
-            tell += TELL;
+        if begun.elapsed() > print_at {
+            eprintln!(
+                "  waiting for {what} for {} s: {last_error}",
+                print_at.as_secs()
+            );
+            print_at += PRINT_PERIOD;
         }
-        tokio::time::sleep(PAUSE).await;
+        tokio::time::sleep(pause).await;
     }
 }

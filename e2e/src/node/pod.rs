@@ -187,9 +187,7 @@ impl Life {
         let mut again = Instant::now();
         while self.may_start(again).await {
             let begun = Instant::now();
-            let end = self.run_once(pod, binary).await;
-            self.host.logs.end(&self.log_key(pod));
-            match end? {
+            match self.run_once(pod, binary).await? {
                 End::Deleted => return Ok(()),
                 End::ByItself(code) if !restarts(pod, code) => {
                     self.tell_end(code);
@@ -250,8 +248,6 @@ impl Life {
                 *value = url;
             }
         }
-        let log = self.host.run.log_file(&program.name);
-        self.host.logs.begin(self.log_key(pod), &log);
         // Read before the process starts: every order from here on is meant for this process.
         let mut done = *self.verbs.borrow_and_update();
         let mut process = Process::start_container(&program, &self.host.run)?;
@@ -363,11 +359,6 @@ impl Life {
             told.state = terminated(code);
             (told.ready, told.started) = (false, false);
         });
-    }
-
-    fn log_key(&self, pod: &Pod) -> (String, String, String) {
-        let namespace = pod.namespace().unwrap_or_default();
-        (namespace, pod.name_any(), self.container.name.clone())
     }
 
     fn program(&self, pod: &Pod, binary: &Path) -> Result<Program> {

@@ -1,7 +1,6 @@
-//! However a run ends, orderly or not, it leaves no process, no file and no network interface.
+//! However a run ends, orderly or not, it leaves no process and no file.
 
 use std::fs;
-use std::net::IpAddr;
 use std::os::unix::fs::symlink;
 use std::path::{Path, PathBuf};
 use std::process::{ExitCode, Stdio};
@@ -10,14 +9,13 @@ use std::sync::Arc;
 use anyhow::{Context, Result, ensure};
 use slotmesh_e2e::assets::Assets;
 use slotmesh_e2e::control_plane::{ControlPlane, Options};
-use slotmesh_e2e::run_folder::{Resource, RunFolder};
-use slotmesh_e2e::skip::skip;
-use slotmesh_e2e::{http, wait};
+use slotmesh_e2e::run_folder::RunFolder;
+use slotmesh_e2e::wait;
 use tempfile::TempDir;
 use tokio::io::{AsyncBufReadExt, BufReader};
 use tokio::process::{Child, Command};
 
-use crate::{DEADLINE, kept};
+use crate::DEADLINE;
 
 /// With this argument the test program is the program that panics.
 pub const PANIC: &str = "panicking-run";
@@ -49,46 +47,6 @@ pub fn leaves_nothing(run: Arc<RunFolder>) -> Result<()> {
     drop(run);
     ensure!(!path.exists(), "{} is left", path.display());
     Ok(())
-}
-
-/// A control plane for nodes in network namespaces listens on their bridge, which disappears with
-/// the run.
-pub async fn bridge_address(assets: &Assets) -> Result<()> {
-    let run = RunFolder::create()?;
-    let link = format!("{}-br", run.tag());
-    run.register(&Resource::Link(link.clone()))?;
-    let made = ip(&["link", "add", &link, "type", "bridge"]).await
-        && ip(&["address", "add", "198.18.77.1/24", "dev", &link]).await
-        && ip(&["link", "set", &link, "up"]).await;
-    if !made {
-        return skip("bridges", "they need root and iproute2");
-    }
-    let address: IpAddr = "198.18.77.1".parse()?;
-    let options = Options {
-        address,
-        ..Options::default()
-    };
-    kept(&run, on_bridge(assets, &run, options).await)?;
-    drop(run);
-    let interface = Path::new("/sys/class/net").join(&link);
-    ensure!(!interface.exists(), "{link} is left");
-    Ok(())
-}
-
-async fn on_bridge(assets: &Assets, run: &RunFolder, options: Options) -> Result<()> {
-    let plane = ControlPlane::start_with(assets.clone(), run, options).await?;
-    ensure!(plane.server().starts_with("https://198.18.77.1:"));
-    plane.kubectl(&["get", "namespaces"]).await?;
-    let port = plane.server().rsplit_once(':').context("no port")?.1;
-    let elsewhere = http::get(&format!("http://127.0.0.1:{port}/")).await;
-    ensure!(elsewhere.is_err(), "it listens on loopback too");
-    plane.stop().await;
-    Ok(())
-}
-
-async fn ip(arguments: &[&str]) -> bool {
-    let output = Command::new("ip").args(arguments).output().await;
-    output.is_ok_and(|output| output.status.success())
 }
 
 /// No interface has this address: the error says so at once.

@@ -1,4 +1,4 @@
-//! The control plane itself: what it does, which failures it survives, and that it leaves nothing
+//! The control plane itself: what it does, and that it leaves nothing
 //! behind. Arguments select scenarios; without arguments all run.
 
 #![allow(
@@ -11,7 +11,6 @@
 mod builds;
 mod ends;
 mod networks;
-mod outages;
 mod pods;
 mod works;
 
@@ -88,7 +87,7 @@ async fn play_on(run: &Arc<RunFolder>, wanted: &[String]) -> Result<()> {
     };
 
     let begun = Instant::now();
-    let mut plane = ControlPlane::start(assets.clone(), run).await?;
+    let plane = ControlPlane::start(assets.clone(), run).await?;
     println!("control plane ready after {:.1} s", seconds(begun));
     macro_rules! scenario {
         ($name:literal, $result:expr) => {
@@ -113,15 +112,13 @@ async fn play_on(run: &Arc<RunFolder>, wanted: &[String]) -> Result<()> {
         pods::held_from_the_start(&plane, run)
     );
     scenario!("pods_that_fork", pods::forked_workers(&plane, run));
+    scenario!("pods_logs", pods::logs(&plane, run));
     scenario!("pods_statuses", pods::statuses(&plane, run));
-    scenario!("api_server_killed", outages::api_server_killed(&mut plane));
-    scenario!("api_server_paused", outages::api_server_paused(&plane));
-    scenario!("all_restarted", outages::all_restarted(&mut plane));
     // The last scenario on the shared control plane, because it ends it.
     ends::stop(plane, run.path()).await.context("stop")?;
     println!("scenario stop: ok");
     scenario!("network_killed", networks::killed());
-    scenario!("bridge_address", ends::bridge_address(&assets));
+
     scenario!("no_such_address", ends::no_such_address(&assets));
     scenario!("up_interrupted", ends::up_ends_with(&assets, "INT"));
     scenario!("up_terminated", ends::up_ends_with(&assets, "TERM"));

@@ -273,3 +273,33 @@ pub async fn forked_workers(plane: &ControlPlane, run: &Arc<RunFolder>) -> Resul
     fixture.end().await?;
     worker_is(1, 'Z').await
 }
+
+/// `kubectl logs` prints what a pod's process wrote. The node answers the API server only, not even
+/// an administrator.
+pub async fn logs(plane: &ControlPlane, run: &Arc<RunFolder>) -> Result<()> {
+    let fixture = Fixture::create(plane, run).await?;
+    let command = ["sh", "-c", "echo one; echo two; echo three; exec sleep 600"];
+    fixture.create_pod_of("shell", &command, json!([])).await?;
+    fixture.started(1).await?;
+    wait::slowly_until("the last two lines", DEADLINE, async || {
+        let tail = plane.kubectl(&["logs", POD, "--tail=2"]).await?;
+        ensure!(tail == "two\nthree\n", "they are {tail:?}");
+        Ok(Some(()))
+    })
+    .await?;
+    let previous = plane.kubectl(&["logs", POD, "--previous"]).await;
+    ensure!(previous.is_err(), "an unsupported parameter is ignored");
+
+    let host = fixture
+        .pods
+        .get(POD)
+        .await?
+        .status
+        .and_then(|it| it.host_ip);
+    let server = format!("--server=https://{}:10250", host.context("no address")?);
+    let path = format!("/containerLogs/{NAMESPACE}/{POD}/sleep");
+    let answer = plane.kubectl(&["get", "--raw", &path, &server]).await;
+    let error = format!("{:#}", answer.err().context("another client reads logs")?);
+    ensure!(error.contains("orbidden"), "{error}");
+    fixture.end().await
+}

@@ -5,8 +5,8 @@ mod bounds;
 mod clusters;
 
 use anyhow::{Result, ensure};
+use hyper::Request;
 use serde_json::{Value, json};
-use slotmesh_e2e::control_plane::Complaint;
 use slotmesh_e2e::test_cluster::{NAMESPACE, OPERATOR_USER, TestCluster};
 
 /// A cluster without agents, on which changes of the status are tried.
@@ -268,27 +268,46 @@ async fn try_it(
     what: &str,
     refused: Option<&str>,
 ) -> Result<()> {
-    // The object comes from a pipe: for a file, kubectl's error message would contain the path.
-    let mut arguments = vec![verb, "-f", "-", "--validate=strict"];
-    if dry {
-        arguments.push("--dry-run=server");
-    }
     // Only the operator may write a record; the policy refuses it from all other users.
-    if object["kind"] == "GossipCell" {
-        arguments.extend(["--as", OPERATOR_USER]);
-    }
-    let plane = &test_cluster.plane;
-    let answer = plane
-        .kubectl_with_input(&arguments, &object.to_string())
-        .await;
+    let (client, plural) = if object["kind"] == "GossipCell" {
+        (
+            test_cluster.plane.client_as(OPERATOR_USER).await?,
+            "gossipcells",
+        )
+    } else {
+        (test_cluster.plane.client(), "gossipclusters")
+    };
+    let all = format!("/apis/slotmesh.dev/v1alpha1/namespaces/{NAMESPACE}/{plural}");
+    // Strict, as kubectl is by default: an unknown field is refused, not dropped.
+    let query = format!(
+        "fieldValidation=Strict{}",
+        if dry { "&dryRun=All" } else { "" }
+    );
+    let mut object = object.clone();
+    let answer = loop {
+        let request = if verb == "replace" {
+            let one = format!("{all}/{}", object["metadata"]["name"].as_str().unwrap());
+            let stored: Value = client.request(Request::get(&one).body(Vec::new())?).await?;
+            object["metadata"]["resourceVersion"] = stored["metadata"]["resourceVersion"].clone();
+            Request::put(format!("{one}?{query}"))
+        } else {
+            Request::post(format!("{all}?{query}"))
+        };
+        let request = request.header("content-type", "application/json");
+        match client
+            .request_text(request.body(serde_json::to_vec(&object)?)?)
+            .await
+        {
+            // The operator has written the status in the meantime.
+            Err(kube::Error::Api(status)) if status.reason == "Conflict" => {}
+            answer => break answer,
+        }
+    };
     match (answer, refused) {
         (Ok(_), None) => println!("  accepted: {what}"),
         (Err(error), Some(expected)) => {
-            // Only kubectl's own message: the command line and the paths of logs contain half of
-            // the expected words.
-            let said = error.downcast_ref::<Complaint>().map(|it| &it.said);
             ensure!(
-                said.is_some_and(|said| said.contains(expected)),
+                matches!(&error, kube::Error::Api(status) if status.message.contains(expected)),
                 "{what}: refused for another reason than {expected:?}: {error:#}"
             );
             println!("  refused:  {what}");

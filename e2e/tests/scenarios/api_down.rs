@@ -1,6 +1,6 @@
-//! The API server is down for half a minute, and an agent is killed in that time. The other agents
-//! find it failed as fast as ever, and look-ups go on. Once the API is back, the slots get new
-//! owners. Then etcd is restarted, and the agent comes back.
+//! The API server is down for longer than the operators' Lease lasts, and an agent is killed in
+//! that time. The other agents find it failed as fast as ever, and look-ups go on. Once the API is
+//! back, the slots get new owners. Then etcd is restarted, and the agent comes back.
 
 use std::time::{Duration, Instant};
 
@@ -15,7 +15,8 @@ use slotmesh_e2e::wait;
 use crate::{DEADLINE, Fixture, expect};
 
 const NODES: u8 = 5;
-const OUTAGE: Duration = Duration::from_secs(30);
+/// The Lease lasts 15 s.
+const OUTAGE: Duration = Duration::from_secs(20);
 
 pub async fn run(test_cluster: &mut TestCluster) -> Result<()> {
     let fixture = Fixture::create(test_cluster, "alone", NODES).await?;

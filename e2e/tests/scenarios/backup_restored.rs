@@ -87,7 +87,7 @@ pub async fn run(test_cluster: &mut TestCluster) -> Result<()> {
 }
 
 async fn ready(test_cluster: &TestCluster) -> Result<()> {
-    wait::until("all agents to be members", DEADLINE, async || {
+    wait::slowly_until("all agents to be members", DEADLINE, async || {
         let path = r#"jsonpath={.status.members} {.status.conditions[?(@.type=="Ready")].status} {.status.conditions}"#;
         let get = ["get", "gossip", CLUSTER, "-n", TENANT, "-o", path];
         let said = test_cluster.plane.kubectl(&get).await?;
@@ -147,7 +147,7 @@ async fn back_up(test_cluster: &TestCluster) -> Result<Vec<Value>> {
 }
 
 async fn nothing_is_left_of(test_cluster: &TestCluster, uid: &str) -> Result<()> {
-    wait::until("the old cluster's remains to go", DEADLINE, async || {
+    wait::slowly_until("the old cluster's remains to go", DEADLINE, async || {
         for kind in KINDS {
             for object in list(test_cluster, kind).await? {
                 let metadata = &object["metadata"];

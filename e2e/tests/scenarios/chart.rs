@@ -143,7 +143,7 @@ async fn helm_test(test_cluster: &TestCluster, namespace: &str, flags: &[&str]) 
         }
     }
     let kinds = "gossipclusters,pods,serviceaccounts,roles,rolebindings";
-    wait::until("helm test to leave nothing", DEADLINE, async || {
+    wait::slowly_until("helm test to leave nothing", DEADLINE, async || {
         let query = ["get", kinds, "-n", namespace, "-o", "name"];
         let left = test_cluster.plane.kubectl(&query).await?;
         ensure!(!left.contains("-check"), "still there: {left}");

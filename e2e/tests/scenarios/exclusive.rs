@@ -17,7 +17,7 @@ use crate::{DEADLINE, expect, fixture};
 const NODES: u8 = 5;
 /// Jobs, and how often a second each is due.
 const JOBS: (u64, u64) = (20, 5);
-/// Longer than a lease.
+/// Longer than two leases.
 const LONG: Duration = Duration::from_secs(8);
 
 pub async fn run(test_cluster: &mut TestCluster) -> Result<()> {
@@ -166,13 +166,13 @@ async fn nobody_decides(test_cluster: &mut TestCluster, jobs: &Jobs) -> Result<(
     test_cluster.hold_operators(&operators).await?;
     test_cluster.plane.kill(Component::ApiServer).await?;
     let before = jobs.runs().await?.runs;
-    tokio::time::sleep(2 * LONG).await;
+    tokio::time::sleep(LONG).await;
     let runs = jobs.runs().await?.runs - before;
     test_cluster.plane.restart(Component::ApiServer).await?;
     test_cluster.return_operators(&operators)?;
     let what = format!(
         "neither operator nor API server for {} s, {runs} runs meanwhile",
-        2 * LONG.as_secs()
+        LONG.as_secs()
     );
     checked(test_cluster, jobs, since, &what).await
 }

@@ -2,7 +2,7 @@
 
 use anyhow::{Context, Result, ensure};
 use slotmesh_e2e::test_cluster::{NAMESPACE, TestCluster};
-use slotmesh_e2e::wait;
+use slotmesh_e2e::{events, wait};
 
 use crate::DEADLINE;
 
@@ -45,20 +45,6 @@ pub async fn frozen(
     Ok(message)
 }
 
-/// Reason and note of each event about a cluster.
-pub async fn events(test_cluster: &TestCluster, cluster: &str) -> Result<Vec<(String, String)>> {
-    let path = r#"jsonpath={range .items[*]}{.involvedObject.name}{" "}{.reason}{" "}{.message}{"\n"}{end}"#;
-    let get = ["get", "events", "-n", NAMESPACE, "-o", path];
-    let text = test_cluster.plane.kubectl(&get).await?;
-    let mine = text
-        .lines()
-        .filter_map(|line| line.strip_prefix(&format!("{cluster} ")));
-    let pairs = mine.filter_map(|line| line.split_once(' '));
-    Ok(pairs
-        .map(|(reason, note)| (reason.to_owned(), note.to_owned()))
-        .collect())
-}
-
 /// Waits for an event about a cluster with that reason and these words in its note; returns the
 /// note.
 pub async fn event(
@@ -69,7 +55,7 @@ pub async fn event(
 ) -> Result<String> {
     let what = format!("an event {reason} of {cluster} that contains `{words}`");
     wait::until(&what, DEADLINE, async || {
-        let mut events = events(test_cluster, cluster).await?.into_iter();
+        let mut events = events::about(test_cluster, cluster).await?.into_iter();
         Ok(events
             .find(|(found, note)| found == reason && note.contains(words))
             .map(|(_, note)| note))
@@ -95,7 +81,7 @@ pub async fn ensure_never_frozen(test_cluster: &TestCluster, cluster: &str) -> R
         "RecordTampered",
         "OwnersDyingInSequence",
     ];
-    for (reason, note) in events(test_cluster, cluster).await? {
+    for (reason, note) in events::about(test_cluster, cluster).await? {
         ensure!(!OF_FROZEN.contains(&reason.as_str()), "{reason}: {note}");
     }
     Ok(())

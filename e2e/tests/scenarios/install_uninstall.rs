@@ -121,7 +121,7 @@ async fn only_the_release_went(test_cluster: &TestCluster) -> Result<()> {
     let kinds =
         "deployments,pods,serviceaccounts,roles,rolebindings,clusterroles,clusterrolebindings";
     let query = ["get", kinds, "-A", "-l", &release, "-o", "name"];
-    wait::until("the release's objects to go", DEADLINE, async || {
+    wait::slowly_until("the release's objects to go", DEADLINE, async || {
         let left = test_cluster.plane.kubectl(&query).await?;
         ensure!(left.is_empty(), "still there: {}", left.replace('\n', " "));
         Ok(Some(()))
@@ -240,7 +240,7 @@ pub async fn nothing_is_left(test_cluster: &TestCluster, cluster: &str) -> Resul
     })
     .await?;
     let keys = seconds(begun);
-    wait::until(
+    wait::slowly_until(
         "everything else of the cluster to go",
         DEADLINE,
         async || {

@@ -1,6 +1,6 @@
 //! First the leading operator is asked to end while an agent joins, and another one takes over.
 //! (`operator_restarted` kills the leader instead.) Then certificates are valid for only 20 s, and
-//! all operators are down for twice as long: the mesh works on with expired certificates, finds a
+//! all operators are down for 30 s: the mesh works on with expired certificates, finds a
 //! dead agent failed, and gets new certificates when an operator leads again. No agent drops a
 //! connection because of this.
 
@@ -18,7 +18,8 @@ use crate::{DEADLINE, Fixture};
 
 const NODES: u8 = 4;
 const LIFETIME: Duration = Duration::from_secs(20);
-const AWAY: Duration = Duration::from_secs(40);
+/// Lasts an idle time-out of a connection longer than any certificate.
+const AWAY: Duration = Duration::from_secs(30);
 const EXPIRES: &str = "slotmesh_agent_certificate_expires_timestamp_seconds";
 const CONNECTIONS: &str = "slotmesh_agent_connections";
 

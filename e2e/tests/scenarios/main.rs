@@ -1,5 +1,5 @@
 //! Scenarios on a real Kubernetes API, one file each. Each scenario prints its measurements.
-//! Arguments select scenarios by name; without arguments all run, on two test clusters at once
+//! Arguments select scenarios by name; without arguments all run, on three test clusters at once
 //! (`--test-clusters 1`: on one).
 
 #![allow(
@@ -38,7 +38,6 @@ mod kubectl_only;
 mod kubectl_plugin;
 mod leaders;
 mod load;
-mod logs;
 mod mass_failure;
 mod monitoring;
 mod namespace_gone;
@@ -98,41 +97,26 @@ use slotmesh_e2e::test_cluster::{self, TestCluster};
 use slotmesh_e2e::valkey as servers;
 
 use fixture::Fixture;
-use runner::{Outcome, Queue};
+use runner::Outcome;
 
 /// Name, description, and the function that runs it.
 type Scenario = (&'static str, &'static str, Run);
 type Run = fn(&mut TestCluster) -> LocalBoxFuture<'_, Result<()>>;
 
-/// One scenario per line, in the order in which they run.
+/// Scenarios that keep the CPU busy: they have many pods, send many requests, or start many
+/// programs. They run first, in this order. `chart` needs operators that have logged no refusal,
+/// and `across_cells` must not see the events of `nodes_lost`.
 #[rustfmt::skip]
-const SCENARIOS: &[Scenario] = &[
+const BUSY: &[Scenario] = &[
     ("api", "each validation rule of the CRDs: accepted and refused", |s| Box::pin(api::run(s))),
-    ("chart", "the chart and deploy/: rendered, tried against the API, rights, policy, helm test", |s| Box::pin(chart::run(s))),
+    ("chart", "the chart and deploy/: rendered, tried against the API, permissions, policy, helm \
+               test", |s| Box::pin(chart::run(s))),
     ("gitops", "the API server stores the chart's objects as they are written", |s| Box::pin(gitops::run(s))),
-    ("children", "every child is deleted and edited, names are taken, overrides refused, a cluster \
-        paused", |s| Box::pin(children::run(s))),
     ("kill_and_hold", "an agent is killed and held down: verdict, new owners, and back", |s| Box::pin(kill_and_hold::run(s))),
     ("restart", "an agent is killed and its node starts it again: the promises hold, early or late", |s| Box::pin(restart::run(s))),
-    ("freeze_and_wake", "an agent is frozen, loses its slots, wakes up, learns of it, and joins \
-        again", |s| Box::pin(freeze_and_wake::run(s))),
-    ("pace", "the heartbeat of a running cluster is made slower, and fast again: no agent is \
-              reported as failed", |s| Box::pin(pace::run(s))),
     ("four_of_ten", "four of ten agents are killed at once: one change", |s| Box::pin(four_of_ten::run(s))),
-    ("one_of_two", "one of two agents is killed, with the operator and without", |s| Box::pin(one_of_two::run(s))),
-    ("no_majority", "two of three agents are killed: no majority is left, the operator probes them \
-        itself", |s| Box::pin(no_majority::run(s))),
-    ("operator_restarted", "operators are killed: nothing changes, and later joins work", |s| Box::pin(operator_restarted::run(s))),
-    ("all_pods_deleted", "all agents' pods are deleted at once: the cluster recovers without help", |s| Box::pin(all_pods_deleted::run(s))),
-    ("drain", "nodes are drained and taken back: the fewest moves", |s| Box::pin(drain::run(s))),
-    ("kubectl_plugin", "kubectl slotmesh: status, locate, drain, and its exit codes", |s| Box::pin(kubectl_plugin::run(s))),
-    ("two_clusters", "two clusters on the same nodes, one is deleted", |s| Box::pin(two_clusters::run(s))),
     ("mass_failure", "half of the agents vanish, then the owners of one key one by one: frozen, \
         thawed", |s| Box::pin(mass_failure::run(s))),
-    ("preview_and_pause", "Preview, Disabled, paused: what the operator does and does not", |s| Box::pin(preview_and_pause::run(s))),
-    ("hand_edited", "a record is edited and deleted by hand", |s| Box::pin(hand_edited::run(s))),
-    ("restored", "a record is restored that is older than a death: no map is made on it", |s| Box::pin(restored::run(s))),
-    ("rbac_taken", "a right is taken from the operator and given back", |s| Box::pin(rbac_taken::run(s))),
     ("rollout", "the pod template changes: every look-up is answered, no slot changes its node", |s| Box::pin(rollout::run(s))),
     ("rooms", "pods own the slots: processes, agents and nodes die, the Deployment is rolled", |s| Box::pin(rooms::run(s))),
     ("router_objects", "routers are created, scaled, rolled and removed; a taken name and a \
@@ -148,27 +132,11 @@ const SCENARIOS: &[Scenario] = &[
     ("valkey_cells", "Valkey servers keep their keys through a split, transfers between the cells, \
         and a merge", |s| Box::pin(valkey::cells::run(s))),
     ("exclusive", "at most one pod acts for a slot: frozen, killed, drained, rolled, nobody decides", |s| Box::pin(exclusive::run(s))),
-    ("load", "slots are balanced by load: a few hot ones move, and a single one that is too hot is \
-              named", |s| Box::pin(load::run(s))),
     ("page", "the page of an agent in a browser: it shows who owns what, and follows a death", |s| Box::pin(page::run(s))),
     ("monitoring", "Prometheus scrapes it, a node and the operators die: dashboards have data, \
         alerts hold", |s| Box::pin(monitoring::run(s))),
-    ("scale", "no nodes and back; every node is replaced", |s| Box::pin(scale::run(s))),
-    ("kept_map", "an agent that starts without any operator answers by the map that it kept", |s| Box::pin(kept_map::run(s))),
-    ("keys_lost", "the keys of a cluster are lost: put back, or the loss accepted", |s| Box::pin(keys_lost::run(s))),
-    ("pods_refused", "pods that cannot be made or started: the cause is named, by quota, class, \
-        image, node", |s| Box::pin(pods_refused::run(s))),
-    ("dead_owners", "an owner is dead and no agent may take over: not Ready, also with the next \
-        leader", |s| Box::pin(dead_owners::run(s))),
-    ("keys_kept", "the keys of a cluster are deleted and edited under a running operator: written \
-        again", |s| Box::pin(keys_kept::run(s))),
-    ("backup_restored", "a namespace with a cluster is backed up, deleted and restored", |s| Box::pin(backup_restored::run(s))),
-    ("other_release", "a second release: refused, standing back, and with namespaces of its own", |s| Box::pin(other_release::run(s))),
     ("unauthorized", "wrong certificates, wrong tokens, members of another cluster: all refused", |s| Box::pin(unauthorized::run(s))),
-    ("logs", "kubectl logs, as it follows and as it was before a restart", |s| Box::pin(logs::run(s))),
-    ("api_down", "no API server for half a minute under a kill, then etcd anew", |s| Box::pin(api_down::run(s))),
-    ("store_restored", "etcd is restored while operators run: they notice, and go on", |s| Box::pin(store_restored::run(s))),
-    ("power_off", "a node loses power: its peers know long before Kubernetes", |s| Box::pin(power_off::run(s))),
+    ("power_off", "a node loses power: its peers know before Kubernetes", |s| Box::pin(power_off::run(s))),
     ("silence", "nothing gets in or out of a node: verdict, and back", |s| Box::pin(silence::run(s))),
     ("cut", "two of five are cut off: the three agree, the two find nobody failed", |s| Box::pin(cut::run(s))),
     ("split", "a cell of twelve becomes two under look-ups: no slot moves", |s| Box::pin(split::run(s))),
@@ -176,17 +144,56 @@ const SCENARIOS: &[Scenario] = &[
     ("across_cells", "slots follow the pods to another cell, and cells merge, while operators are \
         killed", |s| Box::pin(across_cells::run(s))),
     ("nodes_lost", "Kubernetes loses four of nine nodes, then a whole cell, which comes back", |s| Box::pin(nodes_lost::run(s))),
-    ("two_of_three", "Kubernetes loses two of three nodes: the third gets all slots", |s| Box::pin(nodes_lost::two_of_three(s))),
-    ("upgrade", "an earlier chart is upgraded under a cluster, uninstalled, installed again", |s| Box::pin(upgrade::run(s))),
     ("from_agents", "make test-upgrade: agents own the slots, in two cells", |s| Box::pin(from_commit::agents(s))),
     ("from_mixed", "make test-upgrade: agents of both commits in one cell die and join", |s| Box::pin(from_commit::mixed(s))),
     ("from_pods", "make test-upgrade: pods own the slots, under requests", |s| Box::pin(from_commit::pods(s))),
     ("from_cells", "make test-upgrade: pods in two cells, followed by the clients of that commit", |s| Box::pin(from_commit::cells(s))),
     ("from_exclusive", "make test-upgrade: at most one pod acts for a slot", |s| Box::pin(from_commit::exclusive(s))),
     ("from_valkey", "make test-upgrade: Valkey servers keep their keys, under writes", |s| Box::pin(from_commit::servers(s))),
-    ("reconcile_killed", "operators are killed at each step in which a cluster is made", |s| Box::pin(reconcile_killed::run(s))),
     ("two_leaders", "two operators both believe that they lead: one change, one map", |s| Box::pin(two_leaders::run(s))),
+];
+/// Scenarios with a few agents that mostly wait, so that one more test cluster can run them beside
+/// the busy ones. The long ones come first. Those that replace the installation come last, because
+/// `kubectl_only` leaves fields that a later `helm upgrade` would conflict with.
+#[rustfmt::skip]
+const QUIET: &[Scenario] = &[
     ("leaders", "the lead is handed over during a join; certificates expire while no operator leads", |s| Box::pin(leaders::run(s))),
+    ("reconcile_killed", "operators are killed at each step in which a cluster is made", |s| Box::pin(reconcile_killed::run(s))),
+    ("pods_refused", "pods that cannot be made or started: the cause is named, by quota, class, \
+        image, node", |s| Box::pin(pods_refused::run(s))),
+    ("other_release", "a second release: refused, passive, and with namespaces of its own", |s| Box::pin(other_release::run(s))),
+    ("backup_restored", "a namespace with a cluster is backed up, deleted and restored", |s| Box::pin(backup_restored::run(s))),
+    ("api_down", "no API server for longer than the Lease lasts, under a kill, then etcd anew", |s| Box::pin(api_down::run(s))),
+    ("scale", "no nodes and back; every node is replaced", |s| Box::pin(scale::run(s))),
+    ("keys_lost", "the keys of a cluster are lost: put back, or the loss accepted", |s| Box::pin(keys_lost::run(s))),
+    ("dead_owners", "an owner is dead and no agent may take over: not Ready, also with the next \
+        leader", |s| Box::pin(dead_owners::run(s))),
+    ("restored", "a record is restored that is older than a death: no map is made on it", |s| Box::pin(restored::run(s))),
+    ("operator_restarted", "operators are killed: nothing changes, and later joins work", |s| Box::pin(operator_restarted::run(s))),
+    ("children", "every child is deleted and edited, names are taken, overrides refused, a cluster \
+        paused", |s| Box::pin(children::run(s))),
+    ("pace", "the heartbeat of a running cluster is made slower, and fast again: no agent is \
+              reported as failed", |s| Box::pin(pace::run(s))),
+    ("one_of_two", "one of two agents is killed, with the operator and without", |s| Box::pin(one_of_two::run(s))),
+    ("no_majority", "two of three agents are killed: no majority is left, the operator probes them \
+        itself", |s| Box::pin(no_majority::run(s))),
+    ("two_of_three", "Kubernetes loses two of three nodes: the third gets all slots", |s| Box::pin(nodes_lost::two_of_three(s))),
+    ("preview_and_pause", "Preview, Disabled, paused: what the operator does and does not", |s| Box::pin(preview_and_pause::run(s))),
+    ("freeze_and_wake", "an agent is frozen, loses its slots, wakes up, learns of it, and joins \
+        again", |s| Box::pin(freeze_and_wake::run(s))),
+    ("load", "slots are balanced by load: a few hot ones move, and a single one that is too hot is \
+              named", |s| Box::pin(load::run(s))),
+    ("rbac_taken", "a permission is taken from the operator and given back", |s| Box::pin(rbac_taken::run(s))),
+    ("hand_edited", "a record is edited and deleted by hand", |s| Box::pin(hand_edited::run(s))),
+    ("kept_map", "an agent that starts without any operator answers by the map that it kept", |s| Box::pin(kept_map::run(s))),
+    ("keys_kept", "the keys of a cluster are deleted and edited under a running operator: written \
+        again", |s| Box::pin(keys_kept::run(s))),
+    ("drain", "nodes are drained and taken back: the fewest moves", |s| Box::pin(drain::run(s))),
+    ("kubectl_plugin", "kubectl slotmesh: status, locate, drain, and its exit codes", |s| Box::pin(kubectl_plugin::run(s))),
+    ("two_clusters", "two clusters on the same nodes, one is deleted", |s| Box::pin(two_clusters::run(s))),
+    ("all_pods_deleted", "all agents' pods are deleted at once: the cluster recovers without help", |s| Box::pin(all_pods_deleted::run(s))),
+    ("store_restored", "etcd is restored while operators run: they notice, and go on", |s| Box::pin(store_restored::run(s))),
+    ("upgrade", "an earlier chart is upgraded under a cluster", |s| Box::pin(upgrade::run(s))),
     ("kubectl_only", "installed by kubectl alone, then taken over by helm", |s| Box::pin(kubectl_only::run(s))),
     ("namespace_unread", "one of two namespaces that are served by name is gone: the other is \
         served", |s| Box::pin(namespace_unread::run(s))),
@@ -217,7 +224,9 @@ fn main() -> ExitCode {
     process::launch_if_asked().expect("the program starts");
     let words: Vec<String> = std::env::args().skip(1).collect();
     let done = match words.as_slice() {
-        [word, results] if word == runner::WORKER => run_worker(Path::new(results)),
+        [word, results, names @ ..] if word == runner::WORKER => {
+            run_worker(Path::new(results), names)
+        }
         _ => run_workers(&Arguments::parse()),
     };
     match done {
@@ -233,13 +242,13 @@ fn main() -> ExitCode {
 /// Starts the workers; returns whether all scenarios passed.
 fn run_workers(arguments: &Arguments) -> Result<bool> {
     if arguments.list {
-        for (name, tells, _) in SCENARIOS {
-            println!("{name:<20} {tells}");
+        for (name, description, _) in all() {
+            println!("{name:<20} {description}");
         }
         return Ok(true);
     }
     let scenarios = wanted(&arguments.scenarios);
-    let count = usize::from(arguments.test_clusters).min(scenarios.len());
+    let count = usize::from(arguments.test_clusters);
     let runtime = runtime()?;
     // Builds missing programs first: that needs the machine's network, which a test cluster leaves.
     let ensured = until_signal(Assets::ensure(|line| println!("{line}")));
@@ -271,9 +280,13 @@ fn runtime() -> Result<tokio::runtime::Runtime> {
     Ok(builder.enable_all().build()?)
 }
 
+fn all() -> impl Iterator<Item = Scenario> {
+    BUSY.iter().chain(QUIET).copied()
+}
+
 /// The scenarios whose names contain one of the words.
 fn wanted(words: &[String]) -> Vec<Scenario> {
-    let mut scenarios = SCENARIOS.to_vec();
+    let mut scenarios = Vec::from_iter(all());
     scenarios.retain(|(name, _, _)| from_commit::applies(name));
     let is_named = |word: &str| scenarios.iter().any(|(name, _, _)| name.contains(word));
     // A misspelt name must be an error: it would select nothing, and the run would pass.
@@ -289,12 +302,11 @@ fn wanted(words: &[String]) -> Vec<Scenario> {
     scenarios
 }
 
-/// Runs scenarios from the queue on standard input, and writes the result of each to a file.
-fn run_worker(results: &Path) -> Result<bool> {
-    let mut queue = Queue::ours()?;
+/// Runs those of the named scenarios that no other worker has claimed.
+fn run_worker(results: &Path, names: &[String]) -> Result<bool> {
     let form = network::enter();
     let run = Arc::new(RunFolder::create()?);
-    let result = until_signal(run_all(&mut queue, results, &form, run.clone()));
+    let result = until_signal(run_all(names, results, &form, run.clone()));
     let result = runtime()?.block_on(result);
     if !matches!(result, Ok(Some(true) | None)) {
         println!("logs: {}", run.keep_logs()?.display());
@@ -317,16 +329,16 @@ fn missing<'a>(name: &str, form: &'a Form) -> Option<&'a str> {
             Some("its pods run Python, and python3 is missing")
         }
         (name, _) if FROM_NPM.contains(&name) && slotmesh_e2e::routed::images().len() < 2 => {
-            Some("it needs packages from npm; why they are missing, this run told at its start")
+            Some("it needs packages from npm; why they are missing, this run printed at its start")
         }
         ("page", _) if browser::find().is_none() => {
-            Some("it looks at a page, and chromium is missing")
+            Some("it opens a page, and chromium is missing")
         }
         ("valkey" | "valkey_moves" | "valkey_cells", _) if servers::images().len() < 2 => {
-            Some("it needs Valkey and Redis; why they are missing, this run told at its start")
+            Some("it needs Valkey and Redis; why they are missing, this run printed at its start")
         }
         ("valkey", _) if stock_clients::prepared().is_empty() => {
-            Some("it needs a client; why each is missing, this run told at its start")
+            Some("it needs a client; why each is missing, this run printed at its start")
         }
         ("monitoring", _) if prometheus::program().is_none() => Some(prometheus::MISSING),
         _ => None,
@@ -335,7 +347,7 @@ fn missing<'a>(name: &str, form: &'a Form) -> Option<&'a str> {
 
 /// Returns whether all scenarios passed.
 async fn run_all(
-    queue: &mut Queue,
+    names: &[String],
     results: &Path,
     form: &Form,
     run: Arc<RunFolder>,
@@ -350,7 +362,10 @@ async fn run_all(
     let version = test_cluster.plane.client().apiserver_version().await?;
     println!("Kubernetes {}", version.git_version);
     let mut all_well = true;
-    while let Some((name, _, run)) = queue.take()? {
+    for (name, _, run) in all().filter(|(name, ..)| names.iter().any(|it| it == name)) {
+        if !runner::claim(results, name)? {
+            continue;
+        }
         if let Some(why) = missing(name, form) {
             let outcome = match skip(name, why) {
                 Ok(()) => Outcome::Skipped,

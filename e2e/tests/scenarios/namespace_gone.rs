@@ -63,7 +63,7 @@ async fn keys_are_swept(test_cluster: &TestCluster) -> Result<()> {
     let install = ["install", "--create-namespace", "--set", often];
     test_cluster.release(&install, CHART).await?;
     let begun = Instant::now();
-    wait::until("the keys to be swept", DEADLINE, async || {
+    wait::slowly_until("the keys to be swept", DEADLINE, async || {
         Ok(test_cluster
             .plane
             .kubectl(&get)

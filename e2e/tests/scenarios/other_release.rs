@@ -97,7 +97,7 @@ async fn applied_it_stands_back(test_cluster: &TestCluster, fixture: &Fixture) -
         .plane
         .kubectl_with_input(&apply, &manifest)
         .await?;
-    wait::until("its operator to name the first", DEADLINE, async || {
+    wait::slowly_until("its operator to name the first", DEADLINE, async || {
         let pods = ["get", "pods", "-n", TEAM, "-o", "name"];
         let pods = test_cluster.plane.kubectl(&pods).await?;
         let operator = pods.lines().find(|pod| pod.contains("operator"));
@@ -174,7 +174,7 @@ async fn both_work(test_cluster: &TestCluster, fixture: &Fixture) -> Result<()> 
         bail!("{CLUSTER} has no agents");
     };
     fixture.nodes.hold(TEAM, pod)?;
-    wait::until(
+    wait::slowly_until(
         "the other cluster to go on without it",
         DEADLINE,
         async || {

@@ -123,7 +123,7 @@ pub async fn wait_for(test_cluster: &TestCluster, refused: &Value) -> Result<()>
 }
 
 async fn until_refused(attempt: impl AsyncFn() -> Result<String>) -> Result<()> {
-    wait::until("the policy to act", DEADLINE, async || {
+    wait::slowly_until("the policy to act", DEADLINE, async || {
         let tried = attempt().await.err();
         let complaint = tried.map(|error| format!("{error:#}")).unwrap_or_default();
         ensure!(complaint.contains(MESSAGE), "the answer is `{complaint}`");

@@ -6,6 +6,8 @@
 use std::time::Instant;
 
 use anyhow::{Context, Result, ensure};
+use kube::Api;
+use kube::api::{ApiResource, DynamicObject, GroupVersionKind, ListParams};
 use serde_json::json;
 use slotmesh_api::names;
 use slotmesh_e2e::record::Record;
@@ -120,10 +122,22 @@ async fn count(test_cluster: &TestCluster) -> Result<usize> {
             "secrets" => OPERATOR_NAMESPACE,
             _ => NAMESPACE,
         };
-        let get = ["get", resource, "-n", namespace, "-o", "name"];
-        let names = test_cluster.plane.kubectl(&get).await?;
-        let is_it = |name: &str| name.contains(CLUSTER) && name.ends_with(ending);
-        done += usize::from(names.lines().any(is_it));
+        let mut rules = RULES.iter();
+        let (group, _) = rules
+            .find(|(_, all)| all.contains(&resource))
+            .context("no rule")?;
+        let version = if resource == "gossipcells" {
+            "v1alpha1"
+        } else {
+            "v1"
+        };
+        let kind = GroupVersionKind::gvk(group, version, "");
+        let kind = ApiResource::from_gvk_with_plural(&kind, resource);
+        let api =
+            Api::<DynamicObject>::namespaced_with(test_cluster.plane.client(), namespace, &kind);
+        let objects = api.list(&ListParams::default()).await?;
+        let mut names = objects.into_iter().filter_map(|it| it.metadata.name);
+        done += usize::from(names.any(|it| it.contains(CLUSTER) && it.ends_with(ending)));
     }
     Ok(done)
 }

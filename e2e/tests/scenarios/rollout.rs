@@ -64,7 +64,7 @@ pub async fn run(test_cluster: &mut TestCluster) -> Result<()> {
     );
     tally.ensure_served()?;
     ensure!(elsewhere == 0, "{elsewhere} slots changed their node");
-    let handed_over: usize = expect::events(test_cluster, fixture.name)
+    let handed_over: usize = slotmesh_e2e::events::about(test_cluster, fixture.name)
         .await?
         .iter()
         .filter(|(reason, _)| reason == "SlotsHandedOver")

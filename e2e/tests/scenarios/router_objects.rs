@@ -40,7 +40,7 @@ pub async fn run(test_cluster: &mut TestCluster) -> Result<()> {
     replicas_are_left_to_others(test_cluster).await?;
 
     set_router(test_cluster, Value::Null).await?;
-    wait::until("the routers' objects to go", DEADLINE, async || {
+    wait::slowly_until("the routers' objects to go", DEADLINE, async || {
         let left = kubectl(
             test_cluster,
             "get deployment,service,pdb,pod -l app.kubernetes.io/component=router -o name",
@@ -178,7 +178,7 @@ async fn rolled_out(test_cluster: &TestCluster, replicas: usize) -> Result<()> {
     condition(test_cluster, NAME, "Reconciling", "AsExpected").await?;
     let wanted =
         json!({"service": ROUTER, "desiredReplicas": replicas, "availableReplicas": replicas});
-    wait::until("the routers to be available", DEADLINE, async || {
+    wait::slowly_until("the routers to be available", DEADLINE, async || {
         let status = &get(test_cluster, "gossip", NAME).await?["status"];
         ensure!(
             status["router"] == wanted && status["owners"] == 1 && status["members"] == 3,

@@ -1,18 +1,18 @@
-//! Runs scenarios in several worker processes, each with a test cluster of its own. Scenarios
-//! mostly wait, so two workers take half of the time.
+//! Runs scenarios in several worker processes, each with a test cluster of its own: a network and a
+//! control plane. Scenarios mostly wait, so the workers hardly slow each other down.
 //!
 //! ```text
-//!   scenarios ──▶ queue: a byte a scenario ──▶ worker 1: a network and a control plane of its own
-//!             ◀── results.1, results.2 ◀────── worker 2: the same
+//!   worker 1: busy scenarios, then quiet ones ─┐
+//!   worker 2: busy scenarios, then quiet ones ─┼─▶ results: one file for each scenario
+//!   worker 3: quiet scenarios only ────────────┘
 //! ```
 //!
-//! A worker takes the next scenario when it has run the last, and ends when the queue is empty. It
-//! appends each result to a file, so that finished results count even if the worker breaks off.
+//! A worker claims a scenario by creating its file, and later writes the outcome there. So finished
+//! scenarios count even if their worker breaks off.
 
 use std::fs::File;
-use std::io::{Read, Write};
-use std::os::fd::AsFd;
-use std::path::{Path, PathBuf};
+use std::io::ErrorKind;
+use std::path::Path;
 use std::process::{ExitStatus, Stdio};
 use std::time::Duration;
 
@@ -25,24 +25,18 @@ use tokio::io::{AsyncBufReadExt, AsyncRead, BufReader};
 use tokio::process::{Child, Command};
 use tokio::task::JoinHandle;
 
-use crate::{SCENARIOS, Scenario};
+use crate::{QUIET, Scenario};
 
-/// First argument of a worker process; the second is the file for its results.
+/// First argument of a worker process; the folder of results and the names of its scenarios follow.
 pub const WORKER: &str = "worker";
 /// Number of workers when the user does not choose one.
-pub const USUAL: u8 = 2;
+pub const USUAL: u8 = 3;
 /// Each worker has a control plane that needs some 600 MB.
 pub const MOST: i64 = 8;
 /// Longest wait for a worker after it was asked to end.
 const END: Duration = Duration::from_secs(60);
 
 /// The outcome of a scenario.
-#[derive(Debug, Serialize, Deserialize)]
-pub struct ScenarioResult {
-    pub scenario: String,
-    pub outcome: Outcome,
-}
-
 #[derive(Debug, PartialEq, Serialize, Deserialize)]
 pub enum Outcome {
     Passed,
@@ -50,39 +44,18 @@ pub enum Outcome {
     Failed(String),
 }
 
-/// The scenarios that no worker has taken yet, as a worker sees them.
-pub struct Queue(File);
-
-impl Queue {
-    /// The queue on our standard input.
-    pub fn ours() -> Result<Self> {
-        let input = std::io::stdin().as_fd().try_clone_to_owned()?;
-        Ok(Self(File::from(input)))
-    }
-
-    /// Takes one scenario. Reads without a buffer: a buffer would take scenarios away from the
-    /// other workers.
-    pub fn take(&mut self) -> Result<Option<Scenario>> {
-        let mut place = [0];
-        if self.0.read(&mut place).context("cannot read the queue")? == 0 {
-            return Ok(None);
-        }
-        let scenario = SCENARIOS.get(usize::from(place[0]));
-        let scenario = scenario.with_context(|| format!("there is no scenario {}", place[0]))?;
-        Ok(Some(*scenario))
+/// Claims a scenario for this worker; false when another worker has claimed it.
+pub fn claim(results: &Path, scenario: &str) -> Result<bool> {
+    match File::create_new(results.join(scenario)) {
+        Err(error) if error.kind() == ErrorKind::AlreadyExists => Ok(false),
+        created => created.map(|_| true).context("cannot claim a scenario"),
     }
 }
 
-/// Appends the outcome of a scenario to a worker's results.
-pub fn write_result(file: &Path, scenario: &str, outcome: Outcome) -> Result<()> {
-    let result = ScenarioResult {
-        scenario: scenario.to_owned(),
-        outcome,
-    };
-    let mut line = serde_json::to_vec(&result)?;
-    line.push(b'\n');
-    let mut file = File::options().create(true).append(true).open(file)?;
-    file.write_all(&line).context("cannot write the result")
+/// Writes the outcome of a claimed scenario.
+pub fn write_result(results: &Path, scenario: &str, outcome: Outcome) -> Result<()> {
+    let written = std::fs::write(results.join(scenario), serde_json::to_vec(&outcome)?);
+    written.context("cannot write the result")
 }
 
 /// Runs these scenarios on that many workers. Returns whether all passed or were skipped with a
@@ -95,14 +68,6 @@ pub async fn run(scenarios: &[Scenario], count: usize) -> Result<Option<bool>> {
         end(&mut workers).await;
         return Ok(None);
     };
-    let mut results = Vec::new();
-    for worker in &workers {
-        // A worker whose test cluster did not start has written no results.
-        let lines = std::fs::read_to_string(&worker.results).unwrap_or_default();
-        for line in lines.lines() {
-            results.push(serde_json::from_str(line)?);
-        }
-    }
     let mut all_ended = true;
     for (worker, ended) in workers.iter().zip(ended) {
         let status = ended?;
@@ -111,25 +76,24 @@ pub async fn run(scenarios: &[Scenario], count: usize) -> Result<Option<bool>> {
             all_ended = false;
         }
     }
-    Ok(Some(sum_up(scenarios, &results) && all_ended))
+    Ok(Some(sum_up(scenarios, folder.path()) && all_ended))
 }
 
 /// Prints how many scenarios passed, and repeats the failures: after a long run people read the
 /// last lines.
-fn sum_up(scenarios: &[Scenario], results: &[ScenarioResult]) -> bool {
+fn sum_up(scenarios: &[Scenario], results: &Path) -> bool {
     let (mut passed, mut skipped, mut failed) = (0, 0, 0);
     let mut not_run = Vec::new();
     for (name, _, _) in scenarios {
-        match results.iter().find(|it| it.scenario == *name) {
-            Some(it) => match &it.outcome {
-                Outcome::Passed => passed += 1,
-                Outcome::Skipped => skipped += 1,
-                Outcome::Failed(error) => {
-                    failed += 1;
-                    println!("scenario {name}: FAILED: {error}");
-                }
-            },
-            None => not_run.push(*name),
+        let result = std::fs::read(results.join(name)).unwrap_or_default();
+        match serde_json::from_slice(&result) {
+            Ok(Outcome::Passed) => passed += 1,
+            Ok(Outcome::Skipped) => skipped += 1,
+            Ok(Outcome::Failed(error)) => {
+                failed += 1;
+                println!("scenario {name}: FAILED: {error}");
+            }
+            Err(_) => not_run.push(*name),
         }
     }
     if !not_run.is_empty() {
@@ -142,9 +106,8 @@ fn sum_up(scenarios: &[Scenario], results: &[ScenarioResult]) -> bool {
 /// A process that runs scenarios.
 struct Worker {
     child: Child,
-    results: PathBuf,
     prefix: String,
-    /// They print the worker's output, also while the worker takes down its test cluster.
+    /// These tasks print the worker's output, also while the worker takes down its test cluster.
     printers: Vec<JoinHandle<()>>,
 }
 
@@ -167,23 +130,30 @@ async fn print_lines(prefix: String, pipe: impl AsyncRead + Unpin) {
 }
 
 fn start(scenarios: &[Scenario], count: usize, folder: &Path) -> Result<Vec<Worker>> {
-    let (queue, mut filled) = std::io::pipe()?;
-    for (name, _, _) in scenarios {
-        let place = SCENARIOS.iter().position(|(it, _, _)| it == name);
-        let place = place.with_context(|| format!("{name} is not listed"))?;
-        filled.write_all(&[u8::try_from(place)?])?;
-    }
+    let all = Vec::from_iter(scenarios.iter().map(|(name, ..)| *name));
+    let mut quiet = all.clone();
+    quiet.retain(|name| QUIET.iter().any(|(it, ..)| it == name));
+    let count = count.min(all.len());
     let own = std::env::current_exe()?;
     let mut workers = Vec::new();
     for number in 1..=count {
-        let results = folder.join(format!("results.{number}"));
+        // Three busy scenarios at once would make agents on two slow cores miss their heartbeats.
+        let names = if number == count && count > 2 {
+            &quiet
+        } else {
+            &all
+        };
+        if names.is_empty() {
+            continue;
+        }
         let mut child = Command::new(&own)
             // Started through the launcher, so that a worker cannot outlive this process.
             .args(["child", &std::process::id().to_string(), "-"])
             .arg(&own)
             .arg(WORKER)
-            .arg(&results)
-            .stdin(Stdio::from(queue.try_clone()?))
+            .arg(folder)
+            .args(names)
+            .stdin(Stdio::null())
             .stdout(Stdio::piped())
             .stderr(Stdio::piped())
             .kill_on_drop(true)
@@ -201,7 +171,6 @@ fn start(scenarios: &[Scenario], count: usize, folder: &Path) -> Result<Vec<Work
         ];
         workers.push(Worker {
             child,
-            results,
             prefix,
             printers,
         });

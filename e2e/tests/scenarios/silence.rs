@@ -71,8 +71,7 @@ pub async fn verdicts_over_none_but(
 ) -> Result<usize> {
     let mut verdicts = 0;
     for agent in agents {
-        let arguments = ["logs", "-n", NAMESPACE, agent.name.as_str()];
-        let logs = test_cluster.plane.kubectl(&arguments).await?;
+        let logs = test_cluster.log(&agent.name)?;
         for line in logs.lines().filter(|line| line.contains("verdict: failed")) {
             let named = line.split("failed=\"").nth(1).context(line.to_owned())?;
             for member in named.trim_end_matches('"').split(',') {

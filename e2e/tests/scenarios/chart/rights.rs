@@ -4,7 +4,10 @@
 use std::collections::BTreeSet;
 
 use anyhow::{Context, Result, ensure};
-use serde_json::Value;
+use k8s_openapi::api::authorization::v1::SubjectAccessReview;
+use kube::Api;
+use kube::api::PostParams;
+use serde_json::{Value, json};
 use slotmesh_e2e::test_cluster::{NAMESPACE, TestCluster};
 use slotmesh_e2e::wait;
 
@@ -219,18 +222,13 @@ async fn users(test_cluster: &TestCluster) -> Result<()> {
 async fn may(test_cluster: &TestCluster, user: &str, question: &str) -> Result<bool> {
     let (verb, kind) = question.split_once(' ').context("no question")?;
     let (resource, sub) = kind.split_once('/').unwrap_or((kind, ""));
-    let resource = format!("{resource}.slotmesh.dev");
-    let subresource = format!("--subresource={sub}");
-    let mut arguments = vec![
-        "auth", "can-i", verb, &resource, "-n", NAMESPACE, "--as", user,
-    ];
-    if !sub.is_empty() {
-        arguments.push(&subresource);
-    }
-    // The exit code gives the answer too: kubectl then fails.
-    match test_cluster.plane.kubectl(&arguments).await {
-        Ok(answer) => Ok(answer.trim() == "yes"),
-        Err(error) if format!("{error:#}").contains("failed (exit status: 1): \n") => Ok(false),
-        Err(error) => Err(error),
-    }
+    let review = json!({"metadata": {}, "spec": {"user": user, "resourceAttributes": {
+        "namespace": NAMESPACE, "verb": verb,
+        "group": "slotmesh.dev", "resource": resource, "subresource": sub,
+    }}});
+    let reviews: Api<SubjectAccessReview> = Api::all(test_cluster.plane.client());
+    let review = reviews
+        .create(&PostParams::default(), &serde_json::from_value(review)?)
+        .await?;
+    Ok(review.status.context("no answer")?.allowed)
 }

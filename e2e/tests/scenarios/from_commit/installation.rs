@@ -12,7 +12,7 @@ use slotmesh_e2e::lookups::LookUps;
 use slotmesh_e2e::node::Nodes;
 use slotmesh_e2e::record::{History, Record};
 use slotmesh_e2e::test_cluster::{Agent, CHART, NAMESPACE, OPERATOR_NAMESPACE, TestCluster};
-use slotmesh_e2e::{released, wait};
+use slotmesh_e2e::{events, released, wait};
 use slotmesh_mesh::map::WIRE_VERSION;
 
 use crate::fixture::unhurried;
@@ -238,7 +238,7 @@ impl<'a> Installation<'a> {
     }
 
     async fn failures(&self) -> Result<Vec<(String, String)>> {
-        let mut events = expect::events(self.test_cluster, self.cluster).await?;
+        let mut events = events::about(self.test_cluster, self.cluster).await?;
         events.retain(|(reason, _)| reason == "MembersFailed");
         Ok(events)
     }
