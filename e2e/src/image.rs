@@ -60,56 +60,14 @@ impl Image {
     /// # Errors
     /// When a file cannot be read, or the archive cannot be written.
     pub fn write(&self, archive: &Path) -> Result<String> {
-        let layer = self.layer()?;
-        let config = json!({
-            "architecture": self.architecture,
-            "os": "linux",
-            "config": {"Entrypoint": self.entrypoint, "User": USER, "WorkingDir": "/"},
-            "rootfs": {"type": "layers", "diff_ids": [digest(&layer)]},
-        })
-        .to_string()
-        .into_bytes();
-        let manifest = json!({
-            "schemaVersion": 2,
-            "mediaType": "application/vnd.oci.image.manifest.v1+json",
-            "config": descriptor("config.v1+json", &config),
-            "layers": [descriptor("layer.v1.tar", &layer)],
-        })
-        .to_string()
-        .into_bytes();
-        let mut described = descriptor("manifest.v1+json", &manifest);
-        if let Some(described) = described.as_object_mut() {
-            let names = json!({
-                // containerd and Docker read the whole name here; others read what the
-                // specification demands, which is the tag.
-                "io.containerd.image.name": format!("docker.io/{}", self.reference),
-                "org.opencontainers.image.ref.name": self.tag(),
-            });
-            described.insert("annotations".to_owned(), names);
-        }
-        // Docker before version 25 reads this list instead of the index.
-        let list = json!([{
-            "Config": blob(&config),
-            "RepoTags": [self.reference],
-            "Layers": [blob(&layer)],
-        }]);
-        let index = json!({"schemaVersion": 2, "manifests": [described]});
-        let file =
-            File::create(archive).with_context(|| format!("cannot write {}", archive.display()))?;
-        let mut tar = Builder::new(file);
-        add(&mut tar, "oci-layout", br#"{"imageLayoutVersion":"1.0.0"}"#)?;
-        add(&mut tar, "index.json", index.to_string().as_bytes())?;
-        add(&mut tar, "manifest.json", list.to_string().as_bytes())?;
-        for content in [&config, &manifest, &layer] {
-            add(&mut tar, &blob(content), content)?;
-        }
-        tar.into_inner()?.sync_all()?;
-        Ok(digest(&manifest))
-    }
-
-    fn tag(&self) -> &str {
-        let tag = self.reference.rsplit_once(':');
-        tag.map_or("latest", |(_, tag)| tag)
+        let settings = json!({"Entrypoint": self.entrypoint, "User": USER, "WorkingDir": "/"});
+        write_archive(
+            archive,
+            &self.reference,
+            self.architecture,
+            &settings,
+            &self.layer()?,
+        )
     }
 
     /// An archive of all files with their parent folders.
@@ -136,13 +94,69 @@ impl Image {
     }
 }
 
+/// Writes the archive of an image with one layer; `settings` say how its containers run. Returns
+/// the digest of the image.
+pub(crate) fn write_archive(
+    archive: &Path,
+    reference: &str,
+    architecture: &str,
+    settings: &Value,
+    layer: &[u8],
+) -> Result<String> {
+    let tag = reference.rsplit_once(':').map_or("latest", |(_, tag)| tag);
+    let config = json!({
+        "architecture": architecture,
+        "os": "linux",
+        "config": settings,
+        "rootfs": {"type": "layers", "diff_ids": [digest(layer)]},
+    })
+    .to_string()
+    .into_bytes();
+    let manifest = json!({
+        "schemaVersion": 2,
+        "mediaType": "application/vnd.oci.image.manifest.v1+json",
+        "config": descriptor("config.v1+json", &config),
+        "layers": [descriptor("layer.v1.tar", layer)],
+    })
+    .to_string()
+    .into_bytes();
+    let mut described = descriptor("manifest.v1+json", &manifest);
+    if let Some(described) = described.as_object_mut() {
+        let names = json!({
+            // containerd and Docker read the whole name here; others read what the
+            // specification demands, which is the tag.
+            "io.containerd.image.name": format!("docker.io/{reference}"),
+            "org.opencontainers.image.ref.name": tag,
+        });
+        described.insert("annotations".to_owned(), names);
+    }
+    // Docker before version 25 reads this list instead of the index.
+    let list = json!([{
+        "Config": blob(&config),
+        "RepoTags": [reference],
+        "Layers": [blob(layer)],
+    }]);
+    let index = json!({"schemaVersion": 2, "manifests": [described]});
+    let file =
+        File::create(archive).with_context(|| format!("cannot write {}", archive.display()))?;
+    let mut tar = Builder::new(file);
+    add(&mut tar, "oci-layout", br#"{"imageLayoutVersion":"1.0.0"}"#)?;
+    add(&mut tar, "index.json", index.to_string().as_bytes())?;
+    add(&mut tar, "manifest.json", list.to_string().as_bytes())?;
+    for content in [&config[..], &manifest, layer] {
+        add(&mut tar, &blob(content), content)?;
+    }
+    tar.into_inner()?.sync_all()?;
+    Ok(digest(&manifest))
+}
+
 fn add<W: std::io::Write>(tar: &mut Builder<W>, place: &str, content: &[u8]) -> Result<()> {
     let mut header = header(EntryType::Regular, u64::try_from(content.len())?);
     Ok(tar.append_data(&mut header, place, content)?)
 }
 
 /// A header without owner, time or anything else that depends on the machine or the moment.
-fn header(kind: EntryType, size: u64) -> Header {
+pub(crate) fn header(kind: EntryType, size: u64) -> Header {
     let mut header = Header::new_ustar();
     header.set_entry_type(kind);
     header.set_size(size);

@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Result, ensure};
 use nodes::NodeAgents;
 use tokio::sync::watch;
-use tokio::task::JoinHandle;
+use tokio::task::JoinSet;
 use tokio::time::MissedTickBehavior;
 
 use crate::http::{Asker, get_over};
@@ -30,7 +30,7 @@ pub const GRACE: Duration = Duration::from_secs(2);
 #[derive(Debug)]
 pub struct LookUps {
     orders: watch::Sender<Orders>,
-    tasks: Vec<JoinHandle<Tally>>,
+    tasks: JoinSet<Tally>,
 }
 
 /// What the scenario reports to the look-up tasks while they run.
@@ -112,7 +112,7 @@ impl LookUps {
         let pause = Duration::from_secs(1) / per_second.max(1);
         let (orders, _) = watch::channel(Orders::default());
         let tasks = asked
-            .map(|asked| tokio::spawn(ask(asked, pause, orders.subscribe())))
+            .map(|asked| ask(asked, pause, orders.subscribe()))
             .collect();
         Self { orders, tasks }
     }
@@ -132,18 +132,10 @@ impl LookUps {
     pub async fn stop(mut self) -> Result<Tally> {
         self.orders.send_modify(|orders| orders.stop = true);
         let mut all = Tally::default();
-        for task in self.tasks.drain(..) {
-            all.add(task.await?);
+        while let Some(tally) = self.tasks.join_next().await {
+            all.add(tally?);
         }
         Ok(all)
-    }
-}
-
-impl Drop for LookUps {
-    fn drop(&mut self) {
-        for task in &self.tasks {
-            task.abort();
-        }
     }
 }
 

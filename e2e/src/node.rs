@@ -24,8 +24,8 @@ mod watched;
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr, UdpSocket};
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use anyhow::{Context, Result};
 use futures::StreamExt;
@@ -33,6 +33,7 @@ use k8s_openapi::api::core::v1::{Node, Pod};
 use kube::api::DeleteParams;
 use kube::runtime::{WatchStreamExt, watcher};
 use kube::{Api, Client, ResourceExt};
+use parking_lot::Mutex;
 use tokio::sync::watch;
 use tokio::task::{JoinHandle, JoinSet};
 
@@ -190,12 +191,8 @@ impl Nodes {
 }
 
 impl Machine {
-    fn running(&self) -> MutexGuard<'_, Running> {
-        lock(&self.running)
-    }
-
     fn is_off(&self) -> bool {
-        self.running().off
+        self.running.lock().off
     }
 
     /// Starts all tasks of a node.
@@ -207,7 +204,7 @@ impl Machine {
         let pods = Pods::default();
         let serving = host.clone();
         let logs = async move { serving.log_server.serve(serving.clone(), listener).await };
-        *self.running() = Running {
+        *self.running.lock() = Running {
             off: false,
             own: vec![
                 tokio::spawn(registration::heartbeat(host.clone())),
@@ -221,22 +218,22 @@ impl Machine {
 
     /// Ends everything at once; each process is killed with the task that owns it.
     fn power_off(&self) {
-        let mut running = self.running();
+        let mut running = self.running.lock();
         running.off = true;
         for task in &running.own {
             task.abort();
         }
-        lock(&running.pods).abort_all();
+        running.pods.lock().abort_all();
     }
 
     /// Waits until the tasks of a node that is off have ended.
     async fn ended(&self) {
-        let Running { own, pods, off } = std::mem::take(&mut *self.running());
-        self.running().off = off;
+        let Running { own, pods, off } = std::mem::take(&mut *self.running.lock());
+        self.running.lock().off = off;
         for task in own {
             let _ = task.await;
         }
-        let mut pods = std::mem::take(&mut *lock(&pods));
+        let mut pods = std::mem::take(&mut *pods.lock());
         pods.shutdown().await;
     }
 }
@@ -294,7 +291,7 @@ impl Host {
     /// A free address for a pod. The node tests it first, because a process that a crashed run left
     /// behind may still use it.
     pub(crate) fn address_of(&self, uid: &str) -> Result<IpAddr> {
-        let mut addresses = lock(&self.addresses);
+        let mut addresses = self.addresses.lock();
         if let Some(address) = addresses.get(uid) {
             return Ok(*address);
         }
@@ -320,7 +317,7 @@ impl Host {
     }
 
     fn forget(&self, uid: &str) {
-        lock(&self.addresses).remove(uid);
+        self.addresses.lock().remove(uid);
     }
 
     /// Folder of one pod.
@@ -336,7 +333,7 @@ async fn run_pods(host: Arc<Host>, switches: Switches, tasks: Pods) {
     let mut watched = Watched::default();
     let mut running = BTreeMap::new();
     while let Some(event) = stream.next().await {
-        while lock(&tasks).try_join_next().is_some() {}
+        while tasks.lock().try_join_next().is_some() {}
         match event {
             Ok(event) => {
                 for change in watched.changes(event) {
@@ -369,7 +366,7 @@ async fn follow(
             host.forget(&uid);
         }
 
-        lock(switches).remove(&key);
+        switches.lock().remove(&key);
         return;
     }
     match running.get(&uid) {
@@ -384,15 +381,13 @@ async fn follow(
             let (sender, receiver) = watch::channel(pod);
             let (verbs, orders) = watch::channel(Verbs::default());
             let (told, starts) = watch::channel(Starts::default());
-            lock(switches).insert(key, Switch { verbs, starts });
+            switches.lock().insert(key, Switch { verbs, starts });
             running.insert(uid, sender);
-            lock(tasks).spawn(pod::run(host.clone(), receiver, orders, told));
+            tasks
+                .lock()
+                .spawn(pod::run(host.clone(), receiver, orders, told));
         }
     }
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 /// Replaces a path inside the pod by the path of its folder on the machine.

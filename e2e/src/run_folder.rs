@@ -4,7 +4,7 @@
 //! ```text
 //!   <cache>/slotmesh/runs/<pid>-<start time>/  machine    boot, PID namespace and machine of the owner
 //!                                              children   "<pid> <start time> <name>" a line
-//!                                              resources  "<kind> <name>" a line
+//!                                              resources  "cgroup <name>" a line
 //!                                              logs/ ...
 //! ```
 //!
@@ -24,7 +24,6 @@ use anyhow::{Context, Result, bail};
 
 pub use leftovers::clean_leftovers;
 pub use networks::Network;
-pub use resource::Resource;
 
 /// Number of folders with logs of failed runs that are kept; older ones are removed.
 const LOGS_KEPT: usize = 5;
@@ -82,26 +81,15 @@ impl RunFolder {
         self.path.join("logs").join(format!("{name}.log"))
     }
 
-    /// Start of the names of this run's resources; two runs never have the same one. It has at most
-    /// 9 characters, so that names of network interfaces have room for more.
-    #[must_use]
-    pub fn tag(&self) -> String {
-        resource::tag_of(&self.path)
-    }
-
-    /// Lists something that outlives processes. Call this *before* making it, so that it is removed
-    /// at the end or after a crash.
+    /// Returns a name for the cgroup of a node that no other run uses. Call this *before* making
+    /// the cgroup, so that it is removed at the end or after a crash.
     ///
     /// # Errors
-    /// When its name does not begin with [`RunFolder::tag`], or the list cannot be written.
-    pub fn register(&self, resource: &Resource) -> Result<()> {
-        if !resource.name().starts_with(&format!("{}-", self.tag())) {
-            bail!(
-                "{resource} must begin with {}-: only what is surely of this run is ever removed",
-                self.tag()
-            );
-        }
-        append(&self.path.join("resources"), &resource.to_string())
+    /// When the list cannot be written.
+    pub fn register_cgroup(&self, node: &str) -> Result<String> {
+        let name = format!("{}-{node}", resource::tag_of(&self.path));
+        append(&self.path.join("resources"), &format!("cgroup {name}"))?;
+        Ok(name)
     }
 
     /// Process number of the running child of that name; if there are several, of the newest.

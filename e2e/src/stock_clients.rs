@@ -10,10 +10,11 @@ use std::fs::File;
 use std::io::{BufRead, BufReader, Seek, SeekFrom};
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
-use std::sync::{Arc, Mutex, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
+use parking_lot::Mutex;
 use tokio::process::Command;
 
 use crate::process::{Process, Program};
@@ -248,8 +249,7 @@ impl Writer {
     /// All tries until now.
     #[must_use]
     pub fn tries(&self) -> Vec<Tried> {
-        let tries = self.tries.lock().unwrap_or_else(PoisonError::into_inner);
-        tries.clone()
+        self.tries.lock().clone()
     }
 
     /// Waits until it can write.
@@ -321,8 +321,7 @@ fn follow(log: File, tries: &Weak<Mutex<Vec<Tried>>>) {
             continue;
         }
         if let Some(tried) = read(&String::from_utf8_lossy(&line), Instant::now()) {
-            let mut tries = tries.lock().unwrap_or_else(PoisonError::into_inner);
-            tries.push(tried);
+            tries.lock().push(tried);
         }
         line.clear();
     }

@@ -10,7 +10,7 @@ use k8s_openapi::api::core::v1::Pod;
 use kube::runtime::{WatchStreamExt, reflector, watcher};
 use kube::{Api, ResourceExt};
 use tokio::sync::watch;
-use tokio::task::AbortHandle;
+use tokio_util::task::AbortOnDropHandle;
 
 use crate::test_cluster::{Agent, NAMESPACE, TestCluster};
 
@@ -18,15 +18,7 @@ use crate::test_cluster::{Agent, NAMESPACE, TestCluster};
 #[derive(Clone)]
 pub(super) struct NodeAgents {
     current: watch::Receiver<BTreeMap<String, Agent>>,
-    _watch: Arc<Watch>,
-}
-
-struct Watch(AbortHandle);
-
-impl Drop for Watch {
-    fn drop(&mut self) {
-        self.0.abort();
-    }
+    _watch: Arc<AbortOnDropHandle<()>>,
 }
 
 impl NodeAgents {
@@ -37,7 +29,7 @@ impl NodeAgents {
         let task = tokio::spawn(follow(pods, config, sender));
         Self {
             current,
-            _watch: Arc::new(Watch(task.abort_handle())),
+            _watch: Arc::new(AbortOnDropHandle::new(task)),
         }
     }
 

@@ -3,9 +3,10 @@
 use std::collections::BTreeMap;
 use std::fmt::Write;
 use std::net::Ipv4Addr;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 use anyhow::{Context, Result};
+use parking_lot::Mutex;
 
 use super::{Entered, Namespace, ip};
 
@@ -86,7 +87,7 @@ impl Fabric {
         ip(&format!("route add local {network} dev lo\n"))?;
         self.router
             .within(|| ip(&format!("route add {network} via {UPLINK_HARNESS}\n")))?;
-        if let Some(link) = self.lock().links.get_mut(OPERATORS) {
+        if let Some(link) = self.state.lock().links.get_mut(OPERATORS) {
             link.networks.push(network);
         }
         Ok(())
@@ -180,7 +181,7 @@ impl Fabric {
             interface,
             networks: vec![format!("10.{group}.{number}.0/24")],
         };
-        self.lock().links.insert(node.to_owned(), link);
+        self.state.lock().links.insert(node.to_owned(), link);
         Ok(namespace)
     }
 
@@ -267,7 +268,7 @@ impl Fabric {
     }
 
     fn drop_what(&self, rules: &[String], node: Option<&str>) -> Result<()> {
-        let mut state = self.lock();
+        let mut state = self.state.lock();
         let mut lines = String::new();
         for rule in rules {
             let last = state.drops.last_key_value();
@@ -279,7 +280,7 @@ impl Fabric {
     }
 
     fn undo(&self, node: Option<&str>) -> Result<()> {
-        let mut state = self.lock();
+        let mut state = self.state.lock();
         let mut lines = String::new();
         state.drops.retain(|preference, of| {
             let goes = of.as_deref() == node;
@@ -292,14 +293,10 @@ impl Fabric {
     }
 
     fn link(&self, party: &str) -> Result<Link> {
-        let state = self.lock();
+        let state = self.state.lock();
         let link = state.links.get(party);
         link.cloned().with_context(|| {
             format!("{party} is not in this network: only nodes in namespaces can be cut off")
         })
-    }
-
-    fn lock(&self) -> std::sync::MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

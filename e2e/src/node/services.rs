@@ -5,7 +5,7 @@
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
-use std::sync::{Arc, Mutex, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 
 use anyhow::{Context, Result};
 use k8s_openapi::api::core::v1::{Pod, Service};
@@ -13,6 +13,7 @@ use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
 use kube::api::ListParams;
 use kube::core::Selector;
 use kube::{Api, Client};
+use parking_lot::Mutex;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::task::JoinSet;
 
@@ -32,7 +33,7 @@ impl Services {
         let (name, port) = url.strip_prefix("http://")?.split_once(':')?;
         let port: i32 = port.parse().ok().filter(|_| !name.contains('.'))?;
         let key = (namespace.to_owned(), name.to_owned());
-        let known = lock(&self.open).get(&key).copied();
+        let known = self.open.lock().get(&key).copied();
         let address = match known {
             Some(address) => address,
             None => {
@@ -46,8 +47,8 @@ impl Services {
                 };
                 let listener = host.listen().await.ok()?;
                 let address = listener.local_addr().ok()?;
-                lock(&self.tasks).spawn(service.serve(listener));
-                lock(&self.open).insert(key, address);
+                self.tasks.lock().spawn(service.serve(listener));
+                self.open.lock().insert(key, address);
                 address
             }
         };
@@ -96,9 +97,9 @@ impl Served {
 
     async fn forward(self, mut client: TcpStream) {
         if let Ok(pods) = self.pods().await {
-            *lock(&self.known) = pods;
+            *self.known.lock() = pods;
         }
-        let pods = lock(&self.known).clone();
+        let pods = self.known.lock().clone();
         for address in pods {
             let Some(host) = self.host.upgrade() else {
                 return;
@@ -169,8 +170,4 @@ fn address_of(pod: &Pod, target: Option<&IntOrString>, port: i32) -> Option<Sock
         }
     };
     Some(SocketAddr::new(ip, u16::try_from(number).ok()?))
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> std::sync::MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

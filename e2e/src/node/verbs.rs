@@ -2,10 +2,11 @@
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Instant;
 
 use anyhow::{Context, Result};
+use parking_lot::Mutex;
 use tokio::sync::watch;
 
 use super::{Host, Machine, Nodes};
@@ -109,7 +110,7 @@ impl Nodes {
         pod: &str,
         act: impl FnOnce(&Switch) -> T,
     ) -> Result<T> {
-        let switches = self.switches.lock().unwrap_or_else(PoisonError::into_inner);
+        let switches = self.switches.lock();
         let switch = switches.get(&(namespace.to_owned(), pod.to_owned()));
         switch
             .map(act)
@@ -210,12 +211,6 @@ impl Nodes {
             machine.host.reachable.send_replace(true);
         }
         Ok(())
-    }
-
-    /// Whether its nodes can be silenced and cut off.
-    #[must_use]
-    pub fn can_cut(&self) -> bool {
-        self.fabric.is_some()
     }
 
     /// A metric of a pod, read from its own node, which works even when no packet gets in or out.

@@ -12,7 +12,7 @@ use super::{cgroups, files};
 use crate::control_plane::ControlPlane;
 use crate::network::{Fabric, Namespace, ROUTING_NODE};
 use crate::process::{Process, Program};
-use crate::run_folder::{Resource, RunFolder};
+use crate::run_folder::RunFolder;
 
 /// A node.
 #[derive(Debug)]
@@ -57,7 +57,7 @@ impl Machine {
         let logs = run.path().join("logs").join(name);
         std::fs::create_dir_all(&disk)?;
         std::fs::create_dir_all(&logs)?;
-        let cgroup = format!("{}-{name}", run.tag());
+        let cgroup = run.register_cgroup(name)?;
         let [group, number] = place;
         let address = [10, group, number, ROUTING_NODE].into();
         let wanted = files::Wanted {
@@ -100,7 +100,7 @@ impl Machine {
             return Ok(false);
         }
         self.ended().await?;
-        self.run.register(&Resource::Cgroup(self.cgroup.clone()))?;
+
         cgroups::create(&self.cgroup)?;
         let [group, number] = self.place;
         let network = self.fabric.join_router(&self.name, group, number)?;

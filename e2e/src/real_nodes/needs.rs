@@ -11,13 +11,14 @@ use nix::unistd::geteuid;
 use crate::run_folder::cache_folder;
 
 /// Programs, and the packages of Debian and Ubuntu that contain them.
-const PROGRAMS: [(&str, &str); 6] = [
+const PROGRAMS: [(&str, &str); 7] = [
     ("containerd", "containerd"),
     ("ctr", "containerd"),
     ("runc", "runc"),
     ("iptables", "iptables"),
     ("ip", "iproute2"),
     ("strip", "binutils"),
+    ("gcc", "gcc"),
 ];
 const PLUGINS_PACKAGE: &str = "containernetworking-plugins";
 /// The folders in which distributions and Kubernetes' own packages install the CNI plugins.

@@ -8,8 +8,9 @@ use std::time::{Duration, Instant};
 use anyhow::{Result, ensure};
 use kube::Client;
 use tokio::sync::watch;
-use tokio::task::{JoinHandle, JoinSet};
+use tokio::task::JoinSet;
 use tokio::time::MissedTickBehavior;
+use tokio_util::task::AbortOnDropHandle;
 
 use super::{Pod, list};
 use crate::http::Asker;
@@ -26,8 +27,8 @@ const ROOMS: u64 = 500;
 #[derive(Debug)]
 pub struct Load {
     stop: watch::Sender<bool>,
-    tasks: Vec<JoinHandle<Served>>,
-    looks: JoinHandle<()>,
+    tasks: JoinSet<Served>,
+    _poller: AbortOnDropHandle<()>,
 }
 
 /// What became of the requests.
@@ -51,13 +52,17 @@ impl Load {
     pub async fn start(test_cluster: &TestCluster, per_second: u32) -> Result<Self> {
         let client = test_cluster.plane.client();
         let (pods, ready) = watch::channel(Arc::new(list(&client).await?));
-        let looks = tokio::spawn(look(client, pods));
+        let _poller = AbortOnDropHandle::new(tokio::spawn(poll_pods(client, pods)));
         let (stop, _) = watch::channel(false);
         let workers = 4;
         let pause = Duration::from_secs(1) * workers / per_second.max(1);
-        let work = |n| tokio::spawn(ask(n, pause, ready.clone(), stop.subscribe()));
+        let work = |n| ask(n, pause, ready.clone(), stop.subscribe());
         let tasks = (0..workers.into()).map(work).collect();
-        Ok(Self { stop, tasks, looks })
+        Ok(Self {
+            stop,
+            tasks,
+            _poller,
+        })
     }
 
     /// Ends them; returns what became of all.
@@ -67,19 +72,10 @@ impl Load {
     pub async fn stop(mut self) -> Result<Served> {
         self.stop.send_replace(true);
         let mut all = Served::default();
-        for task in self.tasks.drain(..) {
-            all.add(task.await?);
+        while let Some(served) = self.tasks.join_next().await {
+            all.add(served?);
         }
         Ok(all)
-    }
-}
-
-impl Drop for Load {
-    fn drop(&mut self) {
-        self.looks.abort();
-        for task in &self.tasks {
-            task.abort();
-        }
     }
 }
 
@@ -115,7 +111,7 @@ impl fmt::Display for Served {
     }
 }
 
-async fn look(client: Client, pods: watch::Sender<Arc<Vec<Pod>>>) {
+async fn poll_pods(client: Client, pods: watch::Sender<Arc<Vec<Pod>>>) {
     loop {
         tokio::time::sleep(LOOK).await;
         if let Ok(found) = list(&client).await {

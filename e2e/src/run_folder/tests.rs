@@ -124,31 +124,22 @@ fn the_end_of_a_run_ends_its_children_and_leaves_no_file() {
 }
 
 #[test]
-fn only_names_of_this_run_are_registered() {
-    let runs = tempfile::tempdir().unwrap();
-    let run = run_in(runs.path()).unwrap();
-    let foreign = Resource::Link("eth0".into());
-    assert!(run.register(&foreign).is_err());
-    let own = Resource::NetworkNamespace(format!("{}-node-1", run.tag()));
-    run.register(&own).unwrap();
-    let list = fs::read_to_string(run.path().join("resources")).unwrap();
-    assert_eq!(list, format!("{own}\n"));
-}
-
-#[test]
-fn a_network_namespace_of_a_crashed_run_is_removed() {
+fn the_cgroups_of_a_crashed_run_are_removed_and_no_others() {
     let runs = tempfile::tempdir().unwrap();
     let path = crashed(runs.path(), "", &Machine::here().to_string());
-    let name = format!("{}-node-1", resource::tag_of(&path));
-    let made = Command::new("ip").args(["netns", "add", &name]).output();
-    if !made.is_ok_and(|output| output.status.success()) {
-        crate::skip::skip("network namespaces", "they need root and iproute2").unwrap();
-        return;
+    let own = format!("{}-worker-1", resource::tag_of(&path));
+    let other = format!("other-{}", std::process::id());
+    let memory = Path::new("/sys/fs/cgroup/memory");
+    let folders = [&own, &other].map(|name| memory.join(name));
+    if !memory.is_dir() || folders.iter().try_for_each(fs::create_dir).is_err() {
+        return crate::skip::skip("real nodes", "cgroups of version 1 need root").unwrap();
     }
-    fs::write(path.join("resources"), format!("netns {name}\n")).unwrap();
+    let list = format!("cgroup {own}\ncgroup {other}\n");
+    fs::write(path.join("resources"), list).unwrap();
     let done = clean_leftovers_in(runs.path()).unwrap();
-    assert!(done.contains(&format!("removed netns {name}, left by a crashed run")));
-    assert!(!Path::new("/run/netns").join(&name).exists());
+    let left = folders.map(|folder| fs::remove_dir(folder).is_ok());
+    assert_eq!(left, [false, true]);
+    assert!(done.contains(&format!("removed cgroup {own}, left by a crashed run")));
 }
 
 #[test]

@@ -2,10 +2,11 @@
 
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail, ensure};
+use parking_lot::Mutex;
 use slotmesh_e2e::record::Record;
 use slotmesh_e2e::rooms::Pod;
 use slotmesh_e2e::{released, wait};
@@ -116,7 +117,7 @@ impl Clients {
             DEADLINE,
             async || {
                 for (name, seen) in &self.seen {
-                    let answers = &seen.lock().unwrap().answers;
+                    let answers = &seen.lock().answers;
                     let differs = answers.iter().zip(&expected).find(|(a, b)| a != b);
                     ensure!(*answers == expected, "{name}: (said, recorded) {differs:?}");
                 }
@@ -131,7 +132,7 @@ impl Clients {
         Ok(self
             .seen
             .iter()
-            .map(|(_, it)| std::mem::take(&mut it.lock().unwrap().without_owner))
+            .map(|(_, it)| std::mem::take(&mut it.lock().without_owner))
             .sum())
     }
 }
@@ -154,9 +155,8 @@ async fn ask(mut child: Child, seen: &Mutex<Seen>) -> Result<()> {
             }
             answers.push(answer);
         }
-        seen.lock().unwrap().without_owner +=
-            answers.iter().filter(|it| it.starts_with('-')).count();
-        seen.lock().unwrap().answers = answers;
+        seen.lock().without_owner += answers.iter().filter(|it| it.starts_with('-')).count();
+        seen.lock().answers = answers;
         tokio::time::sleep(PAUSE).await;
     }
 }

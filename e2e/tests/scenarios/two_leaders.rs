@@ -17,6 +17,7 @@ use slotmesh_e2e::test_cluster::{
     Agent, NAMESPACE, OPERATOR_NAMESPACE, OPERATOR_USER, Operator, TestCluster,
 };
 use slotmesh_e2e::wait;
+use tokio_util::task::AbortOnDropHandle;
 
 use crate::{DEADLINE, Fixture, expect};
 
@@ -115,7 +116,7 @@ async fn written_beside(test_cluster: &TestCluster, fixture: &Fixture) -> Result
     let cell = before.cells.first().context("no record")?.clone();
     let client = test_cluster.plane.client_as(OPERATOR_USER).await?;
     let cells: Api<GossipCell> = Api::namespaced(client, NAMESPACE);
-    let touching = tokio::spawn(async move {
+    let touching = AbortOnDropHandle::new(tokio::spawn(async move {
         for count in 0_u64.. {
             if let Err(error) = touch(&cells, &cell, count).await {
                 return (count, error);
@@ -123,7 +124,7 @@ async fn written_beside(test_cluster: &TestCluster, fixture: &Fixture) -> Result
             tokio::time::sleep(TOUCH).await;
         }
         unreachable!("it counts for ever")
-    });
+    }));
     let victim = &fixture.agents[1];
     fixture.nodes.hold(NAMESPACE, &victim.name)?;
     let begun = Instant::now();
@@ -132,7 +133,7 @@ async fn written_beside(test_cluster: &TestCluster, fixture: &Fixture) -> Result
         let (count, error) = touching.await?;
         return Err(error).with_context(|| format!("touch {count} of the record"));
     }
-    touching.abort();
+    drop(touching);
     done?;
     let conflicts = leader.metric(CONFLICTS).await? - known;
     println!(
