@@ -1,9 +1,9 @@
 //! Finds the binaries of Kubernetes, or builds them once from pinned Go modules.
 //!
 //! The folder `KUBEBUILDER_ASSETS` comes first, then binaries that were built before, then `PATH`;
-//! those in the first and the last must report a fitting version. Missing ones are built from
-//! `e2e/kubernetes/` into the user's cache, under a key of everything that influences a build. All
-//! of them are one binary, because they share most of their code. `SLOTMESH_KUBERNETES` chooses
+//! binaries in that folder and on `PATH` must report a fitting version. Missing binaries are built
+//! from `e2e/kubernetes/` into the user's cache, under a key of everything that influences a build.
+//! All of them are one binary, because they share most of their code. `SLOTMESH_KUBERNETES` chooses
 //! another version for the three servers, which are then a binary of their own.
 
 mod build;
@@ -23,7 +23,7 @@ use crate::run_folder::cache_folder;
 use version::Version;
 
 /// Longest time for a binary to print its version.
-const TELL: Duration = Duration::from_secs(10);
+const VERSION_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The user's own folder of binaries; envtest uses the same variable.
 const CHOSEN: &str = "KUBEBUILDER_ASSETS";
@@ -77,7 +77,7 @@ pub struct Assets {
 }
 
 impl Assets {
-    /// Finds or builds them; `say` receives lines about the progress.
+    /// Finds or builds the binaries; `say` receives lines about the progress.
     ///
     /// # Errors
     /// When something is missing that cannot be built.
@@ -109,7 +109,7 @@ impl Assets {
         Ok(Self { paths })
     }
 
-    /// Path of one of them.
+    /// Path of the binary with this name.
     ///
     /// # Errors
     /// When there is none of that name.
@@ -203,26 +203,32 @@ async fn fits(asset: &Asset, minor: &str, path: &Path) -> Result<(), String> {
         .stdin(Stdio::null())
         .kill_on_drop(true)
         .output();
-    let said = match tokio::time::timeout(TELL, output).await {
+    let printed = match tokio::time::timeout(VERSION_TIMEOUT, output).await {
         Ok(Ok(output)) => String::from_utf8_lossy(&output.stdout).into_owned(),
         Ok(Err(error)) => return Err(format!("cannot be run ({error})")),
-        Err(_) => return Err(format!("says nothing within {} s", TELL.as_secs())),
+        Err(_) => {
+            return Err(format!(
+                "says nothing within {} s",
+                VERSION_TIMEOUT.as_secs()
+            ));
+        }
     };
     let fits = asset.fits.replace("MINOR", minor);
-    if tells(&said, &fits) {
+    if names_version(&printed, &fits) {
         return Ok(());
     }
     let (begin, version) = fits.rsplit_once(' ').unwrap_or(("", &fits));
-    let line = said.lines().find(|line| line.starts_with(begin));
-    let told = line.and_then(|line| line.get(begin.len()..));
-    let told = told.map_or("nothing of its version", str::trim);
-    Err(format!("says {told}, {version} is needed"))
+    let line = printed.lines().find(|line| line.starts_with(begin));
+    let version_found = line.and_then(|line| line.get(begin.len()..));
+    let version_found = version_found.map_or("nothing of its version", str::trim);
+    Err(format!("says {version_found}, {version} is needed"))
 }
 
 /// Whether the output names that version: at the start of a line, and not as the start of a longer
 /// number.
-fn tells(said: &str, version: &str) -> bool {
-    said.lines()
+fn names_version(printed: &str, version: &str) -> bool {
+    printed
+        .lines()
         .filter_map(|line| line.strip_prefix(version))
         .any(|rest| !rest.starts_with(|next: char| next.is_ascii_digit()))
 }

@@ -1,4 +1,4 @@
-//! A real browser: the installed Chromium, without a window, led through its debugging pipe. Each
+//! A real browser: the installed Chromium, headless, controlled through its debugging pipe. Each
 //! message is JSON and ends with a zero byte.
 
 use std::path::{Path, PathBuf};
@@ -21,10 +21,10 @@ const NAMES: [&str; 4] = [
     "google-chrome-stable",
     "google-chrome",
 ];
-/// The browser reads from descriptor 3 and writes to 4. It ends by itself when nobody holds the
-/// other ends.
+/// The browser reads from descriptor 3 and writes to 4. It exits when the other ends of both pipes
+/// are closed.
 const START: &str = r#"exec "$0" "$@" 3<&0 4>&1 </dev/null >&2"#;
-/// It asks nobody but the addresses of test clusters.
+/// With these flags the browser connects only to the addresses of test clusters.
 const FLAGS: [&str; 8] = [
     "--headless=new",
     "--remote-debugging-pipe",
@@ -78,7 +78,7 @@ pub struct Browser {
     output: BufReader<ChildStdout>,
     session: Option<Value>,
     asked: u64,
-    complaints: Vec<String>,
+    errors: Vec<String>,
 }
 
 impl Browser {
@@ -109,7 +109,7 @@ impl Browser {
             output: BufReader::new(output.context("no pipe")?),
             session: None,
             asked: 0,
-            complaints: Vec::new(),
+            errors: Vec::new(),
         };
         let target = browser
             .ask("Target.createTarget", json!({"url": "about:blank"}))
@@ -123,7 +123,7 @@ impl Browser {
         Ok(browser)
     }
 
-    /// Goes to an address.
+    /// Navigates to a URL.
     ///
     /// # Errors
     /// When nobody answers there.
@@ -165,7 +165,7 @@ impl Browser {
         .await
     }
 
-    /// Types a text into a field, in place of what stands there.
+    /// Types a text into a field, replacing its content.
     ///
     /// # Errors
     /// When there is no such field.
@@ -178,8 +178,8 @@ impl Browser {
 
     /// Errors of scripts, and what the page's own policy has refused.
     #[must_use]
-    pub fn complaints(&self) -> &[String] {
-        &self.complaints
+    pub fn errors(&self) -> &[String] {
+        &self.errors
     }
 
     async fn ask(&mut self, method: &str, params: Value) -> Result<Value> {
@@ -201,7 +201,7 @@ impl Browser {
         }
     }
 
-    /// The answer to the last question. Events that come before it are looked through.
+    /// The answer to the last question. Errors among the events before it are collected.
     async fn answer(&mut self) -> Result<Message> {
         loop {
             let mut bytes = Vec::new();
@@ -214,7 +214,7 @@ impl Browser {
             if message.method == "Runtime.exceptionThrown"
                 || source.is_some_and(|it| it == "security")
             {
-                self.complaints.push(message.params.to_string());
+                self.errors.push(message.params.to_string());
             }
             if message.id == Some(self.asked) {
                 return Ok(message);

@@ -77,7 +77,7 @@ impl Certificates {
         self.folder.join("sa.key")
     }
 
-    /// Key that verifies them.
+    /// Key that verifies ServiceAccount tokens.
     #[must_use]
     pub fn service_account_public_key(&self) -> PathBuf {
         self.folder.join("sa.pub")
@@ -130,13 +130,13 @@ impl Certificates {
         self.issue(common_name, parameters)
     }
 
-    /// The certificate that the API server shows to nodes; made when it starts.
+    /// The certificate that the API server presents to nodes; issued when the API server starts.
     #[must_use]
     pub fn kubelet_client(&self) -> PathBuf {
         self.folder.join(format!("{KUBELET_CLIENT}.crt"))
     }
 
-    /// Makes that certificate.
+    /// Issues the certificate of [`Certificates::kubelet_client`].
     ///
     /// # Errors
     /// When files cannot be written.

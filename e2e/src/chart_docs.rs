@@ -18,7 +18,7 @@ const END: &str = "<!-- end of values -->";
 /// One value.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Row {
-    /// Names of the keys on the way to it.
+    /// The keys that lead to the value, outermost first.
     pub path: Vec<String>,
     /// Its default.
     pub default: Value,
@@ -49,7 +49,7 @@ pub fn rows(values: &str) -> Result<Vec<Row>> {
         above.retain(|(of, _)| *of < indent);
         let keys = above.iter().map(|(_, key)| key.as_str()).chain([key]);
         let path: Vec<String> = keys.map(str::to_owned).collect();
-        // Keys inside lists lead nowhere.
+        // A key inside a list is no path to a value.
         let Some(default) = at(&parsed, &path) else {
             continue;
         };
@@ -62,8 +62,12 @@ pub fn rows(values: &str) -> Result<Vec<Row>> {
                 description,
             });
         } else if !within {
-            let goes_on = default.as_object().is_some_and(|keys| !keys.is_empty());
-            ensure!(goes_on, "{} has no comment in values.yaml", path.join("."));
+            let has_children = default.as_object().is_some_and(|keys| !keys.is_empty());
+            ensure!(
+                has_children,
+                "{} has no comment in values.yaml",
+                path.join(".")
+            );
         }
     }
     Ok(rows)
@@ -87,7 +91,7 @@ pub fn readme(readme: &str, values: &str) -> Result<String> {
 /// Writes the table into the chart's README.
 ///
 /// # Errors
-/// As above, and when a file cannot be read or written.
+/// When [`readme`] fails, or a file cannot be read or written.
 pub fn write() -> Result<()> {
     let chart = Path::new(CHART);
     let values = std::fs::read_to_string(chart.join("values.yaml"))?;

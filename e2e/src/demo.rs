@@ -329,7 +329,7 @@ async fn split_and_merge(test_cluster: &TestCluster, report: &mut Report) -> Res
         let after = Record::in_force(test_cluster, NAME, &agents).await?;
         moved += after.since(&before).moved;
         before = after;
-        // A new edge does not count silence yet, which would show in the time of the next death.
+        // An edge that is still opening detects no failure, which would delay the next verdict.
         for agent in &agents {
             wait::until("the new edges to come up", rooms::DEADLINE, async || {
                 Ok((agent.metric("slotmesh_agent_opening_edges").await? == 0.0).then_some(()))
@@ -347,8 +347,8 @@ async fn split_and_merge(test_cluster: &TestCluster, report: &mut Report) -> Res
     Ok(())
 }
 
-/// A node loses its power. What people do today is measured on the same death: keys divided among
-/// the ready endpoints of a Service, so that they wait until Kubernetes notices.
+/// A node loses its power. The same failure also measures the usual alternative: keys that are
+/// divided among the ready endpoints of a Service wait until Kubernetes notices.
 async fn node(
     test_cluster: &TestCluster,
     nodes: &Nodes,
@@ -358,7 +358,7 @@ async fn node(
 ) -> Result<()> {
     let mut key = KEY.to_owned();
     let (mut agents, mut owner) = self::owner(test_cluster, &key).await?;
-    // Another room if this one lives beside the page or a router.
+    // Picks another room if the owner shares its node with a router or with the page's agent.
     let routers = Workload(NAME).routers(&test_cluster.plane.client()).await?;
     while owner.node == page.node || routers.iter().any(|it| it.node == owner.node) {
         key.push('2');

@@ -94,8 +94,8 @@ pub async fn write(assets: &Assets) -> Result<()> {
 async fn helm(assets: &Assets, arguments: &[&str]) -> Result<String> {
     let mut helm = Command::new(assets.path("helm")?);
     let output = helm.args(arguments).output().await?;
-    let complaint = String::from_utf8_lossy(&output.stderr);
-    ensure!(output.status.success(), "helm: {complaint}");
+    let error_text = String::from_utf8_lossy(&output.stderr);
+    ensure!(output.status.success(), "helm: {error_text}");
     Ok(String::from_utf8(output.stdout)?)
 }
 

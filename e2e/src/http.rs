@@ -82,7 +82,7 @@ impl Asker {
             .with_context(|| format!("GET {url}: no answer"))?
     }
 
-    /// Sends a GET and returns the JSON, which must be at this address or one hop away.
+    /// Sends a GET and returns the JSON, following one redirect at most.
     ///
     /// # Errors
     /// When there is another answer.
@@ -90,7 +90,7 @@ impl Asker {
         Ok(self.json_and_hop(url).await?.0)
     }
 
-    /// The same, with the address of the hop if one was needed.
+    /// Like [`Asker::json`], and also returns the target of the redirect, if there was one.
     ///
     /// # Errors
     /// When there is another answer.
@@ -143,7 +143,7 @@ pub async fn get_over(stream: TcpStream, path: &str) -> Result<(u16, String)> {
         .with_context(|| format!("GET http://{host}{path}: no answer"))?
 }
 
-/// Sends a GET and returns the JSON, which must be at this address or one hop away.
+/// Sends a GET and returns the JSON, following one redirect at most.
 ///
 /// # Errors
 /// When there is another answer.

@@ -30,7 +30,7 @@ pub struct Image {
     pub architecture: &'static str,
     /// What it runs.
     pub entrypoint: Vec<String>,
-    /// Path in the image -> the file that lies there.
+    /// Path in the image -> the file on this machine that is copied there.
     pub files: BTreeMap<String, PathBuf>,
 }
 

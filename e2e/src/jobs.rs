@@ -30,9 +30,9 @@ const DEADLINE: Duration = Duration::from_secs(120);
 #[derive(Clone, Copy, Debug, Deserialize, PartialEq)]
 #[serde(rename_all = "camelCase")]
 pub struct Runs {
-    /// Those that it took.
+    /// Runs that the store accepted.
     pub runs: u64,
-    /// Those that it refused, because a pod with a newer token had already made them.
+    /// Runs that the store refused, because a pod with a newer token had already made them.
     pub too_late: u64,
     /// Runs of one job that began before the last one had ended.
     pub overlaps: u64,
@@ -80,7 +80,7 @@ impl Jobs {
         Self::apply_file(test_cluster, Path::new(MANIFEST), members, jobs).await
     }
 
-    /// The same with the example of another release.
+    /// Like [`Jobs::apply`], with the manifest of another release.
     ///
     /// # Errors
     /// When the deadline passes.
@@ -160,7 +160,7 @@ impl Jobs {
         .await
     }
 
-    /// The longest time since then in which nobody ran some job, in seconds.
+    /// The longest time after `since` between two runs of one job, in seconds.
     ///
     /// # Errors
     /// When the store does not answer.
@@ -182,7 +182,7 @@ impl Jobs {
         self.ask(&format!("/runs/{job}")).await
     }
 
-    /// A job with its owner, which runs it, on another node than the store.
+    /// A job and the pod that owns and runs it. That pod is not on the store's node.
     ///
     /// # Errors
     /// When the deadline passes.
@@ -201,7 +201,7 @@ impl Jobs {
                     let Some(pod) = pod.filter(|pod| pod.node != self.store.node) else {
                         continue;
                     };
-                    // A slot that has just moved may still be run by the owner before.
+                    // A slot that has just moved may still be run by its previous owner.
                     let runs = self.last_runs(&job).await?;
                     if runs.iter().take(20).all(|(name, _)| *name == pod.name) {
                         return Ok(Some((job, pod.clone())));
@@ -213,8 +213,8 @@ impl Jobs {
         .await
     }
 
-    /// Waits until another pod than that one runs a job; returns the seconds since `since`, a time
-    /// since the machine's start.
+    /// Waits until a pod other than `from` runs the job; returns the seconds after `since`, which
+    /// is a value of [`boot_seconds`].
     ///
     /// # Errors
     /// When the deadline passes.
@@ -231,7 +231,7 @@ impl Jobs {
     }
 }
 
-/// Now, on the clock by which leases count.
+/// Seconds since the machine booted: the clock of leases.
 #[must_use]
 #[allow(clippy::cast_precision_loss)] // a machine runs for months at most
 pub fn boot_seconds() -> f64 {

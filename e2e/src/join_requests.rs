@@ -147,7 +147,7 @@ pub fn new_key() -> Result<Keypair> {
     Ok(Keypair::from_seed(seed))
 }
 
-/// A token that the API server issues to any client with the right to ask for one, bound to a pod
+/// A token that the API server issues to any client with permission to ask for one, bound to a pod
 /// (name, UID) or to nothing.
 ///
 /// # Errors

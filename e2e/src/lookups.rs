@@ -59,7 +59,7 @@ pub struct Tally {
     /// Look-ups without an answer.
     pub errors: u64,
     /// The first error message.
-    pub complaint: Option<String>,
+    pub first_error: Option<String>,
     /// Longest time between two answers of one agent.
     pub longest_gap: Duration,
     /// Lowest and highest epoch that an answer named.
@@ -77,7 +77,7 @@ impl LookUps {
         Self::start_at(PER_SECOND, agents)
     }
 
-    /// The same with so many look-ups per second on each agent.
+    /// Starts so many look-ups per second on each of these agents.
     #[must_use]
     pub fn start_at<'a>(per_second: u32, agents: impl IntoIterator<Item = &'a Agent>) -> Self {
         let asked = agents.into_iter().cloned().map(Asked::Agent);
@@ -150,7 +150,7 @@ impl Tally {
             "{} of {} look-ups were not answered; the first: {}",
             self.errors,
             self.answers + self.errors,
-            self.complaint.as_deref().unwrap_or("no reason")
+            self.first_error.as_deref().unwrap_or("no reason")
         );
         ensure!(self.answers > 0, "no agent was asked");
         Ok(())
@@ -160,7 +160,7 @@ impl Tally {
         self.answers += other.answers;
         self.errors += other.errors;
         self.longest_gap = self.longest_gap.max(other.longest_gap);
-        self.complaint = self.complaint.take().or(other.complaint);
+        self.first_error = self.first_error.take().or(other.first_error);
         self.late += other.late;
         self.longest_dead = self.longest_dead.max(other.longest_dead);
         if let Some((low, high)) = other.epochs {
@@ -195,8 +195,8 @@ impl std::fmt::Display for Tally {
             self.errors,
             self.longest_gap.as_secs_f64()
         )?;
-        match &self.complaint {
-            Some(first) => write!(f, "; the first complaint: {first}"),
+        match &self.first_error {
+            Some(first) => write!(f, "; the first error: {first}"),
             None => Ok(()),
         }
     }
@@ -248,8 +248,8 @@ async fn ask(mut asked: Asked, pause: Duration, mut orders: watch::Receiver<Orde
             }
             Err(error) => {
                 tally.errors += 1;
-                let complaint = format!("{}: {error:#}", asked.name());
-                tally.complaint.get_or_insert(complaint);
+                let first_error = format!("{}: {error:#}", asked.name());
+                tally.first_error.get_or_insert(first_error);
             }
         }
     }

@@ -65,7 +65,7 @@ impl fmt::Display for Measured {
             "verdict on the last survivor after {:.2} s{}, new map {:.2} s later, {} slots moved, \
              {} is the minimum",
             self.spread.verdict,
-            self.spread.told(),
+            self.spread.note(),
             self.spread.epoch_after,
             self.moves.moved,
             self.moves.minimum
@@ -88,7 +88,7 @@ pub async fn fail(
     fail_by(test_cluster, cluster, victims, bring_down).await
 }
 
-/// The same, with a function that makes the victims fail.
+/// Like [`fail`], with a function that makes the victims fail.
 ///
 /// # Errors
 /// When a verdict or a map never comes, or the map removes other members than the victims.
@@ -116,11 +116,11 @@ pub async fn fail_by(
             after.epoch
         );
     }
-    let told = told_since(test_cluster, cluster, before.epoch).await?;
+    let reported = reported_since(test_cluster, cluster, before.epoch).await?;
     // Each event describes a single map.
     ensure!(
-        moves.epochs != 1 || told == (moves.moved, moves.minimum),
-        "the events tell of other moves than the records: {told:?}, {moves:?}"
+        moves.epochs != 1 || reported == (moves.moved, moves.minimum),
+        "the events report other moves than the records: {reported:?}, {moves:?}"
     );
     Ok(Measured { spread, moves })
 }
@@ -130,7 +130,7 @@ pub async fn fail_by(
 pub struct Spread {
     /// From the failure until the last survivor knew, in seconds.
     pub verdict: f64,
-    /// From there to the new map on the last survivor, in seconds.
+    /// From that moment until the last survivor has the new map, in seconds.
     pub epoch_after: f64,
     /// When each survivor knew.
     pub each: Vec<Knew>,
@@ -162,8 +162,8 @@ impl fmt::Display for Knew {
     }
 }
 
-/// Makes several agents fail at once, and measures how the news spreads among the survivors, until
-/// each has the map without the dead.
+/// Makes several agents fail at once, and measures when each survivor learns of it, until all have
+/// the map without the victims.
 ///
 /// # Errors
 /// When a survivor never gets a map without the dead.
@@ -177,7 +177,7 @@ pub async fn spread(
     spread_by(survivors, victims, bring_down).await
 }
 
-/// The same, with a function that makes the victims fail.
+/// Like [`spread`], with a function that makes the victims fail.
 ///
 /// # Errors
 /// When a survivor never gets a map without the dead.
@@ -208,7 +208,7 @@ struct Member {
     uid: String,
 }
 
-/// When one survivor knew what, in Unix seconds.
+/// When one survivor reached its verdict and applied the map, in Unix seconds.
 #[derive(Clone, Debug)]
 struct Learned {
     name: String,
@@ -228,10 +228,10 @@ impl Learned {
 impl Spread {
     /// A note about the survivors that knew from the map only; empty when there are none.
     #[must_use]
-    pub fn told(&self) -> String {
+    pub fn note(&self) -> String {
         match self.from_map {
             0 => String::new(),
-            told => format!(" ({told} of {} knew from the map)", self.each.len()),
+            count => format!(" ({count} of {} knew from the map)", self.each.len()),
         }
     }
 
@@ -256,7 +256,8 @@ impl Spread {
     }
 }
 
-/// Waits until a survivor has a map without the victims; returns when it knew what.
+/// Waits until a survivor has a map without the victims; returns the times of its verdict and of
+/// that map.
 async fn learned(survivor: &Agent, victims: &[Agent], since: f64) -> Result<Learned> {
     let what = format!("a map without the dead on {}", survivor.name);
     let waited = wait::until(&what, DEADLINE, async || {
@@ -312,7 +313,7 @@ pub fn bring_down(nodes: &Nodes, victim: &Agent, kind: Failure) -> Result<()> {
     }
 }
 
-/// Reverts what was done to make it fail.
+/// Reverts the failure of an agent.
 async fn bring_back(nodes: &Nodes, agent: &Agent) -> Result<()> {
     nodes.heal()?;
     // A node that boots has forgotten which pods were held or frozen.
@@ -333,7 +334,8 @@ pub async fn verdict_after(agents: &[&Agent], since: f64) -> Result<f64> {
     ))
 }
 
-/// The same, and checks that each has found this victim failed and no other member.
+/// Like [`verdict_after`], and checks that each agent has found this victim failed and no other
+/// member.
 ///
 /// # Errors
 /// When one reaches no verdict, or another one.
@@ -384,7 +386,11 @@ fn slowest(moments: &[f64]) -> f64 {
 
 /// The moves and their minimum according to the operator: the sum of all events of a cluster about
 /// later epochs.
-async fn told_since(test_cluster: &TestCluster, cluster: &str, epoch: i64) -> Result<(u64, u64)> {
+async fn reported_since(
+    test_cluster: &TestCluster,
+    cluster: &str,
+    epoch: i64,
+) -> Result<(u64, u64)> {
     wait::until("an event that reports the moves", DEADLINE, async || {
         let events = events::about(test_cluster, cluster).await?;
         let (mut moves, mut minimum, mut found) = (0, 0, false);

@@ -4,18 +4,18 @@
 //!   answers at once, and nothing can be cut.
 //! * *Namespaces*: the harness moves into a network namespace of its own before it starts anything,
 //!   and each node gets another. A namespace without a name ends with the last process in it:
-//!   nothing on the machine is touched, two runs cannot meet, and even a harness that is killed
-//!   leaves nothing.
+//!   nothing on the machine is touched, two runs cannot interfere, and even a harness that is
+//!   killed leaves nothing.
 //!
 //! ```text
-//!   the harness: 127.0.0.1 API server         the router              a node: its pods 10.G.N.2 ...
-//!   operators 10.G.N.2 ...   up0 ────────── host      nG-N ────────── eth0 10.G.N.1
-//!                                             forwards, or drops
+//!   the harness                        the router            a node
+//!   API server 127.0.0.1     up0 ───── host    nG-N ──────── eth0 10.G.N.1
+//!   operators 10.G.N.2 ...             forwards, or drops    its pods 10.G.N.2 ...
 //! ```
 //!
 //! The router drops with rules of routing (`ip rule ... blackhole`), which every kernel has that
-//! can route by policy: no packet filter is needed, nobody gets an error, and directions are apart.
-//! Only loss by chance needs `iptables`.
+//! can route by policy: no packet filter is needed, no sender gets an error, and each direction can
+//! be cut separately. Only random loss needs `iptables`.
 
 mod fabric;
 mod loss;
@@ -33,8 +33,8 @@ pub use fabric::{Fabric, OPERATORS, ROUTING_NODE, UPLINK_HARNESS};
 pub use loss::{Forwarded, can_lose};
 pub use namespace::Namespace;
 
-/// With this argument a program that calls [`crate::process::launch_if_asked`] tries one way into a
-/// namespace.
+/// With this argument a program that calls [`crate::process::launch_if_asked`] tries one way to
+/// enter a namespace.
 pub(crate) const TRIAL: &str = "network-trial";
 /// What a user can do when no way works.
 const ADVICE: &str = "run as root, or allow user namespaces (Ubuntu: sysctl \
@@ -89,7 +89,7 @@ impl Way {
                 let (user, group) = user_and_group;
                 std::fs::write("/proc/self/setgroups", "deny")?;
                 std::fs::write("/proc/self/uid_map", format!("0 {user} 1"))
-                    .context("user namespaces have no rights here")?;
+                    .context("user namespaces have no permissions here")?;
                 std::fs::write("/proc/self/gid_map", format!("0 {group} 1"))?;
             }
         }
@@ -101,17 +101,17 @@ impl Way {
 /// while the process has one thread, and after everything that needs the machine's own network.
 #[must_use]
 pub fn enter() -> Form {
-    let mut complaints = Vec::new();
+    let mut errors = Vec::new();
     for way in [Way::Root, Way::User] {
         // A child process tries the way first, because a half-finished one cannot be undone.
         match tried(way).and_then(|()| way.go()) {
             Ok(()) => return Form::Namespaces(Entered(())),
-            Err(error) => complaints.push(format!("{}: {error:#}", way.name())),
+            Err(error) => errors.push(format!("{}: {error:#}", way.name())),
         }
     }
     Form::Loopback(format!(
         "no network namespaces here ({}): {ADVICE}",
-        complaints.join("; ")
+        errors.join("; ")
     ))
 }
 
@@ -159,9 +159,9 @@ fn ip(lines: &str) -> Result<()> {
         .write_all(lines.as_bytes())?;
     let output = child.wait_with_output()?;
     if !output.status.success() {
-        let mut complaint = String::from_utf8_lossy(&output.stderr).trim().to_owned();
-        let _ = write!(complaint, " (of: {})", lines.trim().replace('\n', "; "));
-        bail!("ip: {complaint}");
+        let mut error_text = String::from_utf8_lossy(&output.stderr).trim().to_owned();
+        let _ = write!(error_text, " (of: {})", lines.trim().replace('\n', "; "));
+        bail!("ip: {error_text}");
     }
     Ok(())
 }

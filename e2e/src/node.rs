@@ -117,7 +117,7 @@ pub(crate) struct Host {
     pub(crate) ca: PathBuf,
 
     pub(crate) services: services::Services,
-    /// What a node may not read itself.
+    /// An administrator's client, for objects that a node may not read.
     pub(crate) admin: Client,
     // None on loopback.
     namespace: Option<Namespace>,
@@ -380,12 +380,12 @@ async fn follow(
         None => {
             let (sender, receiver) = watch::channel(pod);
             let (verbs, orders) = watch::channel(Verbs::default());
-            let (told, starts) = watch::channel(Starts::default());
+            let (report_starts, starts) = watch::channel(Starts::default());
             switches.lock().insert(key, Switch { verbs, starts });
             running.insert(uid, sender);
             tasks
                 .lock()
-                .spawn(pod::run(host.clone(), receiver, orders, told));
+                .spawn(pod::run(host.clone(), receiver, orders, report_starts));
         }
     }
 }

@@ -32,7 +32,7 @@ pub const ALL: [Platform; 2] = [
 ];
 
 impl Platform {
-    /// That of this machine.
+    /// The platform of this machine.
     ///
     /// # Errors
     /// When there are no releases for it.

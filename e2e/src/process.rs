@@ -22,7 +22,7 @@ use crate::network;
 use crate::real_nodes::boot;
 use crate::run_folder::{RunFolder, note_child};
 
-/// Stands for our own network namespace.
+/// The launcher's argument for "stay in the harness's network namespace".
 const OURS: &str = "-";
 
 /// What to start.

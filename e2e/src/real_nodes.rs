@@ -3,13 +3,13 @@
 //! cuts.
 //!
 //! ```text
-//!   harness, API server ── router, drops ──┬── worker-1: network, PID and mount namespace, cgroup
-//!     10.255.255.1                         │     eth0 10.G.1.253 ── cni0 10.G.1.1 ── pods 10.G.1.2 ...
-//!                                          └── worker-2: the same with 10.G.2
+//!   harness, API server ── router ──┬── worker-1: network, PID and mount namespace, cgroup
+//!     10.255.255.1                  │     eth0 10.G.1.253 ── cni0 10.G.1.1 ── pods 10.G.1.2 ...
+//!                                   └── worker-2: the same with 10.G.2
 //! ```
 //!
 //! Everything runs in network namespaces of the harness, and ends with it, however it ends. Each
-//! node has its own `/var` (its disk) and `/run` (its memory). When a node changes kernel settings,
+//! node has its own `/var` (its disk) and `/run` (a tmpfs). When a node changes kernel settings,
 //! it writes to files of its own. Nodes share one kernel and one clock, and nothing enforces
 //! NetworkPolicies.
 

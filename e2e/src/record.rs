@@ -219,7 +219,7 @@ impl Record {
         self.owners.iter().filter(|owner| owner.is_none()).count()
     }
 
-    /// What happened between an older record and this one.
+    /// The slots that moved between an older record and this one.
     #[must_use]
     pub fn since(&self, before: &Self) -> Moves {
         let pairs = before.owners.iter().zip(&self.owners);
@@ -249,8 +249,9 @@ impl Record {
         *self.tokens.get(usize::from(slot.number()))?
     }
 
-    /// Number of changes since an older record, if these are few. After a death that waited for the
-    /// operator, the next epoch leaves room for the tokens of stand-ins.
+    /// Number of maps since an older epoch, provided that it is below `PROVISIONAL_TOKENS`. After a
+    /// death that waited for the operator, the next epoch leaves room for the tokens of provisional
+    /// owners.
     #[must_use]
     pub fn changes_since(&self, before: i64) -> i64 {
         (self.epoch - before) % i64::try_from(PROVISIONAL_TOKENS).unwrap_or(i64::MAX)
@@ -311,11 +312,11 @@ impl Record {
             ));
         }
         let given: u64 = quotas.values().sum();
-        let seats = SLOTS as u64 - given;
+        let extra_slots = SLOTS as u64 - given;
         claims.sort_unstable_by(|a, b| b.cmp(a));
         for (_, _, owner) in claims
             .into_iter()
-            .take(usize::try_from(seats).unwrap_or_default())
+            .take(usize::try_from(extra_slots).unwrap_or_default())
         {
             *quotas.entry(owner).or_default() += 1;
         }
@@ -388,7 +389,7 @@ mod tests {
     }
 
     #[test]
-    fn an_heir_on_the_same_node_moves_nothing_between_nodes() {
+    fn a_successor_on_the_same_node_moves_nothing_between_nodes() {
         let before = record(&[("a", 1, "0-8191"), ("b", 1, "8192-16383")]);
         let after = record(&[("a2", 1, "0-8190"), ("b", 1, "8191-16383")]);
         let expected = Rehomed {

@@ -3,7 +3,7 @@
 
 use std::path::PathBuf;
 
-/// Tag of its images. Its version would not do: many commits have the same.
+/// Tag of its images. Its version cannot be the tag, because many commits have the same version.
 pub const TAG: &str = "before";
 
 /// Its sources, with its programs in `bin/`. None in every other run.

@@ -29,8 +29,8 @@ pub const PODS: usize = 12;
 pub const MANIFEST: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../examples/rooms/rooms.yaml");
 /// Longest wait for anything here.
 pub const DEADLINE: Duration = Duration::from_secs(120);
-/// Longest wait for one answer, and pause between two questions.
-const LOOK: Duration = Duration::from_millis(500);
+/// Longest wait for one answer.
+const TIMEOUT: Duration = Duration::from_millis(500);
 const PAUSE: Duration = Duration::from_millis(10);
 
 /// A pod of the workload.
@@ -44,7 +44,7 @@ pub struct Pod {
     pub node: String,
     /// Where it answers.
     pub address: SocketAddr,
-    /// Whether it is Ready and not told to end, so that its Service leads to it.
+    /// Whether it is Ready and not terminating, so that it is an endpoint of its Service.
     pub ready: bool,
 }
 
@@ -66,7 +66,7 @@ pub struct Answer {
     pub owner: Owner,
     /// Epoch of the map.
     pub epoch: u64,
-    /// Another pod stands in for a dead one.
+    /// Whether the owner is provisional: the recorded owner is dead.
     #[serde(default)]
     pub provisional: bool,
 }
@@ -180,7 +180,7 @@ pub async fn replaced(
 ) -> Result<(Vec<Answer>, f64)> {
     let each = agents.iter().map(|agent| async move {
         loop {
-            let answer = tokio::time::timeout(LOOK, locate(agent, key)).await;
+            let answer = tokio::time::timeout(TIMEOUT, locate(agent, key)).await;
             if let Ok(Ok(answer)) = answer
                 && answer.owner.uid != dead.uid
             {

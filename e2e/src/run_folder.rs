@@ -2,15 +2,16 @@
 //! the end; what a crashed run left behind is found by the next one, named, and cleaned.
 //!
 //! ```text
-//!   <cache>/slotmesh/runs/<pid>-<start time>/  machine    boot, PID namespace and machine of the owner
-//!                                              children   "<pid> <start time> <name>" a line
-//!                                              resources  "cgroup <name>" a line
-//!                                              logs/ ...
+//!   <cache>/slotmesh/runs/<pid>-<start time>/
+//!       machine    boot, PID namespace and machine of the owner
+//!       children   "<pid> <start time> <name>" a line
+//!       resources  "cgroup <name>" a line
+//!       logs/ ...
 //! ```
 //!
 //! A process is known by its number *and* its start time, within one boot: numbers are used again.
-//! And a home may be shared by machines: what another one runs looks here like a process that is
-//! gone.
+//! Machines may share a home folder, and a process of another machine looks here like one that has
+//! ended; so each folder names its machine.
 
 mod leftovers;
 mod networks;

@@ -1,4 +1,5 @@
-//! The one way in which a test is left out: aloud on a developer's machine, and not at all in CI.
+//! The one way in which a test is skipped: with a message on a developer's machine, and never in
+//! CI.
 
 use anyhow::{Result, ensure};
 

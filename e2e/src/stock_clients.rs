@@ -2,7 +2,7 @@
 //! so that a scenario can say for how long users cannot write when a server is lost.
 //!
 //! Preparing one downloads its packages. So do that before the harness enters a network of its own;
-//! starting needs none.
+//! starting a client needs no download.
 
 mod together;
 
@@ -25,8 +25,8 @@ pub use together::{Writers, prepare, prepared};
 
 /// Name of the script that builds a client.
 const BUILD: &str = "build.sh";
-/// Time between two looks at what a client has printed.
-const LOOK: Duration = Duration::from_millis(1);
+/// Pause between two reads of a client's output.
+const POLL_PERIOD: Duration = Duration::from_millis(1);
 /// Longest wait for the first write.
 const START_DEADLINE: Duration = Duration::from_secs(60);
 
@@ -47,7 +47,7 @@ macro_rules! sources {
     };
 }
 
-/// All of them.
+/// All stock clients of Valkey.
 pub const ALL: [StockClient; 6] = [
     StockClient {
         name: "redis-py",
@@ -102,7 +102,7 @@ impl StockClient {
     /// Builds it in the cache, unless that has been done.
     ///
     /// # Errors
-    /// Says why this machine has to do without it.
+    /// Says why it cannot be built on this machine.
     pub async fn prepare(&self) -> Result<()> {
         let folder = self.folder()?;
         if self.is_in(&folder) {
@@ -110,7 +110,7 @@ impl StockClient {
         }
         println!("  preparing {} once, in {}", self.name, folder.display());
         let part = folder.with_extension("part");
-        // Half of an earlier attempt.
+        // An interrupted attempt may have left this folder.
         let _ = std::fs::remove_dir_all(&part);
         self.copy_to(&part)?;
         let output = Command::new("sh")
@@ -204,23 +204,23 @@ impl StockClient {
     }
 }
 
-/// What came of one try to write.
+/// The outcome of one attempt to write.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Tried {
-    /// When the client said so.
+    /// When the client printed the outcome.
     pub at: Instant,
     /// Why it failed, if it did.
     pub error: Option<String>,
 }
 
-/// For how long a client could not write, and what it told its user meanwhile.
+/// For how long a client could not write, and the errors that it reported meanwhile.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Outage {
     /// Seconds until it could write again.
     pub seconds: f64,
     /// The first error. A client that tries again by itself may have none.
     pub first_error: Option<String>,
-    /// Longest time in seconds that it said nothing.
+    /// Longest time in seconds in which it printed nothing.
     pub longest_gap: f64,
 }
 
@@ -235,7 +235,7 @@ impl Writer {
     fn start(program: &Program, run: &RunFolder) -> Result<Self> {
         let process = Process::start(program, run)?;
         let mut log = File::open(process.log())?;
-        // An earlier one of the same name has written to the same log.
+        // An earlier client of the same name has written to the same log.
         log.seek(SeekFrom::End(0))?;
         let tries = Arc::default();
         let kept = Arc::downgrade(&tries);
@@ -255,7 +255,7 @@ impl Writer {
     /// Waits until it can write.
     ///
     /// # Errors
-    /// Says what it complains about when that takes too long.
+    /// When that takes too long, with the client's last error.
     pub async fn until_writing(&mut self) -> Result<()> {
         let what = format!("{} to write", self.process.name());
         wait::until(&what, START_DEADLINE, async || {
@@ -308,7 +308,7 @@ fn outage(tries: &[Tried], since: Instant) -> Option<Outage> {
     None
 }
 
-/// Notes when each line comes, until nobody wants to know any more.
+/// Records the time of each line, until the `Writer` is dropped.
 fn follow(log: File, tries: &Weak<Mutex<Vec<Tried>>>) {
     let (mut log, mut line) = (BufReader::new(log), Vec::new());
     while let Some(tries) = tries.upgrade() {
@@ -317,7 +317,7 @@ fn follow(log: File, tries: &Weak<Mutex<Vec<Tried>>>) {
         }
         if line.last() != Some(&b'\n') {
             drop(tries);
-            std::thread::sleep(LOOK);
+            std::thread::sleep(POLL_PERIOD);
             continue;
         }
         if let Some(tried) = read(&String::from_utf8_lossy(&line), Instant::now()) {
@@ -327,7 +327,7 @@ fn follow(log: File, tries: &Weak<Mutex<Vec<Tried>>>) {
     }
 }
 
-/// None for what a library itself prints.
+/// Parses a line of a client; None for a line that its library has printed.
 fn read(line: &str, at: Instant) -> Option<Tried> {
     let error = match line.trim_end() {
         "ok" => None,
@@ -352,10 +352,10 @@ mod tests {
     #[test]
     fn an_answer_from_before_the_loss_does_not_count() {
         let since = Instant::now();
-        let mut told = vec![(3, ""), (20, "refused"), (1020, "refused")];
-        assert_eq!(outage(&tries(since, &told), since), None);
-        told.push((1100, ""));
-        let outage = outage(&tries(since, &told), since).unwrap();
+        let mut ended = vec![(3, ""), (20, "refused"), (1020, "refused")];
+        assert_eq!(outage(&tries(since, &ended), since), None);
+        ended.push((1100, ""));
+        let outage = outage(&tries(since, &ended), since).unwrap();
         assert!((outage.seconds - 1.1).abs() < 1e-9);
         assert!((outage.longest_gap - 1.0).abs() < 1e-9);
         assert_eq!(outage.first_error.as_deref(), Some("refused"));

@@ -1,6 +1,6 @@
 //! ServiceAccount tokens signed with the API server's own key that the API server would not issue:
-//! expired ones, for another audience, or of pods that do not exist. A thief or a liar might send
-//! such tokens.
+//! expired ones, for another audience, or of pods that do not exist. The operator must refuse such
+//! tokens.
 //!
 //! A token is a JWT (RFC 7519) with an ES256 signature (RFC 7518, 3.4).
 
@@ -63,8 +63,8 @@ impl TokenMint {
     }
 }
 
-/// The claims of a token, without a check of its signature: a start for a token that differs a
-/// little.
+/// The claims of a token, without a check of its signature: the basis for a token with one claim
+/// changed.
 ///
 /// # Errors
 /// When it is no JWT.

@@ -30,15 +30,15 @@ pub const IMAGE: &str = "valkey/valkey:9";
 pub const OLDEST: &str = "redis:7.0";
 /// Longest wait for anything here.
 const DEADLINE: Duration = Duration::from_secs(120);
-/// Longest wait for one answer, and pause between two questions.
-const LOOK: Duration = Duration::from_millis(500);
+/// Longest wait for one answer.
+const TIMEOUT: Duration = Duration::from_millis(500);
 const PAUSE: Duration = Duration::from_millis(10);
 
 /// Gets the servers as images for process nodes, if they are not there yet. This needs the
 /// machine's network.
 ///
 /// # Errors
-/// When one cannot be had.
+/// When one cannot be downloaded.
 pub async fn prepare() -> Result<()> {
     let valkey = programs::valkey().await?;
     let quoted = |path: &Path| format!("\"{}\"", path.display());
@@ -68,7 +68,7 @@ pub async fn prepare() -> Result<()> {
 }
 
 /// Writes the programs of an image. All pods of a process node share its addresses and files, so
-/// the scripts name those of the pod.
+/// the scripts pass the pod's own address and folder.
 fn image(name: &str, server: &str, cli: &str) -> Result<()> {
     let folder = images_folder()?.join(name.replace(['/', ':'], "-"));
     std::fs::create_dir_all(&folder)?;
@@ -153,7 +153,7 @@ pub async fn slots(pod: &Pod) -> Result<usize> {
             .query_async::<(String, String)>(&mut connection)
             .await
     };
-    let answers = tokio::time::timeout(LOOK, ask).await;
+    let answers = tokio::time::timeout(TIMEOUT, ask).await;
     let (info, nodes) = answers.with_context(|| format!("{} does not answer", pod.name))??;
     // A server refuses all requests for two seconds after its start.
     ensure!(
@@ -178,17 +178,17 @@ pub async fn client(test_cluster: &TestCluster) -> Result<ClusterConnection> {
     client_of(&pods(test_cluster).await?).await
 }
 
-/// The same with these servers.
+/// A client that begins with these servers.
 ///
 /// # Errors
 /// When no server answers.
 pub async fn client_of(pods: &[Pod]) -> Result<ClusterConnection> {
     let seeds = pods.iter().map(|pod| format!("redis://{}", pod.address));
     let client = ClusterClient::builder(seeds)
-        .connection_timeout(LOOK)
-        .response_timeout(LOOK)
+        .connection_timeout(TIMEOUT)
+        .response_timeout(TIMEOUT)
         // A lost node does not close its connections.
-        .tcp_settings(TcpSettings::default().set_user_timeout(LOOK))
+        .tcp_settings(TcpSettings::default().set_user_timeout(TIMEOUT))
         .build()?;
     Ok(client.get_async_connection().await?)
 }
@@ -245,7 +245,7 @@ pub async fn written(
     loop {
         let mut set = redis::cmd("SET");
         let set = set.arg(key).arg(value).exec_async(client);
-        if let Ok(Ok(())) = tokio::time::timeout(LOOK, set).await {
+        if let Ok(Ok(())) = tokio::time::timeout(TIMEOUT, set).await {
             return Ok(begun.elapsed().as_secs_f64());
         }
         ensure!(begun.elapsed() < DEADLINE, "{key} cannot be written");

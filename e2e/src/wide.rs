@@ -59,8 +59,8 @@ impl<'a> Wide<'a> {
                 "spec": {
                     "terminationGracePeriodSeconds": 1, "containers": [container],
                     "topologySpreadConstraints": [{
-                        "maxSkew": 1, "topologyKey": "kubernetes.io/hostname", "labelSelector": selector,
-                        "whenUnsatisfiable": "ScheduleAnyway",
+                        "maxSkew": 1, "topologyKey": "kubernetes.io/hostname",
+                        "labelSelector": selector, "whenUnsatisfiable": "ScheduleAnyway",
                     }],
                 },
             }},
@@ -128,7 +128,7 @@ impl<'a> Wide<'a> {
         Ok(pods)
     }
 
-    /// How many of them run on other nodes than these.
+    /// How many ready pods run on other nodes than these.
     pub async fn pods_beside(self, nodes: &[String]) -> Result<usize> {
         Ok(self
             .pods()
@@ -163,8 +163,8 @@ impl<'a> Wide<'a> {
         .await
     }
 
-    /// Waits until all agents are members and have the recorded map, in which the pods of the start
-    /// have even shares.
+    /// Waits until all agents are members and have the recorded map, in which the initial number of
+    /// pods have even shares.
     pub async fn whole(self) -> Result<Record> {
         self.0.wait_ready_for(NAME, NODES.into(), DEADLINE).await?;
         self.even(PODS, &[]).await?;

@@ -21,9 +21,9 @@ const COMPILER: &str = "-gcflags=all=-l -dwarf=false";
 const TICK: Duration = Duration::from_secs(15);
 /// Pause between two attempts to lock.
 const LOCK_PAUSE: Duration = Duration::from_millis(200);
-/// Average time to compile a package on one core (measured), and how many compiled packages this
-/// assumption weighs as much as.
+/// Measured average time to compile a package on one core.
 const PACKAGE_SECONDS: f64 = 0.2;
+/// In the estimate, `PACKAGE_SECONDS` has the weight of this many compiled packages.
 const ASSUMED_PACKAGES: f64 = 200.0;
 /// Lines of the log that an error shows.
 const LOG_LINES: usize = 15;
@@ -124,7 +124,7 @@ pub(super) async fn build(
     Ok(())
 }
 
-/// How many packages Go still has to compile for them. Downloads the modules.
+/// How many packages Go still has to compile for these programs. Downloads the modules.
 async fn not_compiled(version: &Version, names: &[&str]) -> Result<usize> {
     let mut list = go("list", version, names);
     list.args(["-deps", "-f", "{{if .Stale}}{{.ImportPath}}{{end}}"]);
@@ -211,15 +211,15 @@ fn failure(verb: &str, said: &str) -> String {
 async fn lock(cache: &Path, say: &mut impl FnMut(&str)) -> Result<File> {
     let path = cache.join("lock");
     let file = File::create(&path).with_context(|| format!("cannot make {}", path.display()))?;
-    let mut told = false;
+    let mut announced = false;
     loop {
         // The kernel releases the lock when its holder ends, however it ends.
         match file.try_lock() {
             Ok(()) => return Ok(file),
-            Err(TryLockError::WouldBlock) if told => {}
+            Err(TryLockError::WouldBlock) if announced => {}
             Err(TryLockError::WouldBlock) => {
                 say("another run builds the programs of Kubernetes: waiting for it");
-                told = true;
+                announced = true;
             }
             Err(TryLockError::Error(error)) => {
                 return Err(error).with_context(|| format!("cannot lock {}", path.display()));

@@ -4,11 +4,11 @@ use std::process::Command;
 use std::time::Duration;
 
 use super::build::{Estimate, key};
-use super::{ASSETS, Asset, Sources, Version, fits, tells};
+use super::{ASSETS, Asset, Sources, Version, fits, names_version};
 
 #[test]
 fn only_the_same_minor_version_fits() {
-    for (said, version, fits) in [
+    for (printed, version, fits) in [
         ("Kubernetes v1.35.4\n", "Kubernetes v1.35", true),
         ("Kubernetes v1.350.0\n", "Kubernetes v1.35", false),
         ("Kubernetes v1.36.0\n", "Kubernetes v1.35", false),
@@ -34,7 +34,11 @@ fn only_the_same_minor_version_fits() {
         ("etcd Version: 3.5.6\n", "etcd Version: 3.6", false),
         ("", "v4.1", false),
     ] {
-        assert_eq!(tells(said, version), fits, "{said:?} for {version}");
+        assert_eq!(
+            names_version(printed, version),
+            fits,
+            "{printed:?} for {version}"
+        );
     }
 }
 
@@ -94,9 +98,9 @@ async fn the_users_folder_comes_first_then_earlier_builds_then_the_path() {
         path: vec![path.clone()],
     };
     let find = async || {
-        let mut said = Vec::new();
-        let mut say = |line: &str| said.push(line.to_owned());
-        (sources.find(asset("helm"), &mut say).await, said)
+        let mut printed = Vec::new();
+        let mut say = |line: &str| printed.push(line.to_owned());
+        (sources.find(asset("helm"), &mut say).await, printed)
     };
     assert_eq!(find().await, (None, vec![]));
     let on_path = put(&path, "helm", HELM);

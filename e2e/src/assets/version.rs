@@ -1,5 +1,5 @@
-//! The versions of Kubernetes that can be built. Each stands only in the Go module file that pins
-//! it.
+//! The versions of Kubernetes that can be built. Each is defined only by the Go module file that
+//! pins it.
 
 use std::path::{Path, PathBuf};
 

@@ -46,7 +46,7 @@ fn resolve<'a>(schema: &'a Value, part: &'a Value) -> &'a Value {
     }
 }
 
-/// Paths of all properties above the types of Kubernetes, which stand in `$defs`.
+/// Paths of all properties above the types of Kubernetes, which are in `$defs`.
 fn properties(part: &Value, at: &str, paths: &mut BTreeSet<String>) {
     for (name, part) in part["properties"].as_object().into_iter().flatten() {
         let path = format!("{at}.{name}").trim_start_matches('.').to_owned();

@@ -1,4 +1,4 @@
-//! Links of the manual lead somewhere, and so do those of messages and alerts into it.
+//! Every link in the manual resolves, and so does every link from a message or an alert to it.
 
 use std::path::{Path, PathBuf};
 

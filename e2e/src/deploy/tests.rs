@@ -176,7 +176,7 @@ fn each_image_has_its_programs_and_runs_as_nobody() {
     }
     let needed: Vec<&Instruction> = stages[0].instructions.iter().collect();
     let copies_all = needed.iter().any(|instruction| {
-        matches!(instruction, Instruction::Copy { sources, .. } if sources.iter().any(|source| source == "."))
+        matches!(instruction, Instruction::Copy { sources, .. } if sources.contains(&".".into()))
     });
     assert!(
         !copies_all,

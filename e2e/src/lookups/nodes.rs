@@ -56,7 +56,7 @@ async fn follow(
     let mut events = std::pin::pin!(events);
     while let Some(event) = events.next().await {
         match event {
-            // A list that is still coming enters the store once it is complete.
+            // A list that is still being received enters the store once it is complete.
             Ok(watcher::Event::Init | watcher::Event::InitApply(_)) => {}
             Ok(_) => drop(sender.send_replace(serving(&store.state()))),
             Err(error) => tracing::debug!(%error, "watch of pods"),
@@ -97,7 +97,9 @@ mod tests {
 
     fn pod(name: &str, created: &str, ready: bool, deleted: bool) -> Arc<Pod> {
         let mut pod = json!({
-            "metadata": {"name": name, "uid": name, "creationTimestamp": created, "deletionTimestamp": null},
+            "metadata": {
+                "name": name, "uid": name, "creationTimestamp": created, "deletionTimestamp": null,
+            },
             "spec": {"nodeName": "n", "containers": []},
             "status": {
                 "podIP": "127.20.1.2",

@@ -10,7 +10,7 @@ use parking_lot::Mutex;
 
 use super::{Entered, Namespace, ip};
 
-/// The name that stands, in cuts, for the harness and the operators beside it.
+/// In a cut, this name means the harness and the operators in its namespace.
 pub const OPERATORS: &str = "operators";
 const UPLINK: &str = "10.255.255.0/30";
 /// Address of the harness for nodes in namespaces.
@@ -18,10 +18,11 @@ pub const UPLINK_HARNESS: Ipv4Addr = Ipv4Addr::new(10, 255, 255, 1);
 const UPLINK_ROUTER: &str = "10.255.255.2";
 /// Last octet of a node that routes for its pods.
 pub const ROUTING_NODE: u8 = 253;
-/// The kernel uses the rules before this one; later rules look up routes.
+/// Preference of our first routing rule: after the kernel's rule for local addresses, and before
+/// its rules that look up routes.
 const FIRST_RULE: u32 = 100;
 
-/// A router in a namespace of its own. Dropping it takes all links with it.
+/// A router in a namespace of its own. Dropping it removes all its links.
 #[derive(Debug)]
 pub struct Fabric {
     pub(super) router: Namespace,
@@ -113,8 +114,8 @@ impl Fabric {
         )
     }
 
-    /// The same for a node that routes: the lower half of the network is for the bridge of its
-    /// pods.
+    /// Like [`Fabric::join`], for a node that routes: the lower half of the network is for the
+    /// bridge of its pods.
     ///
     /// # Errors
     /// When it cannot be made.
@@ -194,7 +195,7 @@ impl Fabric {
         self.drop_what(&rules, None)
     }
 
-    /// The same for a node without power; [`Fabric::heal`] does not end it.
+    /// Drops all packets from and to a node without power; [`Fabric::heal`] does not end that.
     ///
     /// # Errors
     /// When there is no such node.

@@ -1,7 +1,7 @@
 //! Packets that the router drops at random, which routing rules cannot do.
 //!
 //! ```text
-//!   a node ── eth0 ──▶ the router: counted ─ each with the same chance ─▶ dropped, or on to another node
+//!   a node ─▶ the router: counts each packet ─▶ drops it by chance, or forwards it
 //! ```
 //!
 //! The rules apply where the router forwards, not where a node sends: there the sender would get an
@@ -56,7 +56,7 @@ impl Fabric {
         self.router.within(|| lose(percent))
     }
 
-    /// Counts of the packets since then.
+    /// Counts of the packets since the call of [`Fabric::lose`].
     ///
     /// # Errors
     /// When `iptables` fails, or [`Fabric::lose`] was not called.
@@ -119,9 +119,9 @@ fn iptables(arguments: &str) -> Result<String> {
         .output()
         .with_context(|| format!("cannot run `iptables`: {ADVICE}"))?;
     if !output.status.success() {
-        let complaint = String::from_utf8_lossy(&output.stderr);
-        let complaint = complaint.split_whitespace().collect::<Vec<_>>().join(" ");
-        bail!("iptables {arguments}: {complaint}: {ADVICE}");
+        let error_text = String::from_utf8_lossy(&output.stderr);
+        let error_text = error_text.split_whitespace().collect::<Vec<_>>().join(" ");
+        bail!("iptables {arguments}: {error_text}: {ADVICE}");
     }
     Ok(String::from_utf8_lossy(&output.stdout).into_owned())
 }

@@ -21,7 +21,7 @@ pub struct Namespace {
 }
 
 impl Namespace {
-    /// A new one, with nothing but loopback in it.
+    /// Creates a namespace that has only a loopback interface.
     ///
     /// # Errors
     /// When the kernel refuses.
@@ -34,7 +34,7 @@ impl Namespace {
         Ok(Self { file })
     }
 
-    /// The one that a process lives in.
+    /// The namespace of a process.
     ///
     /// # Errors
     /// When there is no such process.

@@ -1,5 +1,5 @@
 //! A client of the API that pauses while its node is cut off, like connections whose packets are
-//! dropped: there is no error and no answer, and what was on its way arrives later.
+//! dropped: there is no error and no answer, and requests and responses in flight arrive later.
 
 use futures::StreamExt;
 use http_body_util::{BodyStream, StreamBody};

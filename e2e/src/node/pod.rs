@@ -1,15 +1,17 @@
-//! The life of one pod: one process for each container, restarted with back-off, probed, reported,
-//! and ended with grace.
+//! The worker of one pod: one process for each container, restarted with back-off, probed,
+//! reported, and terminated gracefully.
 //!
 //! ```text
-//!   verbs, deletion ─▶ life ─▶ process        told ─▶ writer of the status ─▶ API
-//!                       ▲  └──▶ told ◀─ probes       volumes, kept up to date ◀─ API
-//!                       └─────────────────────────────── mounted
+//!   verbs, deletion ─▶ worker ─▶ process
+//!                       ▲  └───▶ report ─▶ status writer ─▶ API
+//!                       │          ▲
+//!                       │        probes
+//!                       └─ mounted ◀─ volumes, kept up to date ◀─ API
 //! ```
 //!
-//! Only the writer and the volumes ask the API, beside the life and not within it: while the API
-//! hangs or the node is cut off from it, processes are still started, watched, killed, held and
-//! frozen.
+//! Only the status writer and the volumes call the API, concurrently with the loop that runs the
+//! process: while the API hangs or the node is cut off from it, processes are still started,
+//! watched, killed, held and frozen.
 
 use std::collections::BTreeMap;
 use std::ffi::OsString;
@@ -28,7 +30,7 @@ use tokio::sync::watch;
 
 use super::probe::Probes;
 use super::refused::refusal;
-use super::status::{Teller, Told, field, finalize, running, terminated};
+use super::status::{ContainerReport, StatusWriter, field, finalize, running, terminated};
 use super::volumes::{Mounted, Volumes};
 use super::{Host, Starts, Verbs, map_path};
 use crate::process::{Process, Program, exit_code};
@@ -38,7 +40,7 @@ const BACKOFF_MIN: Duration = Duration::from_secs(10);
 const BACKOFF_MAX: Duration = Duration::from_secs(300);
 const NEVER: Duration = Duration::from_secs(3600);
 
-struct Life {
+struct PodWorker {
     host: Arc<Host>,
     pod: watch::Receiver<Arc<Pod>>,
     verbs: watch::Receiver<Verbs>,
@@ -47,7 +49,7 @@ struct Life {
     ip: IpAddr,
     mounts: Vec<(String, PathBuf)>,
     mounted: watch::Receiver<Mounted>,
-    told: watch::Sender<Told>,
+    report: watch::Sender<ContainerReport>,
 }
 
 /// How a process came to its end.
@@ -90,50 +92,50 @@ async fn live(
         .cloned()
         .context("a pod without containers")?;
     let volumes = Volumes::new(host.pod_folder(&uid));
-    let (told, news) = watch::channel(Told::after(&current));
+    let (report, updates) = watch::channel(ContainerReport::after(&current));
     let (mounting, mounted) = watch::channel(Mounted::NotYet);
-    let teller = Teller {
+    let writer = StatusWriter {
         host: host.clone(),
         pod: pod.clone(),
         container: container.clone(),
         ip: host.address_of(&uid)?,
     };
-    let mut life = Life {
-        ip: teller.ip,
+    let mut worker = PodWorker {
+        ip: writer.ip,
         mounts: volumes.mounts(&current),
         mounted,
-        told,
+        report,
         host,
         pod,
         verbs,
         starts,
         container,
     };
-    let kept = volumes.keep_fresh(&teller.host, life.pod.clone(), &mounting);
+    let kept = volumes.keep_fresh(&writer.host, worker.pod.clone(), &mounting);
     tokio::select! {
-        () = life.live(&current) => {}
-        never = teller.keep_told(news) => match never {},
+        () = worker.live(&current) => {}
+        never = writer.keep_written(updates) => match never {},
         never = kept => match never {},
     }
     // Tries only once: a pod that is being deleted need not be reported for ever.
-    let last = life.told.borrow().clone();
-    if let Err(error) = teller.tell(&last).await {
+    let last = worker.report.borrow().clone();
+    if let Err(error) = writer.write(&last).await {
         tracing::debug!(pod = current.name_any(), %error, "the last status");
     }
-    finalize(&life.host, &current).await
+    finalize(&worker.host, &current).await
 }
 
-impl Life {
+impl PodWorker {
     /// Runs the pod until it is being deleted and its process has ended.
     async fn live(&mut self, pod: &Pod) {
         if let Some(what) = refusal(pod) {
             let message = format!("process nodes do not do this: {what}");
-            return self.wait_in_vain("CreateContainerError", &message).await;
+            return self.refuse("CreateContainerError", &message).await;
         }
         let image = self.container.image.clone().unwrap_or_default();
         let Some(binary) = self.host.images.get(&image).cloned() else {
             let message = format!("process nodes run known images; this is `{image}`");
-            return self.wait_in_vain("ErrImagePull", &message).await;
+            return self.refuse("ErrImagePull", &message).await;
         };
         if !self.mounted().await {
             return;
@@ -145,21 +147,21 @@ impl Life {
                 error = format!("{error:#}"),
                 "a container cannot run"
             );
-            self.wait_in_vain("CreateContainerError", &format!("{error:#}"))
+            self.refuse("CreateContainerError", &format!("{error:#}"))
                 .await;
         }
     }
 
     /// Runs nothing, and reports the reason until the pod is deleted.
-    async fn wait_in_vain(&mut self, reason: &str, message: &str) {
+    async fn refuse(&mut self, reason: &str, message: &str) {
         self.wait_for(reason, message);
         deleted(&mut self.pod).await;
     }
 
     fn wait_for(&self, reason: &str, message: &str) {
-        self.told.send_modify(|told| {
-            told.state = json!({"waiting": {"reason": reason, "message": message}});
-            (told.ready, told.started) = (false, false);
+        self.report.send_modify(|report| {
+            report.state = json!({"waiting": {"reason": reason, "message": message}});
+            (report.ready, report.started) = (false, false);
         });
     }
 
@@ -190,15 +192,15 @@ impl Life {
             match self.run_once(pod, binary).await? {
                 End::Deleted => return Ok(()),
                 End::ByItself(code) if !restarts(pod, code) => {
-                    self.tell_end(code);
+                    self.report_end(code);
                     deleted(&mut self.pod).await;
                     return Ok(());
                 }
-                End::ByItself(code) => self.told.send_modify(|told| {
-                    told.last = terminated(code);
-                    told.state = json!({"waiting": {"reason": "CrashLoopBackOff"}});
-                    (told.ready, told.started) = (false, false);
-                    told.restarts += 1;
+                End::ByItself(code) => self.report.send_modify(|report| {
+                    report.last = terminated(code);
+                    report.state = json!({"waiting": {"reason": "CrashLoopBackOff"}});
+                    (report.ready, report.started) = (false, false);
+                    report.restarts += 1;
                 }),
             }
             if begun.elapsed() > BACKOFF_MAX * 2 {
@@ -258,14 +260,14 @@ impl Life {
             starts.count += 1;
             starts.last = Some(Instant::now());
         });
-        self.told.send_modify(|told| {
-            told.state = running();
-            told.started = self.container.startup_probe.is_none();
-            told.ready = told.started && self.container.readiness_probe.is_none();
+        self.report.send_modify(|report| {
+            report.state = running();
+            report.started = self.container.startup_probe.is_none();
+            report.ready = report.started && self.container.readiness_probe.is_none();
         });
         let probes = Probes::of(&self.container);
         let mut failing =
-            pin!(probes.until_failing(&self.host, &self.container, self.ip, &self.told));
+            pin!(probes.until_failing(&self.host, &self.container, self.ip, &self.report));
         let mut failed = false;
         loop {
             tokio::select! {
@@ -294,7 +296,8 @@ impl Life {
         }
     }
 
-    /// Runs the hook, sends SIGTERM, and after the grace period for both SIGKILL.
+    /// Runs the preStop hook and sends SIGTERM; sends SIGKILL when both together exceed the grace
+    /// period.
     async fn end(&self, process: &mut Process, program: &Program) {
         process.signal(Signal::SIGCONT);
         let grace = self
@@ -318,10 +321,10 @@ impl Life {
                 137
             }
         };
-        self.tell_end(code);
+        self.report_end(code);
     }
 
-    /// Runs the command that the pod wants to be run before its end, with the programs of its
+    /// Runs the pod's preStop hook, with the programs of its
     /// image.
     async fn pre_stop(&self, program: &Program) -> Result<()> {
         let lifecycle = self.container.lifecycle.as_ref();
@@ -354,10 +357,10 @@ impl Life {
         Ok(())
     }
 
-    fn tell_end(&self, code: i32) {
-        self.told.send_modify(|told| {
-            told.state = terminated(code);
-            (told.ready, told.started) = (false, false);
+    fn report_end(&self, code: i32) {
+        self.report.send_modify(|report| {
+            report.state = terminated(code);
+            (report.ready, report.started) = (false, false);
         });
     }
 
@@ -412,7 +415,8 @@ impl Life {
         })
     }
 
-    /// The programs of one of our images lie beside each other, here as there.
+    /// The program that the container's command names. The programs of our images are in one
+    /// folder, both in the image and in this build.
     fn executable(&self, entrypoint: &Path) -> PathBuf {
         let command = self.container.command.iter().flatten().next();
         let name = command.and_then(|path| path.strip_prefix('/'));
@@ -429,7 +433,12 @@ impl Life {
         let config = json!({
             "apiVersion": "v1",
             "kind": "Config",
-            "clusters": [{"name": "local", "cluster": {"server": self.host.server, "certificate-authority": self.host.ca}}],
+            "clusters": [
+                {
+                    "name": "local",
+                    "cluster": {"server": self.host.server, "certificate-authority": self.host.ca},
+                },
+            ],
             "users": [{"name": "pod", "user": {"tokenFile": token_folder.join("token")}}],
             "contexts": [{"name": "local", "context": {"cluster": "local", "user": "pod"}}],
             "current-context": "local",

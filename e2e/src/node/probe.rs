@@ -10,7 +10,7 @@ use tokio::sync::watch;
 use tokio::time::{Interval, MissedTickBehavior};
 
 use super::Host;
-use super::status::Told;
+use super::status::ContainerReport;
 
 /// The probes of a container, for one process of it.
 pub(super) struct Probes {
@@ -34,19 +34,20 @@ impl Probes {
         host: &Host,
         container: &Container,
         ip: IpAddr,
-        told: &watch::Sender<Told>,
+        report: &watch::Sender<ContainerReport>,
     ) {
         if let Some(startup) = &mut self.startup {
             if !startup.verdict(host, container, ip).await {
                 return;
             }
             let ready = self.readiness.is_none();
-            told.send_modify(|told| (told.started, told.ready) = (true, ready));
+            report.send_modify(|report| (report.started, report.ready) = (true, ready));
         }
         let readiness = async {
             while let Some(readiness) = &mut self.readiness {
                 let well = readiness.verdict(host, container, ip).await;
-                told.send_if_modified(|told| std::mem::replace(&mut told.ready, well) != well);
+                report
+                    .send_if_modified(|report| std::mem::replace(&mut report.ready, well) != well);
             }
             std::future::pending().await
         };

@@ -16,6 +16,7 @@ use super::{Host, NodesOptions, logs};
 const HEARTBEAT: Duration = Duration::from_secs(10);
 
 pub(super) async fn register(host: &Host, admin: &Client, options: &NodesOptions) -> Result<()> {
+    let taint = |(key, effect): &(String, String)| json!({"key": key, "effect": effect});
     let node: Node = serde_json::from_value(json!({
         "metadata": {
             "name": host.node,
@@ -25,7 +26,7 @@ pub(super) async fn register(host: &Host, admin: &Client, options: &NodesOptions
                 "slotmesh.dev/e2e": options.prefix,
             },
         },
-        "spec": {"taints": options.taint.iter().map(|(key, effect)| json!({"key": key, "effect": effect})).collect::<Vec<_>>()},
+        "spec": {"taints": Vec::from_iter(options.taint.iter().map(taint))},
     }))?;
     // The administrator creates the Node, because a node may not choose its own taints freely.
     Api::<Node>::all(admin.clone())
@@ -37,13 +38,21 @@ pub(super) async fn register(host: &Host, admin: &Client, options: &NodesOptions
 
 async fn report_ready(host: &Host) -> Result<()> {
     let now = jiff::Timestamp::now();
-    let condition = |kind: &str, status: &str| json!({"type": kind, "status": status, "reason": "ProcessNode", "lastHeartbeatTime": now, "lastTransitionTime": now});
+    let condition = |kind: &str, status: &str| {
+        json!({
+            "type": kind, "status": status, "reason": "ProcessNode", "lastHeartbeatTime": now,
+            "lastTransitionTime": now,
+        })
+    };
     let resources = json!({"cpu": "64", "memory": "256Gi", "pods": "200"});
     let boot = format!("boot-{}", host.boots.load(Ordering::Relaxed));
     let status = json!({"status": {
         "capacity": resources,
         "allocatable": resources,
-        "addresses": [{"type": "InternalIP", "address": host.address}, {"type": "Hostname", "address": host.node}],
+        "addresses": [
+            {"type": "InternalIP", "address": host.address},
+            {"type": "Hostname", "address": host.node},
+        ],
         "daemonEndpoints": {"kubeletEndpoint": {"Port": logs::PORT}},
         "conditions": [
             condition("Ready", "True"),
@@ -52,9 +61,9 @@ async fn report_ready(host: &Host) -> Result<()> {
             condition("PIDPressure", "False"),
         ],
         "nodeInfo": {
-            "architecture": "amd64", "bootID": boot, "containerRuntimeVersion": "process://1", "kernelVersion": "",
-            "kubeProxyVersion": "", "kubeletVersion": "v1.35.4", "machineID": "", "operatingSystem": "linux",
-            "osImage": "", "systemUUID": "",
+            "architecture": "amd64", "bootID": boot, "containerRuntimeVersion": "process://1",
+            "kernelVersion": "", "kubeProxyVersion": "", "kubeletVersion": "v1.35.4",
+            "machineID": "", "operatingSystem": "linux", "osImage": "", "systemUUID": "",
         },
     }});
     let nodes: Api<Node> = Api::all(host.client.clone());
@@ -73,7 +82,10 @@ async fn renew(host: &Host) -> Result<()> {
     let leases: Api<Lease> = Api::namespaced(host.client.clone(), "kube-node-lease");
     let lease = json!({
         "metadata": {"name": host.node, "namespace": "kube-node-lease"},
-        "spec": {"holderIdentity": host.node, "leaseDurationSeconds": 40, "renewTime": jiff::Timestamp::now().to_string()},
+        "spec": {
+            "holderIdentity": host.node, "leaseDurationSeconds": 40,
+            "renewTime": jiff::Timestamp::now().to_string(),
+        },
     });
     let lease: Lease = serde_json::from_value(lease)?;
     match leases.create(&PostParams::default(), &lease).await {

@@ -1,7 +1,7 @@
-//! Services of process nodes. Their pods have addresses that the endpoints of a Service cannot
-//! have, and no DNS. So where the environment of a pod names a Service of its namespace by URL, the
-//! pod gets an address of its own node instead, which leads to a ready pod of that Service: one on
-//! the same node, if there is one.
+//! Services of process nodes. Their pods have loopback addresses, which Kubernetes refuses as
+//! endpoints, and there is no DNS. So where the environment of a pod names a Service of its
+//! namespace by URL, the pod gets an address of its own node instead, which leads to a ready pod of
+//! that Service: one on the same node, if there is one.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -82,7 +82,7 @@ struct Served {
     namespace: String,
     name: String,
     port: i32,
-    /// Its pods by the last answer of the API server, as kube-proxy remembers them.
+    /// The Service's pods in the last answer of the API server, cached as kube-proxy does.
     known: Arc<Mutex<Vec<SocketAddr>>>,
 }
 

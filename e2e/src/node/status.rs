@@ -22,7 +22,7 @@ const LOST: i32 = 255;
 
 /// The status of the pod's only container.
 #[derive(Clone, Debug, Default, PartialEq)]
-pub(super) struct Told {
+pub(super) struct ContainerReport {
     pub(super) state: Value,
     pub(super) last: Value,
     pub(super) ready: bool,
@@ -30,10 +30,10 @@ pub(super) struct Told {
     pub(super) restarts: i32,
 }
 
-impl Told {
+impl ContainerReport {
     /// Continues from the state before the node lost its power.
     pub(super) fn after(pod: &Pod) -> Self {
-        let mut told = Self {
+        let mut report = Self {
             state: json!({"waiting": {"reason": "ContainerCreating"}}),
             ..Self::default()
         };
@@ -42,15 +42,15 @@ impl Told {
             .as_ref()
             .and_then(|s| s.container_statuses.as_ref());
         if let Some(before) = containers.and_then(|all| all.first()) {
-            told.restarts = before.restart_count;
-            told.last = json!(before.last_state);
+            report.restarts = before.restart_count;
+            report.last = json!(before.last_state);
             let state = before.state.as_ref();
             if state.is_some_and(|state| state.running.is_some()) {
-                told.restarts += 1;
-                told.last = terminated(LOST);
+                report.restarts += 1;
+                report.last = terminated(LOST);
             }
         }
-        told
+        report
     }
 
     fn phase(&self) -> &'static str {
@@ -66,44 +66,47 @@ impl Told {
 
 /// Writes the status of one pod. The pod's processes do not wait for it, as a kubelet's containers
 /// do not wait for the kubelet's API calls.
-pub(super) struct Teller {
+pub(super) struct StatusWriter {
     pub(super) host: Arc<Host>,
     pub(super) pod: watch::Receiver<Arc<Pod>>,
     pub(super) container: Container,
     pub(super) ip: IpAddr,
 }
 
-impl Teller {
+impl StatusWriter {
     /// Writes the status whenever it differs from the last written one, and also when somebody else
     /// has changed it: controllers do that to the pods of a silent node.
-    pub(super) async fn keep_told(&self, mut news: watch::Receiver<Told>) -> Infallible {
+    pub(super) async fn keep_written(
+        &self,
+        mut updates: watch::Receiver<ContainerReport>,
+    ) -> Infallible {
         let mut seen = self.pod.clone();
         let mut written = None;
         let mut differed = false;
         loop {
-            let told = news.borrow_and_update().clone();
+            let report = updates.borrow_and_update().clone();
             let pod = seen.borrow_and_update().clone();
-            let is_new = written.as_ref() != Some(&told);
-            let differs = differs(&self.status(&told, &pod), &pod);
+            let is_new = written.as_ref() != Some(&report);
+            let differs = differs(&self.status(&report, &pod), &pod);
             if is_new || (differs && differed) {
-                if let Err(error) = self.tell(&told).await {
+                if let Err(error) = self.write(&report).await {
                     tracing::debug!(pod = pod.name_any(), %error, "status");
                     // Tries again later, with the status at that time.
                     written = None;
                     tokio::time::sleep(AGAIN).await;
                     continue;
                 }
-                written = Some(told);
+                written = Some(report);
             } else if differs {
                 // Waits first: the watch may show a state that is older than our own write, and a
                 // controller that wants another status would write again just as fast.
-                let paused = tokio::time::timeout(AGAIN, news.changed()).await;
+                let paused = tokio::time::timeout(AGAIN, updates.changed()).await;
                 differed = paused.is_err();
                 continue;
             }
             differed = false;
             let changed = tokio::select! {
-                changed = news.changed() => changed,
+                changed = updates.changed() => changed,
                 changed = seen.changed() => changed,
             };
             // The pod is gone, or its task has ended, so there is no status left to write.
@@ -114,12 +117,12 @@ impl Teller {
     }
 
     /// Writes the status once.
-    pub(super) async fn tell(&self, told: &Told) -> Result<(), kube::Error> {
+    pub(super) async fn write(&self, report: &ContainerReport) -> Result<(), kube::Error> {
         let pod = self.pod.borrow().clone();
         // The patch names the UID, because another pod may have the same name when it arrives.
         let patch = json!({
             "metadata": {"uid": pod.uid()},
-            "status": self.status(told, &pod),
+            "status": self.status(report, &pod),
         });
         let pods: Api<Pod> = Api::namespaced(
             self.host.client.clone(),
@@ -134,7 +137,7 @@ impl Teller {
         .map(drop)
     }
 
-    fn status(&self, told: &Told, pod: &Pod) -> Value {
+    fn status(&self, report: &ContainerReport, pod: &Pod) -> Value {
         let image = self.container.image.clone().unwrap_or_default();
         let before = pod.status.as_ref().and_then(|s| s.conditions.as_deref());
         let condition = |kind: &str, holds: bool| {
@@ -146,7 +149,7 @@ impl Teller {
             json!({"type": kind, "status": status, "lastTransitionTime": since})
         };
         json!({
-            "phase": told.phase(),
+            "phase": report.phase(),
             "hostIP": self.host.address,
             "hostIPs": [{"ip": self.host.address}],
             "podIP": self.ip,
@@ -155,18 +158,18 @@ impl Teller {
             "conditions": [
                 condition("PodScheduled", true),
                 condition("Initialized", true),
-                condition("ContainersReady", told.ready),
-                condition("Ready", told.ready),
+                condition("ContainersReady", report.ready),
+                condition("Ready", report.ready),
             ],
             "containerStatuses": [{
                 "name": self.container.name,
                 "image": image,
                 "imageID": image,
-                "ready": told.ready,
-                "started": told.started,
-                "restartCount": told.restarts,
-                "state": told.state,
-                "lastState": if told.last.is_null() { json!({}) } else { told.last.clone() },
+                "ready": report.ready,
+                "started": report.started,
+                "restartCount": report.restarts,
+                "state": report.state,
+                "lastState": if report.last.is_null() { json!({}) } else { report.last.clone() },
             }],
         })
     }

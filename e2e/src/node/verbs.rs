@@ -168,7 +168,7 @@ impl Nodes {
         Ok(())
     }
 
-    /// Cuts two groups off from each other. [`OPERATORS`] stands for the operators and the API
+    /// Cuts two groups off from each other. [`OPERATORS`] means the operators and the API
     /// server.
     ///
     /// # Errors
@@ -238,9 +238,9 @@ impl Nodes {
     }
 
     fn fabric(&self) -> Result<&Fabric> {
-        self.fabric
-            .as_deref()
-            .context("these nodes are on loopback, where nothing can be cut: add them apart")
+        self.fabric.as_deref().context(
+            "these nodes are on loopback, where nothing can be cut: use add_isolated_nodes",
+        )
     }
 
     pub(super) fn machine(&self, node: &str) -> Result<&Machine> {

@@ -84,11 +84,11 @@ impl Volumes {
             // A volume that was complete once stays mounted, even if its content is no longer the
             // newest.
             mounted.send_if_modified(|mounted| {
-                let is_news = *mounted != Mounted::All && *mounted != now;
-                if is_news {
+                let has_changed = *mounted != Mounted::All && *mounted != now;
+                if has_changed {
                     *mounted = now;
                 }
-                is_news
+                has_changed
             });
             let all = *mounted.borrow() == Mounted::All;
             tokio::time::sleep(if all { REFRESH } else { FIRST }).await;
@@ -113,7 +113,7 @@ impl Volumes {
         Ok(())
     }
 
-    /// Creates the folder of a volume; returns what it contained before.
+    /// Creates the folder of a volume, and returns its path.
     fn prepare(&self, volume: &Volume) -> Result<PathBuf> {
         let known = volume.config_map.is_some()
             || volume.secret.is_some()

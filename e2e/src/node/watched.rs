@@ -1,5 +1,5 @@
 //! Turns the events of a watch of pods into changes. While the watch is broken it misses events,
-//! above all deletions; the list with which it starts again makes up for them.
+//! above all deletions; these are derived from the list with which it starts again.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -12,7 +12,7 @@ use kube::runtime::watcher::Event;
 #[derive(Default)]
 pub(super) struct Watched {
     known: ByUid,
-    // The pods in a list that is still coming.
+    // The pods in a list that is still being received.
     listed: ByUid,
 }
 

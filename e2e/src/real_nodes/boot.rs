@@ -3,7 +3,8 @@
 //!
 //! ```text
 //!   harness ─▶ power (in the node's network) ─▶ first process: number 1 of a PID namespace
-//!                        a pipe holds it alive ─┘   mounts ─▶ containerd ─▶ images ─▶ kubelet, kube-proxy
+//!                  a pipe holds it alive ───────┘ mounts ─▶ containerd ─▶ images
+//!                                                                          └─▶ kubelet, kube-proxy
 //! ```
 //!
 //! When the power process ends, the pipe closes, and the node ends as well. When the first process

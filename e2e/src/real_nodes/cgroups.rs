@@ -21,7 +21,7 @@ fn hierarchies() -> Result<Vec<PathBuf>> {
         .collect())
 }
 
-/// Creates it in each hierarchy; an existing one stays as it is.
+/// Creates a cgroup in each hierarchy; an existing one stays as it is.
 pub(super) fn create(name: &str) -> Result<()> {
     for hierarchy in hierarchies()? {
         let own = hierarchy.join(name);
@@ -36,7 +36,7 @@ pub(super) fn create(name: &str) -> Result<()> {
     Ok(())
 }
 
-/// Removes it and everything below it, once the processes in it have ended; false when it did not
+/// Removes a cgroup and its descendants, once the processes in it have ended; false when it did not
 /// exist.
 pub(crate) fn remove(name: &str) -> bool {
     let found = hierarchies().unwrap_or_default();

@@ -8,30 +8,34 @@ use crate::test_cluster::{NAMESPACE, OPERATOR_NAMESPACE};
 
 /// Printed below `--help`.
 pub const HELP: &str = "\
-Each node is a kubelet, containerd and kube-proxy with a network, a disk and processes of its own, all on this
-machine and gone when this program ends. Needed are root and the packages containerd, runc, iptables, iproute2
-and containernetworking-plugins; the program names missing ones. Only one run at a time has real nodes on a machine;
-others wait for it.
+Each node is a kubelet, containerd and kube-proxy with a network, a disk and processes of its
+own, all on this machine and gone when this program ends. Needed are root and the packages
+containerd, runc, iptables, iproute2 and containernetworking-plugins; the program names missing
+ones. Only one run at a time has real nodes on a machine; others wait for it.
 
-SlotMesh is installed from charts/slotmesh with its defaults, with images of the binaries beside this program
-(`make build` first), and a GossipCluster `sessions` is applied. Then lines are read from standard input:
+SlotMesh is installed from charts/slotmesh with its defaults, with images of the binaries beside
+this program (`make build` first), and a GossipCluster `sessions` is applied. Then lines are
+read from standard input:
 
   off worker-2     cut the power of a node: it ends without a message, its disk stays
   on worker-2      it boots
   cut worker-2     drop all packets from and to it; no sender gets an error
   heal             ends every cut
-  kill NAME        kill -9 of all processes of a pod's container; its kubelet starts it again
+  kill NAME        kill -9 of a pod's container; its kubelet starts it again
   roll             replace every agent, and count look-ups through the Service that fail meanwhile
   status           nodes, operators, agents, and who leads
 
-The API server lives in a network of this program. At the start a command is printed that opens a shell there, in which
-kubectl, helm and curl reach it and all pods. Without a terminal, feed lines through a pipe that stays open:
+The API server lives in a network of this program. At the start a command is printed that opens
+a shell there, in which kubectl, helm and curl reach it and all pods. Without a terminal, feed
+lines through a pipe that stays open:
 
-  mkfifo /tmp/orders; slotmesh-e2e nodes < /tmp/orders & exec 3> /tmp/orders; echo 'off worker-1' >&3
+  mkfifo /tmp/orders; slotmesh-e2e nodes < /tmp/orders &
+  exec 3> /tmp/orders; echo 'off worker-1' >&3
 
-Logs of a run are in <cache>/slotmesh/runs/*/logs: worker-N/ holds kubelet, containerd, kube-proxy and pods/ of a
-node. After a failure they are moved to <cache>/slotmesh/logs. Scenarios to copy from are in
-e2e/tests/real_nodes/; `make test-nodes ARGS=\"rollout\"` runs one, `make bench-nodes ARGS=\"--only leader\"` measures.";
+Logs of a run are in <cache>/slotmesh/runs/*/logs: worker-N/ holds kubelet, containerd,
+kube-proxy and pods/ of a node. After a failure they are moved to <cache>/slotmesh/logs.
+Scenarios to copy from are in e2e/tests/real_nodes/; `make test-nodes ARGS=\"rollout\"` runs
+one, `make bench-nodes ARGS=\"--only leader\"` measures.";
 
 /// Carries out commands until standard input ends, and then waits for a signal.
 ///

@@ -38,7 +38,7 @@ pub(super) async fn serve(client: Client) -> Result<JoinSet<()>> {
         let mut query = [0; 512];
         while let Ok((length, pod)) = socket.recv_from(&mut query).await {
             if let Some(answer) = query.get(..length).and_then(|it| answer(it, &services)) {
-                // A resolver asks again.
+                // If the answer is lost, the resolver retries.
                 let _ = socket.send_to(&answer, pod).await;
             }
         }

@@ -16,7 +16,7 @@ const PORT: u16 = 8080;
 const PAUSE: Duration = Duration::from_millis(25);
 /// A connection fails if it takes longer. The kernel would try again after a second, and might
 /// reach another pod.
-const PATIENCE: Duration = Duration::from_millis(900);
+const TIMEOUT: Duration = Duration::from_millis(900);
 /// With a third of the endpoints dead, so many connections in a row do not succeed by chance.
 const SUCCESSES: usize = 100;
 const DEADLINE: Duration = Duration::from_secs(180);
@@ -102,7 +102,7 @@ impl Fixture {
             ensure!(cut.elapsed() < DEADLINE, "connections still fail");
             let (client, begun) = (client.clone(), cut.elapsed().as_secs_f64());
             connections.spawn(async move {
-                let connected = tokio::time::timeout(PATIENCE, client.connect(service)).await;
+                let connected = tokio::time::timeout(TIMEOUT, client.connect(service)).await;
                 (begun, matches!(connected, Ok(Ok(_))))
             });
             tokio::time::sleep(PAUSE).await;

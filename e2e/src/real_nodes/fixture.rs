@@ -34,7 +34,7 @@ pub struct Fixture {
     pub nodes: RealNodes,
 }
 
-/// Runs something on so many real nodes; when it fails, the logs are kept. From then on this
+/// Runs `body` on so many real nodes; when it fails, the logs are kept. From then on this
 /// process is in a network namespace of its own, without the machine's network.
 ///
 /// # Errors
@@ -232,7 +232,7 @@ impl Fixture {
         look_ups.stop().await
     }
 
-    /// The same while no operator runs; the operators are started again afterwards.
+    /// Like [`Fixture::kill`], while no operator runs; the operators are started again afterwards.
     ///
     /// # Errors
     /// When that does not happen in time.

@@ -89,7 +89,7 @@ pub(super) fn which(program: &str) -> Option<PathBuf> {
 /// When the lock cannot be made.
 pub async fn lock() -> Result<File> {
     let file = File::create(LOCK).with_context(|| format!("cannot make {LOCK}"))?;
-    let mut told = false;
+    let mut announced = false;
     loop {
         // The kernel releases the lock when its holder ends, however it ends.
         match file.try_lock() {
@@ -99,9 +99,9 @@ pub async fn lock() -> Result<File> {
                 return Err(error).with_context(|| format!("cannot lock {LOCK}"));
             }
         }
-        if !told {
+        if !announced {
             println!("another run has real nodes on this machine: waiting for its end ({LOCK})");
-            told = true;
+            announced = true;
         }
         tokio::time::sleep(LOCK_PAUSE).await;
     }

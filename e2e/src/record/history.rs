@@ -72,7 +72,8 @@ impl History {
     }
 
     /// Checks the state after each write so far: no slot has two owners, no token falls, and each
-    /// new owner has a higher one. Returns the number of states, and goes on from the last.
+    /// new owner has a higher one. Returns the number of states, and restarts the history at the
+    /// last one.
     ///
     /// # Errors
     /// Names the first slot that breaks a rule.

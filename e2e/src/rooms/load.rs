@@ -1,5 +1,5 @@
-//! Requests to the rooms, as clients send them: each to any pod to which the Service leads, whoever
-//! owns the room.
+//! Requests to the rooms, as clients send them: each goes to any endpoint of the Service, whichever
+//! pod owns the room.
 
 use std::fmt;
 use std::sync::Arc;
@@ -16,10 +16,10 @@ use super::{Pod, list};
 use crate::http::Asker;
 use crate::test_cluster::TestCluster;
 
-/// Pause between two looks at the pods to which the Service leads.
-const LOOK: Duration = Duration::from_millis(200);
+/// Pause between two polls of the Service's endpoints.
+const POLL_PERIOD: Duration = Duration::from_millis(200);
 /// A request that no pod answers in this time has failed.
-const PATIENCE: Duration = Duration::from_secs(10);
+const TIMEOUT: Duration = Duration::from_secs(10);
 /// Rooms that are asked for in turn.
 const ROOMS: u64 = 500;
 
@@ -31,15 +31,15 @@ pub struct Load {
     _poller: AbortOnDropHandle<()>,
 }
 
-/// What became of the requests.
+/// The outcome of the requests.
 #[derive(Clone, Debug, Default)]
 pub struct Served {
-    /// Answered ones.
+    /// Requests that were answered.
     pub answers: u64,
-    /// Those without an answer.
+    /// Requests without an answer.
     pub failed: u64,
     /// The first failure.
-    pub complaint: Option<String>,
+    pub first_error: Option<String>,
     /// The longest time that one took.
     pub longest: Duration,
 }
@@ -65,7 +65,7 @@ impl Load {
         })
     }
 
-    /// Ends them; returns what became of all.
+    /// Ends the requests, and returns their outcome.
     ///
     /// # Errors
     /// When a task panicked.
@@ -85,7 +85,7 @@ impl Served {
     /// # Errors
     /// When one was not.
     pub fn ensure_all(&self) -> Result<()> {
-        let why = self.complaint.as_deref().unwrap_or("no reason");
+        let why = self.first_error.as_deref().unwrap_or("no reason");
         ensure!(self.failed == 0, "{self}; the first: {why}");
         ensure!(self.answers > 0, "nothing was asked");
         Ok(())
@@ -94,7 +94,7 @@ impl Served {
     pub(crate) fn add(&mut self, other: Self) {
         self.answers += other.answers;
         self.failed += other.failed;
-        self.complaint = self.complaint.take().or(other.complaint);
+        self.first_error = self.first_error.take().or(other.first_error);
         self.longest = self.longest.max(other.longest);
     }
 }
@@ -113,7 +113,7 @@ impl fmt::Display for Served {
 
 async fn poll_pods(client: Client, pods: watch::Sender<Arc<Vec<Pod>>>) {
     loop {
-        tokio::time::sleep(LOOK).await;
+        tokio::time::sleep(POLL_PERIOD).await;
         if let Ok(found) = list(&client).await {
             pods.send_replace(Arc::new(found));
         }
@@ -146,8 +146,8 @@ async fn ask(
     served
 }
 
-/// Asks one pod after the other until one answers. A Service leads a new connection to another pod
-/// as well.
+/// Asks one pod after the other until one answers. A Service would also send each new connection to
+/// another pod.
 async fn one(asker: Asker, number: u64, pods: watch::Receiver<Arc<Vec<Pod>>>) -> Served {
     let begun = Instant::now();
     let mut served = Served::default();
@@ -175,9 +175,9 @@ async fn one(asker: Asker, number: u64, pods: watch::Receiver<Arc<Vec<Pod>>>) ->
                 served.longest = took;
                 return served;
             }
-            Err(error) if took > PATIENCE => {
+            Err(error) if took > TIMEOUT => {
                 served.failed = 1;
-                served.complaint = Some(format!("{error:#}"));
+                served.first_error = Some(format!("{error:#}"));
                 return served;
             }
             Err(_) => tokio::time::sleep(Duration::from_millis(20)).await,

@@ -1,5 +1,5 @@
-//! For how long nobody answered for the keys of a dead pod: with SlotMesh, and with what people do
-//! today, which is to divide the keys among the ready endpoints of a Service.
+//! For how long nobody answered for the keys of a dead pod: with SlotMesh, and with the usual
+//! alternative, which is to divide the keys among the ready endpoints of a Service.
 
 use std::time::{Duration, Instant};
 
@@ -62,7 +62,7 @@ pub async fn by_ready_endpoints(
         DEADLINE,
         async || {
             let pods = list(&client).await?;
-            // The dead pod's keys go on to whoever has its place when it is gone.
+            // The dead pod's keys move to another pod only once it is no longer Ready.
             if pods
                 .iter()
                 .any(|pod| pod.uid == outage.owner.uid && pod.ready)

@@ -65,13 +65,14 @@ pub const GRPC: StockClient = StockClient {
     start: "node whoami.js",
 };
 
-/// Downloads both, which must happen before the harness enters a network of its own.
+/// Downloads the packages of Yjs and gRPC, which must happen before the harness enters a network of
+/// its own.
 pub async fn prepare() -> Result<()> {
     YJS.prepare().await?;
     GRPC.prepare().await
 }
 
-/// The images of those that are prepared.
+/// The images of the packages that are prepared.
 #[must_use]
 pub fn images() -> Vec<(String, PathBuf)> {
     let all = [("node:22-alpine", YJS), (GRPC_IMAGE, GRPC)].into_iter();
@@ -124,8 +125,8 @@ impl Streams {
             .collect())
     }
 
-    /// Waits for a line about what the client did after this call, by which nothing is split and
-    /// nothing is missing.
+    /// Waits for a status line that covers only the time after this call, and that reports no split
+    /// key and no missing update.
     pub async fn in_sync(&mut self) -> Result<Status> {
         let earlier = self.history()?.len() + 1;
         wait::until("all streams to be in sync", DEADLINE, async || {

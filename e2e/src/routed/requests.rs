@@ -16,10 +16,10 @@ use tokio::time::{MissedTickBehavior, interval, timeout};
 use crate::rooms::Served;
 
 /// Longer than a request waits in the router.
-const PATIENCE: Duration = Duration::from_secs(15);
+const TIMEOUT: Duration = Duration::from_secs(15);
 const ROOMS: u32 = 500;
 
-/// Dropping it ends them.
+/// Requests in flight; dropping this ends them.
 #[derive(Debug)]
 pub struct Requests {
     stop: oneshot::Sender<()>,
@@ -35,7 +35,7 @@ impl Requests {
         })
     }
 
-    /// `ask` gets the number of a key.
+    /// Calls `ask` so many times a second, with the number of a key.
     pub fn by<F>(per_second: u32, ask: impl Fn(u32) -> F + Send + 'static) -> Self
     where
         F: Future<Output = Result<String>> + Send + 'static,
@@ -49,7 +49,9 @@ impl Requests {
             loop {
                 tokio::select! {
                     _ = &mut stopped => break,
-                    _ = ticks.tick() => drop(running.spawn(count(ask(keys.next().unwrap_or_default())))),
+                    _ = ticks.tick() => {
+                        running.spawn(count(ask(keys.next().unwrap_or_default())));
+                    }
                     Some(Ok(one)) = running.join_next() => served.add(one),
                 }
             }
@@ -63,7 +65,7 @@ impl Requests {
         Self { stop, task }
     }
 
-    /// Waits for those that are running.
+    /// Waits for the requests in flight, and returns the outcome of all.
     pub async fn stop(self) -> Result<Served> {
         drop(self.stop);
         Ok(self.task.await?)
@@ -72,14 +74,14 @@ impl Requests {
 
 async fn count(request: impl Future<Output = Result<String>>) -> Served {
     let begun = Instant::now();
-    let outcome = timeout(PATIENCE, request)
+    let outcome = timeout(TIMEOUT, request)
         .await
         .context("no answer")
         .flatten();
     Served {
         answers: outcome.is_ok().into(),
         failed: outcome.is_err().into(),
-        complaint: outcome.err().map(|error| format!("{error:#}")),
+        first_error: outcome.err().map(|error| format!("{error:#}")),
         longest: begun.elapsed(),
     }
 }
@@ -87,7 +89,7 @@ async fn count(request: impl Future<Output = Result<String>>) -> Served {
 /// One request that may wait through a fail-over.
 pub async fn get(url: String) -> Result<String> {
     let client = Client::builder(TokioExecutor::new()).build_http();
-    timeout(PATIENCE, get_by(client, url))
+    timeout(TIMEOUT, get_by(client, url))
         .await
         .context("no answer")?
 }

@@ -15,7 +15,7 @@ use crate::wait;
 
 const SYNC_PERIOD: Duration = Duration::from_millis(500);
 
-/// Leads each connection to the next Ready router. Like kube-proxy it lags a little, and never
+/// Forwards each connection to the next Ready router. Like kube-proxy it lags a little, and never
 /// tries a second pod.
 #[derive(Debug)]
 pub struct Service {

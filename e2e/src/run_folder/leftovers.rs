@@ -104,7 +104,7 @@ fn is_old(run: &Path) -> bool {
     age.is_some_and(|age| age > MAKING)
 }
 
-/// What a process number refers to: it is unique only within these.
+/// The scope in which a process number is unique.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(super) struct Machine {
     pub(super) boot: String,

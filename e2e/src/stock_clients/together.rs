@@ -12,7 +12,7 @@ use crate::wait;
 /// Longest wait for all of them to write again.
 const DEADLINE: Duration = Duration::from_secs(120);
 
-/// Prepares all clients, and says which this machine has to do without.
+/// Prepares all clients, and says which cannot be built on this machine.
 ///
 /// # Errors
 /// In CI, when one is missing.
@@ -66,7 +66,7 @@ impl Writers {
     /// order of the clients. See [`Writer::until_written_again`] for `since`.
     ///
     /// # Errors
-    /// Names those that cannot when the deadline passes, with what they say.
+    /// When the deadline passes; names the clients that cannot write, with their errors.
     pub async fn outages(&self, since: Instant) -> Result<Vec<Outage>> {
         wait::until("all clients to write again", DEADLINE, async || {
             let mut outages = Vec::new();
@@ -74,7 +74,7 @@ impl Writers {
             for (name, writer) in &self.0 {
                 match writer.until_written_again(since) {
                     Some(outage) => outages.push(outage),
-                    None => silent.push(complaint(name, writer, since)),
+                    None => silent.push(error_text(name, writer, since)),
                 }
             }
             anyhow::ensure!(silent.is_empty(), "{}", silent.join("; "));
@@ -84,7 +84,7 @@ impl Writers {
     }
 }
 
-fn complaint(name: &str, writer: &Writer, since: Instant) -> String {
+fn error_text(name: &str, writer: &Writer, since: Instant) -> String {
     let tries = writer.tries();
     let last = tries.last().filter(|last| last.at > since);
     let said = match last {

@@ -23,7 +23,7 @@ const PACKAGES: [&str; 7] = [
 const MAJOR_MIN: u32 = 7;
 const HOW: &str = "install Debian's package redis-server, or put redis-server 7 or newer on PATH";
 
-/// The first contains the server too. The other is a shell, for images.
+/// `valkey-tools` contains the server too. `busybox-static` is the shell of the image.
 const VALKEY: [&str; 2] = ["valkey-tools", "busybox-static"];
 /// The suite that becomes Debian's next release.
 const NEXT_RELEASE: &str = "testing";
@@ -49,7 +49,7 @@ pub async fn redis() -> Result<Server> {
     for folder in std::env::split_paths(&path) {
         let binary = folder.join("redis-server");
         if binary.is_file() {
-            match look(binary, None).await {
+            match inspect(binary, None).await {
                 Ok(server) => return Ok(server),
                 Err(error) => println!("  not taken: {error:#}"),
             }
@@ -94,10 +94,10 @@ pub fn fetched() -> Option<PathBuf> {
     files.join("usr/bin/busybox").is_file().then_some(files)
 }
 
-/// With its own libraries, also that of C: those of this machine may be older.
+/// Downloads Valkey with all its libraries, including libc: those of this machine may be older.
 async fn fetch_from_next_release(cache: &Path) -> Result<()> {
     let part = cache.with_extension("part");
-    // Half of an earlier attempt.
+    // An interrupted attempt may have left this folder.
     let _ = std::fs::remove_dir_all(&part);
     for folder in ["lists/partial", "cache/archives/partial", "files", "bin"] {
         std::fs::create_dir_all(part.join(folder))?;
@@ -107,7 +107,7 @@ async fn fetch_from_next_release(cache: &Path) -> Result<()> {
         debian().await?
     );
     std::fs::write(part.join("sources.list"), sources)?;
-    // Nothing counts as installed, so that every library comes along.
+    // With an empty status file no package counts as installed, so apt downloads every library.
     std::fs::write(part.join("status"), "")?;
     let at = |name: &str| part.join(name).display().to_string();
     let options = [
@@ -144,7 +144,7 @@ async fn fetch_from_next_release(cache: &Path) -> Result<()> {
     let loader = loader.map(|entry| entry.file_name().to_string_lossy().into_owned());
     let loader = loader.into_iter().find(|name| name.starts_with("ld-linux"));
     let loader = loader.context("the package of the C library has no loader")?;
-    // The server looks at its own name to find out what it is.
+    // One binary is both the server and `valkey-check-rdb`; its `argv[0]` selects which.
     for (name, binary) in [
         ("valkey-server", "valkey-check-rdb"),
         ("valkey-benchmark", "valkey-benchmark"),
@@ -190,11 +190,11 @@ pub(super) fn write_script(path: &Path, script: &str) -> Result<()> {
 
 async fn unpacked(cache: &Path) -> Result<Server> {
     let libraries = cache.join(format!("usr/lib/{}-linux-gnu", std::env::consts::ARCH));
-    look(cache.join("usr/bin/redis-server"), Some(libraries)).await
+    inspect(cache.join("usr/bin/redis-server"), Some(libraries)).await
 }
 
-/// Its version, if it runs here and is new enough.
-async fn look(binary: PathBuf, libraries: Option<PathBuf>) -> Result<Server> {
+/// Checks that the binary runs here and is new enough, and reads its version.
+async fn inspect(binary: PathBuf, libraries: Option<PathBuf>) -> Result<Server> {
     let mut command = Command::new(&binary);
     if let Some(libraries) = &libraries {
         command.env("LD_LIBRARY_PATH", libraries);
@@ -230,7 +230,7 @@ fn version(text: &str) -> Option<String> {
 /// Downloads completely or not at all: unpacks into another folder, and then renames it.
 async fn fetch(cache: &Path) -> Result<()> {
     let part = cache.with_extension("part");
-    // Half of an earlier attempt.
+    // An interrupted attempt may have left this folder.
     let _ = std::fs::remove_dir_all(&part);
     std::fs::create_dir_all(&part)?;
     run(Command::new("apt-get")

@@ -91,7 +91,7 @@ impl Machine {
         Ok(keys[0].path())
     }
 
-    /// Files in it.
+    /// Names of the files in the cache.
     fn built(&self) -> Result<Vec<String>> {
         let mut names: Vec<String> = fs::read_dir(self.cache()?)?
             .flatten()
@@ -235,7 +235,7 @@ pub async fn chosen() -> Result<()> {
 
 /// An error contains the message of the failed build, or says that Go is missing, and what to do
 /// next.
-pub async fn complaints() -> Result<()> {
+pub async fn errors() -> Result<()> {
     for (go, part) in [(None, "install Go"), (Some(FAILS), "no space left, say")] {
         let machine = Machine::with(go)?;
         let output = machine.assets().output().await?;

@@ -84,7 +84,7 @@ pub async fn up_killed(assets: &Assets) -> Result<()> {
     let home = Home::with(assets)?;
     let mut up = home.up().await?;
     let children = home.children()?;
-    // This process stands for a child that the kernel does not kill: it outlives its parent.
+    // This process imitates a child that the kernel does not kill: it outlives its parent.
     let mut orphan = std::process::Command::new("sleep").arg("600").spawn()?;
     let run = home.runs()?.pop().context("no run")?;
     let list = fs::read_to_string(run.join("children"))?;

@@ -126,7 +126,7 @@ async fn play_on(run: &Arc<RunFolder>, wanted: &[String]) -> Result<()> {
     scenario!("build_once", builds::once());
     scenario!("build_interrupted", builds::interrupted());
     scenario!("build_chosen", builds::chosen());
-    scenario!("build_complaints", builds::complaints());
+    scenario!("build_errors", builds::errors());
     scenario!("panic", ends::panic(&assets));
     Ok(())
 }

@@ -150,7 +150,7 @@ fn packet(from: &Namespace, source: &str, to: &Namespace, target: &str) -> Resul
         from.within(|| Ok(std::net::TcpStream::connect_timeout(&address, ANSWER).map(drop)))?;
     match connected {
         Err(error) if error.kind() == ErrorKind::TimedOut => Ok(false),
-        told => bail!("from {source} to {target}: no silence, but {told:?}"),
+        outcome => bail!("from {source} to {target}: no silence, but {outcome:?}"),
     }
 }
 

@@ -16,8 +16,8 @@ use crate::{DEADLINE, controllers_fill};
 pub async fn components(plane: &ControlPlane) -> Result<()> {
     let version: Value = serde_json::from_str(&plane.kubectl(&["version", "-o", "json"]).await?)?;
     for side in ["clientVersion", "serverVersion"] {
-        let told = version[side]["gitVersion"].as_str().unwrap_or_default();
-        ensure!(told.starts_with("v1.35."), "{side} is {told}");
+        let found = version[side]["gitVersion"].as_str().unwrap_or_default();
+        ensure!(found.starts_with("v1.35."), "{side} is {found}");
     }
     controllers_fill(plane, "filled").await?;
 
@@ -40,7 +40,7 @@ pub async fn components(plane: &ControlPlane) -> Result<()> {
     .map(drop)
 }
 
-/// A node's certificate gives the rights of a node, and no more.
+/// A node's certificate gives the permissions of a node, and no more.
 pub async fn node_credentials(plane: &ControlPlane) -> Result<()> {
     let client = plane.node_client("alpha").await?;
     let user = client
@@ -78,8 +78,8 @@ fn is_forbidden<T>(result: &kube::Result<T>) -> bool {
     matches!(result, Err(kube::Error::Api(status)) if status.code == 403)
 }
 
-/// The API server accepts a token of the mint exactly when it would accept the same token made by
-/// itself.
+/// The API server accepts a token of the mint exactly when it would accept the same token if it had
+/// issued it.
 pub async fn tokens(plane: &ControlPlane) -> Result<()> {
     let real = plane
         .kubectl(&["create", "token", "default", "--audience", "mesh"])

@@ -1,5 +1,5 @@
-//! Mode Exclusive: the only voter is cut off and its Node is deleted. It runs on and grants leases,
-//! so nobody else may.
+//! Mode Exclusive: the only voter is cut off and its Node is deleted. It keeps running and granting
+//! leases, so no other agent may grant any.
 
 use std::net::SocketAddr;
 

@@ -35,10 +35,10 @@ pub async fn leader_off(fixture: &mut Fixture) -> Result<()> {
         "  {node} without power: all others name new owners after {:.2} s",
         spread.verdict + spread.epoch_after
     );
-    let told = Duration::from_secs_f64(spread.verdict + spread.epoch_after);
+    let took = Duration::from_secs_f64(spread.verdict + spread.epoch_after);
     fixture.nodes.return_node(&node).await?;
     fixture.whole().await?;
-    ensure!(told < SLOW, "new owners only after {told:?}");
+    ensure!(took < SLOW, "new owners only after {took:?}");
     let agents = fixture.test_cluster.agents(CLUSTER).await?;
     for agent in &agents {
         ensure!(

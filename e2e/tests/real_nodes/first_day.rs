@@ -96,11 +96,12 @@ pub async fn without_agent(fixture: &mut Fixture) -> Result<()> {
     test_cluster.apply_cluster(CLUSTER, &json!({})).await?;
     // The next scenario needs agents that stay.
     let daemon_set = format!("daemonset/{CLUSTER}-agent");
-    let path = "jsonpath={.spec.template.spec.nodeSelector.agents}{.status.updatedNumberScheduled}{.status.numberAvailable}";
+    let path = "jsonpath={.spec.template.spec.nodeSelector.agents}\
+        {.status.updatedNumberScheduled}{.status.numberAvailable}";
     let get = ["get", &daemon_set, "-n", NAMESPACE, "-o", path];
     wait::until("agents on every node", DEADLINE, async || {
-        let told = test_cluster.plane.kubectl(&get).await?;
-        Ok((told == format!("{NODES}{NODES}")).then_some(()))
+        let found = test_cluster.plane.kubectl(&get).await?;
+        Ok((found == format!("{NODES}{NODES}")).then_some(()))
     })
     .await?;
     fixture.whole().await?;

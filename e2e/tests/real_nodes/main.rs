@@ -152,7 +152,7 @@ async fn run(arguments: &Arguments) -> Result<()> {
     run_on(NODES, &narrow).await?;
     ensure!(
         passed,
-        "scenarios on {} nodes failed, as told above",
+        "scenarios on {} nodes failed, as printed above",
         wide::NODES
     );
     Ok(())
@@ -178,7 +178,8 @@ async fn run_on(nodes: u8, wanted: &[&Scenario]) -> Result<()> {
             let begun = Instant::now();
             // A scenario may panic, as tests do; the others still run.
             let result = AssertUnwindSafe(run(fixture)).catch_unwind().await;
-            let result = result.unwrap_or_else(|_| bail!("it panicked; the reason stands above"));
+            let result =
+                result.unwrap_or_else(|_| bail!("it panicked; the reason is printed above"));
             let seconds = begun.elapsed().as_secs_f64();
             match result {
                 Ok(()) => println!("scenario {name}: ok ({seconds:.1} s)"),

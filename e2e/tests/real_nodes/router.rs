@@ -90,7 +90,8 @@ async fn install(fixture: &Fixture) -> Result<SocketAddr> {
     let test_cluster = &fixture.test_cluster;
     let selector = json!({"matchLabels": {"app": WEB.0}});
     let deployment = json!({
-        "apiVersion": "apps/v1", "kind": "Deployment", "metadata": {"name": WEB.0, "namespace": NAMESPACE},
+        "apiVersion": "apps/v1", "kind": "Deployment",
+        "metadata": {"name": WEB.0, "namespace": NAMESPACE},
         "spec": {"replicas": 3, "selector": selector, "template": {
             "metadata": {"labels": {"app": WEB.0}},
             "spec": {
@@ -103,7 +104,10 @@ async fn install(fixture: &Fixture) -> Result<SocketAddr> {
                 // router.
                 "containers": [{
                     "name": "server", "image": concat!("slotmesh/slotmesh-agent:", env!("CARGO_PKG_VERSION")),
-                    "command": ["/slotmesh-router", "--url=http://127.0.0.1:1", "--key=path", "--pod-ip=0.0.0.0"],
+                    "command": [
+                        "/slotmesh-router", "--url=http://127.0.0.1:1", "--key=path",
+                        "--pod-ip=0.0.0.0",
+                    ],
                     "args": [format!("--metrics-port={}", routed::PORT)],
                 }],
             },
@@ -113,7 +117,9 @@ async fn install(fixture: &Fixture) -> Result<SocketAddr> {
         .plane
         .kubectl_with_input(&["apply", "-f", "-"], &deployment.to_string())
         .await?;
-    let spec = json!({"owners": {"selector": selector, "port": routed::PORT}, "router": {"key": {"query": "key"}}});
+    let spec = json!({
+        "owners": {"selector": selector, "port": routed::PORT}, "router": {"key": {"query": "key"}},
+    });
     test_cluster.apply_cluster(WEB.0, &spec).await?;
     WEB.serving(test_cluster, 3).await?;
     let address = fixture

@@ -38,7 +38,7 @@ pub async fn run(fixture: &mut Fixture) -> Result<()> {
             .await?;
     }
     valkey::serving(&fixture.test_cluster, PODS).await?;
-    // It knows addresses instead of the Service's name, and every server has another one now.
+    // The old client knows addresses, not the Service's name, and every server has a new address.
     let mut client = valkey::client(&fixture.test_cluster).await?;
     let kept = valkey::kept(&mut client, KEYS).await?;
     let seconds = begun.elapsed().as_secs_f64();

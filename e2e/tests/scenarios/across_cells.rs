@@ -204,7 +204,8 @@ impl Scenario<'_> {
         self.test_cluster.return_operators(&operators)
     }
 
-    /// Waits for even shares, and checks what led there. Returns how often a client knew no owner.
+    /// Waits for even shares, and checks every write on the way there. Returns how often a client
+    /// knew no owner.
     async fn settle(&mut self, what: &str, pods: usize, not_on: &[String]) -> Result<usize> {
         let record = self.wide.even(pods, not_on).await?;
         let gaps = self

@@ -9,7 +9,7 @@ use hyper::Request;
 use serde_json::{Value, json};
 use slotmesh_e2e::test_cluster::{NAMESPACE, OPERATOR_USER, TestCluster};
 
-/// A cluster without agents, on which changes of the status are tried.
+/// Name of a cluster without agents, on which changes of the status are tried.
 const STATUS: &str = "status";
 /// Name of the cluster whose ownership is to be changed.
 const LEASES: &str = "leases";
@@ -26,19 +26,39 @@ pub fn cell(change: impl FnOnce(&mut Value)) -> Value {
     let key = "A".repeat(43) + "=";
     let mut spec = json!({
         "clusterRef": {"name": "c", "uid": uid}, "era": 1, "epoch": 10, "slots": "0-16383",
-        "protocol": {"wireVersion": 1, "mode": "Affinity", "heartbeatIntervalMilliseconds": 200, "observers": 10, "verdictPercent": 70},
-        "members": [{"name": "a", "uid": uid, "incarnation": 5, "key": key, "node": "n", "zone": "z", "address": "10.0.0.1:7400", "failed": false,
-            "owners": [{"name": "a", "uid": uid, "address": "10.0.0.1:7402", "capacity": 100, "slots": "0-16383"}]}],
-        "delegation": [{"cell": "c-a", "slots": "0-16383", "firstMapSha256": key, "startEpoch": 11}],
+        "protocol": {
+            "wireVersion": 1, "mode": "Affinity", "heartbeatIntervalMilliseconds": 200,
+            "observers": 10, "verdictPercent": 70,
+        },
+        "members": [{"name": "a", "uid": uid, "incarnation": 5, "key": key,
+            "node": "n", "zone": "z", "address": "10.0.0.1:7400", "failed": false,
+            "owners": [
+                {
+                    "name": "a", "uid": uid, "address": "10.0.0.1:7402", "capacity": 100,
+                    "slots": "0-16383",
+                },
+            ]}],
+        "delegation": [
+            {"cell": "c-a", "slots": "0-16383", "firstMapSha256": key, "startEpoch": 11},
+        ],
         "directory": [{"cell": "c-b", "slots": "", "entries": ["10.0.0.2:7402"]}],
         "transfers": {"outgoing": [{"cell": "c-b", "owner": uid, "slots": "7"}], "seal": key},
         "moves": {"seal": key, "recent": [
-            {"slots": "7", "reason": "Rebalance", "previousOwner": {"name": "p", "uid": uid, "address": "10.0.0.3:8080"}},
+            {
+                "slots": "7", "reason": "Rebalance",
+                "previousOwner": {"name": "p", "uid": uid, "address": "10.0.0.3:8080"},
+            },
         ]},
         "ownership": {
-            "probe": {"httpPath": "/healthz", "httpPort": 8081, "periodMilliseconds": 500, "failureThreshold": 3},
+            "probe": {
+                "httpPath": "/healthz", "httpPort": 8081, "periodMilliseconds": 500,
+                "failureThreshold": 3,
+            },
             "maxUnhealthyPercent": 40, "tokens": [{"token": 9, "slots": "0-16383"}], "seal": key,
-            "leases": {"milliseconds": 3000, "since": 5, "voters": [{"uid": uid, "incarnation": 5, "ended": false}]},
+            "leases": {
+                "milliseconds": 3000, "since": 5,
+                "voters": [{"uid": uid, "incarnation": 5, "ended": false}],
+            },
         },
         "seal": key,
     });

@@ -25,8 +25,8 @@ pub async fn run(test_cluster: &mut TestCluster) -> Result<()> {
     let survivors = fixture.others(victim);
     let look_ups = LookUps::start(survivors.iter().copied());
 
-    // They are paused too: their informers would back off, which would make the outage longer than
-    // it is.
+    // Controllers and scheduler are paused too: their informers would back off, which would make
+    // the outage longer than it is.
     let clients = [Component::ControllerManager, Component::Scheduler];
     for client in clients {
         test_cluster.plane.pause(client).await?;

@@ -75,8 +75,8 @@ pub async fn run(test_cluster: &mut TestCluster) -> Result<()> {
         begun.elapsed().as_secs_f64()
     );
     nothing_is_left_of(test_cluster, &before).await?;
-    let told = ["get", "events", "-n", TENANT, "-o", "name"];
-    let conflict = [&told[..], &["--field-selector", "reason=NameConflict"]].concat();
+    let events = ["get", "events", "-n", TENANT, "-o", "name"];
+    let conflict = [&events[..], &["--field-selector", "reason=NameConflict"]].concat();
     let conflicts = test_cluster.plane.kubectl(&conflict).await?;
     ensure!(conflicts.is_empty(), "{conflicts}");
     println!("  nothing is left of the old cluster, and no user had to help");
@@ -88,7 +88,8 @@ pub async fn run(test_cluster: &mut TestCluster) -> Result<()> {
 
 async fn ready(test_cluster: &TestCluster) -> Result<()> {
     wait::slowly_until("all agents to be members", DEADLINE, async || {
-        let path = r#"jsonpath={.status.members} {.status.conditions[?(@.type=="Ready")].status} {.status.conditions}"#;
+        let path = "jsonpath={.status.members} {.status.conditions[?(@.type=='Ready')].status} \
+            {.status.conditions}";
         let get = ["get", "gossip", CLUSTER, "-n", TENANT, "-o", path];
         let said = test_cluster.plane.kubectl(&get).await?;
         ensure!(said.starts_with(&format!("{NODES} True ")), "{said}");

@@ -24,7 +24,7 @@ pub struct Baseline {
 impl Baseline {
     /// Reads the state once every agent has the recorded map: a map that is still on its way to
     /// them is no change.
-    pub async fn look(test_cluster: &TestCluster, fixture: &Fixture) -> Result<Self> {
+    pub async fn read(test_cluster: &TestCluster, fixture: &Fixture) -> Result<Self> {
         Record::in_force(test_cluster, fixture.name, &fixture.agents).await?;
         let mut baseline = Self {
             agents: test_cluster.agents(fixture.name).await?,
@@ -61,8 +61,7 @@ impl Baseline {
         Ok(())
     }
 
-    /// Fails unless exactly one epoch lies between the two, and one more member is all that it
-    /// changed.
+    /// Fails unless there was exactly one new map since `before`, and that map only added `new`.
     pub fn ensure_one_join_since(mut self, before: &Self, new: &Agent) -> Result<()> {
         for (uid, (epoch, incarnations)) in &mut self.maps {
             let joined = incarnations.remove(&new.uid);

@@ -1,10 +1,10 @@
 //! The chart: lint, a matrix of values tried against the API's own schemas, refused values, the
-//! operator's rights, the files in `deploy/`, the policy for records, and `helm test`.
+//! operator's permissions, the files in `deploy/`, the policy for records, and `helm test`.
 
 mod deploy;
 mod matrix;
 mod policy;
-mod rights;
+mod rbac;
 
 use std::path::Path;
 use std::time::Instant;
@@ -21,7 +21,7 @@ const NODES: u8 = 3;
 
 pub async fn run(test_cluster: &mut TestCluster) -> Result<()> {
     matrix::run(test_cluster).await?;
-    rights::run(test_cluster).await?;
+    rbac::run(test_cluster).await?;
     deploy::run(test_cluster).await?;
     first_cluster_of_the_notes(test_cluster).await?;
     policy::run(test_cluster).await?;
@@ -97,13 +97,13 @@ async fn first_cluster_of_the_notes(test_cluster: &TestCluster) -> Result<()> {
     Ok(())
 }
 
-/// Runs `helm test` on nodes of its own, first with rights in the whole cluster, then with Roles in
-/// one namespace only. It must pass, print what it did, and leave nothing behind. The operators
-/// must not lack a right in that time.
+/// Runs `helm test` on nodes of its own, first with permissions in the whole cluster, then with
+/// Roles in one namespace only. It must pass, print what it did, and leave nothing behind. The
+/// operators must not lack a permission in that time.
 async fn helm_tests(test_cluster: &mut TestCluster) -> Result<()> {
     let nodes = test_cluster.add_nodes("tried", NODES).await?;
     helm_test(test_cluster, OPERATOR_NAMESPACE, &["--logs"]).await?;
-    no_right_is_missing(test_cluster).await?;
+    no_permission_is_missing(test_cluster).await?;
 
     let upgrade = ["upgrade", "--set", "watchNamespaces={default}"];
     let upgrade = [&upgrade[..], &["--set", "rbac.readNodes=false"]].concat();
@@ -111,7 +111,7 @@ async fn helm_tests(test_cluster: &mut TestCluster) -> Result<()> {
     println!("  helm upgrade: Roles in namespace {NAMESPACE} alone");
     // Helm looks for logs of tests in the release's namespace only.
     helm_test(test_cluster, NAMESPACE, &[]).await?;
-    no_right_is_missing(test_cluster).await?;
+    no_permission_is_missing(test_cluster).await?;
     test_cluster.release(&["upgrade"], CHART).await?;
     nodes.remove().await;
     Ok(())
@@ -152,13 +152,16 @@ async fn helm_test(test_cluster: &TestCluster, namespace: &str, flags: &[&str]) 
     .await
 }
 
-async fn no_right_is_missing(test_cluster: &TestCluster) -> Result<()> {
+async fn no_permission_is_missing(test_cluster: &TestCluster) -> Result<()> {
     for pod in test_cluster.operator_pods().await? {
         let log = test_cluster.log(&pod)?;
-        let complaint = log
+        let error_text = log
             .lines()
             .find(|line| line.to_lowercase().contains("forbidden"));
-        ensure!(complaint.is_none(), "{pod} misses a right: {complaint:?}");
+        ensure!(
+            error_text.is_none(),
+            "{pod} misses a permission: {error_text:?}"
+        );
     }
     Ok(())
 }

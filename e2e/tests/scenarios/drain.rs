@@ -21,13 +21,13 @@ pub async fn run(test_cluster: &mut TestCluster) -> Result<()> {
     let (one, other) = (&fixture.agents[1], &fixture.agents[2]);
 
     let drain = ["drain", &one.node, "--ignore-daemonsets", "--timeout=60s"];
-    goes(test_cluster, &fixture, one, "kubectl drain", &drain).await?;
+    is_drained(test_cluster, &fixture, one, "kubectl drain", &drain).await?;
     let uncordon = ["uncordon", &one.node];
     comes_back(test_cluster, &fixture, one, "kubectl uncordon", &uncordon).await?;
 
     let (none, some) = (format!("{CAPACITY}=0"), format!("{CAPACITY}-"));
     let annotate = ["annotate", "node", &other.node, &none];
-    goes(test_cluster, &fixture, other, "capacity=0", &annotate).await?;
+    is_drained(test_cluster, &fixture, other, "capacity=0", &annotate).await?;
     let clear = ["annotate", "node", &other.node, &some];
     comes_back(
         test_cluster,
@@ -47,7 +47,7 @@ pub async fn run(test_cluster: &mut TestCluster) -> Result<()> {
 
 /// Waits until a node is drained: an event says so, and its agent is still a member but owns no
 /// slots.
-async fn goes(
+async fn is_drained(
     test_cluster: &TestCluster,
     fixture: &Fixture,
     agent: &Agent,
@@ -61,7 +61,7 @@ async fn goes(
         record.held_by(&agent.uid) == 0
     })
     .await?;
-    println!("  {what}: {}", told_moves(&moves));
+    println!("  {what}: {}", describe_moves(&moves));
     ensure!(moves.0.moved == held as u64, "{held} slots were there");
     ensure!(moves.0.beyond() == 0.0, "{:?}", moves.0);
     let note = expect::event(test_cluster, fixture.name, "OwnerDrained", &agent.name).await?;
@@ -84,7 +84,7 @@ async fn comes_back(
         record.held_by(&agent.uid) > 0
     })
     .await?;
-    println!("  {what}: {}", told_moves(&moves));
+    println!("  {what}: {}", describe_moves(&moves));
     ensure!(moves.0.beyond() == 0.0, "{:?}", moves.0);
     test_cluster
         .wait_ready(fixture.name, NODES.into())
@@ -116,7 +116,7 @@ async fn after(
     Ok((record.since(before), begun.elapsed().as_secs_f64()))
 }
 
-fn told_moves((moves, seconds): &(Moves, f64)) -> String {
+fn describe_moves((moves, seconds): &(Moves, f64)) -> String {
     format!(
         "{} slots moved after {seconds:.2} s, {} is the fewest possible; {} epoch",
         moves.moved, moves.minimum, moves.epochs

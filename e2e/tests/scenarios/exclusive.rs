@@ -50,7 +50,7 @@ pub async fn run(test_cluster: &mut TestCluster) -> Result<()> {
     Ok(())
 }
 
-/// Checks what came of a fault.
+/// Waits until all jobs run again after a fault, and checks that no two pods ran one job.
 async fn checked(test_cluster: &TestCluster, jobs: &Jobs, since: f64, what: &str) -> Result<()> {
     test_cluster.wait_ready(NAME, NODES.into()).await?;
     jobs.all_run(test_cluster).await?;
@@ -65,7 +65,8 @@ async fn pods_stop(test_cluster: &TestCluster, nodes: &Nodes, jobs: &Jobs) -> Re
     let since = jobs::boot_seconds();
     nodes.freeze(NAMESPACE, &owner.name)?;
     let seconds = jobs.taken_over(&job, &owner, since).await?;
-    // Four times the aim. Probes alone take longer, because the kernel answers them.
+    // Four times the target. TCP probes alone would take longer: the kernel accepts connections for
+    // a frozen process.
     ensure!(seconds < 24.0, "a frozen pod kept its keys for {seconds} s");
     for _ in 0..LONG.as_secs() {
         tokio::time::sleep(Duration::from_secs(1)).await;

@@ -47,7 +47,7 @@ impl Fixture {
         Self::create_with(test_cluster, name, count, &json!({})).await
     }
 
-    /// The same with the given spec.
+    /// Like [`Fixture::create`], with the given spec.
     pub async fn create_with(
         test_cluster: &mut TestCluster,
         name: &'static str,
@@ -58,7 +58,7 @@ impl Fixture {
         Self::create_on(test_cluster, name, nodes, spec).await
     }
 
-    /// The same on nodes that can be silenced and cut off.
+    /// Like [`Fixture::create`], on nodes that can be silenced and cut off.
     pub async fn create_isolated(
         test_cluster: &mut TestCluster,
         name: &'static str,

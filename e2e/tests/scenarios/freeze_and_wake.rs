@@ -1,5 +1,5 @@
 //! An agent is frozen (SIGSTOP) until its slots have new owners, then woken (SIGCONT). At first it
-//! still believes in its old map. It has to find out that this map is no longer in force, mark its
+//! still answers from its old map. It has to find out that this map is no longer in force, mark its
 //! answers as stale, and join again with a higher incarnation under the same pod UID. No other
 //! agent is ever reported as failed.
 
@@ -16,7 +16,7 @@ use crate::{DEADLINE, Fixture, expect};
 const VERDICTS: &str = "slotmesh_agent_verdicts_total";
 /// What an agent logs when a peer shows it the newer map, which no longer lists it. An agent that
 /// hears no peer asks the operator instead, much later.
-const TOLD_BY_PEERS: &str = "the map no longer lists this agent";
+const EVICTED_BY_MAP: &str = "the map no longer lists this agent";
 
 /// What happened to a woken agent; times count from SIGCONT.
 struct Woken {
@@ -61,7 +61,7 @@ pub async fn run(test_cluster: &mut TestCluster) -> Result<()> {
     );
     let log = test_cluster.log(&victim.name)?;
     ensure!(
-        log.contains(TOLD_BY_PEERS),
+        log.contains(EVICTED_BY_MAP),
         "no peer showed it the newer map: {log}"
     );
     test_cluster.wait_ready(fixture.name, 5).await?;

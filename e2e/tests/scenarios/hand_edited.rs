@@ -1,7 +1,7 @@
-//! A user with all rights edits a record by hand, past the policy that forbids it. The operator
-//! notices at once that it did not write this record, stops planning, and says what to do. Once the
-//! user has done so, everything goes on. When a user deletes a record, the operator writes it
-//! again.
+//! A user with all permissions edits a record by hand, as the operator's user, which the policy
+//! admits. The operator notices at once that it did not write this record, stops planning, and says
+//! what to do. Once the user has done so, everything goes on. When a user deletes a record, the
+//! operator writes it again.
 
 use std::time::Instant;
 

@@ -18,7 +18,7 @@ const INSTANCE: &str = "app.kubernetes.io/instance";
 
 pub async fn run(test_cluster: &mut TestCluster) -> Result<()> {
     let fixture = Fixture::create(test_cluster, "pruned", 3).await?;
-    let before = Baseline::look(test_cluster, &fixture).await?;
+    let before = Baseline::read(test_cluster, &fixture).await?;
     let keys = secrets(test_cluster, fixture.name).await?;
     ensure!(keys.len() == 2, "{} Secrets", keys.len());
     no_application_claims(test_cluster, fixture.name).await?;
@@ -41,7 +41,7 @@ pub async fn run(test_cluster: &mut TestCluster) -> Result<()> {
     expect::event(test_cluster, fixture.name, "KeysRestored", "was edited").await?;
 
     of_an_earlier_release(test_cluster, fixture.name, name).await?;
-    Baseline::look(test_cluster, &fixture)
+    Baseline::read(test_cluster, &fixture)
         .await?
         .ensure_same_as(&before)?;
     fixture.delete(test_cluster).await

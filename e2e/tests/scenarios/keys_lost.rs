@@ -24,7 +24,7 @@ pub async fn run(test_cluster: &mut TestCluster) -> Result<()> {
     let backup = backup(test_cluster, fixture.name).await?;
     let look_ups = LookUps::start(&fixture.agents);
 
-    let before = Baseline::look(test_cluster, &fixture).await?;
+    let before = Baseline::read(test_cluster, &fixture).await?;
     keys_are_lost(test_cluster, fixture.name).await?;
     let begun = Instant::now();
     let create = ["create", "-n", OPERATOR_NAMESPACE, "-f", "-"];
@@ -34,11 +34,11 @@ pub async fn run(test_cluster: &mut TestCluster) -> Result<()> {
         .await?;
     expect::condition(test_cluster, fixture.name, "Stalled", "AsExpected").await?;
     test_cluster.wait_ready(fixture.name, NODES.into()).await?;
-    Baseline::look(test_cluster, &fixture)
+    Baseline::read(test_cluster, &fixture)
         .await?
         .ensure_same_as(&before)?;
     println!(
-        "  put back from a backup: mended after {:.1} s; nothing has changed",
+        "  put back from a backup: repaired after {:.1} s; nothing has changed",
         begun.elapsed().as_secs_f64()
     );
 

@@ -1,5 +1,5 @@
-//! `kubectl slotmesh` on a real API: kubectl finds it on the PATH, its exit codes tell how a
-//! cluster is, it names the owners that agents name, and it drains a node and ends that.
+//! `kubectl slotmesh` on a real API: kubectl finds it on the PATH, its exit codes show a cluster's
+//! health, it names the same owners as the agents, and it drains and undrains a node.
 
 use std::net::TcpListener;
 use std::path::Path;
@@ -91,7 +91,7 @@ async fn locate_agrees(fixture: &Fixture, answers: &str) -> Result<()> {
     Ok(())
 }
 
-/// Nobody listens at the address of the kubeconfig.
+/// Runs the plugin with a kubeconfig at whose address no server listens.
 async fn without_a_server(test_cluster: &TestCluster) -> Result<()> {
     let port = TcpListener::bind("127.0.0.1:0")?.local_addr()?.port();
     let text = std::fs::read_to_string(test_cluster.plane.kubeconfig())?;
@@ -112,7 +112,7 @@ async fn without_a_server(test_cluster: &TestCluster) -> Result<()> {
     Ok(())
 }
 
-/// Runs `kubectl slotmesh`, and returns all that it prints. Fails if the exit code is another.
+/// Runs `kubectl slotmesh`, and returns all that it prints. Fails unless it exits with `code`.
 pub async fn plugin(
     test_cluster: &TestCluster,
     kubeconfig: &Path,

@@ -44,7 +44,7 @@ pub async fn run(test_cluster: &mut TestCluster) -> Result<()> {
 
 /// The leader ends while the agent of a new node joins.
 async fn handed_over(test_cluster: &mut TestCluster, fixture: &Fixture) -> Result<Nodes> {
-    let before = Baseline::look(test_cluster, fixture).await?;
+    let before = Baseline::read(test_cluster, fixture).await?;
     let look_ups = LookUps::start(&fixture.agents);
     let leader = test_cluster.leader().await?;
     let begun = Instant::now();
@@ -73,7 +73,7 @@ async fn handed_over(test_cluster: &mut TestCluster, fixture: &Fixture) -> Resul
     let tally = look_ups.stop().await?;
     println!("  {tally}");
     tally.ensure_served()?;
-    let after = Baseline::look(test_cluster, fixture).await?;
+    let after = Baseline::read(test_cluster, fixture).await?;
     after.ensure_one_join_since(&before, &new[0])?;
     Ok(nodes)
 }
@@ -116,7 +116,7 @@ async fn certificates_are_renewed(fixture: &Fixture) -> Result<()> {
 }
 
 async fn operators_are_away(test_cluster: &TestCluster, fixture: &Fixture) -> Result<()> {
-    let before = Baseline::look(test_cluster, fixture).await?;
+    let before = Baseline::read(test_cluster, fixture).await?;
     let look_ups = LookUps::start(&fixture.agents);
     let pods = test_cluster.operator_pods().await?;
     let members = f64::from(u32::try_from(fixture.agents.len())?);
@@ -141,7 +141,7 @@ async fn operators_are_away(test_cluster: &TestCluster, fixture: &Fixture) -> Re
     let tally = look_ups.stop().await?;
     println!("  {tally}");
     tally.ensure_served()?;
-    Baseline::look(test_cluster, fixture)
+    Baseline::read(test_cluster, fixture)
         .await?
         .ensure_same_as(&before)?;
     println!(

@@ -1,5 +1,5 @@
-//! Slots are balanced by load: an application tells what they cost, and a few of them leave the
-//! agent that has too much to do. A slot that alone is too much stays, and the cluster says so.
+//! Slots are balanced by load: an application reports their costs, and a few slots leave the
+//! overloaded agent. A slot whose load alone exceeds a share stays, and the cluster says so.
 
 use std::collections::BTreeMap;
 
@@ -17,19 +17,19 @@ const HOT_SLOTS: usize = 30;
 pub async fn run(test_cluster: &mut TestCluster) -> Result<()> {
     let spec = json!({"balancing": {"objective": "Load", "cooldownSeconds": 10}});
     let fixture = Fixture::create_with(test_cluster, "load", 3, &spec).await?;
-    let teller = &fixture.agents[0];
-    bad_loads(teller).await?;
+    let reporter = &fixture.agents[0];
+    bad_loads(reporter).await?;
     let before = Record::whole(test_cluster, fixture.name).await?;
     let busy = &fixture.agents[1];
-    let hot = slots(teller, &busy.name).await?;
+    let hot = slots(reporter, &busy.name).await?;
     let costs: BTreeMap<u16, f64> = hot
         .iter()
         .take(HOT_SLOTS)
         .map(|slot| (*slot, 100.0))
         .collect();
     let left = wait::until("hot slots to leave the busy agent", DEADLINE, async || {
-        tell(teller, &costs).await?;
-        let holds = slots(teller, &busy.name).await?;
+        report_load(reporter, &costs).await?;
+        let holds = slots(reporter, &busy.name).await?;
         let left = costs.keys().filter(|slot| !holds.contains(slot)).count();
         Ok((left > 0).then_some(left))
     })
@@ -40,7 +40,7 @@ pub async fn run(test_cluster: &mut TestCluster) -> Result<()> {
         .moved;
     println!("  {left} of {HOT_SLOTS} hot slots left the busy agent, {moved} slots moved");
     ensure!(moved == left as u64, "only hot slots move");
-    // Each of three agents should have a third to do, and half a tolerance more or less.
+    // Each of three agents should have a third of the load, give or take half the tolerance.
     ensure!((19..=21).contains(&left), "{left} left");
     let note = expect::event(
         test_cluster,
@@ -52,23 +52,23 @@ pub async fn run(test_cluster: &mut TestCluster) -> Result<()> {
     println!("  {note}");
 
     let single = BTreeMap::from([(hot[HOT_SLOTS], 100_000.0)]);
-    let told = wait::until("the hot slot to be named", DEADLINE, async || {
-        tell(teller, &single).await?;
+    let message = wait::until("the hot slot to be named", DEADLINE, async || {
+        report_load(reporter, &single).await?;
         let status = test_cluster.cluster(fixture.name).await?.status;
         let mut conditions = status.context("no status")?.conditions.into_iter();
         let found = conditions.find(|it| it.reason == "HotSlot");
         Ok(found.map(|it| it.message))
     })
     .await?;
-    println!("  {told}");
+    println!("  {message}");
     ensure!(
-        told.contains(&format!("slot {} alone", hot[HOT_SLOTS])),
-        "{told}"
+        message.contains(&format!("slot {} alone", hot[HOT_SLOTS])),
+        "{message}"
     );
     fixture.delete(test_cluster).await
 }
 
-async fn tell(agent: &Agent, costs: &BTreeMap<u16, f64>) -> Result<()> {
+async fn report_load(agent: &Agent, costs: &BTreeMap<u16, f64>) -> Result<()> {
     let (status, answer) = http::post(&agent.api("/v1/load"), &json!({"slots": costs})).await?;
     ensure!(status == 204, "{status} {answer}");
     Ok(())
@@ -81,13 +81,13 @@ async fn bad_loads(agent: &Agent) -> Result<()> {
         (json!({"slot": {}}), "missing field"),
     ] {
         let (status, answer) = http::post(&agent.api("/v1/load"), &body).await?;
-        let is_told = answer.contains("BadLoad") && answer.contains(says);
-        ensure!(status == 400 && is_told, "{body}: {status} {answer}");
+        let is_explained = answer.contains("BadLoad") && answer.contains(says);
+        ensure!(status == 400 && is_explained, "{body}: {status} {answer}");
     }
     Ok(())
 }
 
-/// The slots of an owner, as an agent tells them.
+/// The slots of an owner, according to an agent's map.
 async fn slots(agent: &Agent, owner: &str) -> Result<Vec<u16>> {
     let map = http::json(&agent.api("/v1/map")).await?;
     let owners = map["owners"].as_array().context("no owners")?;

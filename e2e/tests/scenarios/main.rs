@@ -109,40 +109,31 @@ type Run = fn(&mut TestCluster) -> LocalBoxFuture<'_, Result<()>>;
 #[rustfmt::skip]
 const BUSY: &[Scenario] = &[
     ("api", "each validation rule of the CRDs: accepted and refused", |s| Box::pin(api::run(s))),
-    ("chart", "the chart and deploy/: rendered, tried against the API, permissions, policy, helm \
-               test", |s| Box::pin(chart::run(s))),
+    ("chart", "the chart and deploy/: rendered, tried against the API, permissions, policy, helm test", |s| Box::pin(chart::run(s))),
     ("gitops", "the API server stores the chart's objects as they are written", |s| Box::pin(gitops::run(s))),
     ("kill_and_hold", "an agent is killed and held down: verdict, new owners, and back", |s| Box::pin(kill_and_hold::run(s))),
     ("restart", "an agent is killed and its node starts it again: the promises hold, early or late", |s| Box::pin(restart::run(s))),
     ("four_of_ten", "four of ten agents are killed at once: one change", |s| Box::pin(four_of_ten::run(s))),
-    ("mass_failure", "half of the agents vanish, then the owners of one key one by one: frozen, \
-        thawed", |s| Box::pin(mass_failure::run(s))),
+    ("mass_failure", "half of the agents vanish, then the owners of one key one by one: frozen, thawed", |s| Box::pin(mass_failure::run(s))),
     ("rollout", "the pod template changes: every look-up is answered, no slot changes its node", |s| Box::pin(rollout::run(s))),
     ("rooms", "pods own the slots: processes, agents and nodes die, the Deployment is rolled", |s| Box::pin(rooms::run(s))),
-    ("router_objects", "routers are created, scaled, rolled and removed; a taken name and a \
-        missing permission are reported", |s| Box::pin(router_objects::run(s))),
-    ("valkey", "Valkey servers follow the slots: rolled, killed, lost with their node, all gone at \
-                once", |s| Box::pin(valkey::run(s))),
-    ("router_yjs", "editors of 30 documents stay in sync through scale-out, roll-outs, a kill and \
-        a lost node", |s| Box::pin(router::yjs(s))),
+    ("router_objects", "routers are created, scaled, rolled and removed; a taken name and a missing permission are reported", |s| Box::pin(router_objects::run(s))),
+    ("valkey", "Valkey servers follow the slots: rolled, killed, lost with their node, all gone at once", |s| Box::pin(valkey::run(s))),
+    ("router_yjs", "editors of 30 documents stay in sync through scale-out, roll-outs, a kill and a lost node", |s| Box::pin(router::yjs(s))),
     ("router_grpc", "a stock gRPC client in two cells: streams follow their keys, and no call fails", |s| Box::pin(router::grpc(s))),
     ("router_load", "slots are balanced by the load that routers report", |s| Box::pin(router::load(s))),
-    ("valkey_moves", "Valkey with TLS and passwords as documented: keys move, a server dies \
-        meanwhile, a target is too small", |s| Box::pin(valkey::moves::run(s))),
-    ("valkey_cells", "Valkey servers keep their keys through a split, transfers between the cells, \
-        and a merge", |s| Box::pin(valkey::cells::run(s))),
+    ("valkey_moves", "Valkey with TLS and passwords as documented: keys move, a server dies meanwhile, a target is too small", |s| Box::pin(valkey::moves::run(s))),
+    ("valkey_cells", "Valkey servers keep their keys through a split, transfers between the cells, and a merge", |s| Box::pin(valkey::cells::run(s))),
     ("exclusive", "at most one pod acts for a slot: frozen, killed, drained, rolled, nobody decides", |s| Box::pin(exclusive::run(s))),
     ("page", "the page of an agent in a browser: it shows who owns what, and follows a death", |s| Box::pin(page::run(s))),
-    ("monitoring", "Prometheus scrapes it, a node and the operators die: dashboards have data, \
-        alerts hold", |s| Box::pin(monitoring::run(s))),
+    ("monitoring", "Prometheus scrapes it, a node and the operators die: dashboards have data, alerts hold", |s| Box::pin(monitoring::run(s))),
     ("unauthorized", "wrong certificates, wrong tokens, members of another cluster: all refused", |s| Box::pin(unauthorized::run(s))),
     ("power_off", "a node loses power: its peers know before Kubernetes", |s| Box::pin(power_off::run(s))),
     ("silence", "nothing gets in or out of a node: verdict, and back", |s| Box::pin(silence::run(s))),
     ("cut", "two of five are cut off: the three agree, the two find nobody failed", |s| Box::pin(cut::run(s))),
     ("split", "a cell of twelve becomes two under look-ups: no slot moves", |s| Box::pin(split::run(s))),
     ("split_killed", "operators are killed at each step of a split", |s| Box::pin(split_killed::run(s))),
-    ("across_cells", "slots follow the pods to another cell, and cells merge, while operators are \
-        killed", |s| Box::pin(across_cells::run(s))),
+    ("across_cells", "slots follow the pods to another cell, and cells merge, while operators are killed", |s| Box::pin(across_cells::run(s))),
     ("nodes_lost", "Kubernetes loses four of nine nodes, then a whole cell, which comes back", |s| Box::pin(nodes_lost::run(s))),
     ("from_agents", "make test-upgrade: agents own the slots, in two cells", |s| Box::pin(from_commit::agents(s))),
     ("from_mixed", "make test-upgrade: agents of both commits in one cell die and join", |s| Box::pin(from_commit::mixed(s))),
@@ -159,35 +150,27 @@ const BUSY: &[Scenario] = &[
 const QUIET: &[Scenario] = &[
     ("leaders", "the lead is handed over during a join; certificates expire while no operator leads", |s| Box::pin(leaders::run(s))),
     ("reconcile_killed", "operators are killed at each step in which a cluster is made", |s| Box::pin(reconcile_killed::run(s))),
-    ("pods_refused", "pods that cannot be made or started: the cause is named, by quota, class, \
-        image, node", |s| Box::pin(pods_refused::run(s))),
+    ("pods_refused", "pods that cannot be made or started: the cause is named, by quota, class, image, node", |s| Box::pin(pods_refused::run(s))),
     ("other_release", "a second release: refused, passive, and with namespaces of its own", |s| Box::pin(other_release::run(s))),
     ("backup_restored", "a namespace with a cluster is backed up, deleted and restored", |s| Box::pin(backup_restored::run(s))),
     ("api_down", "no API server for longer than the Lease lasts, under a kill, then etcd anew", |s| Box::pin(api_down::run(s))),
     ("scale", "no nodes and back; every node is replaced", |s| Box::pin(scale::run(s))),
     ("keys_lost", "the keys of a cluster are lost: put back, or the loss accepted", |s| Box::pin(keys_lost::run(s))),
-    ("dead_owners", "an owner is dead and no agent may take over: not Ready, also with the next \
-        leader", |s| Box::pin(dead_owners::run(s))),
+    ("dead_owners", "an owner is dead and no agent may take over: not Ready, also with the next leader", |s| Box::pin(dead_owners::run(s))),
     ("restored", "a record is restored that is older than a death: no map is made on it", |s| Box::pin(restored::run(s))),
     ("operator_restarted", "operators are killed: nothing changes, and later joins work", |s| Box::pin(operator_restarted::run(s))),
-    ("children", "every child is deleted and edited, names are taken, overrides refused, a cluster \
-        paused", |s| Box::pin(children::run(s))),
-    ("pace", "the heartbeat of a running cluster is made slower, and fast again: no agent is \
-              reported as failed", |s| Box::pin(pace::run(s))),
+    ("children", "every child is deleted and edited, names are taken, overrides refused, a cluster paused", |s| Box::pin(children::run(s))),
+    ("pace", "the heartbeat of a running cluster is made slower, and fast again: no agent is reported as failed", |s| Box::pin(pace::run(s))),
     ("one_of_two", "one of two agents is killed, with the operator and without", |s| Box::pin(one_of_two::run(s))),
-    ("no_majority", "two of three agents are killed: no majority is left, the operator probes them \
-        itself", |s| Box::pin(no_majority::run(s))),
+    ("no_majority", "two of three agents are killed: no majority is left, the operator probes them itself", |s| Box::pin(no_majority::run(s))),
     ("two_of_three", "Kubernetes loses two of three nodes: the third gets all slots", |s| Box::pin(nodes_lost::two_of_three(s))),
     ("preview_and_pause", "Preview, Disabled, paused: what the operator does and does not", |s| Box::pin(preview_and_pause::run(s))),
-    ("freeze_and_wake", "an agent is frozen, loses its slots, wakes up, learns of it, and joins \
-        again", |s| Box::pin(freeze_and_wake::run(s))),
-    ("load", "slots are balanced by load: a few hot ones move, and a single one that is too hot is \
-              named", |s| Box::pin(load::run(s))),
+    ("freeze_and_wake", "an agent is frozen, loses its slots, wakes up, learns of it, and joins again", |s| Box::pin(freeze_and_wake::run(s))),
+    ("load", "slots are balanced by load: a few hot ones move, and a single one that is too hot is named", |s| Box::pin(load::run(s))),
     ("rbac_taken", "a permission is taken from the operator and given back", |s| Box::pin(rbac_taken::run(s))),
     ("hand_edited", "a record is edited and deleted by hand", |s| Box::pin(hand_edited::run(s))),
     ("kept_map", "an agent that starts without any operator answers by the map that it kept", |s| Box::pin(kept_map::run(s))),
-    ("keys_kept", "the keys of a cluster are deleted and edited under a running operator: written \
-        again", |s| Box::pin(keys_kept::run(s))),
+    ("keys_kept", "the keys of a cluster are deleted and edited under a running operator: written again", |s| Box::pin(keys_kept::run(s))),
     ("drain", "nodes are drained and taken back: the fewest moves", |s| Box::pin(drain::run(s))),
     ("kubectl_plugin", "kubectl slotmesh: status, locate, drain, and its exit codes", |s| Box::pin(kubectl_plugin::run(s))),
     ("two_clusters", "two clusters on the same nodes, one is deleted", |s| Box::pin(two_clusters::run(s))),
@@ -195,8 +178,7 @@ const QUIET: &[Scenario] = &[
     ("store_restored", "etcd is restored while operators run: they notice, and go on", |s| Box::pin(store_restored::run(s))),
     ("upgrade", "an earlier chart is upgraded under a cluster", |s| Box::pin(upgrade::run(s))),
     ("kubectl_only", "installed by kubectl alone, then taken over by helm", |s| Box::pin(kubectl_only::run(s))),
-    ("namespace_unread", "one of two namespaces that are served by name is gone: the other is \
-        served", |s| Box::pin(namespace_unread::run(s))),
+    ("namespace_unread", "one of two namespaces that are served by name is gone: the other is served", |s| Box::pin(namespace_unread::run(s))),
     ("namespace_gone", "a namespace with a cluster goes without any operator", |s| Box::pin(namespace_gone::run(s))),
     ("install_uninstall", "helm uninstall and install again; a deleted cluster leaves nothing", |s| Box::pin(install_uninstall::run(s))),
 ];
@@ -291,10 +273,10 @@ fn wanted(words: &[String]) -> Vec<Scenario> {
     let is_named = |word: &str| scenarios.iter().any(|(name, _, _)| name.contains(word));
     // A misspelt name must be an error: it would select nothing, and the run would pass.
     if let Some(word) = words.iter().find(|word| !is_named(word)) {
-        let complaint =
+        let error_text =
             format!("no scenario of this run has `{word}` in its name; --list shows them");
         Arguments::command()
-            .error(ErrorKind::InvalidValue, complaint)
+            .error(ErrorKind::InvalidValue, error_text)
             .exit();
     }
     scenarios
@@ -380,7 +362,8 @@ async fn run_all(
         let result = AssertUnwindSafe(run(&mut test_cluster))
             .catch_unwind()
             .await;
-        let Err(error) = result.unwrap_or_else(|_| bail!("it panicked; the reason stands above"))
+        let Err(error) =
+            result.unwrap_or_else(|_| bail!("it panicked; the reason is printed above"))
         else {
             println!(
                 "scenario {name}: ok ({:.1} s)",

@@ -1,6 +1,7 @@
 //! Dashboards and alerts on a real Prometheus, which scrapes the example workload. At rest no alert
-//! holds. Then a node, a record, pods, operators and a right of theirs are taken away or spoilt,
-//! and each time the one alert holds that is meant for it. By then every panel has shown data.
+//! holds. Then a node, a record, pods, operators and one of their permissions are removed or
+//! corrupted, and each time exactly the alert for that fault holds. By then every panel has shown
+//! data.
 
 use std::collections::BTreeSet;
 use std::time::SystemTime;
@@ -49,7 +50,7 @@ pub async fn run(test_cluster: &mut TestCluster) -> Result<()> {
 
     // This alert looks back 5 minutes, so it holds until the end.
     let no_records = "SlotMeshRecordsNotWritten";
-    take_right_to_records(test_cluster).await?;
+    forbid_records(test_cluster).await?;
     scale(test_cluster, rooms::PODS + 1).await?;
     alerts_hold(&prometheus, &[no_records]).await?;
     let give_back = ["upgrade", "--force-conflicts"];
@@ -83,7 +84,8 @@ pub async fn run(test_cluster: &mut TestCluster) -> Result<()> {
 /// Routers are scraped, but not as agents. Their loss raises an alert of its own.
 async fn routers(test_cluster: &TestCluster, prometheus: &Prometheus) -> Result<()> {
     let client = test_cluster.plane.client();
-    let requests = r#"rate(slotmesh_router_requests_total{gossipcluster="rooms", component="router"}[10s]) > 0"#;
+    let requests = "rate(slotmesh_router_requests_total\
+        {gossipcluster='rooms', component='router'}[10s]) > 0";
     wait::until("requests through routers to show", DEADLINE, async || {
         for router in rooms::labelled(&client, "slotmesh.dev/router", PORT_ROUTER).await? {
             http::get(&format!("http://{}/rooms/lobby", router.address)).await?;
@@ -108,7 +110,7 @@ async fn scale(test_cluster: &TestCluster, pods: usize) -> Result<()> {
     test_cluster.plane.kubectl(&scale).await.map(drop)
 }
 
-/// Past the policy that forbids it; returns the record's name.
+/// Edits the record as the operator's user, which the policy admits; returns the record's name.
 async fn edit_record(test_cluster: &TestCluster) -> Result<String> {
     let cell = test_cluster.cells(NAME).await?.pop().context("no record")?;
     let get = ["get", "gcell", &cell, "-n", NAMESPACE, "-o", "json"];
@@ -123,8 +125,8 @@ async fn edit_record(test_cluster: &TestCluster) -> Result<String> {
     Ok(cell)
 }
 
-/// The operator may do all that it could before, except with records.
-async fn take_right_to_records(test_cluster: &TestCluster) -> Result<()> {
+/// Removes the operator's permissions for records, and leaves all others.
+async fn forbid_records(test_cluster: &TestCluster) -> Result<()> {
     let get = ["get", "clusterrole", "slotmesh-operator", "-o", "json"];
     let role = test_cluster.plane.kubectl(&get).await?;
     ensure!(role.contains("\"gossipcells\""), "{role}");
@@ -134,7 +136,7 @@ async fn take_right_to_records(test_cluster: &TestCluster) -> Result<()> {
     test_cluster.plane.kubectl(&replace).await.map(drop)
 }
 
-/// What the scrape adds to the series of agents and operators, and nothing else.
+/// Checks that the scrape adds exactly the expected labels to the series of agents and operators.
 async fn labels(test_cluster: &TestCluster, prometheus: &Prometheus) -> Result<()> {
     let agents = test_cluster.agents(NAME).await?;
     let of_agent = |agent: &Agent| {
@@ -196,8 +198,8 @@ async fn alerts_hold(prometheus: &Prometheus, wanted: &[&str]) -> Result<()> {
     Ok(())
 }
 
-/// Waits until each query of the dashboards has given something. Some look for trouble that does
-/// not happen here (`frozen == 1`, `failures > 0`): these must find series that have another value.
+/// Waits until each query of the dashboards has returned data. Some select faults that do not
+/// happen here (`frozen == 1`, `failures > 0`): these must find series that have another value.
 async fn data_in_every_panel(prometheus: &Prometheus, begun: SystemTime) -> Result<()> {
     let dashboards = dashboards::read()?;
     let mut left: Vec<(&str, &str)> = dashboards.iter().flat_map(Dashboard::queries).collect();
@@ -221,6 +223,6 @@ async fn data_in_every_panel(prometheus: &Prometheus, begun: SystemTime) -> Resu
         Ok(Some(()))
     })
     .await?;
-    println!("  {count} queries of the dashboards have data; without trouble to show: {calm:?}");
+    println!("  {count} queries of the dashboards have data; with no fault to show: {calm:?}");
     Ok(())
 }

@@ -51,8 +51,8 @@ pub async fn run(test_cluster: &mut TestCluster) -> Result<()> {
     Ok(())
 }
 
-/// The keys are in the operator's namespace. An operator that starts later deletes them, once it
-/// has missed the cluster twice.
+/// The keys are in the operator's namespace. An operator that starts later deletes them, once two
+/// sweeps have not found the cluster.
 async fn keys_are_swept(test_cluster: &TestCluster) -> Result<()> {
     let mine = format!("{}={CLUSTER}", names::LABEL_CLUSTER);
     let mut get = vec!["get", "secrets", "-n", OPERATOR_NAMESPACE, "-l", &mine];
@@ -73,7 +73,7 @@ async fn keys_are_swept(test_cluster: &TestCluster) -> Result<()> {
     })
     .await?;
     println!(
-        "  an operator that looks every 10 s has swept its keys after {:.1} s",
+        "  an operator that sweeps every 10 s has swept its keys after {:.1} s",
         begun.elapsed().as_secs_f64()
     );
     test_cluster.release(&["upgrade"], CHART).await

@@ -44,9 +44,9 @@ pub async fn run(test_cluster: &mut TestCluster) -> Result<()> {
     let leader = test_cluster.leader().await?;
     let log = test_cluster.log(&leader.name)?;
     let mut lines = log.lines();
-    let told = lines.find(|line| line.contains(GONE) && line.contains("helm upgrade"));
-    let told = told.context("the log does not say which namespace is gone")?;
-    ensure!(told.contains("WARN"), "{told}");
+    let warning = lines.find(|line| line.contains(GONE) && line.contains("helm upgrade"));
+    let warning = warning.context("the log does not say which namespace is gone")?;
+    ensure!(warning.contains("WARN"), "{warning}");
     println!("  one of two namespaces is gone: the other is served");
     let delete = ["delete", "gossipcluster", "served", "-n", NAMESPACE];
     test_cluster.plane.kubectl(&delete).await?;

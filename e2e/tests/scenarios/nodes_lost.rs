@@ -49,8 +49,8 @@ async fn four_of_nine(test_cluster: &TestCluster, wide: Wide<'_>, nodes: &Nodes)
     wide.whole().await.map(drop)
 }
 
-/// The members of the cell go on hearing each other, so only a check-in tells them that their cell
-/// is gone.
+/// The members of the cell still hear each other, so they learn only from a check-in with the
+/// operator that their cell is gone.
 async fn whole_cell(test_cluster: &TestCluster, wide: Wide<'_>, nodes: &Nodes) -> Result<()> {
     let [off, rest] = wide.split().await?;
     let left = wide.pods_beside(&off).await?;

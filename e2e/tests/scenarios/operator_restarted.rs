@@ -63,7 +63,7 @@ impl Act {
             Self::Leader | Self::LeaderHeld => vec![test_cluster.leader().await?.name],
             Self::Both => test_cluster.operator_pods().await?,
         };
-        let before = Baseline::look(test_cluster, fixture).await?;
+        let before = Baseline::read(test_cluster, fixture).await?;
         let look_ups = LookUps::start(&fixture.agents);
         let at = Instant::now();
         for pod in &victims {
@@ -95,7 +95,7 @@ impl Act {
         let joined_after = at.elapsed();
         test_cluster.wait_ready(fixture.name, members + 1).await?;
         let tally = look_ups.stop().await?;
-        let after = Baseline::look(test_cluster, fixture).await?;
+        let after = Baseline::read(test_cluster, fixture).await?;
         let again = if victims.contains(&leader.name) {
             "again"
         } else {

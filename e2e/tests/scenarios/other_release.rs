@@ -25,7 +25,7 @@ pub async fn run(test_cluster: &mut TestCluster) -> Result<()> {
         .plane
         .kubectl(&["create", "namespace", TEAM])
         .await?;
-    applied_it_stands_back(test_cluster, &fixture).await?;
+    applied_it_stays_passive(test_cluster, &fixture).await?;
 
     let ours = format!("watchNamespaces={{{NAMESPACE}}}");
     test_cluster
@@ -90,7 +90,7 @@ async fn helm_refuses(test_cluster: &TestCluster) -> Result<()> {
 }
 
 /// Installed as a GitOps tool does it: helm then does not see the first release.
-async fn applied_it_stands_back(test_cluster: &TestCluster, fixture: &Fixture) -> Result<()> {
+async fn applied_it_stays_passive(test_cluster: &TestCluster, fixture: &Fixture) -> Result<()> {
     let manifest = test_cluster.plane.helm(&second("template", &[])).await?;
     let apply = ["apply", "-n", TEAM, "-f", "-"];
     test_cluster
@@ -113,7 +113,7 @@ async fn applied_it_stands_back(test_cluster: &TestCluster, fixture: &Fixture) -
     let victim = fixture.owner_of("user:42", &[]).await?;
     loses_its_slots(test_cluster, fixture.name, &fixture.nodes, &victim).await?;
     println!(
-        "  applied without helm it stands back, and the first moves the slots of a dead owner"
+        "  applied without helm it stays passive, and the first moves the slots of a dead owner"
     );
     fixture.nodes.return_pod(NAMESPACE, &victim.name)?;
     test_cluster.wait_ready(fixture.name, NODES.into()).await?;

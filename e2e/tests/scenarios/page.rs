@@ -1,6 +1,6 @@
-//! The page of an agent, as somebody sees it who has it open while a node dies.
+//! The page of an agent, open in a browser while a node dies.
 
-mod made_up;
+mod mock;
 
 use std::time::Instant;
 
@@ -48,18 +48,14 @@ pub async fn run(test_cluster: &mut TestCluster) -> Result<()> {
     let seconds = named.elapsed().as_secs_f64();
     println!("  a node died: the page names the key's next owner {seconds:.2} s after the agent");
     ensure!(seconds < 2.0, "the page is {seconds:.2} s late");
-    let told = format!(
+    let shows_failure = format!(
         "document.querySelector('#changes button').textContent.includes('{} failed')",
         owner.node
     );
-    browser.until(&told, &json!(true)).await?;
+    browser.until(&shows_failure, &json!(true)).await?;
 
-    made_up::is_shown(&mut browser, &asked).await?;
-    ensure!(
-        browser.complaints().is_empty(),
-        "{:?}",
-        browser.complaints()
-    );
+    mock::is_shown(&mut browser, &asked).await?;
+    ensure!(browser.errors().is_empty(), "{:?}", browser.errors());
     drop(browser);
     fixture.delete(test_cluster).await
 }

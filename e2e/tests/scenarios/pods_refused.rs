@@ -38,7 +38,7 @@ pub async fn run(test_cluster: &mut TestCluster) -> Result<()> {
     for (spec, words) in specs() {
         let next = format!("kubectl -n {NAMESPACE} describe");
         does_not_start(test_cluster, &spec, &[words, &next]).await?;
-        mend(test_cluster).await?;
+        correct(test_cluster).await?;
         delete_cluster(test_cluster, CLUSTER).await?;
     }
     let nowhere = json!({"agent": {"nodeSelector": {"pool": "cahce"}}});
@@ -48,7 +48,7 @@ pub async fn run(test_cluster: &mut TestCluster) -> Result<()> {
         &["pool=cahce", "kubectl get nodes -l"],
     )
     .await?;
-    mend(test_cluster).await?;
+    correct(test_cluster).await?;
     delete_cluster(test_cluster, CLUSTER).await?;
 
     a_spec_that_is_never_taken(test_cluster).await?;
@@ -125,9 +125,9 @@ async fn says(
     .await
 }
 
-async fn mend(test_cluster: &TestCluster) -> Result<()> {
+async fn correct(test_cluster: &TestCluster) -> Result<()> {
     test_cluster.apply_cluster(CLUSTER, &json!({})).await?;
-    is_ready(test_cluster, "mended").await
+    is_ready(test_cluster, "repaired").await
 }
 
 async fn is_ready(test_cluster: &TestCluster, what: &str) -> Result<()> {
@@ -157,8 +157,12 @@ async fn one_node_is_full(test_cluster: &TestCluster, nodes: &Nodes) -> Result<(
     let container = json!({"name": "all", "image": "none", "resources": all});
     let full = nodes.names().last();
     let pod = json!({
-        "apiVersion": "v1", "kind": "Pod", "metadata": {"name": "takes-all", "namespace": NAMESPACE},
-        "spec": {"nodeName": full, "automountServiceAccountToken": false, "containers": [container]},
+        "apiVersion": "v1", "kind": "Pod", "metadata": {
+            "name": "takes-all", "namespace": NAMESPACE,
+        },
+        "spec": {
+            "nodeName": full, "automountServiceAccountToken": false, "containers": [container],
+        },
     });
     let create = ["create", "-f", "-"];
     test_cluster

@@ -125,8 +125,8 @@ pub async fn wait_for(test_cluster: &TestCluster, refused: &Value) -> Result<()>
 async fn until_refused(attempt: impl AsyncFn() -> Result<String>) -> Result<()> {
     wait::slowly_until("the policy to act", DEADLINE, async || {
         let tried = attempt().await.err();
-        let complaint = tried.map(|error| format!("{error:#}")).unwrap_or_default();
-        ensure!(complaint.contains(MESSAGE), "the answer is `{complaint}`");
+        let error_text = tried.map(|error| format!("{error:#}")).unwrap_or_default();
+        ensure!(error_text.contains(MESSAGE), "the answer is `{error_text}`");
         Ok(Some(()))
     })
     .await

@@ -1,5 +1,5 @@
-//! The operator loses some of its rights: the status says which one is missing. When it has them
-//! again, it finishes its work, and keeps the child objects up to date as before.
+//! The operator loses some of its permissions: the status says which one is missing. When it has
+//! them again, it finishes its work, and keeps the child objects up to date as before.
 
 use std::time::Instant;
 
@@ -25,7 +25,7 @@ pub async fn run(test_cluster: &mut TestCluster) -> Result<()> {
     let message =
         expect::condition(test_cluster, fixture.name, "Stalled", "ForbiddenByRBAC").await?;
     println!(
-        "  no right to ConfigMaps: {:.1} s later: {message}",
+        "  no permission to ConfigMaps: {:.1} s later: {message}",
         begun.elapsed().as_secs_f64()
     );
     ensure!(message.contains("ConfigMap bereft-trust"), "{message}");
@@ -46,7 +46,7 @@ pub async fn run(test_cluster: &mut TestCluster) -> Result<()> {
     expect::condition(test_cluster, fixture.name, "Stalled", "AsExpected").await?;
     trust(test_cluster).await?;
     println!(
-        "  given back: mended after {:.1} s",
+        "  given back: repaired after {:.1} s",
         begun.elapsed().as_secs_f64()
     );
     delete_trust(test_cluster).await?;
@@ -90,10 +90,10 @@ async fn write(test_cluster: &TestCluster, role: Value) -> Result<()> {
 async fn until_forbidden(test_cluster: &TestCluster) -> Result<()> {
     let mut create = vec!["create", "configmap", "probe", "-n", NAMESPACE];
     create.extend(["--dry-run=server", "--as", OPERATOR_USER]);
-    wait::until("the right to be gone", DEADLINE, async || {
+    wait::until("the permission to be gone", DEADLINE, async || {
         let tried = test_cluster.plane.kubectl(&create).await.err();
-        let complaint = tried.map(|error| format!("{error:#}")).unwrap_or_default();
-        Ok(complaint.contains("orbidden").then_some(()))
+        let error_text = tried.map(|error| format!("{error:#}")).unwrap_or_default();
+        Ok(error_text.contains("orbidden").then_some(()))
     })
     .await
 }

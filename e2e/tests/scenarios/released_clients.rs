@@ -50,8 +50,8 @@ struct Seen {
 }
 
 impl Programs {
-    /// Those of the commit of `make test-upgrade`, or else the stored ones. Rust's is not stored:
-    /// it needs its workspace.
+    /// Builds the clients of the commit of `make test-upgrade`, or else the stored clients. The
+    /// Rust client is not stored: it needs its workspace.
     pub async fn build() -> Result<Self> {
         let (folder, built) = match released::folder().filter(|it| it.join("clients").is_dir()) {
             Some(folder) => (folder, &PROGRAMS[..]),

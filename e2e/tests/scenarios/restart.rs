@@ -168,9 +168,9 @@ async fn every_map_is_as_promised(
             &format!("(epoch {epoch})"),
         )
         .await?;
-        let told = format!("{} slots moved", moves.moved);
+        let expected = format!("{} slots moved", moves.moved);
         ensure!(
-            note.contains(&told) && note.contains(whose),
+            note.contains(&expected) && note.contains(whose),
             "the event reports {moves:?} as: {note}"
         );
         println!("  epoch {epoch}: {reason}: {note}");

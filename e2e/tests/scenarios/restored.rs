@@ -62,7 +62,7 @@ pub async fn run(test_cluster: &mut TestCluster) -> Result<()> {
     fixture.delete(test_cluster).await
 }
 
-/// Restores the record while no operator looks.
+/// Restores the record while no operator runs.
 async fn restore(
     test_cluster: &TestCluster,
     fixture: &Fixture,

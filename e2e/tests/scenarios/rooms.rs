@@ -221,9 +221,7 @@ async fn a_node_dies_without_an_operator(test_cluster: &TestCluster, nodes: &Nod
 async fn a_selector_that_matches_nothing(test_cluster: &TestCluster) -> Result<()> {
     let before = Record::whole(test_cluster, NAME).await?;
     let select = |label: &str| {
-        format!(
-            "{{\"spec\":{{\"owners\":{{\"selector\":{{\"matchLabels\":{{\"app\":\"{label}\"}}}}}}}}}}"
-        )
+        json!({"spec": {"owners": {"selector": {"matchLabels": {"app": label}}}}}).to_string()
     };
     let (wrong, right) = (select("roms"), select(NAME));
     let patch = |patch| {

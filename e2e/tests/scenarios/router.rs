@@ -82,14 +82,16 @@ pub async fn yjs(test_cluster: &mut TestCluster) -> Result<()> {
     Ok(())
 }
 
-/// The client ends at the first unary call that fails, and at the first stream that ends otherwise
-/// than as `UNAVAILABLE`.
+/// The client ends at the first unary call that fails, and at the first stream that ends with a
+/// status other than `UNAVAILABLE`.
 pub async fn grpc(test_cluster: &mut TestCluster) -> Result<()> {
     const WHOAMI: Workload = Workload("whoami");
     let nodes = test_cluster.add_nodes(WHOAMI.0, 9).await?;
     let selector = json!({"matchLabels": {"app": WHOAMI.0}});
     let deployment = json!({
-        "apiVersion": "apps/v1", "kind": "Deployment", "metadata": {"name": WHOAMI.0, "namespace": NAMESPACE},
+        "apiVersion": "apps/v1", "kind": "Deployment", "metadata": {
+            "name": WHOAMI.0, "namespace": NAMESPACE,
+        },
         "spec": {"replicas": 1, "selector": selector, "template": {
             "metadata": {"labels": {"app": WHOAMI.0}},
             "spec": {"containers": [{

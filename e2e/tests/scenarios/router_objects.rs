@@ -24,7 +24,9 @@ pub async fn run(test_cluster: &mut TestCluster) -> Result<()> {
     restart_operators_with_older_role(test_cluster).await?;
     // This selector matches routers too.
     let not_shop = json!({"key": "app", "operator": "NotIn", "values": ["shop"]});
-    let owners = json!({"selector": {"matchExpressions": [not_shop]}, "port": 8080, "verifySourceAddress": true});
+    let owners = json!({
+        "selector": {"matchExpressions": [not_shop]}, "port": 8080, "verifySourceAddress": true,
+    });
     test_cluster
         .apply_cluster(NAME, &json!({"owners": owners}))
         .await?;

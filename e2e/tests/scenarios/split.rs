@@ -41,7 +41,7 @@ pub async fn run(test_cluster: &mut TestCluster) -> Result<()> {
         begun.elapsed().as_secs_f64()
     );
     test_cluster.wait_ready(fixture.name, NODES.into()).await?;
-    // Goes on with look-ups for a moment after the split.
+    // Continues the look-ups for a moment after the split.
     tokio::time::sleep(Duration::from_secs(1)).await;
     let tally = look_ups.stop().await?;
     println!("  {tally}");
@@ -65,13 +65,13 @@ pub async fn run(test_cluster: &mut TestCluster) -> Result<()> {
         verdicts.iter().all(|count| *count == 0.0),
         "an agent was found failed: {verdicts:?}"
     );
-    one_cells_business(test_cluster, &fixture).await?;
+    a_death_concerns_one_cell(test_cluster, &fixture).await?;
     fixture.delete(test_cluster).await
 }
 
 /// A member of one cell dies: the other members of its cell find it failed, and its slots move
 /// within that cell. The other cell hears nothing of it.
-async fn one_cells_business(test_cluster: &TestCluster, fixture: &Fixture) -> Result<()> {
+async fn a_death_concerns_one_cell(test_cluster: &TestCluster, fixture: &Fixture) -> Result<()> {
     let victim = &fixture.agents[0];
     let cell = victim.cell().await?;
     let (mut inside, mut outside) = (Vec::new(), Vec::new());

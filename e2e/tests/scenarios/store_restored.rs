@@ -15,8 +15,8 @@ use slotmesh_e2e::wait;
 
 use crate::DEADLINE;
 
-/// Writes between the backup and its return: far more than anybody makes in the few seconds after
-/// it.
+/// Writes between the backup and its restoration: far more than all clients make in the seconds
+/// afterwards.
 const WRITES: usize = 200;
 
 pub async fn run(test_cluster: &mut TestCluster) -> Result<()> {

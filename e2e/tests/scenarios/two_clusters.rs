@@ -28,13 +28,13 @@ pub async fn run(test_cluster: &mut TestCluster) -> Result<()> {
         "on other nodes: {guests:?}"
     );
 
-    let before = Baseline::look(test_cluster, &fixture).await?;
+    let before = Baseline::read(test_cluster, &fixture).await?;
     let look_ups = LookUps::start(&fixture.agents);
     nothing_is_left(test_cluster, OTHER).await?;
     let tally = look_ups.stop().await?;
     println!("  the other cluster on the same nodes: {tally}");
     tally.ensure_served()?;
-    Baseline::look(test_cluster, &fixture)
+    Baseline::read(test_cluster, &fixture)
         .await?
         .ensure_same_as(&before)?;
     println!("  it is as it was: same agents, same epoch, 0 verdicts");

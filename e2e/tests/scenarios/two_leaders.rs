@@ -1,6 +1,6 @@
 //! Two operators both believe that they lead. The leader is stopped (SIGSTOP) before it has
 //! recorded an agent's death, for longer than its Lease lasts. Another operator takes the lead and
-//! records the death. Then the first one goes on where it stopped. Afterwards the test writes to
+//! records the death. Then the first operator resumes. Afterwards the test writes to
 //! the record a hundred times a second while an agent dies, so that the leader's writes conflict
 //! with others. Each time there must be exactly one change, and every agent must have the same map.
 

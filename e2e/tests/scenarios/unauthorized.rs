@@ -26,7 +26,7 @@ pub async fn run(test_cluster: &mut TestCluster) -> Result<()> {
     let honest = Cluster::load(test_cluster, fixture.name).await?;
     let other = Cluster::load(test_cluster, OTHER).await?;
 
-    let before = Baseline::look(test_cluster, &fixture).await?;
+    let before = Baseline::read(test_cluster, &fixture).await?;
     let look_ups = LookUps::start(&fixture.agents);
     certificates::try_all(&honest, &other).await?;
     tokens::try_all(test_cluster, &honest, &other).await?;
@@ -34,7 +34,7 @@ pub async fn run(test_cluster: &mut TestCluster) -> Result<()> {
     let tally = look_ups.stop().await?;
     println!("  {tally}");
     tally.ensure_served()?;
-    Baseline::look(test_cluster, &fixture)
+    Baseline::read(test_cluster, &fixture)
         .await?
         .ensure_same_as(&before)?;
     println!("  meanwhile: the same epoch, members and incarnations, 0 verdicts");

@@ -26,7 +26,7 @@ pub async fn run(test_cluster: &mut TestCluster) -> Result<()> {
     let chart = installed(test_cluster).await?;
     let fixture = Fixture::create(test_cluster, "older", MEMBERS).await?;
 
-    let before = Baseline::look(test_cluster, &fixture).await?;
+    let before = Baseline::read(test_cluster, &fixture).await?;
     let look_ups = LookUps::start(&fixture.agents);
     test_cluster.release(&["upgrade"], CHART).await?;
     let now = installed(test_cluster).await?;
@@ -45,7 +45,7 @@ pub async fn run(test_cluster: &mut TestCluster) -> Result<()> {
     let mut agents = test_cluster.agents(fixture.name).await?.into_iter();
     let new = agents.find(|agent| guest.names().contains(&agent.node));
     let new = new.context("the new node has no agent")?;
-    let after = Baseline::look(test_cluster, &fixture).await?;
+    let after = Baseline::read(test_cluster, &fixture).await?;
     let tally = look_ups.stop().await?;
     println!("  helm upgrade from {chart} to {now}: {tally}");
     tally.ensure_served()?;

@@ -112,7 +112,7 @@ async fn set_capacity(test_cluster: &TestCluster, pods: &[&Pod], capacity: u16) 
 /// All stock clients write the same key, and each can write it again after its server was lost.
 async fn lost(
     test_cluster: &TestCluster,
-    told: &str,
+    what: &str,
     lose: impl FnOnce(&Pod) -> Result<()>,
 ) -> Result<Pod> {
     let clients = stock_clients::prepared();
@@ -126,13 +126,13 @@ async fn lost(
     let outages = outages.map(|(client, outage)| format!("{} {:.2}", client.name, outage.seconds));
     let outages: Vec<String> = outages.collect();
     println!(
-        "  {told}: its keys can be written again after so many seconds: {}",
+        "  {what}: its keys can be written again after so many seconds: {}",
         outages.join(", ")
     );
     Ok(owner)
 }
 
-/// Some slots of one server get all the work. The servers tell themselves what their slots cost,
+/// Some slots of one server get all the work. The servers themselves report what their slots cost,
 /// and some of them move.
 async fn balanced_by_load(
     test_cluster: &TestCluster,
@@ -183,7 +183,7 @@ async fn rolled(test_cluster: &TestCluster) -> Result<()> {
     valkey::serving(test_cluster, PODS).await
 }
 
-/// A password that does not exist is told, and one that the servers do not want as well.
+/// A condition reports a missing Secret, and a password that the servers refuse.
 async fn secrets(test_cluster: &TestCluster) -> Result<()> {
     let secret = json!({"name": "cache-user", "key": "password"});
     patch(test_cluster, &json!({"passwordSecretRef": secret})).await?;
@@ -235,7 +235,7 @@ async fn delete_pods(test_cluster: &TestCluster) -> Result<()> {
 async fn delete(test_cluster: &TestCluster) -> Result<()> {
     let delete = ["delete", "-n", NAMESPACE, "-f", MANIFEST, "--wait=false"];
     test_cluster.plane.kubectl(&delete).await?;
-    // Without agents nobody takes the servers' slots from them, and each would wait for that.
+    // Each server's preStop hook waits until its slots have moved, which needs agents.
     delete_pods(test_cluster).await?;
     wait::until("the servers to go", DEADLINE, async || {
         Ok(valkey::pods(test_cluster).await?.is_empty().then_some(()))

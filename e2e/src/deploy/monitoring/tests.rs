@@ -20,7 +20,7 @@ fn list<'a>(value: &'a Value, path: &str) -> &'a [Value] {
     value.pointer(path).unwrap().as_array().unwrap()
 }
 
-/// Rows and panels of a dashboard; all stand at the top level.
+/// Rows and panels of a dashboard; all are at the top level.
 fn panels(dashboard: &Value) -> &[Value] {
     list(dashboard, "/panels")
 }

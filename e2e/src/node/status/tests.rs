@@ -74,15 +74,15 @@ fn times_have_the_precision_of_the_api() {
 
 #[test]
 fn a_phase_follows_the_container() {
-    let told = |state: Value, restarts| Told {
+    let report = |state: Value, restarts| ContainerReport {
         state,
         restarts,
-        ..Told::default()
+        ..ContainerReport::default()
     };
     let waiting = json!({"waiting": {"reason": "CrashLoopBackOff"}});
-    assert_eq!(told(waiting.clone(), 0).phase(), "Pending");
-    assert_eq!(told(waiting, 1).phase(), "Running");
-    assert_eq!(told(running(), 0).phase(), "Running");
-    assert_eq!(told(terminated(0), 0).phase(), "Succeeded");
-    assert_eq!(told(terminated(1), 3).phase(), "Failed");
+    assert_eq!(report(waiting.clone(), 0).phase(), "Pending");
+    assert_eq!(report(waiting, 1).phase(), "Running");
+    assert_eq!(report(running(), 0).phase(), "Running");
+    assert_eq!(report(terminated(0), 0).phase(), "Succeeded");
+    assert_eq!(report(terminated(1), 3).phase(), "Failed");
 }

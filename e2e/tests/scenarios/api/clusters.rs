@@ -292,8 +292,8 @@ fn routers() -> Vec<Case> {
     ]
 }
 
-/// Some fields exclude others. If the one at that place does, this puts it into the cluster in
-/// their stead.
+/// Some fields exclude others. If the field at `at` is one of those, this sets it and removes the
+/// fields that it excludes.
 pub fn make_room_for(cluster: &mut Value, at: &str) {
     let spec = &mut cluster["spec"];
     if at == "/spec/router" {
@@ -317,7 +317,12 @@ pub fn whole() -> Value {
             "imagePullSecrets": [{"name": "pull"}],
             "resources": {"requests": {"cpu": "20m"}, "limits": {"memory": "128Mi"}},
             "nodeSelector": {"disk": "ssd"},
-            "tolerations": [{"key": "gpu", "operator": "Equal", "value": "a", "effect": "NoExecute", "tolerationSeconds": 60}],
+            "tolerations": [
+                {
+                    "key": "gpu", "operator": "Equal", "value": "a", "effect": "NoExecute",
+                    "tolerationSeconds": 60,
+                },
+            ],
             "priorityClassName": "high",
             "update": {"type": "RollingUpdate", "maxSurge": "10%"},
             "podOverrides": {"metadata": {"annotations": {"a": "b"}}},

@@ -68,12 +68,14 @@ pub async fn run(test_cluster: &TestCluster) -> Result<()> {
         println!("  accepted: {name} ({objects} objects)");
     }
     for (value, word) in REFUSED {
-        let complaint = match render(test_cluster, None, &[value], &[]).await {
+        let error_text = match render(test_cluster, None, &[value], &[]).await {
             Ok(_) => bail!("{value} is rendered"),
             Err(error) => format!("{error:#}"),
         };
         // Only the text after the command line, which contains the value in any case.
-        let (_, said) = complaint.split_once("failed (").context("no complaint")?;
+        let (_, said) = error_text
+            .split_once("failed (")
+            .context("no error message")?;
         ensure!(
             said.contains(word),
             "{value} is refused without naming {word}: {said}"

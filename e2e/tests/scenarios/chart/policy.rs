@@ -92,13 +92,13 @@ async fn statuses(test_cluster: &TestCluster) -> Result<()> {
         "-p",
         r#"{"status":{"epoch":1}}"#,
     ]);
-    let complaint = test_cluster.plane.kubectl(&patch).await.err();
-    let complaint = complaint
+    let error_text = test_cluster.plane.kubectl(&patch).await.err();
+    let error_text = error_text
         .map(|error| format!("{error:#}"))
         .unwrap_or_default();
     ensure!(
-        complaint.contains("by the operator alone"),
-        "not refused: {complaint}"
+        error_text.contains("by the operator alone"),
+        "not refused: {error_text}"
     );
     fixture::delete_cluster(test_cluster, "judged").await
 }
@@ -110,19 +110,19 @@ async fn denied(
     object: &Value,
     words: &str,
 ) -> Result<()> {
-    let complaint = match attempt(test_cluster, user, verb, object).await {
+    let error_text = match attempt(test_cluster, user, verb, object).await {
         Ok(_) => bail!("{verb} by {user:?} is accepted"),
         Err(error) => format!("{error:#}"),
     };
     ensure!(
-        complaint.contains(words),
-        "{verb} by {user:?} is refused otherwise: {complaint}"
+        error_text.contains(words),
+        "{verb} by {user:?} is refused otherwise: {error_text}"
     );
     Ok(())
 }
 
-/// Waits until the write succeeds: a policy and a right take a moment to be in force after their
-/// installation.
+/// Waits until the write succeeds: a policy and a permission take a moment to be in force after
+/// their installation.
 async fn written(test_cluster: &TestCluster, user: &str, verb: &str, object: &Value) -> Result<()> {
     wait::until("a write of the record", DEADLINE, async || {
         attempt(test_cluster, Some(user), verb, object)

@@ -107,7 +107,7 @@ impl<'a> Installation<'a> {
             .await
     }
 
-    /// Waits until new agents would be those of that side.
+    /// Waits until the agents' pod template has the image that this direction leads to.
     pub async fn template_is(&self, direction: Direction) -> Result<()> {
         let sets: Api<DaemonSet> = Api::namespaced(self.test_cluster.plane.client(), NAMESPACE);
         wait::until("the agents' image to change", DEADLINE, async || {
@@ -243,7 +243,8 @@ impl<'a> Installation<'a> {
         Ok(events)
     }
 
-    /// Kills an owner until its slots have others, and lets it come back to its share.
+    /// Keeps an owner down until its slots have moved, then starts it and waits until it has its
+    /// share again.
     pub async fn lose(&self, pod: &str, uid: &str) -> Result<()> {
         let held = async || {
             anyhow::Ok(

@@ -1,4 +1,4 @@
-//! The clients of each language follow the agents, and say the same as these.
+//! The clients of each language follow the agents, and name the same owners and tokens as they do.
 
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
@@ -92,7 +92,7 @@ async fn in_rust(url: &str, me: &Pod, keys: &[String]) -> Result<Vec<String>> {
         ..Options::default()
     };
     let keys = keys.to_vec();
-    // The client waits on a thread of its own kind, without any runtime.
+    // The client blocks, and uses no async runtime.
     let said = tokio::task::spawn_blocking(move || {
         let mesh = Client::start(options)?;
         mesh.wait(Duration::from_secs(30))?;
@@ -127,15 +127,15 @@ async fn follow_keys(
         .await?;
     drop(stdin);
     let output = tokio::time::timeout(Duration::from_secs(60), child.wait_with_output()).await??;
-    let complaint = String::from_utf8_lossy(&output.stderr);
-    ensure!(output.status.success(), "{}: {complaint}", output.status);
+    let error_text = String::from_utf8_lossy(&output.stderr);
+    ensure!(output.status.success(), "{}: {error_text}", output.status);
     Ok(String::from_utf8(output.stdout)?
         .lines()
         .map(str::to_owned)
         .collect())
 }
 
-/// The program of the Go client; its folder goes with it.
+/// Builds the Go client's program; dropping the returned folder removes it.
 async fn build_in_go() -> Result<(PathBuf, tempfile::TempDir)> {
     let folder = tempfile::tempdir()?;
     let program = folder.path().join("follow");

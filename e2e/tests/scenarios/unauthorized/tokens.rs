@@ -33,14 +33,14 @@ struct Impostors {
 pub async fn try_all(test_cluster: &TestCluster, honest: &Cluster, other: &Cluster) -> Result<()> {
     let impostors = Impostors::make(test_cluster, honest).await?;
     let before = refusals(test_cluster).await?;
-    let mut told = BTreeSet::new();
+    let mut refused_pods = BTreeSet::new();
     let mut asked = 0.0;
     let mut cases = token_cases(test_cluster, honest, other, &impostors).await?;
     // The last case is sent again after its pod is deleted: the API server still has the review of
     // its token in its cache.
     let gone = cases.last().cloned().context("no cases")?;
     for case in cases.drain(..) {
-        told.insert(case.refused(honest).await?);
+        refused_pods.insert(case.refused(honest).await?);
         asked += 1.0;
     }
     delete_pod(test_cluster, &impostors.by_hand.0).await?;
@@ -50,9 +50,9 @@ pub async fn try_all(test_cluster: &TestCluster, honest: &Cluster, other: &Clust
         says: "does not exist",
         ..gone
     };
-    told.insert(gone.refused(honest).await?);
+    refused_pods.insert(gone.refused(honest).await?);
     asked += 1.0;
-    told.insert(gone_for_long(honest, gone, &mut asked).await?);
+    refused_pods.insert(gone_for_long(honest, gone, &mut asked).await?);
 
     let after = refusals(test_cluster).await?;
     ensure!(
@@ -61,7 +61,7 @@ pub async fn try_all(test_cluster: &TestCluster, honest: &Cluster, other: &Clust
         after - before
     );
     println!("  counted by the operator: {asked} refused");
-    all_told(test_cluster, honest, &told).await?;
+    all_have_events(test_cluster, honest, &refused_pods).await?;
     for (name, _) in [&impostors.unlabelled, &impostors.other_account] {
         delete_pod(test_cluster, name).await?;
     }
@@ -91,10 +91,10 @@ async fn gone_for_long(honest: &Cluster, case: Case, asked: &mut f64) -> Result<
 }
 
 /// The cluster gets one event for each pod and category.
-async fn all_told(
+async fn all_have_events(
     test_cluster: &TestCluster,
     honest: &Cluster,
-    told: &BTreeSet<(String, String)>,
+    refused_pods: &BTreeSet<(String, String)>,
 ) -> Result<()> {
     let events: Api<Event> = Api::namespaced(test_cluster.plane.client(), NAMESPACE);
     wait::until("an event for each refusal", DEADLINE, async || {
@@ -112,7 +112,7 @@ async fn all_told(
             })
             .filter_map(|event| event.note)
             .collect();
-        for (pod, category) in told {
+        for (pod, category) in refused_pods {
             let begin = format!("{pod} may not join ({category})");
             let found = notes.iter().filter(|note| note.starts_with(&begin));
             let count = found.count();
@@ -127,13 +127,13 @@ async fn all_told(
     .await?;
     println!(
         "  {} events JoinRefused, one for each pod and reason",
-        told.len()
+        refused_pods.len()
     );
     Ok(())
 }
 
 /// The same client with a pod's own token and address is admitted, which proves that the client was
-/// not the reason for the refusals. The operator then deposes the pod's real agent, which joins
+/// not the reason for the refusals. The operator then evicts the pod's real agent, which joins
 /// again.
 pub async fn the_honest_one_is_admitted(
     test_cluster: &TestCluster,
@@ -163,7 +163,7 @@ pub async fn the_honest_one_is_admitted(
     .await?;
     println!(
         "  the same client with a pod's own token and address is admitted; the pod's agent, \
-         deposed by it, joins again"
+         evicted by it, joins again"
     );
     Ok(())
 }

@@ -15,7 +15,7 @@ use super::{KEYS, create, delete, set_capacity, spec};
 use crate::DEADLINE;
 
 const NODES: u8 = 11;
-const LOOK: Duration = Duration::from_millis(5);
+const POLL_PERIOD: Duration = Duration::from_millis(5);
 
 pub async fn run(test_cluster: &mut TestCluster) -> Result<()> {
     let nodes = test_cluster.add_nodes("caches", NODES).await?;
@@ -102,6 +102,6 @@ async fn watch_for_gaps(agent: &Agent) -> Result<()> {
                 "the client knows no owner of key {key}"
             );
         }
-        tokio::time::sleep(LOOK).await;
+        tokio::time::sleep(POLL_PERIOD).await;
     }
 }

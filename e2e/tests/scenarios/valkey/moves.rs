@@ -1,4 +1,4 @@
-//! Servers that let nobody in without TLS and a password, set up as docs/valkey.md says. Their keys
+//! Servers that require TLS and a password, set up as docs/valkey.md says. Their keys
 //! move when a pod ends, a dead server is replaced while a move is under way, and a move that is
 //! too large costs its target no key.
 
@@ -114,8 +114,8 @@ impl Servers<'_> {
         input.write_all(format!("{commands}\n").as_bytes()).await?;
         drop(input);
         let output = tokio::time::timeout(DEADLINE, child.wait_with_output()).await??;
-        let complaint = String::from_utf8_lossy(&output.stderr);
-        ensure!(complaint.is_empty(), "{}: {complaint}", pod.name);
+        let error_text = String::from_utf8_lossy(&output.stderr);
+        ensure!(error_text.is_empty(), "{}: {error_text}", pod.name);
         Ok(String::from_utf8(output.stdout)?)
     }
 
@@ -129,7 +129,7 @@ impl Servers<'_> {
             .parse()?)
     }
 
-    /// The slots of one server in the eyes of another.
+    /// The slots of the server `about`, according to the server `asked`.
     async fn slots(&self, asked: &Pod, about: &Pod) -> Result<SlotSet> {
         let nodes = self.ask(asked, "CLUSTER NODES").await?;
         let line = nodes

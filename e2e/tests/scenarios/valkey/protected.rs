@@ -6,24 +6,24 @@ use slotmesh_e2e::test_cluster::{NAMESPACE, TestCluster};
 const SECRET: &str = "cache-protected";
 const PASSWORD: &str = "AGENT_PASSWORD";
 /// As in docs/valkey.md.
-const RIGHTS: &str = "-@all +info +multi +exec +cluster|nodes +cluster|info +cluster|meet \
+const ACL: &str = "-@all +info +multi +exec +cluster|nodes +cluster|info +cluster|meet \
     +cluster|forget +cluster|addslotsrange +cluster|delslotsrange +cluster|setslot \
     +cluster|bumpepoch";
 const PAGE: &str = include_str!("../../../../docs/valkey.md");
 
-/// For the oldest server. The agents use a second port; the test's own clients need no password on
-/// the first.
+/// Protects the sample for the oldest supported server. The agents use a second port; the test's
+/// own clients need no password on the first.
 pub async fn on_a_second_port(test_cluster: &TestCluster, sample: &str) -> Result<String> {
-    ensure!(PAGE.contains(RIGHTS), "docs/valkey.md lists other rights");
+    ensure!(PAGE.contains(ACL), "docs/valkey.md lists other permissions");
     let settings = format!(
         "--tls-port 6380 --tls-auth-clients no --tls-cert-file /tls/tls.crt --tls-key-file \
-         /tls/tls.key --tls-ca-cert-file /tls/ca.crt --user slotmesh on >{PASSWORD} {RIGHTS}"
+         /tls/tls.key --tls-ca-cert-file /tls/ca.crt --user slotmesh on >{PASSWORD} {ACL}"
     );
     protect(test_cluster, sample, &settings, 6380).await
 }
 
-/// With each line of `valkey.conf` that docs/valkey.md shows: nobody gets in without TLS and a
-/// password.
+/// Protects the sample with each line of `valkey.conf` that docs/valkey.md shows: every client
+/// needs TLS and a password.
 pub async fn as_documented(test_cluster: &TestCluster, sample: &str) -> Result<String> {
     let blocks = PAGE.split("```conf\n").skip(1);
     let lines = blocks.flat_map(|block| block.lines().take_while(|line| *line != "```"));

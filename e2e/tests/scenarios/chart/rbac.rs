@@ -1,5 +1,6 @@
-//! The operator has exactly the agreed rights, both cluster-wide and when limited to namespaces.
-//! Users get their rights by aggregation, and no user gets the right to write a record or a status.
+//! The operator has exactly the permissions listed here, both cluster-wide and when limited to
+//! namespaces. Users get their permissions by aggregation, and no user gets permission to write a
+//! record or a status.
 
 use std::collections::BTreeSet;
 
@@ -15,10 +16,10 @@ use super::{objects, render};
 use crate::DEADLINE;
 
 /// Group, resources, verbs.
-type Rights = &'static [(&'static str, &'static str, &'static str)];
+type Rules = &'static [(&'static str, &'static str, &'static str)];
 
 /// In every namespace that the operator serves.
-const SERVED: Rights = &[
+const SERVED: Rules = &[
     ("slotmesh.dev", "gossipclusters", "get list watch"),
     ("slotmesh.dev", "gossipclusters/status", "get update"),
     ("slotmesh.dev", "gossipclusters/finalizers", "update"),
@@ -52,10 +53,10 @@ const SERVED: Rights = &[
     ("events.k8s.io", "events", "list create patch"),
 ];
 /// Cluster-wide, in no namespace.
-const REVIEWS: Rights = &[("authentication.k8s.io", "tokenreviews", "create")];
-const NODES: Rights = &[("", "nodes", "get list watch")];
+const REVIEWS: Rules = &[("authentication.k8s.io", "tokenreviews", "create")];
+const NODES: Rules = &[("", "nodes", "get list watch")];
 /// In the operator's own namespace.
-const OWN: Rights = &[
+const OWN: Rules = &[
     ("", "secrets", "get list watch create patch delete"),
     ("coordination.k8s.io", "leases", "create"),
     (
@@ -99,7 +100,9 @@ pub async fn run(test_cluster: &TestCluster) -> Result<()> {
         let role = granted(&some, "Role", "slotmesh-operator-clusters", Some(namespace))?;
         same(namespace, role, set(&[SERVED]))?;
     }
-    println!("  the operator's rights are those agreed, everywhere and in two namespaces alone");
+    println!(
+        "  the operator's permissions are those agreed, everywhere and in two namespaces alone"
+    );
     users(test_cluster).await
 }
 
@@ -113,9 +116,9 @@ fn same(role: &str, found: BTreeSet<String>, expected: BTreeSet<String>) -> Resu
     Ok(())
 }
 
-fn set(rights: &[Rights]) -> BTreeSet<String> {
+fn set(rules: &[Rules]) -> BTreeSet<String> {
     let mut set = BTreeSet::new();
-    for (group, resources, verbs) in rights.iter().copied().flatten() {
+    for (group, resources, verbs) in rules.iter().copied().flatten() {
         for resource in resources.split(' ') {
             for verb in verbs.split(' ') {
                 set.insert(format!("{verb} {group}/{resource}"));
@@ -125,7 +128,7 @@ fn set(rights: &[Rights]) -> BTreeSet<String> {
     set
 }
 
-/// The rights that the role of that kind and name grants; fails when there is no such role.
+/// The permissions that the role of that kind and name grants; fails when there is no such role.
 fn granted(
     manifest: &str,
     kind: &str,
@@ -191,7 +194,7 @@ async fn users(test_cluster: &TestCluster) -> Result<()> {
         let sees = ["get gossipclusters", "list gossipcells"];
         for question in sees {
             // A controller aggregates the roles, which takes a moment.
-            wait::until("an aggregated right", DEADLINE, async || {
+            wait::until("an aggregated permission", DEADLINE, async || {
                 Ok(may(test_cluster, &user, question).await?.then_some(()))
             })
             .await

@@ -1,4 +1,4 @@
-//! Agents that are made up, for what a cluster of three nodes does not show. Each is behind a proxy
+//! Mock agents, for states that a cluster of three nodes does not reach. Each is behind a proxy
 //! that serves it below a path, which the browser opens without the last slash.
 
 use anyhow::Result;
@@ -9,8 +9,8 @@ use slotmesh_e2e::test_cluster::Agent;
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
 use tokio::net::{TcpListener, TcpStream};
 
-/// A name that no Kubernetes would allow. The page comes without its policy, which alone would keep
-/// the script from running.
+/// A name that no Kubernetes would allow. The mock serves the page without its
+/// Content-Security-Policy, so only the page's own escaping keeps the script from running.
 const NAME: &str = r#"<img src=x onerror="document.title='markup'"><b>&amp;'"#;
 const VERDICT: &str = "#headline, #notes li, #served";
 
@@ -74,12 +74,15 @@ pub async fn is_shown(browser: &mut Browser, real: &Agent) -> Result<()> {
 fn map(cell: &str, epoch: u64, members: &[(&str, &str)]) -> Value {
     let member = |(name, slots): &(&str, &str)| {
         json!({
-            "name": name, "uid": name, "incarnation": 1, "node": name, "zone": name, "address": "10.0.0.1:7400",
-            "failed": false, "slots": slots,
+            "name": name, "uid": name, "incarnation": 1, "node": name, "zone": name,
+            "address": "10.0.0.1:7400", "failed": false, "slots": slots,
         })
     };
     let members: Vec<Value> = members.iter().map(member).collect();
-    let map = json!({"cell": cell, "era": 0, "epoch": epoch, "stale": false, "members": members, "owners": members});
+    let map = json!({
+        "cell": cell, "era": 0, "epoch": epoch, "stale": false, "members": members,
+        "owners": members,
+    });
     json!({"type": "MODIFIED", "object": map})
 }
 
@@ -96,7 +99,7 @@ async fn show(
     let url = format!("http://{}/slotmesh", listener.local_addr()?);
     let lines: String = lines.iter().map(|line| line.to_string() + "\n").collect();
     let page = page.to_owned();
-    // It serves until the tests end, because the page asks on until the next one is open.
+    // It serves until the tests end, because the page keeps polling until the next one is open.
     tokio::spawn(async move {
         while let Ok((stream, _)) = listener.accept().await {
             // Browsers also open connections that they do not use yet.
