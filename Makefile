@@ -24,7 +24,11 @@ help: ## print this list
 demo: quick ## watch SlotMesh on a real Kubernetes: install, shard a workload, kill, roll (KEEP=1 leaves it running)
 	@$(QUICK) demo $(if $(filter-out 0,$(KEEP)),--keep)
 
-test: lint lint-python lint-js rules dashboards unit clients scenarios ## everything CI runs: format, lints, alerts, unit, property and simulator tests, scenarios
+test: checks unit clients scenarios ## everything CI runs: format, lints, alerts, unit, property and simulator tests, scenarios
+
+# Nothing here depends on time, so .ci/run runs it beside the scenarios. Cargo's part comes last: it locks the target folder.
+.PHONY: checks build-unit build-scenarios
+checks: lint-python lint-js rules dashboards lint ## the lints, and the tests of alerts and dashboards
 
 build: ## build the binaries (release)
 	@$(CARGO) build --release --locked $(PROGRAMS)
@@ -68,6 +72,9 @@ lint-js: ## ESLint and tsc (needs Node.js 20 and npm)
 	(cd $$folder && npm ci --ignore-scripts --no-audit --no-fund && npm test) || exit 1; done; \
 	else $(SKIP) "lints and types of JavaScript, because npm is missing"; fi
 
+build-unit:
+	$(CARGO) test --workspace --locked --all-features --no-run
+
 unit: ## unit, property and simulator tests (SEED=36 for the properties)
 	PROPTEST_RNG_SEED=$(or $(SEED),36) $(CARGO) test --workspace --locked --all-features
 
@@ -93,13 +100,16 @@ dashboards: ## what the panels display, by Grafana's own library (needs Node.js 
 
 # The packages and features of `unit`: what that has compiled is not compiled again.
 SCENARIOS = --locked --workspace --all-features --test control_plane --test scenarios --test real_nodes
-scenarios: ## scenarios on a real Kubernetes API, on two control planes at once
-	$(CARGO) build $(SCENARIOS) --bins
+SCENARIO_PROGRAMS = $(addprefix --bin ,slotmesh-agent slotmesh-router slotmesh-operator kubectl-slotmesh slotmesh-e2e)
+build-scenarios:
+	$(CARGO) build $(SCENARIOS) $(SCENARIO_PROGRAMS)
 	@$(QUICK) assets
-	$(CARGO) test $(SCENARIOS)
+
+scenarios: build-scenarios ## scenarios on a real Kubernetes API, on three control planes at once
+	$(CARGO) test $(SCENARIOS) --no-fail-fast
 
 test-upgrade: ## build the commit FROM, run each kind of cluster that it has, upgrade under work, and go back (ARGS="from_valkey" runs one)
-	@from=$$(e2e/released/build "$(FROM)" "$(TARGET)/releases") && $(CARGO) build $(ON_PROCESS_NODES) --bins && \
+	@from=$$(e2e/released/build "$(FROM)" "$(TARGET)/releases") && $(CARGO) build $(ON_PROCESS_NODES) $(SCENARIO_PROGRAMS) && \
 	SLOTMESH_UPGRADE_FROM=$$from $(CARGO) test $(ON_PROCESS_NODES) -- $(or $(ARGS),from_)
 
 ON_PROCESS_NODES = --locked --workspace --all-features --test scenarios
@@ -107,7 +117,7 @@ ON_PROCESS_NODES = --locked --workspace --all-features --test scenarios
 MAIN_SCENARIOS = api chart gitops children kill_and_hold drain kubectl_ rollout rooms router valkey_moves exclusive pods_refused \
 	other_release unauthorized across_cells two_of_three upgrade install_uninstall
 test-versions: ## the main scenarios on the oldest and the newest Kubernetes (VERSIONS="1.33" and ARGS="rooms" choose)
-	$(CARGO) build $(ON_PROCESS_NODES) --bins
+	$(CARGO) build $(ON_PROCESS_NODES) $(SCENARIO_PROGRAMS)
 	@trap 'exit 130' INT; failed=; for version in $(or $(VERSIONS),$(basename $(notdir $(wildcard e2e/kubernetes-versions/*.mod)))); do \
 	SLOTMESH_KUBERNETES=$$version $(CARGO) test $(ON_PROCESS_NODES) -- $(or $(ARGS),$(MAIN_SCENARIOS)) || failed+=" $$version"; done; \
 	[ -z "$$failed" ] || { echo "failed on Kubernetes$$failed" >&2; exit 1; }

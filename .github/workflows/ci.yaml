@@ -20,8 +20,6 @@ jobs:
     env:
       # They need cgroups of version 1, and GitHub's runners have version 2.
       SLOTMESH_MAY_SKIP: real nodes
-      # The runner's disk is small.
-      CARGO_INCREMENTAL: "0"
     steps:
       - uses: actions/checkout@v5
         with:
