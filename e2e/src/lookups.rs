@@ -3,7 +3,6 @@
 
 mod nodes;
 
-use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -23,22 +22,12 @@ use crate::test_cluster::{Agent, Location, TestCluster};
 const PER_SECOND: u32 = 20;
 /// Number of keys that are looked up in turn, so that every owner is asked for.
 const KEYS: u32 = 100;
-/// How long after an owner's death answers may still name it.
-pub const GRACE: Duration = Duration::from_secs(2);
 
 /// Look-ups under way. Dropping them ends them.
 #[derive(Debug)]
 pub struct LookUps {
-    orders: watch::Sender<Orders>,
+    stop: watch::Sender<bool>,
     tasks: JoinSet<Tally>,
-}
-
-/// What the scenario reports to the look-up tasks while they run.
-#[derive(Clone, Debug, Default)]
-struct Orders {
-    stop: bool,
-    /// Owners that died (UIDs of their pods), with the time of their death.
-    deaths: BTreeMap<String, Instant>,
 }
 
 /// The agent that an application asks.
@@ -62,12 +51,6 @@ pub struct Tally {
     pub first_error: Option<String>,
     /// Longest time between two answers of one agent.
     pub longest_gap: Duration,
-    /// Lowest and highest epoch that an answer named.
-    pub epochs: Option<(u64, u64)>,
-    /// Answers that still named an owner more than [`GRACE`] after its death.
-    pub late: u64,
-    /// The longest time after an owner's death at which an answer named it.
-    pub longest_dead: Duration,
 }
 
 impl LookUps {
@@ -110,19 +93,11 @@ impl LookUps {
 
     fn begin(per_second: u32, asked: impl Iterator<Item = Asked>) -> Self {
         let pause = Duration::from_secs(1) / per_second.max(1);
-        let (orders, _) = watch::channel(Orders::default());
+        let (stop, _) = watch::channel(false);
         let tasks = asked
-            .map(|asked| ask(asked, pause, orders.subscribe()))
+            .map(|asked| ask(asked, pause, stop.subscribe()))
             .collect();
-        Self { orders, tasks }
-    }
-
-    /// Call this when an owner dies: answers that name it too long afterwards are counted.
-    pub fn died(&self, owner: &Agent) {
-        let uid = owner.uid.clone();
-        self.orders.send_modify(|orders| {
-            orders.deaths.insert(uid, Instant::now());
-        });
+        Self { stop, tasks }
     }
 
     /// Ends the look-ups; returns the result of all of them together.
@@ -130,7 +105,7 @@ impl LookUps {
     /// # Errors
     /// When a task panicked.
     pub async fn stop(mut self) -> Result<Tally> {
-        self.orders.send_modify(|orders| orders.stop = true);
+        self.stop.send_replace(true);
         let mut all = Tally::default();
         while let Some(tally) = self.tasks.join_next().await {
             all.add(tally?);
@@ -161,27 +136,6 @@ impl Tally {
         self.errors += other.errors;
         self.longest_gap = self.longest_gap.max(other.longest_gap);
         self.first_error = self.first_error.take().or(other.first_error);
-        self.late += other.late;
-        self.longest_dead = self.longest_dead.max(other.longest_dead);
-        if let Some((low, high)) = other.epochs {
-            self.saw(low);
-            self.saw(high);
-        }
-    }
-
-    fn answered(&mut self, answer: &Location, deaths: &BTreeMap<String, Instant>) {
-        self.answers += 1;
-        self.saw(answer.epoch);
-        if let Some(died) = deaths.get(&answer.owner.uid) {
-            let dead_for = died.elapsed();
-            self.longest_dead = self.longest_dead.max(dead_for);
-            self.late += u64::from(dead_for > GRACE);
-        }
-    }
-
-    fn saw(&mut self, epoch: u64) {
-        let (low, high) = self.epochs.unwrap_or((epoch, epoch));
-        self.epochs = Some((low.min(epoch), high.max(epoch)));
     }
 }
 
@@ -224,7 +178,7 @@ impl Asked {
     }
 }
 
-async fn ask(mut asked: Asked, pause: Duration, mut orders: watch::Receiver<Orders>) -> Tally {
+async fn ask(mut asked: Asked, pause: Duration, mut stop: watch::Receiver<bool>) -> Tally {
     let mut tally = Tally::default();
     let mut ticks = tokio::time::interval(pause);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
@@ -236,13 +190,13 @@ async fn ask(mut asked: Asked, pause: Duration, mut orders: watch::Receiver<Orde
     for number in 0_u32.. {
         tokio::select! {
             _ = ticks.tick() => {}
-            _ = orders.wait_for(|orders| orders.stop) => break,
+            _ = stop.wait_for(|stop| *stop) => break,
         }
         // Waits for the answer of a running look-up: its failure counts too.
         let key = format!("user:{}", number % KEYS);
         match asked.locate(&asker, &key).await {
-            Ok(answer) => {
-                tally.answered(&answer, &orders.borrow().deaths);
+            Ok(_) => {
+                tally.answers += 1;
                 tally.longest_gap = tally.longest_gap.max(last.elapsed());
                 last = Instant::now();
             }
@@ -256,33 +210,4 @@ async fn ask(mut asked: Asked, pause: Duration, mut orders: watch::Receiver<Orde
     // A client whose last look-ups failed has also waited since its last answer.
     tally.longest_gap = tally.longest_gap.max(last.elapsed());
     tally
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::test_cluster::OwnerName;
-
-    #[test]
-    fn answers_that_name_the_dead_are_counted_once_the_grace_is_over() {
-        let answer = |uid: &str| Location {
-            epoch: 7,
-            stale: false,
-            owner: OwnerName {
-                name: format!("pod-{uid}"),
-                uid: uid.to_owned(),
-            },
-        };
-        let long_ago = Instant::now().checked_sub(GRACE * 2).unwrap();
-        let deaths = BTreeMap::from([
-            ("old".to_owned(), long_ago),
-            ("new".to_owned(), Instant::now()),
-        ]);
-        let mut tally = Tally::default();
-        for uid in ["old", "new", "alive"] {
-            tally.answered(&answer(uid), &deaths);
-        }
-        assert_eq!((tally.answers, tally.late), (3, 1));
-        assert!(tally.longest_dead >= GRACE * 2);
-    }
 }

@@ -19,7 +19,7 @@ use crate::test_cluster::{Agent, NAMESPACE, TestCluster};
 use crate::wait;
 
 pub use load::{Load, Served};
-pub use outage::{Outage, by_ready_endpoints, by_slotmesh};
+pub use outage::{Outage, by_ready_endpoints};
 
 /// Name of the cluster, of the Deployment and of its Service.
 pub const NAME: &str = "rooms";

@@ -213,15 +213,11 @@ pub struct Tried {
     pub error: Option<String>,
 }
 
-/// For how long a client could not write, and the errors that it reported meanwhile.
+/// For how long a client could not write.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Outage {
     /// Seconds until it could write again.
     pub seconds: f64,
-    /// The first error. A client that tries again by itself may have none.
-    pub first_error: Option<String>,
-    /// Longest time in seconds in which it printed nothing.
-    pub longest_gap: f64,
 }
 
 /// A running client. Dropping it ends it.
@@ -285,27 +281,11 @@ impl Writer {
 }
 
 fn outage(tries: &[Tried], since: Instant) -> Option<Outage> {
-    let after = tries.iter().filter(|tried| tried.at > since);
-    let mut outage = Outage {
-        seconds: 0.0,
-        first_error: None,
-        longest_gap: 0.0,
-    };
-    let mut before = since;
-    for (index, tried) in after.enumerate() {
-        let gap = tried.at.duration_since(before).as_secs_f64();
-        outage.longest_gap = outage.longest_gap.max(gap);
-        before = tried.at;
-        // The first one began before the loss.
-        if tried.error.is_none() && index > 0 {
-            outage.seconds = tried.at.duration_since(since).as_secs_f64();
-            return Some(outage);
-        }
-        if outage.first_error.is_none() {
-            outage.first_error.clone_from(&tried.error);
-        }
-    }
-    None
+    // The first try that ended after the loss began before it.
+    let mut after = tries.iter().filter(|tried| tried.at > since).skip(1);
+    let written = after.find(|tried| tried.error.is_none())?;
+    let seconds = written.at.duration_since(since).as_secs_f64();
+    Some(Outage { seconds })
 }
 
 /// Records the time of each line, until the `Writer` is dropped.
@@ -357,17 +337,6 @@ mod tests {
         ended.push((1100, ""));
         let outage = outage(&tries(since, &ended), since).unwrap();
         assert!((outage.seconds - 1.1).abs() < 1e-9);
-        assert!((outage.longest_gap - 1.0).abs() < 1e-9);
-        assert_eq!(outage.first_error.as_deref(), Some("refused"));
-    }
-
-    #[test]
-    fn a_client_that_waits_has_a_gap_instead_of_errors() {
-        let since = Instant::now();
-        let outage = outage(&tries(since, &[(1500, ""), (1512, "")]), since).unwrap();
-        assert!((outage.seconds - 1.512).abs() < 1e-9);
-        assert!((outage.longest_gap - 1.5).abs() < 1e-9);
-        assert_eq!(outage.first_error, None);
     }
 
     #[test]

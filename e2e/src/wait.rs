@@ -49,6 +49,7 @@ where
             bail!("waited {} s for {what}: {last_error}", deadline.as_secs());
         }
         if begun.elapsed() > print_at {
+            let last_error = last_error.lines().next().unwrap_or_default();
             eprintln!(
                 "  waiting for {what} for {} s: {last_error}",
                 print_at.as_secs()

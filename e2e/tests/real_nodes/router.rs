@@ -103,7 +103,8 @@ async fn install(fixture: &Fixture) -> Result<SocketAddr> {
                 // Any web server will do, and the nodes have this one: the probe port of an idle
                 // router.
                 "containers": [{
-                    "name": "server", "image": concat!("slotmesh/slotmesh-agent:", env!("CARGO_PKG_VERSION")),
+                    "name": "server",
+                    "image": concat!("slotmesh/slotmesh-agent:", env!("CARGO_PKG_VERSION")),
                     "command": [
                         "/slotmesh-router", "--url=http://127.0.0.1:1", "--key=path",
                         "--pod-ip=0.0.0.0",
