@@ -39,8 +39,8 @@ spec:
             description: |-
               The record of one cell: who its members are and which slots each owner holds, at one epoch.
 
-              Written by the operator alone, always guarded by `resourceVersion`. Editing it by hand breaks its
-              seal, and the operator then refuses to go on from it (Frozen/RecordTampered).
+              Written by the operator alone, always guarded by `resourceVersion`. Editing it by hand breaks
+              its seal, and the operator then refuses to use it (Frozen/RecordTampered).
             properties:
               clusterRef:
                 description: The cluster that this cell belongs to. Immutable.
@@ -61,8 +61,8 @@ spec:
                 type: object
               delegation:
                 description: |-
-                  Where members and slots went: to two new cells in a split, or to one existing cell in a merge. Once
-                  every member has applied a map of its new cell, this object is deleted.
+                  Where members and slots went: to two new cells in a split, or to one existing cell in a
+                  merge. Once every member has applied a map of its new cell, this object is deleted.
                 items:
                   description: >-
                     Part of a cell that has become a cell of its own, or the cell into which all of
@@ -107,7 +107,9 @@ spec:
                       minLength: 1
                       type: string
                     entries:
-                      description: "Local APIs of some of its members, `ip:port`: whom to ask there."
+                      description: >-
+                        Local APIs of some of its members, `ip:port`. Look-ups for its slots are sent
+                        there.
                       items:
                         type: string
                       maxItems: 3
@@ -148,7 +150,9 @@ spec:
                       minLength: 3
                       type: string
                     failed:
-                      description: "Found failed while the operator refuses to plan (Frozen): listed, with its slots, and takes no part."
+                      description: |-
+                        The agent has failed, and stays listed because the owners on it keep their slots: they still
+                        answer, or the operator refuses to plan (Frozen).
                       type: boolean
                     incarnation:
                       description: Epoch that admitted this process.
@@ -187,7 +191,7 @@ spec:
                             minimum: 0.0
                             type: integer
                           name:
-                            description: "Name of the owner: a pod, that of the agent or one that the cluster selects."
+                            description: "Name of the owner's pod: the agent's own, or one that the cluster selects."
                             maxLength: 253
                             minLength: 1
                             type: string
@@ -239,7 +243,7 @@ spec:
                       description: The last move of some slots.
                       properties:
                         previousOwner:
-                          description: That owner; unset once it is dead or gone.
+                          description: The owner that they left; unset once it is dead or gone.
                           nullable: true
                           properties:
                             address:
@@ -289,12 +293,12 @@ spec:
                 type: object
               ownership:
                 description: |-
-                  What agents need to know about owners beyond their slots; unset while a member speaks only wire
-                  version 1.
+                  What agents need to know about owners beyond their slots; unset while a member speaks only
+                  wire version 1.
                 nullable: true
                 properties:
                   leases:
-                    description: Who grants leases; unset where ownership is best effort.
+                    description: The voters and the length of leases; unset where ownership is best effort.
                     nullable: true
                     properties:
                       milliseconds:
@@ -339,9 +343,9 @@ spec:
                     - voters
                     type: object
                   maxUnhealthyPercent:
-                    description: >-
-                      When a larger share of the members than this is dead, in percent, nobody stands
-                      in for the dead.
+                    description: |-
+                      When a larger share of the members than this is dead, in percent, agents name no provisional
+                      owners.
                     format: int32
                     maximum: 100.0
                     minimum: 1.0
@@ -385,7 +389,7 @@ spec:
                     minLength: 44
                     type: string
                   tokens:
-                    description: Since when owners hold their slots.
+                    description: "The fencing tokens: the epochs since which owners hold their slots."
                     items:
                       description: Slots that got their present owners with the same map.
                       properties:
@@ -421,8 +425,8 @@ spec:
                     type: integer
                   mode:
                     description: |-
-                      Affinity: the applied map alone decides who owns a slot (best effort). Exclusive: at most one owner acts for a slot,
-                      by leases.
+                      Affinity: the applied map alone decides who owns a slot (best effort). Exclusive: at most
+                      one owner acts for a slot, by leases.
                     enum:
                     - Affinity
                     - Exclusive
@@ -434,9 +438,7 @@ spec:
                     minimum: 1.0
                     type: integer
                   verdictPercent:
-                    description: >-
-                      Share of a member's observers that must report it, in percent, at the end of
-                      the peeling.
+                    description: Share of a member's observers that must report it for a verdict, in percent.
                     format: int32
                     maximum: 100.0
                     minimum: 1.0
@@ -456,8 +458,8 @@ spec:
                 type: object
               seal:
                 description: |-
-                  HMAC-SHA256 over the canonical map without `ownership`, `transfers` and `moves`, base64; its key lies in
-                  the operator's namespace only.
+                  HMAC-SHA256 over the canonical map without `ownership`, `transfers` and `moves`, base64; its
+                  key is stored in the operator's namespace only.
                 maxLength: 44
                 minLength: 44
                 type: string

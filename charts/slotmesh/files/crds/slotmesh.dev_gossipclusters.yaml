@@ -75,21 +75,23 @@ spec:
         properties:
           spec:
             description: |-
-              What a user asks for: a mesh of agents, one per node, and 16384 hash slots that are divided among
-              the pods that `owners` selects.
+              What a user asks for: a mesh of agents, one per node, and 16384 hash slots that are divided
+              among the pods that `owners` selects.
 
               An empty spec is a complete cluster, in which the agents themselves own the slots.
 
-              Unless `ownership.mode` is Exclusive, ownership is best effort: the map that an agent has applied
-              alone decides who owns a slot. While a new map spreads, or while an agent is cut off from its peers,
-              two agents can name two owners of one slot. Do not build mutual exclusion on it.
+              Unless `ownership.mode` is Exclusive, ownership is best effort: the map that an agent has
+              applied alone decides who owns a slot. While a new map spreads, or while an agent is cut off
+              from its peers, two agents can name two owners of one slot. Do not build mutual exclusion on it.
             properties:
               agent:
                 description: "The agents: one pod on each node, run by a DaemonSet that the operator owns."
                 nullable: true
                 properties:
                   image:
-                    description: "Image of the agent. Unset follows the operator: its own default changes with an upgrade."
+                    description: |-
+                      Image of the agent. If unset, the operator's default is used, which changes when the
+                      operator is upgraded.
                     maxLength: 512
                     minLength: 1
                     nullable: true
@@ -125,14 +127,14 @@ spec:
                     type: object
                   podOverrides:
                     description: |-
-                      Merged over the agents' pod template: `metadata.labels`, `metadata.annotations` and `spec`, as
-                      in a PodTemplateSpec. Containers, environment and volumes are merged by name (the agent's
-                      container is `agent`), lists that Kubernetes keeps whole are replaced. What the mesh rests on
-                      is refused (Stalled/InvalidPodOverrides): `hostNetwork`, `hostPID`, `hostIPC`,
-                      `serviceAccountName`, `serviceAccount`, `automountServiceAccountToken`, `nodeName`, the agent's
-                      `command` and `args`, and labels, ports, volumes and mounts that the operator sets. Of the
-                      agent's environment, names that begin with `SLOTMESH_` are the operator's, but for
-                      `SLOTMESH_LOG_LEVEL` and `SLOTMESH_LOG_FORMAT`, which are yours.
+                      Merged over the agents' pod template: `metadata.labels`, `metadata.annotations` and `spec`,
+                      as in a PodTemplateSpec. Containers, environment and volumes are merged by name (the agent's
+                      container is `agent`), lists that Kubernetes keeps whole are replaced. Fields that the mesh
+                      depends on are refused (Stalled/InvalidPodOverrides): `hostNetwork`, `hostPID`, `hostIPC`,
+                      `serviceAccountName`, `serviceAccount`, `automountServiceAccountToken`, `nodeName`, the
+                      agent's `command` and `args`, and labels, ports, volumes and mounts that the operator sets.
+                      Of the agent's environment, names that begin with `SLOTMESH_` are reserved for the operator,
+                      except `SLOTMESH_LOG_LEVEL` and `SLOTMESH_LOG_FORMAT`.
                     nullable: true
                     type: object
                     x-kubernetes-preserve-unknown-fields: true
@@ -145,7 +147,7 @@ spec:
                   resources:
                     description: |-
                       Resources of the agent's container. Unset requests 20m CPU and 32Mi of memory, with a limit
-                      of 128Mi of memory. Replaced as a whole, never merged with that.
+                      of 128Mi of memory. Replaced as a whole, never merged with these defaults.
                     nullable: true
                     properties:
                       limits:
@@ -254,9 +256,9 @@ spec:
                 properties:
                   cooldownSeconds:
                     default: 300
-                    description: >-
-                      Time for which a slot that moved because of its load stays where it is, in
-                      seconds (10 to 86400).
+                    description: |-
+                      Time for which a slot that moved because of its load stays where it is, in seconds (10 to
+                      86400).
                     format: int32
                     maximum: 86400.0
                     minimum: 10.0
@@ -272,10 +274,10 @@ spec:
                     default: 40
                     description: |-
                       Share of members in percent (1 to 100). When more of them than this, and more than one, are
-                      failed at once, the operator records who failed, moves no slot and says Frozen/MassFailure: so
-                      many failures at once are more likely an outage around the mesh. It goes on by itself when the
-                      share has been below the bound for 30 s. Members whose nodes Kubernetes has lost too do not count,
-                      and their slots move.
+                      failed at once, the operator records who failed, moves no slot and says Frozen/MassFailure:
+                      so many failures at once are more likely an outage around the mesh. It resumes by itself
+                      when the share has been below the bound for 30 s. Members whose nodes Kubernetes has lost
+                      too do not count, and their slots move.
                     format: int32
                     maximum: 100.0
                     minimum: 1.0
@@ -283,9 +285,9 @@ spec:
                   mode:
                     default: Automatic
                     description: |-
-                      Automatic evens out slots whenever members come, go or change their capacity. Preview shows in
-                      `status.plan` what would move, and moves nothing. Disabled moves nothing. In each mode slots
-                      whose owner failed or left get another one.
+                      Automatic evens out slots whenever members come, go or change their capacity. Preview shows
+                      in `status.plan` what would move, and moves nothing. Disabled moves nothing. In each mode
+                      slots whose owner failed or left get another one.
                     enum:
                     - Automatic
                     - Preview
@@ -294,9 +296,10 @@ spec:
                   objective:
                     default: Count
                     description: |-
-                      Count gives each owner as many slots as its capacity asks for. Load evens out what the slots cost, as
-                      applications tell it (`POST /v1/load` on an agent): when an owner has had too much to do for a while, a few of
-                      its slots move. An owner that is new gets slots by their number first.
+                      Count gives each owner as many slots as its capacity asks for. Load evens out what the slots
+                      cost, as applications report it (`POST /v1/load` on an agent): when an owner has been
+                      overloaded for a while, a few of its slots move. An owner that is new gets slots by their
+                      number first.
                     enum:
                     - Count
                     - Load
@@ -304,7 +307,7 @@ spec:
                   tolerancePercent:
                     default: 10
                     description: >-
-                      How much an owner may have to do above its share, in percent (1 to 100), before
+                      How far an owner's load may exceed its share, in percent (1 to 100), before
                       slots move.
                     format: int32
                     maximum: 100.0
@@ -318,9 +321,9 @@ spec:
                   maxMembers:
                     default: 250
                     description: |-
-                      Members above which a cell is split in two (8 to 1000), never leaving a half under 4. No slot
-                      changes its owner: a split decides who gossips with whom. Two cells that together have at most half
-                      as many members are merged.
+                      Members above which a cell is split in two (8 to 1000), never leaving a half under 4. No
+                      slot changes its owner: a split decides who gossips with whom. Two cells that together have
+                      at most half as many members are merged.
                     format: int32
                     maximum: 1000.0
                     minimum: 8.0
@@ -328,8 +331,8 @@ spec:
                   mode:
                     default: Automatic
                     description: |-
-                      Automatic splits a cell that has grown too large, and merges cells that have shrunk. Preview only
-                      shows in `status.plan` that it would. Disabled leaves the cells as they are.
+                      Automatic splits a cell that has grown too large, and merges cells that have shrunk. Preview
+                      only shows in `status.plan` that it would. Disabled leaves the cells as they are.
                     enum:
                     - Automatic
                     - Preview
@@ -355,7 +358,9 @@ spec:
                 nullable: true
                 properties:
                   port:
-                    description: "The port to which clients are sent: a number (1 to 65535), or the name of a container's port."
+                    description: |-
+                      The port to which clients are sent: a number (1 to 65535), or the name of a container's
+                      port.
                     x-kubernetes-int-or-string: true
                     x-kubernetes-validations:
                     - message: owners.port must be 1 to 65535, or the name of a container's port
@@ -366,9 +371,9 @@ spec:
                     properties:
                       failureThreshold:
                         default: 3
-                        description: >-
-                          Probes in a row that a pod may leave unanswered (1 to 100). A refused
-                          connection counts at once.
+                        description: |-
+                          Probes in a row that a pod may leave unanswered (1 to 100). A refused connection counts at
+                          once.
                         format: int32
                         maximum: 100.0
                         minimum: 1.0
@@ -402,9 +407,9 @@ spec:
                       type:
                         default: TCP
                         description: |-
-                          TCP: the port accepts a connection. HTTP: the answer has a status from 200 to 399. None: only
-                          Kubernetes says whether a pod is healthy, which takes seconds longer, and if a node's agent dies
-                          alone, its pods lose their slots.
+                          TCP: the port accepts a connection. HTTP: the answer has a status from 200 to 399. None:
+                          only Kubernetes says whether a pod is healthy, which takes seconds longer, and if a node's
+                          agent dies alone, its pods lose their slots.
                         enum:
                         - TCP
                         - HTTP
@@ -416,8 +421,8 @@ spec:
                       rule: self.type == 'HTTP' || !has(self.http)
                   selector:
                     description: |-
-                      Labels of the pods, in the cluster's own namespace. Any pod can own slots: of a Deployment, a
-                      StatefulSet, a DaemonSet, or one without any of them.
+                      Labels of the pods, in the cluster's own namespace. Any pod can own slots: of a Deployment,
+                      a StatefulSet, a DaemonSet, or one without any of them.
                     properties:
                       matchExpressions:
                         description: >-
@@ -466,12 +471,14 @@ spec:
                         (has(self.matchExpressions) && self.matchExpressions.size() > 0)
                   valkey:
                     description: |-
-                      Set where the pods are Valkey or Redis servers in cluster mode. The agents then make the servers
-                      follow the slots, so that every client of such a cluster finds its keys.
+                      Set where the pods are Valkey or Redis servers in cluster mode. The agents then make the
+                      servers follow the slots, so that every client of such a cluster finds its keys.
                     nullable: true
                     properties:
                       passwordSecretRef:
-                        description: "The user's password, in a Secret of the cluster's namespace. Unset: the server asks for none."
+                        description: |-
+                          The user's password, in a Secret of the cluster's namespace. Unset: the server asks for
+                          none.
                         nullable: true
                         properties:
                           key:
@@ -494,8 +501,8 @@ spec:
                         properties:
                           caSecretRef:
                             description: |-
-                              Certificate of the authority that signed those of the servers (PEM), in a Secret of the cluster's
-                              namespace.
+                              Certificate of the authority that signed those of the servers (PEM), in a Secret of the
+                              cluster's namespace.
                             properties:
                               key:
                                 description: The key.
@@ -516,8 +523,8 @@ spec:
                         type: object
                       username:
                         description: |-
-                          User to log in as. Unset is the server's default user. The documentation lists the commands that
-                          the user needs.
+                          User to log in as. Unset is the server's default user. The documentation lists the commands
+                          that the user needs.
                         maxLength: 253
                         minLength: 1
                         nullable: true
@@ -525,9 +532,10 @@ spec:
                     type: object
                   verifySourceAddress:
                     description: |-
-                      If true, agents grant a pod's leases only to requests from its own address, and take load only from
-                      these pods and from routers. Leave it unset where addresses are translated on the way to the agents (SNAT, a service
-                      mesh): there nobody would get a lease. A change restarts the agents.
+                      If true, agents grant a pod's leases only to requests from its own address, and take load
+                      only from these pods and from routers. Leave it unset where addresses are translated on the
+                      way to the agents (SNAT, a service mesh): there nobody would get a lease. A change restarts
+                      the agents.
                     nullable: true
                     type: boolean
                 required:
@@ -540,9 +548,10 @@ spec:
                 properties:
                   deletedNodes:
                     description: |-
-                      What the deletion of a Node says about its machine; MayRun if unset. Choose Destroyed only where a Node is deleted after
-                      its machine and never before: then a cluster of mode Exclusive goes on by itself when most of its voters were on deleted
-                      Nodes. If such a machine still runs, two pods can act for one key.
+                      What the deletion of a Node says about its machine; MayRun if unset. Choose Destroyed only where
+                      a Node is deleted after its machine and never before: then a cluster of mode Exclusive recovers
+                      by itself when most of its voters were on deleted Nodes. If such a machine still runs, two pods
+                      can act for one key.
                     enum:
                     - MayRun
                     - Destroyed
@@ -550,8 +559,9 @@ spec:
                     type: string
                   leaseSeconds:
                     description: |-
-                      Time for which a pod may act before its lease must be renewed, in seconds (2 to 60); 3 if unset. After the
-                      silent death of a node nobody acts for its slots until that time is over. Only for the mode Exclusive.
+                      Time for which a pod may act before its lease must be renewed, in seconds (2 to 60); 3 if
+                      unset. After the silent death of a node nobody acts for its slots until that time is over.
+                      Only for the mode Exclusive.
                     format: int32
                     maximum: 60.0
                     minimum: 2.0
@@ -567,13 +577,14 @@ spec:
                 type: object
               paused:
                 description: |-
-                  While true the operator changes nothing: no child is applied and no new map is made. What
-                  runs goes on: the mesh detects failures, and agents answer from the last map.
+                  While true the operator changes nothing: no child is applied and no new map is made. Running
+                  agents keep working: the mesh detects failures, and agents answer from the last map.
                 type: boolean
               router:
                 description: |-
-                  Proxies that send each HTTP request to the pod that owns its key, so that the application needs no change. Point
-                  an Ingress or Gateway at the Service `<name>-router`, port 80. They use the agents' image and pull secrets.
+                  Proxies that send each HTTP request to the pod that owns its key, so that the application
+                  needs no change. Point an Ingress or Gateway at the Service `<name>-router`, port 80. They
+                  use the agents' image and pull secrets.
                 nullable: true
                 properties:
                   key:
@@ -614,7 +625,9 @@ spec:
                         nullable: true
                         type: boolean
                       pathSegment:
-                        description: "This segment of the path, counted from 1 (at most 64): 2 is `lobby` in `/rooms/lobby/messages`."
+                        description: |-
+                          This segment of the path, counted from 1 (at most 64): 2 is `lobby` in
+                          `/rooms/lobby/messages`.
                         format: int32
                         maximum: 64.0
                         minimum: 1.0
@@ -643,23 +656,25 @@ spec:
                   ownerProtocol:
                     default: Auto
                     description: |-
-                      Auto sends gRPC to the owners by HTTP/2, and all else by HTTP/1.1. HTTP2 is for owners that speak only
-                      HTTP/2, and also tells Gateways to use it (`appProtocol: kubernetes.io/h2c`). Neither uses TLS.
+                      Auto sends gRPC to the owners by HTTP/2, and all else by HTTP/1.1. HTTP2 is for owners that
+                      speak only HTTP/2, and also tells Gateways to use it (`appProtocol: kubernetes.io/h2c`).
+                      Neither uses TLS.
                     enum:
                     - Auto
                     - HTTP2
                     type: string
                   podOverrides:
                     description: |-
-                      Merged over the routers' pod template by the rules of `agent.podOverrides`. The router's container is `router`.
-                      Variables that begin with `SLOTMESH_ROUTER_` may be set too, unless they come from this spec.
+                      Merged over the routers' pod template by the rules of `agent.podOverrides`. The router's
+                      container is `router`. Variables that begin with `SLOTMESH_ROUTER_` may be set too, unless
+                      they come from this spec.
                     nullable: true
                     type: object
                     x-kubernetes-preserve-unknown-fields: true
                   replicas:
                     description: |-
-                      Number of routers (1 to 1000). If unset, the Deployment starts with 2, and the operator leaves the number to
-                      a HorizontalPodAutoscaler or `kubectl scale`.
+                      Number of routers (1 to 1000). If unset, the Deployment starts with 2, and the operator
+                      leaves the number to a HorizontalPodAutoscaler or `kubectl scale`.
                     format: int32
                     maximum: 1000.0
                     minimum: 1.0
@@ -667,8 +682,9 @@ spec:
                     type: integer
                   resources:
                     description: |-
-                      Resources of the router's container, which uses one core at most. Unset requests 100m CPU and 64Mi of memory,
-                      with a limit of 1Gi of memory. Replaced as a whole, never merged with that.
+                      Resources of the router's container, which uses one core at most. Unset requests 100m CPU
+                      and 64Mi of memory, with a limit of 1Gi of memory. Replaced as a whole, never merged with
+                      these defaults.
                     nullable: true
                     properties:
                       limits:
@@ -710,9 +726,9 @@ spec:
                 - key
                 type: object
               serviceFailover:
-                description: >-
-                  Pods that leave their Services as soon as their node is dead. Needs the chart's
-                  value `rbac.serviceFailover`.
+                description: |-
+                  Pods that leave their Services as soon as their node is dead. Needs the chart's value
+                  `rbac.serviceFailover`.
                 nullable: true
                 properties:
                   selector:
@@ -772,7 +788,9 @@ spec:
             - message: "router cannot be used with owners.valkey: it speaks HTTP, and Valkey clients find the owners themselves"
               rule: "!has(self.router) || !has(self.owners) || !has(self.owners.valkey)"
           status:
-            description: What came of a `GossipCluster`. At rest, every condition but `Ready` is False.
+            description: >-
+              The observed state of a `GossipCluster`. At rest, every condition but `Ready`
+              is False.
             nullable: true
             properties:
               agentVersions:
@@ -808,17 +826,17 @@ spec:
                   properties:
                     convergence:
                       description: |-
-                        How fast a map came into force on the members: the last one that all have applied, or that some
-                        have not after 15 s.
+                        How fast the members applied a map: the last map that all have applied, or that some have
+                        not applied after 15 s.
                       nullable: true
                       properties:
                         allMilliseconds:
-                          description: The same for all.
+                          description: Time from publishing the map until all members had applied it, in milliseconds.
                           format: int64
                           nullable: true
                           type: integer
                         appliedMembers:
-                          description: Members that said that they did.
+                          description: Members that reported that they have applied it.
                           format: int32
                           type: integer
                         epoch:
@@ -833,11 +851,13 @@ spec:
                           nullable: true
                           type: integer
                         members:
-                          description: "Members that were to apply it: those that the map before it listed too."
+                          description: "Members that should apply it: those that the previous map listed too."
                           format: int32
                           type: integer
                         ninetyNinePercentMilliseconds:
-                          description: The same for 99 of a hundred.
+                          description: >-
+                            Time from publishing the map until 99 % of the members had applied it, in
+                            milliseconds.
                           format: int64
                           nullable: true
                           type: integer
@@ -851,7 +871,7 @@ spec:
                       format: int64
                       type: integer
                     members:
-                      description: Members that its map lists, those that it lists as failed among them.
+                      description: Members that its map lists, including failed ones.
                       format: int32
                       type: integer
                     name:
@@ -924,8 +944,8 @@ spec:
                 x-kubernetes-list-type: map
               declaredEnded:
                 description: |-
-                  The processes that the annotation `slotmesh.dev/ended` is about, each as `UID@EPOCH`: those of that pod that were
-                  admitted up to that epoch.
+                  The processes that the annotation `slotmesh.dev/ended` is about, each as `UID@EPOCH`: those
+                  of that pod that were admitted up to that epoch.
                 items:
                   type: string
                 maxItems: 1000
@@ -943,8 +963,8 @@ spec:
                 type: integer
               failedMembers:
                 description: |-
-                  Agents that the recorded map lists as failed, and agents whose pod exists, that were members and
-                  are not listed now.
+                  Agents that the recorded map lists as failed, and agents whose pod exists, that were members
+                  and are not listed now.
                 format: int32
                 nullable: true
                 type: integer
@@ -961,7 +981,7 @@ spec:
                 nullable: true
                 type: string
               observedGeneration:
-                description: The `metadata.generation` that this status speaks of.
+                description: The `metadata.generation` that this status describes.
                 format: int64
                 nullable: true
                 type: integer
@@ -978,7 +998,7 @@ spec:
                     description: "Why: `Rebalance`, `Drain`, `Split`."
                     type: string
                   doneSlots:
-                    description: Slots that already have.
+                    description: Slots that have changed their owner already.
                     format: int32
                     type: integer
                   moves:
