@@ -1,7 +1,7 @@
 //! Carries out what the planner decides about the cells of one cluster. It decides nothing itself.
 //!
 //! ```text
-//!   meshes ── evidence ───────────┐              ┌─▶ records (compare-and-swap)
+//!   meshes ── observations ───────┐              ┌─▶ records (compare-and-swap)
 //!   join ──── candidates ─────────┼─▶ Planner ─▶ writes    │ written
 //!   API ───── inventory, records ─┘      │                 ▼
 //!                                        ▼               sign ─▶ meshes, joiners
@@ -32,8 +32,11 @@ use slotmesh_transport::endpoint::EndpointError;
 use slotmesh_transport::identity::IdentityError;
 use thiserror::Error;
 use tokio::sync::{mpsc, watch};
+use tokio_util::task::AbortOnDropHandle;
 
-use crate::interface::{CELL_EVENTS_MAX, CellHandle, CellSettings, CellStatus, Kubernetes};
+use crate::interface::{
+    CELL_EVENTS_MAX, CellEvent, CellHandle, CellSettings, CellStatus, Kubernetes,
+};
 use crate::join::Registry;
 use crate::metrics::Metrics;
 
@@ -63,13 +66,13 @@ pub struct Shared {
     pub local: IpAddr,
     /// Address at which the operator answers joins.
     pub join_address: SocketAddr,
-    /// The register of the join endpoint.
+    /// The clusters that the join port serves.
     pub joins: Registry,
     /// Metrics.
     pub metrics: Metrics,
 }
 
-/// Starts the cells of a cluster. Dropping the handle stops them at once.
+/// Starts the cells of a cluster, and returns their handle and their events.
 ///
 /// # Errors
 /// If the cluster's keys cannot be used, or no socket can be opened.
@@ -79,7 +82,7 @@ pub fn start<K: Kubernetes>(
     inventory: watch::Receiver<Inventory>,
     policy: watch::Receiver<Policy>,
     shared: &Shared,
-) -> Result<CellHandle, CellsError> {
+) -> Result<(CellHandle, mpsc::Receiver<CellEvent>), CellsError> {
     let now = SystemTime::now();
     let ca = &settings.keys.ca;
     let authority = Arc::new(Authority::from_pem(ca.certificate_pem(), ca.key_pem())?);
@@ -133,10 +136,14 @@ pub fn start<K: Kubernetes>(
         cluster,
     };
     let task = tokio::spawn(async move {
-        // It ends only when the reconciler has let go of the cluster.
+        // It ends only when the cluster's task has dropped its channels.
         let _ = task.run().await;
     });
-    Ok(CellHandle::new(status_receiver, events_receiver, task))
+    let handle = CellHandle {
+        status: status_receiver,
+        _task: AbortOnDropHandle::new(task),
+    };
+    Ok((handle, events_receiver))
 }
 
 fn random_seed() -> Result<[u8; 32], CellsError> {

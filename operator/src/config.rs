@@ -7,9 +7,9 @@ use std::time::Duration;
 use clap::{ArgAction, Parser, ValueEnum};
 use slotmesh_api::names::PORT_JOIN;
 
-use crate::leader::lease::{Times, TimesError};
+use crate::lease::{Times, TimesError};
 use crate::namespaces::Scope;
-use crate::views::{ServiceName, Sight};
+use crate::views::{ServiceName, ViewConfig};
 
 const DAY_SECONDS: u64 = 24 * 3600;
 
@@ -48,16 +48,31 @@ pub struct Config {
 
     /// Whether nodes are read: for zones, for weights, and so that `kubectl drain` moves slots
     /// away.
-    #[arg(long, env = "SLOTMESH_OPERATOR_READ_NODES", default_value_t = true, action = ArgAction::Set)]
+    #[arg(
+        long,
+        env = "SLOTMESH_OPERATOR_READ_NODES",
+        default_value_t = true,
+        action = ArgAction::Set
+    )]
     pub read_nodes: bool,
 
     /// Whether the operator may patch `pods/status`, to take the pods of dead nodes out of their
     /// Services.
-    #[arg(long, env = "SLOTMESH_OPERATOR_SERVICE_FAILOVER", default_value_t = false, action = ArgAction::Set)]
+    #[arg(
+        long,
+        env = "SLOTMESH_OPERATOR_SERVICE_FAILOVER",
+        default_value_t = false,
+        action = ArgAction::Set
+    )]
     pub service_failover: bool,
 
     /// UDP port on which agents join.
-    #[arg(long, env = "SLOTMESH_OPERATOR_JOIN_PORT", default_value_t = PORT_JOIN, value_parser = clap::value_parser!(u16).range(1..))]
+    #[arg(
+        long,
+        env = "SLOTMESH_OPERATOR_JOIN_PORT",
+        default_value_t = PORT_JOIN,
+        value_parser = clap::value_parser!(u16).range(1..)
+    )]
     pub join_port: u16,
 
     /// Service in front of the operators' join ports (7401/udp), in the operator's namespace.
@@ -72,37 +87,77 @@ pub struct Config {
     pub join_service: String,
 
     /// TCP port of /metrics, /livez and /readyz.
-    #[arg(long, env = "SLOTMESH_OPERATOR_METRICS_PORT", default_value_t = 8080, value_parser = clap::value_parser!(u16).range(1..))]
+    #[arg(
+        long,
+        env = "SLOTMESH_OPERATOR_METRICS_PORT",
+        default_value_t = 8080,
+        value_parser = clap::value_parser!(u16).range(1..)
+    )]
     pub metrics_port: u16,
 
     /// How long certificates live that are issued to agents and to the operator itself, such as
     /// 24h; they are renewed after half of it. At least 10 s, at most 30 days.
-    #[arg(long, env = "SLOTMESH_OPERATOR_CERTIFICATE_LIFETIME", default_value = "24h", value_parser = certificate_lifetime)]
+    #[arg(
+        long,
+        env = "SLOTMESH_OPERATOR_CERTIFICATE_LIFETIME",
+        default_value = "24h",
+        value_parser = certificate_lifetime
+    )]
     pub certificate_lifetime: Duration,
 
-    /// Time between two looks for keys whose cluster is gone, such as 1h; keys are deleted at the
-    /// second look that finds it gone. At least 10 s, at most a day.
-    #[arg(long, env = "SLOTMESH_OPERATOR_KEY_SWEEP_INTERVAL", default_value = "1h", value_parser = key_sweep_interval)]
+    /// Time between two sweeps for keys whose cluster is gone, such as 1h; keys are deleted at the
+    /// second sweep that finds it gone. At least 10 s, at most a day.
+    #[arg(
+        long,
+        env = "SLOTMESH_OPERATOR_KEY_SWEEP_INTERVAL",
+        default_value = "1h",
+        value_parser = key_sweep_interval
+    )]
     pub key_sweep_interval: Duration,
 
     /// Name of the Lease that elects the leader.
-    #[arg(long, env = "SLOTMESH_OPERATOR_LEADER_ELECT_LEASE_NAME", default_value = "slotmesh-operator", value_parser = non_empty)]
+    #[arg(
+        long,
+        env = "SLOTMESH_OPERATOR_LEADER_ELECT_LEASE_NAME",
+        default_value = "slotmesh-operator",
+        value_parser = non_empty
+    )]
     pub leader_elect_lease_name: String,
 
     /// How long an unchanged Lease keeps other operators away, in seconds.
-    #[arg(long, env = "SLOTMESH_OPERATOR_LEADER_ELECT_LEASE_DURATION_SECONDS", default_value_t = 15, value_parser = clap::value_parser!(u32).range(2..=600))]
+    #[arg(
+        long,
+        env = "SLOTMESH_OPERATOR_LEADER_ELECT_LEASE_DURATION_SECONDS",
+        default_value_t = 15,
+        value_parser = clap::value_parser!(u32).range(2..=600)
+    )]
     pub leader_elect_lease_duration_seconds: u32,
 
     /// How long a leader goes on without renewing, in seconds; shorter than the lease duration.
-    #[arg(long, env = "SLOTMESH_OPERATOR_LEADER_ELECT_RENEW_DEADLINE_SECONDS", default_value_t = 10, value_parser = clap::value_parser!(u32).range(1..=600))]
+    #[arg(
+        long,
+        env = "SLOTMESH_OPERATOR_LEADER_ELECT_RENEW_DEADLINE_SECONDS",
+        default_value_t = 10,
+        value_parser = clap::value_parser!(u32).range(1..=600)
+    )]
     pub leader_elect_renew_deadline_seconds: u32,
 
     /// Time between two attempts to renew or take the Lease, in seconds.
-    #[arg(long, env = "SLOTMESH_OPERATOR_LEADER_ELECT_RETRY_PERIOD_SECONDS", default_value_t = 2, value_parser = clap::value_parser!(u32).range(1..=600))]
+    #[arg(
+        long,
+        env = "SLOTMESH_OPERATOR_LEADER_ELECT_RETRY_PERIOD_SECONDS",
+        default_value_t = 2,
+        value_parser = clap::value_parser!(u32).range(1..=600)
+    )]
     pub leader_elect_retry_period_seconds: u32,
 
     /// Form of the log on stderr.
-    #[arg(long, env = "SLOTMESH_OPERATOR_LOG_FORMAT", value_enum, default_value_t = LogFormat::Text)]
+    #[arg(
+        long,
+        env = "SLOTMESH_OPERATOR_LOG_FORMAT",
+        value_enum,
+        default_value_t = LogFormat::Text
+    )]
     pub log_format: LogFormat,
 
     /// How much is logged.
@@ -155,8 +210,8 @@ impl Config {
 
     /// What the operator watches.
     #[must_use]
-    pub fn sight(&self) -> Sight {
-        Sight {
+    pub fn view_config(&self) -> ViewConfig {
+        ViewConfig {
             scope: self.watch_namespaces.clone(),
             nodes: self.read_nodes,
             kubelets: self.service_failover,

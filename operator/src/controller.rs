@@ -1,310 +1,255 @@
-//! Reconciles one GossipCluster in five steps, which are modules here: `dereference` finds the
-//! cluster's keys, `validate` reads the spec, `build` makes the child objects, `apply` writes them,
-//! and `status` reports the result. `cell` runs the part that speaks with the agents. After a
-//! failure the operator tries again when something changes, or a little later.
+//! Reconciles GossipClusters, several at once, driven by kube's `Controller`:
+//!
+//! ```text
+//!   Report of the cluster's task ─▶ restore keys ─▶ build and apply children ─▶ events ─▶ status
+//! ```
+//!
+//! Nothing here is on the way of a map: [`crate::runtime`] runs the cells, and does not wait for
+//! any of these steps.
 
 pub(crate) mod apply;
-pub(crate) mod build;
-mod cell;
-pub(crate) mod context;
-mod dereference;
-pub mod ended;
-pub(crate) mod events;
-mod failover;
-pub mod inventory;
-pub(crate) mod keys;
-pub mod owners;
-pub mod queue;
+mod notices;
 pub(crate) mod status;
 mod validate;
 
 use std::collections::BTreeMap;
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use k8s_openapi::apimachinery::pkg::apis::meta::v1::OwnerReference;
-use kube::runtime::reflector::ObjectRef;
-use kube::{Api, Resource, ResourceExt};
+use futures::{StreamExt, future, stream};
+use kube::runtime::Controller;
+use kube::runtime::controller::Action;
+use kube::runtime::reflector::{ObjectRef, Store};
+use parking_lot::Mutex;
 use slotmesh_api::GossipCluster;
-use slotmesh_api::conditions;
 use slotmesh_mesh::identity::Uid;
-use slotmesh_planner::{Inventory, Policy};
-use tokio::sync::watch;
-use tokio::task::JoinHandle;
+use tokio::sync::Semaphore;
 
-use crate::controller::apply::drift::Memory;
-use crate::controller::context::Context;
-use crate::controller::inventory::UnclearCapacity;
-use crate::controller::owners::Selection;
-use crate::controller::queue::Name;
-use crate::controller::status::{Rollout, Stalled};
-use crate::interface::{CellHandle, ClusterKey, ClusterKeys, SlotTotals};
+use crate::changes::Change;
+use crate::context::Context;
+use crate::error::Error;
+use crate::interface::ClusterKey;
 use crate::metrics::clusters::Series;
-use crate::views::SelectedView;
+use crate::runtime::{Report, Reports};
+
+use apply::Applied;
+use status::Rollout;
 
 /// Pause after a failure.
 const RETRY: Duration = Duration::from_secs(5);
-/// Longest time between two looks at a cluster, because not every change shows in a watch.
-const LOOK_INTERVAL: Duration = Duration::from_secs(3600);
-const CALL_TIMEOUT: Duration = Duration::from_secs(10);
+/// Longest time between two reconciles of a cluster, because not every change shows in a watch.
+const RESYNC_INTERVAL: Duration = Duration::from_secs(3600);
+/// Clusters that are reconciled at once. More would only queue in the API server, in front of the
+/// writes of maps.
+const CONCURRENCY: usize = 8;
+/// A reconcile that takes longer no longer counts towards [`CONCURRENCY`]. Otherwise a few clusters
+/// whose calls hang, as behind a broken admission webhook, would hold up all others.
+const SLOW: Duration = Duration::from_secs(2);
 
-/// Whether a cluster still needs this operator.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Outcome {
-    /// The cluster exists.
-    Alive,
-    /// The cluster is gone, and so are its keys.
-    Gone,
+/// What all reconciles share.
+struct Reconciler {
+    context: Arc<Context>,
+    reports: Reports,
+    permits: Semaphore,
+    /// A reconcile takes its cluster's entry out, and puts it back at its end.
+    memories: Mutex<BTreeMap<Uid, Memory>>,
 }
 
-impl Outcome {
-    /// Whether the cluster is gone.
-    #[must_use]
-    pub fn is_gone(self) -> bool {
-        self == Self::Gone
-    }
+/// What the steps remember about a cluster from one reconcile to the next.
+struct Memory {
+    children: apply::drift::Memory,
+    notices: notices::Memory,
+    status: status::Memory,
+    /// The cluster's series in `/metrics`.
+    series: Series,
 }
 
-/// What this operator keeps for a cluster that it leads.
-#[derive(Debug, Default)]
-pub struct Managed {
-    key: Option<ClusterKey>,
-    keys: Option<Arc<ClusterKeys>>,
-    cell: Option<CellHandle>,
-    started_with: Option<i32>,
-    failover: Option<crate::failover::Failover>,
-    places: ended::Places,
-    inventory: Option<watch::Sender<Inventory>>,
-    policy: Option<watch::Sender<Policy>>,
-    children: Memory,
-    stalled: Option<Stalled>,
-    /// The problem that the last warning event reported, until it is solved.
-    last_warning: Option<Stalled>,
-    rollout: Rollout,
-    /// While a rollout goes on: the sums of the cells when it began.
-    rolling: Option<SlotTotals>,
-    /// Why agents are missing, according to events.
-    causes: status::pod_events::Causes,
-    /// Names of members that failed while the previous operator led, once these are known.
-    failed_before: Option<Vec<String>>,
-    /// Records that are read only for reports.
-    records: status::by_record::Records,
-    /// The pods that the spec selects to own slots, and what the selection comes to.
-    selected: Option<(SelectedView, Selection)>,
-    unclear_capacities: BTreeMap<String, UnclearCapacity>,
-    /// The unclear capacities that were reported as events.
-    told_capacities: BTreeMap<String, UnclearCapacity>,
-    status_written: Option<Instant>,
-    /// The cluster in `/metrics`.
-    series: Option<Series>,
-    waker: Option<JoinHandle<()>>,
-    listener: Option<JoinHandle<()>>,
+/// Reconciles all clusters for as long as this operator leads.
+pub async fn run(context: Arc<Context>, reports: Reports) {
+    context.views.ready().await;
+    let stores = context.views.clusters.stores();
+    let reconciler = Arc::new(Reconciler {
+        context,
+        reports,
+        permits: Semaphore::new(CONCURRENCY),
+        memories: Mutex::default(),
+    });
+    // With `watchNamespaces`, each namespace has a store of its own.
+    let controllers = stores.into_iter().map(|store| control(store, &reconciler));
+    future::join_all(controllers).await;
 }
 
-impl Drop for Managed {
-    fn drop(&mut self) {
-        for task in [self.waker.take(), self.listener.take()]
-            .into_iter()
-            .flatten()
-        {
-            task.abort();
-        }
-    }
-}
-
-impl Managed {
-    /// Brings one cluster closer to what its spec wants.
-    pub async fn reconcile(&mut self, context: &Context, name: &Name) -> Outcome {
-        let reference = ObjectRef::<GossipCluster>::new(&name.1).within(&name.0);
-        let found = context.views.clusters.get(&reference);
-        let uid = found
-            .as_ref()
-            .and_then(|cluster| cluster.uid())
-            .and_then(|uid| uid.parse::<Uid>().ok());
-        let ours = self.key.as_ref().map(|key| key.uid);
-        if ours.is_some() && ours != uid {
-            self.clean_up(context).await;
-        }
-        let (Some(cluster), Some(uid)) = (found, uid) else {
-            return Outcome::Gone;
-        };
-        if cluster.metadata.deletion_timestamp.is_some() {
-            return Outcome::Alive;
-        }
-        let key = ClusterKey {
-            namespace: name.0.clone(),
-            name: name.1.clone(),
-            uid,
-        };
-        self.key = Some(key.clone());
-        let metrics = &context.shared.metrics;
-        self.series
-            .get_or_insert_with(|| metrics.clusters.add(&key));
-        let begun = Instant::now();
-        // A step that needs an earlier look replaces this one.
-        self.wake_later(context, name, LOOK_INTERVAL);
-        self.stalled = None;
-        self.rollout = Rollout::default();
-        match self.run_steps(context, &cluster, &key).await {
-            Ok(()) => self.last_warning = None,
-            Err(stalled) => {
-                metrics.reconcile_failures.inc();
-                self.publish_warning(context, &cluster, &stalled).await;
-                self.rollout.not_applied = Some(stalled.message.clone());
-                self.stalled = (!stalled.reason.is_empty()).then_some(stalled);
-                self.wake_later(context, name, RETRY);
+/// Runs a `Controller` for the clusters of one store. It has no watch of its own: the views keep
+/// the store, and each report of a cluster's task triggers a reconcile.
+async fn control(store: Store<GossipCluster>, reconciler: &Arc<Reconciler>) {
+    let changes = stream::iter([Change::All]).chain(reconciler.reports.subscribe());
+    let clusters = store.clone();
+    let triggers = changes.flat_map(move |change| {
+        stream::iter(match change {
+            Change::Cluster((namespace, name)) => vec![ObjectRef::new(&name).within(&namespace)],
+            Change::All => {
+                let all = clusters.state().into_iter();
+                all.map(|cluster| ObjectRef::from_obj(&*cluster)).collect()
             }
-        }
-        self.tell_of_rollout(context, &cluster).await;
-        self.write_status(context, &cluster, &key, name).await;
-        let taken = begun.elapsed();
-        metrics.reconcile_seconds.observe(taken.as_secs_f64());
-        Outcome::Alive
+        })
+    });
+    let results = Controller::for_stream(stream::pending(), store)
+        .reconcile_on(triggers)
+        .run(reconcile, error_policy, reconciler.clone());
+    // A cluster that is gone shows here as the error `ObjectNotFound`. All other errors have been
+    // reported by then.
+    let mut results = pin!(results);
+    while results.next().await.is_some() {
+        reconciler.forget_deleted_clusters();
+    }
+}
+
+impl Reconciler {
+    fn forget_deleted_clusters(&self) {
+        let mut memories = self.memories.lock();
+        memories.retain(|uid, _| self.reports.get(*uid).is_some());
     }
 
-    /// Runs all steps except the status. If a child cannot be applied, the cell does its work
-    /// anyway.
-    async fn run_steps(
-        &mut self,
-        context: &Context,
-        cluster: &GossipCluster,
-        key: &ClusterKey,
-    ) -> Result<(), Stalled> {
-        let Some(keys) = self.dereference(context, cluster, key).await? else {
-            return Ok(());
-        };
-        if !self.update_inventory(context, cluster, key)? {
-            // The next event comes with the last selected pod.
-            return Ok(());
-        }
-        self.update_policy(cluster);
-        // The cell comes before the children, because a leader that took over may have deaths to
-        // record.
-        self.run_cell(context, cluster, key, keys.clone())?;
-        let failover = self.run_failover(context, cluster, key);
-        let restored = dereference::restore_secrets(context, cluster, key).await;
-        let applied = self.apply_children(context, cluster, key, &keys).await;
-        self.update_inventory(context, cluster, key)?;
-        restored?;
-        applied?;
-        failover?;
-        self.cell_may_record()
+    /// The task's report, if it is about this generation of the spec. If not, the task's next
+    /// report triggers another reconcile.
+    fn report(&self, cluster: &GossipCluster, key: &ClusterKey) -> Option<Arc<Report>> {
+        let report = self.reports.get(key.uid);
+        report.filter(|report| report.generation == cluster.metadata.generation)
     }
+}
 
-    /// Fails if the cell may not write its record: then it is of no use, however well its children
-    /// are.
-    fn cell_may_record(&self) -> Result<(), Stalled> {
-        let status = self.cell.as_ref().map(|cell| cell.status.borrow());
-        match status.and_then(|status| status.forbidden.clone()) {
-            Some(message) => Err(Stalled {
-                reason: conditions::reasons::FORBIDDEN_BY_RBAC,
-                message,
-            }),
-            None => Ok(()),
+async fn reconcile(
+    cluster: Arc<GossipCluster>,
+    reconciler: Arc<Reconciler>,
+) -> Result<Action, Error> {
+    let Some(key) = ClusterKey::of(&cluster) else {
+        return Ok(Action::await_change());
+    };
+    let permit = reconciler.permits.acquire().await;
+    // A deleted cluster of the same name has to give up its series before this one gets them.
+    reconciler.forget_deleted_clusters();
+    let remembered = reconciler.memories.lock().remove(&key.uid);
+    let mut memory = remembered.unwrap_or_else(|| Memory {
+        children: Default::default(),
+        notices: Default::default(),
+        status: Default::default(),
+        series: reconciler.context.shared.metrics.clusters.add(&key),
+    });
+    let result = {
+        let mut steps = pin!(run_steps(&reconciler, &key, &mut memory));
+        let in_time = tokio::time::timeout(SLOW, &mut steps).await;
+        drop(permit);
+        match in_time {
+            Ok(result) => result,
+            Err(_) => steps.await,
         }
+    };
+    reconciler.memories.lock().insert(key.uid, memory);
+    result
+}
+
+fn error_policy(_: Arc<GossipCluster>, _: &Error, _: Arc<Reconciler>) -> Action {
+    Action::requeue(RETRY)
+}
+
+async fn run_steps(
+    reconciler: &Reconciler,
+    key: &ClusterKey,
+    memory: &mut Memory,
+) -> Result<Action, Error> {
+    let context = &*reconciler.context;
+    // The cluster may have changed while this reconcile waited for its permit.
+    let current = || {
+        let cluster = context.views.live_cluster(key)?;
+        let report = reconciler.report(&cluster, key)?;
+        Some((cluster, report))
+    };
+    let Some((cluster, report)) = current() else {
+        return Ok(Action::await_change());
+    };
+    if !context.tenure.is_valid() {
+        return Ok(Action::requeue(RETRY));
     }
+    let begun = Instant::now();
+    let applied = provide(context, &cluster, key, &report, &mut memory.children).await;
 
-    /// Publishes an event once the last agent was replaced.
-    async fn tell_of_rollout(&mut self, context: &Context, cluster: &GossipCluster) {
-        let Some(agents) = &self.rollout.agents else {
-            return;
-        };
-        if agents.unseen {
-            return;
-        }
-        let cell = self.cell.as_ref().map(|cell| cell.status.borrow().clone());
-        let cell = cell.unwrap_or_default();
-        if agents.outdated > 0 {
-            self.rolling.get_or_insert(cell.slot_totals);
-            return;
-        }
-        // The last old agents have not handed over their slots yet.
-        let handing_over = cell.has_two_members_on_a_node();
-        let Some(before) = self.rolling.take_if(|_| !handing_over) else {
-            return;
-        };
-        let slots = cell.slot_totals.since(before);
-        tracing::info!(
-            cluster = %ObjectRef::from_obj(cluster),
-            agents = agents.current,
-            inherited = slots.inherited,
-            changed_node = slots.changed_node,
-            "rollout completed"
-        );
-        let event = events::rollout_completed(agents.current, slots);
-        events::publish(&context.recorder, &event, &cluster.object_ref(&())).await;
+    // The cells have gone on meanwhile, and the status should show their newest state.
+    let generation = cluster.metadata.generation;
+    let Some((cluster, report)) = current().filter(|(_, new)| new.generation == generation) else {
+        return Ok(Action::await_change());
+    };
+    let error = applied.error.clone().or_else(|| report.error.clone());
+    let rollout = Rollout::new(
+        context,
+        &cluster,
+        key,
+        &memory.children,
+        &applied,
+        error.as_ref(),
+    );
+    let findings = notices::Findings {
+        error: error.as_ref(),
+        rollout: &rollout,
+        report: &report,
+    };
+    notices::publish(context, &cluster, key, &findings, &mut memory.notices).await;
+    let stalled = error.as_ref().and_then(Error::as_stalled);
+    let (next, recheck_after) = status::gather(
+        context,
+        &cluster,
+        key,
+        &report,
+        &rollout,
+        stalled,
+        &mut memory.status,
+    )
+    .await;
+    let outdated = rollout.agents.as_ref().map_or(0, |agents| agents.outdated);
+    memory.series.show(&next, outdated);
+    let write_after = status::write(context, &cluster, key, next, &mut memory.status).await;
+
+    let metrics = &context.shared.metrics;
+    metrics
+        .reconcile_seconds
+        .observe(begun.elapsed().as_secs_f64());
+    if error
+        .as_ref()
+        .is_some_and(|it| *it != Error::NamespaceTerminating)
+    {
+        metrics.reconcile_failures.inc();
     }
-
-    fn wake_later(&mut self, context: &Context, name: &Name, after: Duration) {
-        let (queue, name) = (context.queue.clone(), name.clone());
-        let waker = tokio::spawn(async move {
-            tokio::time::sleep(after).await;
-            queue.push(name);
-        });
-        if let Some(older) = self.waker.replace(waker) {
-            older.abort();
-        }
-    }
-
-    /// Publishes one event for each problem, however often the operator meets it.
-    async fn publish_warning(
-        &mut self,
-        context: &Context,
-        cluster: &GossipCluster,
-        stalled: &Stalled,
-    ) {
-        if self.last_warning.as_ref() == Some(stalled) {
-            return;
-        }
-        self.last_warning = Some(stalled.clone());
-        tracing::warn!(
-            cluster = %ObjectRef::from_obj(cluster),
-            reason = stalled.reason,
-            message = stalled.message,
-            "not applied"
-        );
-        let reason = if stalled.reason.is_empty() {
-            conditions::events::APPLY_FAILED
-        } else {
-            stalled.reason
-        };
-        let event = events::warning(reason, "Apply", stalled.message.clone());
-        events::publish(&context.recorder, &event, &cluster.object_ref(&())).await;
-    }
-
-    /// The cluster is gone: stops the cell, and deletes the keys once a read from the API server
-    /// confirms it.
-    async fn clean_up(&mut self, context: &Context) {
-        let Some(key) = self.key.take() else { return };
-        *self = Self::default();
-        context.api.forget(key.uid);
-        let clusters: Api<GossipCluster> = Api::namespaced(context.client.clone(), &key.namespace);
-        let live = tokio::time::timeout(CALL_TIMEOUT, clusters.get_opt(&key.name)).await;
-        match live {
-            Ok(Ok(found))
-                if found.as_ref().and_then(ResourceExt::uid) != Some(key.uid.to_string()) =>
-            {
-                tracing::info!(cluster = %key, "the cluster is gone");
-                if let Err(error) = context.keys.delete(&key).await {
-                    tracing::warn!(cluster = %key, %error, "its keys were not deleted");
-                }
-            }
-            _ => tracing::warn!(
-                cluster = %key,
-                "the deletion could not be confirmed; its keys stay"
-            ),
+    match (error, write_after) {
+        // A status that waits to be written does not wait for the pause after a failure too.
+        (Some(error), None) => Err(error),
+        _ => {
+            let waits = [applied.retry_after, recheck_after, write_after];
+            let earliest = waits.into_iter().flatten().min();
+            Ok(Action::requeue(earliest.unwrap_or(RESYNC_INTERVAL)))
         }
     }
 }
 
-fn owner_of(cluster: &GossipCluster) -> OwnerReference {
-    cluster.controller_owner_ref(&()).unwrap_or_default()
-}
-
-/// A problem that may go away by itself, so nobody has to act yet.
-fn transient(message: String) -> Stalled {
-    Stalled {
-        reason: "",
-        message,
-    }
+/// Writes what the cluster needs in the API server: the Secrets with its keys, and its children.
+async fn provide(
+    context: &Context,
+    cluster: &GossipCluster,
+    key: &ClusterKey,
+    report: &Report,
+    memory: &mut apply::drift::Memory,
+) -> Applied {
+    let (Some(keys), Some(_)) = (&report.keys, &report.cells) else {
+        // Agents could not join. Without an error, the reason is a pause from the start.
+        let waiting = report.error.is_none().then(|| "the first map".to_owned());
+        return Applied {
+            paused: waiting.into_iter().collect(),
+            ..Applied::default()
+        };
+    };
+    let mut restored = Vec::new();
+    let restoring = context.keys.restore(key, &mut restored).await;
+    notices::keys_restored(context, cluster, key, restored).await;
+    let mut applied = apply::children(context, cluster, key, keys, memory).await;
+    applied.error = restoring.err().map(Error::from).or(applied.error);
+    applied
 }

@@ -2,8 +2,10 @@
 //! Kubernetes does most of a minute later. A kubelet that lives, or comes back, undoes that.
 //!
 //! ```text
-//!   the mesh finds an agent dead ──▶ few others are, no back-off ──▶ its kubelet has fallen silent ──▶ mark its pods
-//!                                    (`outages`)                     while others answer (`kubelets`)   (`marks`)
+//!   the mesh finds an agent dead
+//!     ─▶ few other agents are dead, and the node is in no back-off   (`outages`)
+//!     ─▶ its kubelet has fallen silent, while others answer          (`kubelets`)
+//!     ─▶ its pods are marked as not ready                            (`marks`)
 //! ```
 
 pub mod kubelets;
@@ -23,24 +25,23 @@ use prometheus::IntCounter;
 use slotmesh_api::conditions::events::NODE_DEAD;
 use slotmesh_planner::Policy;
 use tokio::sync::watch;
-use tokio::task::JoinHandle;
+use tokio_util::task::AbortOnDropHandle;
 
-use crate::controller::context::Context;
-use crate::controller::events::{self, Recorder};
-use crate::controller::inventory::cluster_uid;
-use crate::controller::queue::Queue;
+use crate::call::{self, CallError};
+use crate::context::Context;
+use crate::events::{self, Recorder};
 use crate::interface::{CellStatus, ClusterKey};
-use crate::leader::lease::Tenure;
+use crate::inventory::cluster_uid;
+use crate::lease::Tenure;
 use crate::views::{SelectedView, Views};
 
 use kubelets::Kubelets;
 use outages::Outages;
 
-/// Time between two looks at nodes whose agents are dead.
+/// Time between two checks of nodes whose agents are dead.
 const TICK: Duration = Duration::from_millis(250);
 /// Calls to the API server at once.
 const CALLS_MAX: usize = 32;
-const CALL_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The fail-over of one cluster. Dropping it stops it.
 #[derive(Debug)]
@@ -48,7 +49,7 @@ pub struct Failover {
     selectors: Vec<Selector>,
     /// Why the API server refused the last mark.
     refusal: watch::Receiver<Option<String>>,
-    task: JoinHandle<()>,
+    task: AbortOnDropHandle<()>,
 }
 
 impl Failover {
@@ -62,10 +63,9 @@ impl Failover {
         status: watch::Receiver<CellStatus>,
         policy: watch::Receiver<Policy>,
     ) -> Self {
-        let name = (cluster.namespace.clone(), cluster.name.clone());
-        // A change of these pods is no reason to reconcile, so nobody reads that queue.
+        // The pods are read only when a node is dead, so their changes need to wake nobody.
         let watch =
-            |selector| SelectedView::start(&context.client, &name, selector, &Queue::default());
+            |selector| SelectedView::start(&context.client, &cluster.namespace, selector, || ());
         let task = Task {
             cluster: cluster.clone(),
             selected: selectors.iter().map(watch).collect(),
@@ -80,7 +80,7 @@ impl Failover {
         Self {
             selectors,
             refusal: task.refusal.subscribe(),
-            task: tokio::spawn(task.run(status, policy)),
+            task: AbortOnDropHandle::new(tokio::spawn(task.run(status, policy))),
         }
     }
 
@@ -94,12 +94,6 @@ impl Failover {
     #[must_use]
     pub fn refusal(&self) -> Option<String> {
         self.refusal.borrow().clone()
-    }
-}
-
-impl Drop for Failover {
-    fn drop(&mut self) {
-        self.task.abort();
     }
 }
 
@@ -130,6 +124,7 @@ impl Task {
                 let dead = &dead & &status.borrow().dead_nodes;
                 if !dead.is_empty()
                     && !policy.borrow().paused
+                    && self.tenure.is_valid()
                     && self.mark_all(&dead, &suspects).await
                 {
                     outages.marked(&dead);
@@ -142,7 +137,7 @@ impl Task {
         }
     }
 
-    /// Returns whether nothing is left to try again.
+    /// Marks the pods of the dead nodes. Returns whether every mark succeeded.
     async fn mark_all(&self, dead: &BTreeSet<String>, suspects: &BTreeSet<String>) -> bool {
         let agents = self.views.pods.state().into_iter();
         let agents = agents.filter(|pod| cluster_uid(&pod.metadata) == Some(self.cluster.uid));
@@ -164,40 +159,42 @@ impl Task {
         let marked: Vec<_> = marked
             .map(|(pod, _)| (pod.object_ref(&()), self.message(&pod)))
             .collect();
-        tracing::warn!(cluster = %self.cluster, nodes = ?dead, pods = marked.len(), "pods of dead nodes marked as not ready");
+        tracing::warn!(
+            cluster = %self.cluster,
+            nodes = ?dead,
+            pods = marked.len(),
+            "pods of dead nodes marked as not ready"
+        );
         let recorder = self.recorder.clone();
         tokio::spawn(async move {
             for (pod, message) in marked {
                 let event = events::warning(NODE_DEAD, "MarkNotReady", message);
-                events::publish(&recorder, &event, &pod).await;
+                recorder.publish(&event, &pod).await;
             }
         });
         !results.contains(&false)
     }
 
     async fn mark(&self, pod: &Pod) -> bool {
-        if self.tenure.check().is_err() {
-            return false;
-        }
         let (name, parameters) = (pod.name_any(), PatchParams::default());
         let patch = Patch::Strategic(marks::patch(
             pod,
             &self.message(pod),
             jiff::Timestamp::now(),
         ));
-        let call = self.pods.patch_status(&name, &parameters, &patch);
-        let refusal = match tokio::time::timeout(CALL_TIMEOUT, call).await {
-            Ok(Ok(_)) => None,
-            Ok(Err(kube::Error::Api(status))) if status.code == 403 => Some(status.message.clone()),
-            failed => {
-                tracing::warn!(pod = name, error = ?failed.map(Result::err), "the pod was not marked");
+        let patch = self.pods.patch_status(&name, &parameters, &patch);
+        let refusal = match call::write(&self.tenure, patch).await {
+            Ok(_) => None,
+            Err(CallError::Refused(status)) if status.code == 403 => Some(status.message.clone()),
+            Err(error) => {
+                tracing::warn!(pod = name, %error, "the pod was not marked");
                 return false;
             }
         };
         let is_marked = refusal.is_none();
         self.marked.inc_by(is_marked.into());
         if self.refusal.send_replace(refusal).is_none() != is_marked {
-            (self.views.queue).push((self.cluster.namespace.clone(), self.cluster.name.clone()));
+            self.views.changes.notify(self.cluster.namespaced_name());
         }
         is_marked
     }

@@ -1,9 +1,8 @@
 //! `/metrics`, `/livez` and `/readyz` of the operator.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
-use std::time::Duration;
 
 use axum::Router;
 use axum::http::{StatusCode, header};
@@ -11,56 +10,28 @@ use axum::response::IntoResponse;
 use axum::routing::get;
 use prometheus::{Encoder, TextEncoder};
 use tokio::net::TcpListener;
-use tokio::time::Instant;
 
 use crate::metrics::Metrics;
 
-/// A step of the reconcile loop that takes longer than this hangs, because each call to the API
-/// server in it gives up after 10 s.
-const STUCK_AFTER: Duration = Duration::from_secs(60);
-
-/// The health of this operator; clones share it.
+/// Whether this operator is ready; clones share it.
 #[derive(Clone, Debug, Default)]
-pub struct Health {
-    shared: Arc<Shared>,
-}
-
-#[derive(Debug, Default)]
-struct Shared {
-    ready: AtomicBool,
-    /// When the reconcile loop began its current step; `None` while it waits for work.
-    step: Mutex<Option<Instant>>,
-}
+pub struct Health(Arc<AtomicBool>);
 
 impl Health {
     /// The API server has answered, and this operator leads or hears the leader.
     pub fn set_ready(&self) {
-        self.shared.ready.store(true, Ordering::Release);
+        self.0.store(true, Ordering::Release);
     }
 
-    /// The reconcile loop begins a step.
-    pub fn step(&self) {
-        self.set_step(Some(Instant::now()));
-    }
-
-    /// The reconcile loop has nothing to do, or there is none.
-    pub fn rest(&self) {
-        self.set_step(None);
-    }
-
-    fn set_step(&self, at: Option<Instant>) {
-        let step = self.shared.step.lock();
-        *step.unwrap_or_else(PoisonError::into_inner) = at;
-    }
-
-    fn is_ready(&self) -> bool {
-        self.shared.ready.load(Ordering::Acquire)
-    }
-
-    fn is_stuck(&self) -> bool {
-        let step = self.shared.step.lock();
-        let step = step.unwrap_or_else(PoisonError::into_inner);
-        step.is_some_and(|since| since.elapsed() > STUCK_AFTER)
+    fn readyz(&self) -> (StatusCode, &'static str) {
+        if self.0.load(Ordering::Acquire) {
+            return (StatusCode::OK, "ok\n");
+        }
+        (
+            StatusCode::SERVICE_UNAVAILABLE,
+            "the API server has not answered yet, or the leading operator is not heard; look at \
+             the operator's log\n",
+        )
     }
 }
 
@@ -101,36 +72,12 @@ async fn on_loopback(port: u16) -> Vec<TcpListener> {
 }
 
 fn router(metrics: Metrics, health: Health) -> Router {
-    let alive = health.clone();
     Router::new()
-        .route(
-            "/livez",
-            get(async move || {
-                verdict(
-                    !alive.is_stuck(),
-                    "the reconcile loop has been at one step for more than 60 s\n",
-                )
-            }),
-        )
-        .route(
-            "/readyz",
-            get(async move || {
-                verdict(
-                    health.is_ready(),
-                    "the API server has not answered yet, or the leading operator is not heard; \
-                     look at the operator's log\n",
-                )
-            }),
-        )
+        // All tasks share one thread, and each call has a timeout. So an operator that answers here
+        // does not hang.
+        .route("/livez", get(async || "ok\n"))
+        .route("/readyz", get(async move || health.readyz()))
         .route("/metrics", get(async move || exposition(&metrics)))
-}
-
-fn verdict(holds: bool, problem: &'static str) -> (StatusCode, &'static str) {
-    if holds {
-        (StatusCode::OK, "ok\n")
-    } else {
-        (StatusCode::SERVICE_UNAVAILABLE, problem)
-    }
 }
 
 fn exposition(metrics: &Metrics) -> axum::response::Response {
@@ -157,25 +104,5 @@ mod tests {
         assert!(!is_served().await);
         drop(other);
         assert!(is_served().await);
-    }
-
-    #[tokio::test(start_paused = true)]
-    async fn a_hanging_step_is_noticed_and_waiting_for_work_is_not() {
-        let health = Health::default();
-        assert!(!health.is_ready());
-        health.set_ready();
-        assert!(health.is_ready());
-        tokio::time::advance(STUCK_AFTER * 2).await;
-        assert!(!health.is_stuck(), "there is nothing to do");
-        health.step();
-        tokio::time::advance(STUCK_AFTER).await;
-        assert!(!health.is_stuck());
-        health.step();
-        tokio::time::advance(STUCK_AFTER).await;
-        assert!(!health.is_stuck(), "it went on meanwhile");
-        tokio::time::advance(Duration::from_millis(1)).await;
-        assert!(health.is_stuck());
-        health.rest();
-        assert!(!health.is_stuck());
     }
 }

@@ -21,9 +21,8 @@ use crate::config::non_empty;
 const NAME_PREFIX: &str = "slotmesh-check-";
 /// Any key will do: each has an owner.
 const KEY: &str = "user:42";
-/// Pause between two looks.
+/// Pause between two polls.
 const PAUSE: Duration = Duration::from_millis(500);
-const CALL_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Tries an installation: creates a GossipCluster, waits until it is Ready, asks an agent who owns
 /// a key, and deletes the cluster again.
@@ -47,7 +46,12 @@ pub struct CheckInstall {
     pub spec: Map<String, Value>,
 
     /// How long it may take to become Ready and to answer, in seconds.
-    #[arg(long, env = "SLOTMESH_CHECK_TIMEOUT_SECONDS", default_value_t = 240, value_parser = clap::value_parser!(u32).range(10..=3600))]
+    #[arg(
+        long,
+        env = "SLOTMESH_CHECK_TIMEOUT_SECONDS",
+        default_value_t = 240,
+        value_parser = clap::value_parser!(u32).range(10..=3600)
+    )]
     pub timeout_seconds: u32,
 }
 
@@ -238,13 +242,12 @@ async fn in_time<T>(
     step: &'static str,
     call: impl Future<Output = Result<T, kube::Error>>,
 ) -> Result<T, CheckError> {
-    let answer = tokio::time::timeout(CALL_TIMEOUT, call).await;
-    let why = match answer {
-        Ok(Ok(value)) => return Ok(value),
-        Ok(Err(error)) => error.to_string(),
-        Err(_) => "the API server did not answer in time".to_owned(),
-    };
-    Err(CheckError::Api { step, why })
+    // The check is a pod of its own that takes no Lease, so its writes are not guarded by one.
+    let answer = crate::call::with_timeout(call).await;
+    answer.map_err(|error| CheckError::Api {
+        step,
+        why: error.to_string(),
+    })
 }
 
 fn object(text: &str) -> Result<Map<String, Value>, String> {

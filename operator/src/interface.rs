@@ -1,16 +1,13 @@
-//! The interface between the two halves of the operator.
+//! The interface between the cells of a cluster and the rest of the operator.
 //!
-//! One half speaks with Kubernetes: it reconciles, keeps keys and the inventory of pods, and
-//! implements [`Kubernetes`]. The other half decides about members and slots: it admits, plans,
-//! signs and publishes maps. They share only the types of this file, so each can be tested with
-//! plain structs in place of the other.
+//! The cells and the join port reach the API server only through the trait [`Kubernetes`], so they
+//! can be tested with a plain struct in its place.
 //!
-//! The kube half starts a cell (`cells::start`) with [`CellSettings`] and with watch channels of
-//! [`Inventory`] and [`Policy`], and keeps it while this operator leads and the cluster exists. The
-//! cell reports through a watch channel of [`CellStatus`] and a bounded channel of [`CellEvent`].
-//! When [`CellSettings`] change, the kube half ends the cell and starts another, which goes on from
-//! the record. A deposed leader drops its cells at once. They write by compare-and-swap, so a late
-//! write does no harm.
+//! A cluster's task starts its cells (`cells::start`) with [`CellSettings`] and with watch channels
+//! of inventory and policy. The cells report through a watch channel of [`CellStatus`] and a
+//! bounded channel of [`CellEvent`]. When the settings change, the task stops the cells and starts
+//! them again from their records. Records are written by compare-and-swap, so a late write of
+//! stopped cells does no harm.
 
 pub mod ca;
 pub mod cluster_key;
@@ -30,16 +27,16 @@ use slotmesh_planner::{
     PodFacts, Restructuring,
 };
 use thiserror::Error;
-use tokio::sync::{mpsc, watch};
-use tokio::task::JoinHandle;
+use tokio::sync::watch;
+use tokio_util::task::AbortOnDropHandle;
 
 use crate::interface::ca::CaKey;
 pub use crate::interface::cluster_key::ClusterKey;
 
 pub use rollout::SlotTotals;
 
-/// Number of a cell's events that may wait for the kube half. The cell drops (and counts) those
-/// that do not fit.
+/// Number of events that may wait to be written. The cells drop those that do not fit, with a
+/// warning in the log.
 pub const CELL_EVENTS_MAX: usize = 64;
 
 /// What a TokenReview proved.
@@ -67,7 +64,7 @@ pub enum ReviewFailure {
 
 /// A call to the API server that failed or timed out.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
-#[error("the API server did not answer as expected: {0}")]
+#[error("{0}")]
 pub struct ApiFailure(pub String);
 
 /// `metadata.resourceVersion` of a record.
@@ -105,12 +102,19 @@ pub enum RecordFailure {
     Shortened,
     #[error("the operator may not keep the record: {0}; compare its ClusterRole with the chart's")]
     Forbidden(String),
-    #[error("the API server cannot be reached: {0}")]
+    #[error("the namespace is being deleted")]
+    NamespaceTerminating,
+    #[error("{0}")]
     Unavailable(String),
 }
 
-/// What the mesh half needs from Kubernetes. Each call has a timeout of its own.
+/// What the cells and the join port need from Kubernetes. Each call has a timeout of its own.
 pub trait Kubernetes: Send + Sync + 'static {
+    /// Whether this operator holds the Lease now. While it does not, every write fails.
+    fn may_write(&self) -> bool {
+        true
+    }
+
     /// TokenReview with the cluster's UID as audience.
     fn review_token(
         &self,
@@ -172,7 +176,8 @@ pub struct CellSettings {
     /// The interval from the spec. If the record has another one, the cell's next map carries this
     /// one.
     pub heartbeat_interval_ms: u32,
-    /// Time for which slots are lent; `None` where ownership is best effort. It never changes.
+    /// Duration of the leases that voters grant; `None` where ownership is best effort. It never
+    /// changes.
     pub lease_ms: Option<u32>,
     /// Epoch of the cluster's first map: the Unix time of its creation, in seconds.
     pub first_epoch: Epoch,
@@ -193,7 +198,7 @@ pub struct MemberStatus {
     pub slots: u32,
 }
 
-/// How far a cell is.
+/// How far the cells of a cluster have come.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub enum CellPhase {
     /// The record has not been read yet.
@@ -276,7 +281,7 @@ pub struct CellStatus {
     pub dead_owners: DeadOwners,
     /// What is wrong with selected pods.
     pub owner_problems: OwnerProblems,
-    /// What is wrong with the members that lend slots.
+    /// What is wrong with the voters.
     pub lease_problems: LeaseProblems,
     /// A slot whose load cannot be evened out.
     pub hot_slot: Option<HotSlot>,
@@ -293,7 +298,8 @@ pub struct CellStatus {
     pub restructuring: Option<Restructuring>,
     /// Why slots cannot move between the cells.
     pub isolation: Option<Isolation>,
-    /// The operator lacks a right without which it cannot record maps; the text says what to do.
+    /// The operator lacks a permission without which it cannot record maps; the text says what to
+    /// do.
     pub forbidden: Option<String>,
     /// Why the next map cannot be recorded, whatever the cause.
     pub unrecorded: Option<String>,
@@ -304,7 +310,7 @@ pub struct CellStatus {
 pub struct HotSlot {
     pub slot: u16,
     pub owner: String,
-    /// Its load in percent of the share, to the next 50, so that the status changes seldom.
+    /// Its load in percent of that share, rounded to 50 so that the status seldom changes.
     pub percent: u64,
 }
 
@@ -405,39 +411,10 @@ pub enum CellEvent {
     },
 }
 
-/// A running cell. Dropping it stops the cell at once.
+/// The running cells of a cluster. Dropping the handle stops them.
 #[derive(Debug)]
 pub struct CellHandle {
+    /// The channel closes if the cells end by themselves, which only a bug can cause.
     pub status: watch::Receiver<CellStatus>,
-    /// At most [`CELL_EVENTS_MAX`] wait in it.
-    pub events: mpsc::Receiver<CellEvent>,
-    task: JoinHandle<()>,
-}
-
-impl CellHandle {
-    /// Makes the handle of `task`, which reports through the two channels.
-    #[must_use]
-    pub fn new(
-        status: watch::Receiver<CellStatus>,
-        events: mpsc::Receiver<CellEvent>,
-        task: JoinHandle<()>,
-    ) -> Self {
-        Self {
-            status,
-            events,
-            task,
-        }
-    }
-
-    /// Whether the cell ended by itself; it never should.
-    #[must_use]
-    pub fn is_finished(&self) -> bool {
-        self.task.is_finished() || self.status.has_changed().is_err()
-    }
-}
-
-impl Drop for CellHandle {
-    fn drop(&mut self) {
-        self.task.abort();
-    }
+    pub(crate) _task: AbortOnDropHandle<()>,
 }

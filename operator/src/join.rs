@@ -2,7 +2,7 @@
 //! answers requests; other operators redirect agents to it.
 //!
 //! ```text
-//!   agent ── token, signing request ──▶ TokenReview ─▶ live pod ─▶ certificate ─▶ cell ─▶ first map
+//!   token, signing request ─▶ TokenReview ─▶ live pod ─▶ certificate ─▶ cell ─▶ first map
 //! ```
 //!
 //! The token proves which pod asks. The operator then reads the pod as it is *now*, not as a cache
@@ -14,9 +14,10 @@ mod admission;
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
-use std::sync::{Arc, PoisonError, RwLock};
+use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::RwLock;
 use slotmesh_mesh::identity::{PublicKey, Uid};
 use slotmesh_mesh::join::JoinResponse;
 use slotmesh_mesh::signed::SignedMap;
@@ -89,7 +90,7 @@ struct Registration {
     reviews: Arc<Semaphore>,
 }
 
-/// The clusters that the port serves; clones share one register.
+/// The clusters that the port serves; clones share them.
 #[derive(Clone, Debug)]
 pub struct Registry {
     clusters: Arc<RwLock<BTreeMap<Uid, Registration>>>,
@@ -108,6 +109,8 @@ impl Default for Registry {
 pub struct Registered {
     registry: Registry,
     cluster: Uid,
+    /// Distinguishes this registration from a later one of the same cluster.
+    reviews: Arc<Semaphore>,
 }
 
 impl Registry {
@@ -121,7 +124,8 @@ impl Registry {
         }
     }
 
-    /// The same, for a process that others watch while it leads.
+    /// Like [`Registry::issuing`], with the certificate that operators on standby check while this
+    /// one leads.
     #[must_use]
     pub fn of_a_candidate(lifetime: Duration, certificate: LeaderCertificate) -> Self {
         Self {
@@ -150,6 +154,11 @@ impl Registry {
         self.certificates.insert(cluster.uid, credentials)?;
         let (join_events, receiver) = mpsc::channel(ADMISSIONS_MAX);
         let reviews = Arc::new(Semaphore::new(REVIEWS_MAX));
+        let registered = Registered {
+            registry: self.clone(),
+            cluster: cluster.uid,
+            reviews: reviews.clone(),
+        };
         let registration = Registration {
             cluster: cluster.clone(),
             authority,
@@ -157,26 +166,13 @@ impl Registry {
             join_events,
             reviews,
         };
-        let mut clusters = self
-            .clusters
-            .write()
-            .unwrap_or_else(PoisonError::into_inner);
+        let mut clusters = self.clusters.write();
         clusters.insert(cluster.uid, registration);
-        Ok((
-            Registered {
-                registry: self.clone(),
-                cluster: cluster.uid,
-            },
-            receiver,
-        ))
+        Ok((registered, receiver))
     }
 
     fn get(&self, cluster: Uid) -> Option<Registration> {
-        self.clusters
-            .read()
-            .unwrap_or_else(PoisonError::into_inner)
-            .get(&cluster)
-            .cloned()
+        self.clusters.read().get(&cluster).cloned()
     }
 }
 
@@ -192,13 +188,14 @@ impl Registered {
 
 impl Drop for Registered {
     fn drop(&mut self) {
-        let mut clusters = self
-            .registry
-            .clusters
-            .write()
-            .unwrap_or_else(PoisonError::into_inner);
-        clusters.remove(&self.cluster);
-        self.registry.certificates.remove(self.cluster);
+        let mut clusters = self.registry.clusters.write();
+        // An aborted task is dropped a moment later, when its successor may have registered
+        // already.
+        let current = clusters.get(&self.cluster);
+        if current.is_some_and(|current| Arc::ptr_eq(&current.reviews, &self.reviews)) {
+            clusters.remove(&self.cluster);
+            self.registry.certificates.remove(self.cluster);
+        }
     }
 }
 
@@ -291,7 +288,10 @@ impl Port {
 
     fn point_to(&self, leader: Option<SocketAddr>) {
         if let Err(error) = self.registry.certificates.point_to(leader) {
-            tracing::error!(%error, "agents are not sent to the leader; they find it by themselves");
+            tracing::error!(
+                %error,
+                "agents are not sent to the leader; they find it by themselves"
+            );
         }
     }
 
@@ -364,7 +364,7 @@ async fn answer<K: Kubernetes>(
         wire_version,
         mut responder,
     } = request;
-    // While all reviewers are busy, further agents are told to ask again, so that a flood of bad
+    // While all reviewers are busy, further agents are asked to try again, so that a flood of bad
     // tokens delays nobody.
     let Ok(permit) = registration.reviews.clone().try_acquire_owned() else {
         responder
@@ -387,18 +387,18 @@ async fn answer<K: Kubernetes>(
             wire_version,
             ..candidate
         },
-        Err(admission::No::Later { after_ms, reason }) => {
+        Err(admission::Rejection::Later { after_ms, reason }) => {
             responder.finish(&retry(after_ms, &reason)).await;
             return Outcome::without_certificate("later");
         }
-        Err(no @ admission::No::Never { .. }) => {
+        Err(no @ admission::Rejection::Refused { .. }) => {
             return refuse(no, remote, &registration, responder).await;
         }
     };
     let chain_der = match admission::certificate(&request, &registration.authority, lifetime) {
         Ok(leaf) => vec![leaf],
         Err(message) => {
-            let no = admission::No::Never {
+            let no = admission::Rejection::Refused {
                 pod: candidate.name,
                 category: "BadSigningRequest",
                 message,
@@ -450,12 +450,12 @@ async fn answer<K: Kubernetes>(
 
 /// Refuses a request: in the answer to the agent, in the log, and as an event.
 async fn refuse(
-    no: admission::No,
+    no: admission::Rejection,
     remote: SocketAddr,
     registration: &Registration,
     responder: Responder,
 ) -> Outcome {
-    let admission::No::Never {
+    let admission::Rejection::Refused {
         pod,
         category,
         message,
@@ -470,7 +470,7 @@ async fn refuse(
         category: category.to_owned(),
         message: message.clone(),
     };
-    // If the queue is full, only a note is lost, not an agent.
+    // If the queue is full, only the event is lost; the agent still gets its answer.
     let _ = registration.join_events.try_send(join_event);
     responder
         .finish(&JoinResponse::Refused {

@@ -1,33 +1,31 @@
-//! Implements [`Kubernetes`] with the real API server. Each call has a timeout of its own, because
-//! kube retries up to 15 times after some answers.
+//! Implements [`Kubernetes`] with the real API server, and maintains records whose keys or cluster
+//! are gone.
 
-use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, PoisonError, RwLock};
-use std::time::Duration;
+use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use k8s_openapi::api::authentication::v1::{TokenReview, TokenReviewSpec};
 use k8s_openapi::api::core::v1::Pod;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::OwnerReference;
 use kube::api::{DeleteParams, ListParams, PostParams, Preconditions};
 use kube::{Api, Client, ResourceExt};
+use parking_lot::RwLock;
 use slotmesh_api::GossipCell;
 use slotmesh_api::names::{FIELD_MANAGER_MAP, LABEL_CLUSTER, LABEL_CLUSTER_UID};
 use slotmesh_mesh::identity::Uid;
 use slotmesh_mesh::map::Map;
 use slotmesh_planner::PodFacts;
 
+use crate::call::{self, CallError};
 use crate::cells::record;
-use crate::controller::build::labels;
-use crate::controller::inventory::{Nodes, pod_facts};
+use crate::children::labels;
 use crate::interface::{
     ApiFailure, ClusterKey, ClusterKeys, Kubernetes, RecordFailure, RecordList, RecordVersion,
     ReviewFailure, TokenFacts,
 };
-use crate::leader::lease::Tenure;
+use crate::inventory::{Nodes, pod_facts};
+use crate::lease::Tenure;
 
-const CALL_TIMEOUT: Duration = Duration::from_secs(5);
-/// The records of 5000 nodes are several megabytes.
-const LIST_TIMEOUT: Duration = Duration::from_secs(10);
 const POD_NAME: &str = "authentication.kubernetes.io/pod-name";
 const POD_UID: &str = "authentication.kubernetes.io/pod-uid";
 const NODE_NAME: &str = "authentication.kubernetes.io/node-name";
@@ -41,7 +39,7 @@ pub struct RecordContext {
     pub keys: Arc<ClusterKeys>,
 }
 
-/// The API server, as the mesh half sees it.
+/// The API server, as the cells and the join port use it.
 #[derive(Clone)]
 pub struct ApiServer {
     client: Client,
@@ -70,52 +68,24 @@ impl ApiServer {
         }
     }
 
-    /// The nodes that give pods their zones and capacities.
-    pub fn nodes(&self) -> Arc<RwLock<Nodes>> {
-        self.nodes.clone()
-    }
-
     /// Sets what the records of a cluster are written with from now on.
     pub fn set_record_context(&self, cluster: Uid, context: RecordContext) {
-        self.records
-            .write()
-            .unwrap_or_else(PoisonError::into_inner)
-            .insert(cluster, context);
+        self.records.write().insert(cluster, context);
     }
 
     /// Forgets a cluster that is gone.
     pub fn forget(&self, cluster: Uid) {
-        self.records
-            .write()
-            .unwrap_or_else(PoisonError::into_inner)
-            .remove(&cluster);
+        self.records.write().remove(&cluster);
     }
 
-    /// Names of the cluster's records.
+    /// The highest era of a cluster's records; `None` if it has no record.
     ///
     /// # Errors
     /// If the call to the API server fails.
-    pub async fn list_records(
-        &self,
-        cluster: &ClusterKey,
-    ) -> Result<BTreeSet<String>, RecordFailure> {
-        let cells: Api<GossipCell> = Api::namespaced(self.client.clone(), &cluster.namespace);
-        let selector = format!("{LABEL_CLUSTER_UID}={}", cluster.uid);
-        let parameters = ListParams::default().labels(&selector);
-        let listed = tokio::time::timeout(CALL_TIMEOUT, cells.list_metadata(&parameters)).await;
-        let listed = in_time(listed)?;
-        // A label proves nothing, but each read of a record checks its seal.
-        Ok(listed.items.iter().map(ResourceExt::name_any).collect())
-    }
-
-    /// The highest era of a cluster's records.
-    ///
-    /// # Errors
-    /// If a call to the API server fails.
-    pub async fn highest_era(&self, cluster: &ClusterKey) -> Result<u32, RecordFailure> {
+    pub async fn highest_era(&self, cluster: &ClusterKey) -> Result<Option<u32>, RecordFailure> {
         let records = self.records_of(cluster).await?;
         let eras = records.iter().map(|record| record.spec.era);
-        Ok(u32::try_from(eras.max().unwrap_or(0)).unwrap_or(0))
+        Ok(eras.max().map(|era| u32::try_from(era).unwrap_or(0)))
     }
 
     /// Seals every record below that era anew, because the key that sealed it is lost. Each is
@@ -126,23 +96,21 @@ impl ApiServer {
     /// If a call to the API server fails, or a record is not sound.
     pub async fn reseal(&self, cluster: &ClusterKey, era: u32) -> Result<(), RecordFailure> {
         let RecordContext { owner, keys } = self.context(cluster.uid)?;
-        let cells: Api<GossipCell> = Api::namespaced(self.client.clone(), &cluster.namespace);
-        let parameters = PostParams {
-            field_manager: Some(FIELD_MANAGER_MAP.to_owned()),
-            ..PostParams::default()
-        };
+        let (cells, parameters) = (self.cells(cluster), as_map_manager());
         for record in self.records_of(cluster).await? {
             if u32::try_from(record.spec.era).is_ok_and(|found| found >= era) {
                 continue;
             }
             let object = record::reseal(cluster, owner.clone(), &record, era, &keys.seal)?;
-            self.tenure
-                .check()
-                .map_err(|error| RecordFailure::Unavailable(error.to_string()))?;
             let name = record.name_any();
-            let write = cells.replace(&name, &parameters, &object);
-            in_time(tokio::time::timeout(CALL_TIMEOUT, write).await)?;
-            tracing::warn!(%cluster, cell = name, era, epoch = object.spec.epoch, "the record is sealed with a new key: the loss of the old one was accepted");
+            call::write(&self.tenure, cells.replace(&name, &parameters, &object)).await?;
+            tracing::warn!(
+                %cluster,
+                cell = name,
+                era,
+                epoch = object.spec.epoch,
+                "the record is sealed with a new key: the loss of the old one was accepted"
+            );
         }
         Ok(())
     }
@@ -153,43 +121,47 @@ impl ApiServer {
     ///
     /// # Errors
     /// If a call to the API server fails.
-    pub async fn remove_remains(&self, cluster: &ClusterKey) -> Result<(), RecordFailure> {
-        let cells: Api<GossipCell> = Api::namespaced(self.client.clone(), &cluster.namespace);
-        let selector = format!("{LABEL_CLUSTER}={}", cluster.name);
-        let parameters = ListParams::default().labels(&selector);
-        let listed = tokio::time::timeout(CALL_TIMEOUT, cells.list_metadata(&parameters)).await;
+    pub async fn delete_orphaned_records(&self, cluster: &ClusterKey) -> Result<(), RecordFailure> {
+        let cells = self.cells(cluster);
+        let parameters = ListParams::default().labels(&format!("{LABEL_CLUSTER}={}", cluster.name));
         let uid = cluster.uid.to_string();
-        for record in in_time(listed)?.items {
+        for record in call::with_timeout(cells.list_metadata(&parameters))
+            .await?
+            .items
+        {
             let of = labels::cluster_uid(record.labels(), &cluster.name);
             if !record.owner_references().is_empty() || of.is_none_or(|of| of == uid) {
                 continue;
             }
-            self.tenure
-                .check()
-                .map_err(|error| RecordFailure::Unavailable(error.to_string()))?;
             let parameters = DeleteParams::default().preconditions(Preconditions {
                 uid: record.uid(),
                 resource_version: None,
             });
             let name = record.name_any();
-            let deleted = tokio::time::timeout(CALL_TIMEOUT, cells.delete(&name, &parameters));
-            in_time(deleted.await)?;
-            tracing::info!(%cluster, cell = name, "deleted: the record of a deleted cluster of \
-                this name");
+            call::write(&self.tenure, cells.delete(&name, &parameters)).await?;
+            tracing::info!(
+                %cluster,
+                cell = name,
+                "deleted: the record of a deleted cluster of this name"
+            );
         }
         Ok(())
     }
 
     async fn records_of(&self, cluster: &ClusterKey) -> Result<Vec<GossipCell>, RecordFailure> {
-        let cells: Api<GossipCell> = Api::namespaced(self.client.clone(), &cluster.namespace);
         let selector = format!("{LABEL_CLUSTER_UID}={}", cluster.uid);
         let parameters = ListParams::default().labels(&selector);
-        let listed = tokio::time::timeout(CALL_TIMEOUT, cells.list(&parameters)).await;
-        Ok(in_time(listed)?.items)
+        Ok(call::with_timeout(self.cells(cluster).list(&parameters))
+            .await?
+            .items)
+    }
+
+    fn cells(&self, cluster: &ClusterKey) -> Api<GossipCell> {
+        Api::namespaced(self.client.clone(), &cluster.namespace)
     }
 
     fn context(&self, cluster: Uid) -> Result<RecordContext, RecordFailure> {
-        let records = self.records.read().unwrap_or_else(PoisonError::into_inner);
+        let records = self.records.read();
         let gone =
             || RecordFailure::Unavailable("this operator no longer serves the cluster".into());
         records.get(&cluster).cloned().ok_or_else(gone)
@@ -197,6 +169,10 @@ impl ApiServer {
 }
 
 impl Kubernetes for ApiServer {
+    fn may_write(&self) -> bool {
+        self.tenure.is_valid()
+    }
+
     async fn review_token(&self, token: &str, audience: Uid) -> Result<TokenFacts, ReviewFailure> {
         let review = TokenReview {
             spec: TokenReviewSpec {
@@ -206,33 +182,24 @@ impl Kubernetes for ApiServer {
             ..TokenReview::default()
         };
         let reviews: Api<TokenReview> = Api::all(self.client.clone());
-        let parameters = PostParams::default();
-        let call = tokio::time::timeout(CALL_TIMEOUT, reviews.create(&parameters, &review));
-        let reviewed = match call.await {
-            Ok(Ok(reviewed)) => reviewed,
-            Ok(Err(error)) => return Err(ReviewFailure::Unavailable(error.to_string())),
-            Err(_) => return Err(ReviewFailure::Unavailable("no answer in time".into())),
-        };
+        // A review stores nothing, so it needs no Lease.
+        let reviewed = call::with_timeout(reviews.create(&PostParams::default(), &review)).await;
+        let reviewed = reviewed.map_err(|error| ReviewFailure::Unavailable(error.to_string()))?;
         token_facts(reviewed, audience)
     }
 
     async fn live_pod(&self, namespace: &str, name: &str) -> Result<Option<PodFacts>, ApiFailure> {
         let pods: Api<Pod> = Api::namespaced(self.client.clone(), namespace);
-        let pod = match tokio::time::timeout(CALL_TIMEOUT, pods.get_opt(name)).await {
-            Ok(Ok(pod)) => pod,
-            Ok(Err(error)) => return Err(ApiFailure(error.to_string())),
-            Err(_) => return Err(ApiFailure("no answer in time".into())),
-        };
-        let nodes = self.nodes.read().unwrap_or_else(PoisonError::into_inner);
-        Ok(pod.and_then(|pod| pod_facts(&pod, &nodes)))
+        let pod = call::with_timeout(pods.get_opt(name)).await;
+        let pod = pod.map_err(|error| ApiFailure(error.to_string()))?;
+        Ok(pod.and_then(|pod| pod_facts(&pod, &self.nodes.read())))
     }
 
     async fn read_records(&self, cluster: &ClusterKey) -> Result<RecordList, RecordFailure> {
         let (context, uid) = (self.context(cluster.uid)?, cluster.uid.to_string());
-        let cells: Api<GossipCell> = Api::namespaced(self.client.clone(), &cluster.namespace);
         // Not by label: somebody may have removed that, but `clusterRef` cannot be changed.
-        let listed = tokio::time::timeout(LIST_TIMEOUT, cells.list(&ListParams::default())).await;
-        let own = in_time(listed)?
+        let listed = call::with_timeout(self.cells(cluster).list(&ListParams::default())).await?;
+        let own = listed
             .into_iter()
             .filter(|it| it.spec.cluster_ref.uid == uid);
         let read = |it: GossipCell| {
@@ -250,18 +217,13 @@ impl Kubernetes for ApiServer {
         cell: &str,
         version: &RecordVersion,
     ) -> Result<(), RecordFailure> {
-        let cells: Api<GossipCell> = Api::namespaced(self.client.clone(), &cluster.namespace);
         let parameters = DeleteParams::default().preconditions(Preconditions {
             resource_version: Some(version.0.clone()),
             uid: None,
         });
-        self.tenure
-            .check()
-            .map_err(|error| RecordFailure::Unavailable(error.to_string()))?;
-        let deleted = tokio::time::timeout(CALL_TIMEOUT, cells.delete(cell, &parameters)).await;
-        match deleted {
-            Ok(Err(kube::Error::Api(status))) if status.code == 404 => Ok(()),
-            other => in_time(other).map(drop),
+        match call::write(&self.tenure, self.cells(cluster).delete(cell, &parameters)).await {
+            Err(error) if error.code() != Some(404) => Err(error.into()),
+            _ => Ok(()),
         }
     }
 
@@ -273,22 +235,14 @@ impl Kubernetes for ApiServer {
     ) -> Result<RecordVersion, RecordFailure> {
         let context = self.context(cluster.uid)?;
         let object = record::to_object(cluster, context.owner, parent, map, &context.keys.seal)?;
-        let cells: Api<GossipCell> = Api::namespaced(self.client.clone(), &cluster.namespace);
-        let parameters = PostParams {
-            field_manager: Some(FIELD_MANAGER_MAP.to_owned()),
-            ..PostParams::default()
-        };
-        self.tenure
-            .check()
-            .map_err(|error| RecordFailure::Unavailable(error.to_string()))?;
-        let written = match parent {
-            None => tokio::time::timeout(CALL_TIMEOUT, cells.create(&parameters, &object)).await,
-            Some(_) => {
-                let replace = cells.replace(&map.cell, &parameters, &object);
-                tokio::time::timeout(CALL_TIMEOUT, replace).await
+        let (cells, parameters) = (self.cells(cluster), as_map_manager());
+        let cell = call::write(&self.tenure, async {
+            match parent {
+                None => cells.create(&parameters, &object).await,
+                Some(_) => cells.replace(&map.cell, &parameters, &object).await,
             }
-        };
-        let cell = in_time(written)?;
+        })
+        .await?;
         if record::is_shortened(&object, &cell) {
             return Err(RecordFailure::Shortened);
         }
@@ -339,28 +293,24 @@ fn token_facts(review: TokenReview, audience: Uid) -> Result<TokenFacts, ReviewF
     })
 }
 
-/// The result of a call, if it came in time.
-fn in_time<T>(
-    answer: Result<Result<T, kube::Error>, tokio::time::error::Elapsed>,
-) -> Result<T, RecordFailure> {
-    match answer {
-        Ok(Ok(value)) => Ok(value),
-        Ok(Err(error)) => Err(failure(error)),
-        Err(_) => Err(RecordFailure::Unavailable("no answer in time".into())),
+fn as_map_manager() -> PostParams {
+    PostParams {
+        field_manager: Some(FIELD_MANAGER_MAP.to_owned()),
+        ..PostParams::default()
     }
 }
 
-fn failure(error: kube::Error) -> RecordFailure {
-    match error {
-        kube::Error::Api(status) if matches!(status.code, 404 | 409) => {
-            RecordFailure::Conflict(status.message.clone())
+impl From<CallError> for RecordFailure {
+    fn from(error: CallError) -> Self {
+        match &error {
+            _ if error.is_namespace_terminating() => Self::NamespaceTerminating,
+            CallError::Refused(status) => match status.code {
+                404 | 409 => Self::Conflict(status.message.clone()),
+                400 | 413 | 422 => Self::Invalid(status.message.clone()),
+                403 => Self::Forbidden(status.message.clone()),
+                _ => Self::Unavailable(error.to_string()),
+            },
+            _ => Self::Unavailable(error.to_string()),
         }
-        kube::Error::Api(status) if matches!(status.code, 400 | 413 | 422) => {
-            RecordFailure::Invalid(status.message.clone())
-        }
-        kube::Error::Api(status) if status.code == 403 => {
-            RecordFailure::Forbidden(status.message.clone())
-        }
-        error => RecordFailure::Unavailable(error.to_string()),
     }
 }

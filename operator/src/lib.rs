@@ -2,21 +2,37 @@
 //! and records each map by compare-and-swap. Only then does it sign the map and publish it into the
 //! mesh.
 //!
-//! [`interface`] divides it in two halves. One speaks with Kubernetes ([`leader`], [`controller`],
-//! [`views`], [`kubernetes`]). The other decides ([`slotmesh_planner`]) and speaks with agents
-//! ([`cells`], [`join`]).
+//! ```text
+//!   views ─▶ runtime, a task for each cluster ─▶ cells: planner, records, meshes
+//!     │        │                              └▶ failover: pods of dead nodes leave Services
+//!     │        ▼ Report
+//!     └─────▶ controller: keys, children, status; several clusters at once
+//! ```
+//!
+//! No arrow leads back from [`controller`] to [`runtime`], so a slow or refused write of a child
+//! never delays a map. Both run only while this operator is the [`leader`].
 
+pub mod call;
 pub mod cells;
+pub mod changes;
+pub mod children;
 pub mod command_line;
 pub mod config;
+pub mod context;
 pub mod controller;
+pub mod error;
+pub mod events;
 pub mod failover;
 pub mod http;
 pub mod install_check;
 pub mod interface;
+pub mod inventory;
 pub mod join;
+pub mod keys;
 pub mod kubernetes;
 pub mod leader;
+pub mod lease;
 pub mod metrics;
 pub mod namespaces;
+pub mod runtime;
 pub mod views;

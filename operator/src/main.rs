@@ -13,8 +13,8 @@ use slotmesh_operator::http::{self, Health};
 use slotmesh_operator::install_check;
 use slotmesh_operator::join::{Port, Registry};
 use slotmesh_operator::leader::Leader;
-use slotmesh_operator::leader::lease::{Candidacy, Elector};
 use slotmesh_operator::leader::other_release::{Newcomer, wait_until_alone};
+use slotmesh_operator::lease::{Candidacy, Elector};
 use slotmesh_operator::metrics::Metrics;
 use slotmesh_operator::views::Views;
 use slotmesh_transport::leadership::LeaderCertificate;
@@ -61,11 +61,11 @@ fn main() -> ExitCode {
     }
 }
 
-fn exit_code(done: Result<(), Failure>, publish_warning: impl FnOnce(Failure)) -> ExitCode {
+fn exit_code(done: Result<(), Failure>, report: impl FnOnce(Failure)) -> ExitCode {
     match done {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
-            publish_warning(error);
+            report(error);
             ExitCode::FAILURE
         }
     }
@@ -151,10 +151,10 @@ async fn run(config: Config) -> Result<(), Failure> {
         "operator started"
     );
 
-    let mut views = Arc::new(Views::start(&client, &config.sight()));
+    let mut views = Arc::new(Views::start(&client, &config.view_config()));
     loop {
         if elector.take_restored() {
-            views = Arc::new(Views::start(&client, &config.sight()));
+            views = Arc::new(Views::start(&client, &config.view_config()));
         }
         let work = async {
             let tenure = tokio::select! {
@@ -165,11 +165,10 @@ async fn run(config: Config) -> Result<(), Failure> {
             metrics.leader.set(1);
             port.set_leading(true);
             let (client, views, joins) = (client.clone(), views.clone(), joins.clone());
-            let mut leader =
-                Leader::start(client, &config, views, tenure, joins, &metrics, &health);
+            let mut leader = Leader::start(client, &config, views, tenure, joins, &metrics);
             let api = leader.api();
             tokio::select! {
-                () = elector.keep() => {}
+                () = elector.keep(|is_valid| metrics.leader.set(is_valid.into())) => {}
                 () = leader.ended() => {}
                 () = port.lead(&api) => {}
             }
@@ -185,7 +184,7 @@ async fn run(config: Config) -> Result<(), Failure> {
     }
     // Everything that writes has been dropped by now.
     metrics.leader.set(0);
-    // Agents whose joins are under way are told to ask again. Meanwhile an operator that stands by
+    // Agents whose joins are under way are asked to try again. Meanwhile an operator that stands by
     // takes the Lease.
     tokio::select! {
         () = elector.release() => {}

@@ -78,7 +78,8 @@ impl Metrics {
             registry.register(Box::new(counter.clone()))?;
             Ok::<_, prometheus::Error>(counter)
         };
-        // Every value counts from the start, so that the first event shows as growth.
+        // Each label value is exported from the start, as 0, so that `increase()` sees its first
+        // event.
         let vector = |name: &str, help: &str, label: &str, values: &[&str]| {
             let vector = IntCounterVec::new(Opts::new(name, help), &[label])?;
             registry.register(Box::new(vector.clone()))?;

@@ -33,7 +33,7 @@ impl Scope {
         )
     }
 
-    /// The same for a kind that is known only by its name.
+    /// Like [`Scope::apis`], for a kind that is known only by its name.
     #[must_use]
     pub fn apis_of(&self, client: &Client, resource: &ApiResource) -> Vec<Api<DynamicObject>> {
         self.each(

@@ -1,40 +1,41 @@
 //! Cached views of the API: clusters, their agents' pods, their children, and nodes. When an object
-//! changes, the view puts its cluster into the queue. Only the parts of objects that are read are
-//! kept.
+//! changes, its view announces the cluster that it belongs to. Only the parts of objects that are
+//! read are kept.
 
 mod child;
 mod ended;
 mod join_service;
 mod listing;
+mod nodes;
 mod records;
 mod selected;
 mod trim;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::fmt::Debug;
 use std::hash::Hash;
-use std::sync::{Arc, PoisonError, RwLock};
+use std::sync::Arc;
 
 use futures::{Stream, StreamExt};
 use k8s_openapi::api::apps::v1::{DaemonSet, Deployment};
-use k8s_openapi::api::core::v1::{Node, Pod};
+use k8s_openapi::api::core::v1::Pod;
 use kube::api::{DynamicObject, PartialObjectMeta};
 use kube::runtime::reflector::store::Writer;
 use kube::runtime::reflector::{ObjectRef, Store};
 use kube::runtime::{WatchStreamExt, watcher};
 use kube::{Api, Client, Resource};
+use parking_lot::RwLock;
 use serde::de::DeserializeOwned;
 use slotmesh_api::names::{self, APP_NAME, PART_OF};
 use slotmesh_api::{GossipCell, GossipCluster};
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 
-use crate::controller::apply::object::resource_of;
-use crate::controller::build::{Child, DEPLOYMENT, KINDS, ROUTER_KINDS};
-use crate::controller::inventory::{NodeFacts, Nodes, cluster_of};
-use crate::controller::queue::{Name, Queue};
+use crate::changes::{Changes, Name};
+use crate::children::{Child, DEPLOYMENT, KINDS, ROUTER_KINDS, resource_of};
 use crate::failover::kubelets::Kubelets;
 use crate::interface::ClusterKey;
+use crate::inventory::{Nodes, cluster_of};
 use crate::namespaces::Scope;
 
 pub use child::Cached;
@@ -93,7 +94,7 @@ where
             .collect()
     }
 
-    fn stores(&self) -> Vec<Store<T>> {
+    pub(crate) fn stores(&self) -> Vec<Store<T>> {
         self.parts.iter().map(|part| part.store.clone()).collect()
     }
 
@@ -120,7 +121,7 @@ where
 
 /// What the views watch.
 #[derive(Clone, Debug)]
-pub struct Sight {
+pub struct ViewConfig {
     /// The watched namespaces.
     pub scope: Scope,
     /// Whether nodes may be read.
@@ -148,21 +149,23 @@ pub struct Views {
     pub records: Records,
     /// Nodes, as far as they may be read.
     pub nodes: Arc<RwLock<Nodes>>,
+    /// Whether the first listing of nodes is there, or has failed.
+    are_nodes_settled: watch::Receiver<bool>,
     /// Which nodes answer this operator, if it may take pods out of Services.
     pub kubelets: Option<Kubelets>,
     /// Address at which agents reach some operator, whichever leads.
     pub join_service: JoinService,
-    /// Clusters that have changed, or of which an object has changed.
-    pub queue: Queue,
+    /// Announces the clusters that have changed, or of which an object has changed.
+    pub changes: Changes,
     _tasks: JoinSet<()>,
 }
 
 impl Views {
-    /// Starts the watches. Every change puts the cluster that it concerns into the queue.
+    /// Starts the watches.
     #[must_use]
-    pub fn start(client: &Client, sight: &Sight) -> Self {
-        let (queue, nodes) = (&Queue::default(), &Arc::<RwLock<Nodes>>::default());
-        let scope = &sight.scope;
+    pub fn start(client: &Client, view_config: &ViewConfig) -> Self {
+        let (changes, nodes) = (&Changes::default(), &Arc::<RwLock<Nodes>>::default());
+        let scope = &view_config.scope;
         let mut tasks = JoinSet::new();
         let agents =
             format!("app.kubernetes.io/name={APP_NAME},app.kubernetes.io/part-of={PART_OF}");
@@ -171,21 +174,21 @@ impl Views {
         let clusters = view(
             &mut tasks,
             Watched::new(scope, scope.apis(client), everything.clone()),
-            queue,
+            changes,
             cluster_name,
         );
         let mut of_pods = Watched::new(scope, scope.apis(client), of_agents.clone());
         of_pods.trim = trim_pod;
         let ended = EndedPods::default();
         let noted = ended.clone();
-        let pods = view(&mut tasks, of_pods, queue, move |pod: &Pod| {
+        let pods = view(&mut tasks, of_pods, changes, move |pod: &Pod| {
             noted.note(pod);
             cluster_of(&pod.metadata)
         });
         let daemon_sets = view(
             &mut tasks,
             Watched::new(scope, scope.apis(client), of_agents.clone()),
-            queue,
+            changes,
             |set: &DaemonSet| child::cluster_of(&set.metadata),
         );
         let kinds = KINDS.into_iter().chain(ROUTER_KINDS);
@@ -198,7 +201,7 @@ impl Views {
                 config: of_agents.clone(),
                 trim,
             };
-            let view = view(&mut tasks, watched, queue, |object: &DynamicObject| {
+            let view = view(&mut tasks, watched, changes, |object: &DynamicObject| {
                 child::cluster_of(&object.metadata)
             });
             (plural, view)
@@ -207,27 +210,28 @@ impl Views {
         let records = Records::default();
         for api in scope.apis::<PartialObjectMeta<GossipCell>>(client) {
             let stream = watcher(api, everything.clone()).default_backoff();
-            tasks.spawn(records.clone().follow(stream, queue.clone()));
+            tasks.spawn(records.clone().follow(stream, changes.clone()));
         }
-        if sight.nodes {
-            let api = Api::all(client.clone());
-            let of_nodes = NodeWatch {
-                nodes: nodes.clone(),
-                clusters: clusters.stores(),
-                queue: queue.clone(),
-            };
-            tasks.spawn(of_nodes.run(api, everything));
+        let (settled, are_nodes_settled) = watch::channel(!view_config.nodes);
+        if view_config.nodes {
+            let stream = watcher(Api::all(client.clone()), everything).default_backoff();
+            tasks.spawn(nodes::follow(
+                stream,
+                nodes.clone(),
+                settled,
+                changes.clone(),
+            ));
         }
-        let kubelets = sight.kubelets.then(Kubelets::default);
+        let kubelets = view_config.kubelets.then(Kubelets::default);
         if let Some(kubelets) = kubelets.clone() {
             let stores = pods.stores();
             tasks.spawn(kubelets.follow(move || stores.iter().flat_map(Store::state).collect()));
         }
         let join_service = JoinService::default();
-        if let Some(service) = &sight.join_service {
+        if let Some(service) = &view_config.join_service {
             let (client, service) = (client.clone(), service.clone());
             let follow = join_service.clone();
-            tasks.spawn(follow.follow(client, service, clusters.stores(), queue.clone()));
+            tasks.spawn(follow.follow(client, service, changes.clone()));
         }
         Self {
             join_service,
@@ -238,10 +242,38 @@ impl Views {
             children,
             records,
             nodes: nodes.clone(),
-            queue: queue.clone(),
+            are_nodes_settled,
+            changes: changes.clone(),
             kubelets,
             _tasks: tasks,
         }
+    }
+
+    #[must_use]
+    pub fn cluster(&self, (namespace, name): &Name) -> Option<Arc<GossipCluster>> {
+        self.clusters.get(&ObjectRef::new(name).within(namespace))
+    }
+
+    /// The cluster with that UID, unless it is being deleted. Its pods, children and records then
+    /// vanish one by one, and the operator must not try to repair that.
+    #[must_use]
+    pub fn live_cluster(&self, key: &ClusterKey) -> Option<Arc<GossipCluster>> {
+        self.cluster(&key.namespaced_name()).filter(|cluster| {
+            cluster.metadata.deletion_timestamp.is_none()
+                && ClusterKey::of(cluster).as_ref() == Some(key)
+        })
+    }
+
+    pub fn cluster_names(&self) -> impl Iterator<Item = Name> {
+        let clusters = self.clusters.state().into_iter();
+        clusters.filter_map(|cluster| cluster_name(&cluster))
+    }
+
+    /// The DaemonSet of a cluster's agents.
+    #[must_use]
+    pub fn daemon_set(&self, cluster: &ClusterKey) -> Option<Arc<DaemonSet>> {
+        let reference = ObjectRef::new(&names::agent(&cluster.name)).within(&cluster.namespace);
+        self.daemon_sets.get(&reference)
     }
 
     /// A child as the cache shows it.
@@ -271,13 +303,13 @@ impl Views {
         );
     }
 
-    /// Whether everything in the cluster's namespace is known that decisions about the cluster
-    /// depend on.
+    /// Whether everything is listed that the planner of a cluster in that namespace depends on.
     #[must_use]
-    pub fn know(&self, namespace: &str) -> bool {
+    pub fn are_listed(&self, namespace: &str) -> bool {
         self.clusters.knows(namespace)
             && self.pods.knows(namespace)
             && self.daemon_sets.knows(namespace)
+            && *self.are_nodes_settled.borrow()
     }
 
     fn of_routers(&self) -> impl Iterator<Item = &View<DynamicObject>> {
@@ -288,7 +320,7 @@ impl Views {
 
     /// Whether the kinds that only routers need could be listed in that namespace.
     #[must_use]
-    pub fn know_routers(&self, namespace: &str) -> bool {
+    pub fn are_routers_listed(&self, namespace: &str) -> bool {
         self.of_routers().all(|view| view.knows(namespace))
     }
 
@@ -302,19 +334,6 @@ impl Views {
         let found = Cached::Other(self.children.get(plural)?.get(&reference)?);
         let found = Some(found).filter(|it| it.is_controlled_by(&cluster.uid.to_string()))?;
         serde_json::from_value(found.object()).ok()
-    }
-
-    /// Puts every cluster into the queue, because a new leader has not looked at any.
-    pub fn queue_all(&self) {
-        queue_clusters(&self.clusters.stores(), &self.queue);
-    }
-}
-
-fn queue_clusters(clusters: &[Store<GossipCluster>], queue: &Queue) {
-    for cluster in clusters.iter().flat_map(Store::state) {
-        if let Some(name) = cluster_name(&cluster) {
-            queue.push(name);
-        }
     }
 }
 
@@ -346,7 +365,7 @@ where
 fn view<T>(
     tasks: &mut JoinSet<()>,
     watched: Watched<T>,
-    queue: &Queue,
+    changes: &Changes,
     cluster: impl Fn(&T) -> Option<Name> + Clone + Send + 'static,
 ) -> View<T>
 where
@@ -373,7 +392,7 @@ where
             namespace: namespace.clone(),
             first,
         };
-        tasks.spawn(follow(stream, queue.clone(), cluster.clone(), listed));
+        tasks.spawn(follow(stream, changes.clone(), cluster.clone(), listed));
         Part {
             namespace,
             store,
@@ -385,119 +404,32 @@ where
     }
 }
 
-/// Puts the cluster of each changed object into the queue.
+/// Announces the cluster of each changed object.
 async fn follow<T>(
     stream: impl Stream<Item = Result<watcher::Event<T>, watcher::Error>>,
-    queue: Queue,
+    changes: Changes,
     cluster: impl Fn(&T) -> Option<Name>,
     listed: Listed,
 ) {
     let mut stream = std::pin::pin!(stream);
-    let mut seen = Seen::default();
     while let Some(event) = stream.next().await {
-        let object = match event {
-            Ok(watcher::Event::InitApply(object)) => {
-                seen.listed.extend(cluster(&object));
-                object
-            }
+        match event {
             Ok(watcher::Event::Apply(object) | watcher::Event::Delete(object)) => {
-                seen.before.extend(cluster(&object));
-                object
+                if let Some(name) = cluster(&object) {
+                    changes.notify(name);
+                }
             }
-            Ok(watcher::Event::Init) => {
-                seen.listed.clear();
-                continue;
-            }
+            Ok(watcher::Event::Init) => {}
+            // The store shows a listing only when it is complete. `cluster` may keep notes, so it
+            // still sees each object.
+            Ok(watcher::Event::InitApply(object)) => drop(cluster(&object)),
+            // No event shows the objects that vanished while the watch was down.
             Ok(watcher::Event::InitDone) => {
                 listed.complete();
-                for gone in seen.relisted() {
-                    queue.push(gone);
-                }
-                continue;
+                changes.notify_all();
             }
-            Err(error) => {
-                listed.failed(&error);
-                continue;
-            }
-        };
-        if let Some(name) = cluster(&object) {
-            queue.push(name);
+            Err(error) => listed.failed(&error),
         }
-    }
-}
-
-/// Clusters that a watch has shown. If an object vanished while the watch was down, no event shows
-/// that, only its absence from the next listing.
-#[derive(Debug, Default)]
-struct Seen {
-    before: BTreeSet<Name>,
-    listed: BTreeSet<Name>,
-}
-
-impl Seen {
-    /// A listing is complete: returns the clusters that were seen before it and are not in it.
-    fn relisted(&mut self) -> Vec<Name> {
-        let before = std::mem::replace(&mut self.before, std::mem::take(&mut self.listed));
-        before.difference(&self.before).cloned().collect()
-    }
-}
-
-/// Watches nodes. They are optional: without the right to read them, zones come from pods, and no
-/// node is drained.
-struct NodeWatch {
-    nodes: Arc<RwLock<Nodes>>,
-    clusters: Vec<Store<GossipCluster>>,
-    queue: Queue,
-}
-
-impl NodeWatch {
-    async fn run(self, api: Api<Node>, config: watcher::Config) {
-        let mut stream = std::pin::pin!(watcher(api, config).default_backoff());
-        let (mut told, mut listed) = (false, Nodes::new());
-        while let Some(event) = stream.next().await {
-            match event {
-                Ok(watcher::Event::Apply(node)) => self.seen(&node),
-                Ok(watcher::Event::Delete(node)) => {
-                    if let Some(name) = node.metadata.name {
-                        self.lock().remove(&name);
-                        queue_clusters(&self.clusters, &self.queue);
-                    }
-                }
-                // A node that is missing counts as deleted, so a list takes effect only when it is
-                // complete.
-                Ok(watcher::Event::Init) => listed.clear(),
-                Ok(watcher::Event::InitApply(node)) => {
-                    let facts = NodeFacts::of(&node);
-                    listed.extend(node.metadata.name.map(|name| (name, facts)));
-                }
-                Ok(watcher::Event::InitDone) => {
-                    *self.lock() = std::mem::take(&mut listed);
-                    queue_clusters(&self.clusters, &self.queue);
-                }
-                Err(error) if told => tracing::debug!(%error, "nodes cannot be read"),
-                Err(error) => {
-                    told = true;
-                    tracing::info!(%error, "nodes cannot be read: zones come from the pods' labels");
-                }
-            }
-        }
-    }
-
-    /// Queues every cluster, because each may have an agent on the node. Most events of a node
-    /// change nothing that matters, and are ignored.
-    fn seen(&self, node: &Node) {
-        let Some(name) = node.metadata.name.clone() else {
-            return;
-        };
-        let facts = NodeFacts::of(node);
-        if self.lock().insert(name, facts.clone()) == Some(facts) {
-            return;
-        }
-        queue_clusters(&self.clusters, &self.queue);
-    }
-
-    fn lock(&self) -> std::sync::RwLockWriteGuard<'_, Nodes> {
-        self.nodes.write().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

@@ -20,12 +20,19 @@ use super::OperatorMachine;
 pub(super) struct Announcement {
     own: Option<JoinAddress>,
     outbid_by: Option<JoinAddress>,
+    /// The operator has not renewed its Lease, so the other address may be that of its successor.
+    lacks_lease: bool,
 }
 
 impl OperatorMachine {
     /// Sets the address at which this operator answers joins; members get it when they connect.
     pub fn answer_joins_at(&mut self, address: SocketAddr) {
         self.joins.own = Some(self.join_address(self.config.first_sequence, address));
+    }
+
+    /// Sets whether this operator holds its Lease. While it does not, it outbids no other address.
+    pub fn set_holds_lease(&mut self, holds_lease: bool) {
+        self.joins.lacks_lease = !holds_lease;
     }
 
     fn join_address(&self, number: u64, address: SocketAddr) -> JoinAddress {
@@ -54,6 +61,9 @@ impl OperatorMachine {
     /// Announces this operator's address again with a higher number. This runs only once a tick,
     /// because the other operator may still be running and doing the same.
     pub(super) fn outbid_join_address(&mut self) {
+        if self.joins.lacks_lease {
+            return;
+        }
         let Some((other, own)) = self.joins.outbid_by.take().zip(self.joins.own) else {
             return;
         };

@@ -1,5 +1,5 @@
 //! The operator's own certificate for one cluster, which it shows on its join port and in the mesh.
-//! In the middle of its life it is renewed with the same key.
+//! Halfway through its lifetime it is renewed with the same key.
 
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
@@ -18,7 +18,7 @@ use crate::metrics::Metrics;
 const RETRY: Duration = Duration::from_secs(60);
 /// Longest sleep before the clock is read again, because a machine that was suspended wakes up
 /// late.
-const LOOK_MAX: Duration = Duration::from_secs(30);
+const SLEEP_MAX: Duration = Duration::from_secs(30);
 
 /// Issues the operator's certificate.
 pub(super) struct Issuer {
@@ -70,7 +70,7 @@ impl Certificate {
         }
     }
 
-    /// The certificate that the mesh shows: always the newest.
+    /// The certificate for connections to the mesh: always the newest.
     pub(super) fn shown(&self) -> watch::Receiver<Credentials> {
         self.shown.subscribe()
     }
@@ -78,11 +78,11 @@ impl Certificate {
     /// Returns when the next certificate is due. Cancel-safe.
     pub(super) async fn is_due(&self) {
         while let Ok(left) = self.due.duration_since(SystemTime::now()) {
-            tokio::time::sleep(left.min(LOOK_MAX).max(Duration::from_millis(1))).await;
+            tokio::time::sleep(left.min(SLEEP_MAX).max(Duration::from_millis(1))).await;
         }
     }
 
-    /// Existing connections stay; new ones show the new certificate.
+    /// Issues the next certificate. Existing connections stay, and new ones present it.
     pub(super) fn renew(&mut self, cluster: &ClusterKey, now: SystemTime) {
         let life = self.issuer.lifetime;
         let renewed = self.issuer.issue(now).map_err(|error| error.to_string());
@@ -95,7 +95,11 @@ impl Certificate {
             Ok(credentials) => {
                 self.due = now + life / 2;
                 self.shown.send_replace(credentials);
-                tracing::info!(%cluster, valid_seconds = life.as_secs(), "the operator's certificate is renewed");
+                tracing::info!(
+                    %cluster,
+                    valid_seconds = life.as_secs(),
+                    "the operator's certificate is renewed"
+                );
             }
             Err(error) => {
                 self.due = now + RETRY.min(life / 10);

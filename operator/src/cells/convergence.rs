@@ -16,17 +16,17 @@ pub(super) fn summary(convergence: &Convergence) -> MapConvergence {
     }
 }
 
-/// A share of the members that was not reached has no time to observe. A map that not all members
-/// applied is counted.
-pub(super) fn observe(metrics: &Metrics, told: &MapConvergence) {
-    let shares = [told.half, told.ninety_nine_percent, told.all];
+/// Adds the time in which each share of the members applied a map to its histogram, if that share
+/// was reached, and counts the map if some members did not apply it.
+pub(super) fn observe(metrics: &Metrics, spread: &MapConvergence) {
+    let shares = [spread.half, spread.ninety_nine_percent, spread.all];
     for (share, time) in Metrics::SHARES.iter().zip(shares) {
         if let Some(time) = time {
             let histogram = metrics.convergence_seconds.with_label_values(&[*share]);
             histogram.observe(time.as_secs_f64());
         }
     }
-    if told.applied < told.members {
+    if spread.applied < spread.members {
         metrics.maps_not_applied.inc();
     }
 }

@@ -1,4 +1,4 @@
-//! The events that tell of a recorded map: one for each kind of change.
+//! The events that describe a recorded map: one for each kind of change.
 
 use slotmesh_mesh::identity::Epoch;
 use slotmesh_planner::Changes;
@@ -7,7 +7,7 @@ use crate::interface::CellEvent;
 
 pub(super) fn of(changes: &Changes, epoch: Epoch) -> Vec<CellEvent> {
     let mut events = Vec::new();
-    // The checker refuses a plan that moves more than it has to.
+    // The two are equal, because the checker refuses a plan that moves more than it has to.
     let (moves, minimum_moves) = (changes.moves.into(), changes.moves.into());
     type List<'a> = (&'a Vec<String>, fn(Vec<String>, u64) -> CellEvent);
     let lists: [List<'_>; 7] = [

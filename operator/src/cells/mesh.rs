@@ -37,7 +37,7 @@ pub(super) struct MeshSettings {
 pub(super) struct CellMesh {
     settings: MeshSettings,
     /// Whether to find out if every member has a map of this cell.
-    poll_loads: bool,
+    await_members: bool,
     /// The newest published map. The mesh is started with it, and started again if it ends.
     newest: SignedMap,
     /// The driver with its events, or why there is none.
@@ -51,11 +51,11 @@ impl Drop for CellMesh {
 }
 
 impl CellMesh {
-    pub(super) fn start(settings: MeshSettings, newest: SignedMap, poll_loads: bool) -> Self {
+    pub(super) fn start(settings: MeshSettings, newest: SignedMap, await_members: bool) -> Self {
         settings.running.inc();
         let mut mesh = Self {
             settings,
-            poll_loads,
+            await_members,
             newest,
             running: Err(String::new()),
         };
@@ -76,19 +76,21 @@ impl CellMesh {
             .await;
     }
 
-    /// What the mesh finds now.
-    pub(super) async fn look(
+    /// The mesh's current verdict and probe results.
+    pub(super) async fn observe(
         &mut self,
         asks_for_load: bool,
         unready: Vec<MemberId>,
+        holds_lease: bool,
     ) -> MeshObservation {
         self.show_newest_certificate();
-        let evidence = self.with(move |machine| {
+        let observation = self.with(move |machine| {
             machine.ask_for_load(asks_for_load.then_some(LOAD_ROUND));
+            machine.set_holds_lease(holds_lease);
             machine.check_on(clock::now(), &unready);
             MeshObservation::of(machine, clock::now())
         });
-        evidence.await.unwrap_or_else(|| {
+        observation.await.unwrap_or_else(|| {
             let map = self.newest.map();
             MeshObservation {
                 version: map.version(),
@@ -107,8 +109,8 @@ impl CellMesh {
         }
     }
 
-    /// Calls the machine. If it does not run, it is started: without evidence the operator might
-    /// never make another map.
+    /// Calls the machine. If it does not run, it is started: without observations the operator
+    /// might never make another map.
     async fn with<T: Send + 'static>(
         &mut self,
         call: impl FnOnce(&mut OperatorMachine) -> T + Send + 'static,
@@ -140,7 +142,7 @@ impl CellMesh {
             let config = OperatorConfig {
                 keypair: self.settings.map_key.clone(),
                 first_sequence: unix_micros(),
-                await_members: self.poll_loads,
+                await_members: self.await_members,
             };
             let mut machine = OperatorMachine::new(config, self.newest.clone(), clock::now());
             machine.answer_joins_at(self.settings.join_address);
@@ -156,7 +158,7 @@ impl CellMesh {
         });
     }
 
-    /// Shows a renewed certificate to members that are dialed from now on.
+    /// Presents a renewed certificate to members that are dialed from now on.
     fn show_newest_certificate(&mut self) {
         if let Ok((driver, _)) = &self.running
             && self.settings.credentials.has_changed().unwrap_or(false)

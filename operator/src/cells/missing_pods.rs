@@ -9,7 +9,7 @@ use tokio::task::JoinSet;
 
 use crate::interface::Kubernetes;
 
-/// Reads at once.
+/// Reads that may be under way at once.
 const READS_MAX: usize = 64;
 
 pub(super) struct MissingPods<K> {
@@ -38,9 +38,12 @@ impl<K: Kubernetes> MissingPods<K> {
             self.reads.spawn(async move {
                 let read = kubernetes.live_pod(&namespace, &name).await;
                 if let Err(failure) = &read {
-                    tracing::warn!(pod = name, %failure, "could not look at the pod; looking again");
+                    tracing::warn!(pod = name, %failure, "the pod was not read; trying again");
                 }
-                (uid, read.is_ok_and(|pod| pod.is_none_or(|pod| pod.uid != uid)))
+                (
+                    uid,
+                    read.is_ok_and(|pod| pod.is_none_or(|pod| pod.uid != uid)),
+                )
             });
         }
     }

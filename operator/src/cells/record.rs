@@ -21,7 +21,7 @@ use slotmesh_mesh::map::{Delegation, DirectoryEntry, Map, Member, Mode, Owner, P
 use slotmesh_mesh::seal::{Part, SealKey, seal, seal_matches};
 use slotmesh_mesh::slot::SlotSet;
 
-use crate::controller::build::labels;
+use crate::children::labels;
 use crate::interface::{ClusterKey, RecordFailure, RecordVersion, Recorded};
 
 /// The object that records `map`.
@@ -109,7 +109,7 @@ pub fn from_object(
 }
 
 /// Seals the record of an object anew under a new era, because the key that sealed it is lost. A
-/// person has accepted that nobody can tell whether the record was edited.
+/// person has accepted that nobody can prove whether the record was edited.
 ///
 /// # Errors
 /// [`RecordFailure::Tampered`] if the object is no sound record of this cluster.
@@ -130,7 +130,7 @@ pub fn reseal(
 }
 
 /// Whether the API server dropped a part of the record, because its CRD is that of an earlier
-/// release. Moves do not count: without them it is the same map.
+/// release. A dropped list of moves does not count, because it changes no owner.
 #[must_use]
 pub fn is_shortened(sent: &GossipCell, stored: &GossipCell) -> bool {
     let parts = |cell: &GossipCell| {

@@ -1,4 +1,4 @@
-//! Reports about the cells to the half that speaks with Kubernetes: state through a watch channel,
+//! Reports about the cells to the cluster's task: their state through a watch channel,
 //! events through a bounded one.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -32,7 +32,7 @@ pub(super) struct Reporter {
     /// The planner has a map for each record.
     pub(super) knows_records: bool,
     /// Causes that were reported as events. A cause that is over stays here until all are over.
-    told: BTreeSet<FrozenCause>,
+    reported: BTreeSet<FrozenCause>,
     slot_totals: SlotTotals,
     /// How the last map of each cell came into force.
     convergence: BTreeMap<String, MapConvergence>,
@@ -60,7 +60,7 @@ impl Reporter {
             status,
             events,
             knows_records: false,
-            told: BTreeSet::new(),
+            reported: BTreeSet::new(),
             slot_totals: SlotTotals::default(),
             convergence: BTreeMap::new(),
             refused: BTreeSet::new(),
@@ -75,14 +75,14 @@ impl Reporter {
     /// is reported as an event, and so is the end of the last one.
     fn frozen(&mut self, mut causes: BTreeMap<FrozenCause, String>) -> Option<Frozen> {
         for (cause, message) in &causes {
-            if self.told.insert(*cause) {
+            if self.reported.insert(*cause) {
                 tracing::error!(?cause, message, "frozen");
                 let (cause, message) = (*cause, message.clone());
                 self.event(CellEvent::Frozen(Frozen { cause, message }));
             }
         }
-        if causes.is_empty() && !self.told.is_empty() {
-            let causes: Vec<FrozenCause> = std::mem::take(&mut self.told).into_iter().collect();
+        if causes.is_empty() && !self.reported.is_empty() {
+            let causes: Vec<FrozenCause> = std::mem::take(&mut self.reported).into_iter().collect();
             tracing::info!(?causes, "not frozen any more");
             self.event(CellEvent::Unfrozen { causes });
         }
@@ -94,8 +94,8 @@ impl Reporter {
         Some(Frozen { cause, message })
     }
 
-    /// The API server refused a record. If the operator lacks a right, the status shows that at
-    /// once. A conflict is no refusal.
+    /// The API server refused a record. If the operator lacks a permission, the status shows that
+    /// at once. A conflict is not reported, because the next attempt resolves it.
     pub(super) fn refused_by_api(&mut self, failure: &RecordFailure) {
         if matches!(failure, RecordFailure::Forbidden(_)) {
             self.set_forbidden(Some(failure.to_string()));
@@ -134,25 +134,25 @@ impl Reporter {
     }
 
     pub(super) fn converged(&mut self, cell: &str, found: &Convergence) {
-        let told = convergence::summary(found);
-        convergence::observe(&self.metrics, &told);
-        self.convergence.insert(cell.to_owned(), told);
-        self.event(CellEvent::MapConverged(told));
+        let reported = convergence::summary(found);
+        convergence::observe(&self.metrics, &reported);
+        self.convergence.insert(cell.to_owned(), reported);
+        self.event(CellEvent::MapConverged(reported));
     }
 
     pub(super) fn event(&mut self, event: CellEvent) {
         if let CellEvent::JoinRefused { pod, category, .. } = &event {
-            let told = (pod.clone(), category.clone());
-            if self.refused.len() >= REFUSED_MAX || !self.refused.insert(told) {
+            let reported = (pod.clone(), category.clone());
+            if self.refused.len() >= REFUSED_MAX || !self.refused.insert(reported) {
                 return;
             }
         }
         if self.events.try_send(event).is_err() {
-            tracing::warn!("an event was lost: the reconciler does not keep up");
+            tracing::warn!("an event was lost: the API server takes them too slowly");
         }
     }
 
-    /// An agent cannot be listed; it keeps waiting.
+    /// Reports that an agent cannot be listed. The agent keeps waiting.
     pub(super) fn cell_is_full_for(&mut self, pod: &str) {
         self.event(CellEvent::JoinRefused {
             pod: pod.to_owned(),
@@ -164,7 +164,7 @@ impl Reporter {
         });
     }
 
-    /// Logs and counts a recorded map, and tells of it in events.
+    /// Logs and counts a recorded map, and emits its events.
     pub(super) fn recorded(&mut self, map: &Map, changes: &Changes) {
         let (cluster, metrics) = (&self.cluster, &self.metrics);
         metrics.epochs.inc();
@@ -204,7 +204,13 @@ impl Reporter {
     /// A split or merge is complete. `parts` are the successors, each with its number of members.
     pub(super) fn deleted(&mut self, last: &Map, parts: Vec<(String, usize)>) {
         let (cell, epoch) = (last.cell.clone(), last.epoch);
-        tracing::info!(cluster = %self.cluster, cell, epoch, ?parts, "every member has gone over; the old record is deleted");
+        tracing::info!(
+            cluster = %self.cluster,
+            cell,
+            epoch,
+            ?parts,
+            "every member has gone over; the old record is deleted"
+        );
         self.convergence.remove(&cell);
         self.server_problems.remove(&cell);
         match <[_; 1]>::try_from(parts) {
@@ -224,7 +230,7 @@ impl Reporter {
         }
     }
 
-    pub(super) fn set_server_troubles<'a>(
+    pub(super) fn set_server_problems<'a>(
         &mut self,
         cell: &str,
         reports: impl Iterator<Item = &'a LoadReport>,
@@ -234,8 +240,8 @@ impl Reporter {
             .insert(cell.to_owned(), problems.collect());
     }
 
-    /// By the name of the pod.
-    fn troubles_of(&self, map: &Map) -> Vec<(String, ServerProblem)> {
+    /// The problems of the Valkey servers in that map, each with the name of its pod.
+    fn server_problems_of(&self, map: &Map) -> Vec<(String, ServerProblem)> {
         let problems = self.server_problems.get(&map.cell);
         let named = map.owners().filter_map(|(_, owner)| {
             Some((owner.name.clone(), problems?.get(&owner.uid)?.clone()))
@@ -270,7 +276,9 @@ impl Reporter {
             failed: report.failed.len(),
             served_slots: report.served_slots(),
             cells: report.cells.iter().map(brief).collect(),
-            server_problems: maps().flat_map(|map| self.troubles_of(map)).collect(),
+            server_problems: maps()
+                .flat_map(|map| self.server_problems_of(map))
+                .collect(),
             phase: self.phase(&report, inventory),
             degraded: self.degraded(&report, unopened),
             frozen: self.frozen(report.frozen),

@@ -36,6 +36,10 @@ impl<K: Kubernetes> Store<K> {
         }
     }
 
+    pub(super) fn may_write(&self) -> bool {
+        self.kubernetes.may_write()
+    }
+
     pub(super) async fn list(&mut self) -> Result<Vec<Record>, RecordFailure> {
         let listed = self.kubernetes.read_records(&self.cluster).await?;
         self.versions.clear();
@@ -108,7 +112,7 @@ impl<K: Kubernetes> Store<K> {
             RecordFailure::Conflict(_) => "conflict",
             RecordFailure::Forbidden(_) => "forbidden",
             RecordFailure::Unavailable(_) => "unavailable",
-            RecordFailure::Shortened => return,
+            RecordFailure::Shortened | RecordFailure::NamespaceTerminating => return,
         };
         self.metrics
             .write_failures

@@ -1,4 +1,4 @@
-//! The task of one cluster: passes all news to the planner, and carries out its writes.
+//! The loop around a cluster's planner: passes every update to it, and carries out its writes.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -28,10 +28,13 @@ use super::store::Store;
 const RETRY: Duration = Duration::from_secs(1);
 /// Pause between two reads of records that cannot be used.
 const FROZEN_RETRY: Duration = Duration::from_secs(5);
-/// Time between two looks at the meshes.
+/// Time between two polls of the meshes.
 const TICK: Duration = Duration::from_secs(1);
-/// News within this time make one report.
+/// Updates within this time are reported together.
 const REPORT_AFTER: Duration = Duration::from_millis(100);
+
+/// Time between two checks whether the Lease has been renewed, while a plan waits for that.
+const LEASE_POLL: Duration = Duration::from_millis(100);
 
 /// Whether the planner's records are those of the API server.
 #[derive(Clone, Copy, Debug)]
@@ -61,11 +64,12 @@ pub(super) struct Task<K> {
 }
 
 impl<K: Kubernetes> Task<K> {
-    /// Runs until the reconciler closes its channels.
+    /// Runs until the channels of inventory and policy are closed.
     pub(super) async fn run(mut self) -> Result<(), watch::error::RecvError> {
         self.take_policy();
         self.take_inventory();
-        // Without the records, a renewal would be taken for a join.
+        // Joins wait for the records: without them, a member that only renews its certificate would
+        // be taken for a new one.
         while let Listing::Due(at) = self.listing {
             sleep_until(Some(at)).await;
             self.list().await;
@@ -86,8 +90,12 @@ impl<K: Kubernetes> Task<K> {
                 }
                 changed = self.inventory.changed() => changed.map(|()| self.take_inventory())?,
                 changed = self.policy.changed() => changed.map(|()| self.take_policy())?,
-                Some(uid) = self.missing_pods.next_gone() => self.planner.pod_gone(clock::now(), uid),
-                () = self.certificate.is_due() => self.certificate.renew(&self.cluster, SystemTime::now()),
+                Some(uid) = self.missing_pods.next_gone() => {
+                    self.planner.pod_gone(clock::now(), uid);
+                }
+                () = self.certificate.is_due() => {
+                    self.certificate.renew(&self.cluster, SystemTime::now());
+                }
                 _ = tick.tick() => self.tick().await,
                 () = sleep_until(due) => {}
             }
@@ -99,7 +107,8 @@ impl<K: Kubernetes> Task<K> {
                 self.plan().await;
             }
             let at = *report_at.get_or_insert(clock::now() + REPORT_AFTER);
-            // Between the writes of a transfer, slots would seem to have no owner.
+            // No report is made while a write is due: between the writes of a transfer, slots would
+            // seem to have no owner.
             if (has_planned || at <= clock::now()) && !self.is_due() {
                 report_at = None;
                 let report = self.planner.report(clock::now());
@@ -113,6 +122,8 @@ impl<K: Kubernetes> Task<K> {
     fn deadline(&self) -> Option<Instant> {
         match self.listing {
             Listing::Due(at) => Some(at),
+            // A plan is made only when it can be written, so that it rests on the newest verdict.
+            Listing::Done(_) if !self.store.may_write() => Some(clock::now() + LEASE_POLL),
             Listing::Done(_) => self.planner.next_deadline(),
         }
     }
@@ -166,18 +177,20 @@ impl<K: Kubernetes> Task<K> {
         };
         let asks_for_load = policy.balancing.load.is_some() || policy.servers_follow;
         let unready = self.planner.unready_members(clock::now(), cell);
-        let evidence = mesh.look(asks_for_load, unready).await;
-        if evidence.loads.is_some() || !policy.servers_follow {
-            let reports = evidence.loads.iter().flat_map(BTreeMap::values);
-            self.reporter.set_server_troubles(cell, reports);
+        let observation = mesh
+            .observe(asks_for_load, unready, self.store.may_write())
+            .await;
+        if observation.loads.is_some() || !policy.servers_follow {
+            let reports = observation.loads.iter().flat_map(BTreeMap::values);
+            self.reporter.set_server_problems(cell, reports);
         }
-        self.planner.observe(clock::now(), cell, evidence);
+        self.planner.observe(clock::now(), cell, observation);
     }
 
     async fn on_mesh_event(&mut self, cell: &str, event: &Event) {
-        let doubted = self.planner.has_record_faults();
+        let had_faults = self.planner.has_record_faults();
         self.planner.on_event(clock::now(), cell, event);
-        if !doubted && self.planner.has_record_faults() {
+        if !had_faults && self.planner.has_record_faults() {
             // Most likely another operator leads by now, and has recorded a newer map.
             self.list_again(Duration::ZERO);
         }
@@ -280,7 +293,11 @@ impl<K: Kubernetes> Task<K> {
         let writes = match self.planner.plan(clock::now()) {
             Ok(writes) => writes,
             Err(error) => {
-                tracing::error!(cluster = %self.cluster, %error, "no map can be made; please report this");
+                tracing::error!(
+                    cluster = %self.cluster,
+                    %error,
+                    "no map can be made; please report this"
+                );
                 self.reporter.metrics.plans_refused.inc();
                 return self.reporter.refused(error.to_string());
             }
@@ -317,7 +334,16 @@ impl<K: Kubernetes> Task<K> {
     }
 
     fn not_written(&mut self, write: &Write, failure: &RecordFailure) {
-        tracing::warn!(cluster = %self.cluster, cell = write.cell(), %failure, "the map was not recorded");
+        if *failure == RecordFailure::NamespaceTerminating {
+            // The record was deleted with its namespace, and the cluster is about to follow.
+            return self.list_again(FROZEN_RETRY);
+        }
+        tracing::warn!(
+            cluster = %self.cluster,
+            cell = write.cell(),
+            %failure,
+            "the map was not recorded"
+        );
         // The write may have succeeded anyway, so the planner goes on from what the records contain
         // now.
         match (failure, write) {

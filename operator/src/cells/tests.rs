@@ -24,7 +24,7 @@ use super::*;
 struct Store {
     records: Mutex<BTreeMap<String, (Map, u64)>>,
     writes_left: Mutex<usize>,
-    /// The operator has lost the right to write.
+    /// The operator has lost the permission to write.
     forbids: Mutex<bool>,
     log: Mutex<Vec<String>>,
     /// This many writers wait for each other before the first one writes.
@@ -32,6 +32,8 @@ struct Store {
     conflicts: Mutex<usize>,
     /// Reading a record panics.
     breaks: AtomicBool,
+    /// The operator could not renew its Lease in time.
+    lacks_lease: AtomicBool,
 }
 
 impl Store {
@@ -65,6 +67,10 @@ impl Store {
 }
 
 impl Kubernetes for Store {
+    fn may_write(&self) -> bool {
+        !self.lacks_lease.load(Ordering::Relaxed)
+    }
+
     async fn review_token(&self, _: &str, _: Uid) -> Result<TokenFacts, ReviewFailure> {
         unreachable!("nobody joins over the network")
     }
@@ -179,7 +185,7 @@ fn operator(store: &Arc<Store>, members_max: usize) -> Operator {
         &shared,
     );
     Operator {
-        handle: handle.unwrap(),
+        handle: handle.unwrap().0,
         _channels: (policy, inventory),
     }
 }
@@ -209,7 +215,7 @@ async fn the_next_operator_continues_a_split_after_a_kill_between_two_steps() {
         store.allow(10);
         let next = operator(&store, 15);
         until("both parts", || store.names().len() == 3).await;
-        until("a status that tells of the split", || {
+        until("a status that shows the split", || {
             next.handle.status.borrow().restructuring.is_some()
         })
         .await;
@@ -229,6 +235,20 @@ async fn the_next_operator_continues_a_split_after_a_kill_between_two_steps() {
             }
         }
     }
+}
+
+#[tokio::test]
+async fn cells_wait_for_the_lease_and_go_on_when_it_is_renewed() {
+    let store = Store::with(&map(16, 0, 1, 1024));
+    store.allow(10);
+    store.lacks_lease.store(true, Ordering::Relaxed);
+    let operator = operator(&store, 15);
+    until("its status", || operator.handle.status.borrow().epoch > 0).await;
+    // With the Lease, the split would have begun several times over by then.
+    tokio::time::sleep(Duration::from_millis(1500)).await;
+    assert_eq!(*store.log.lock().unwrap(), [""; 0]);
+    store.lacks_lease.store(false, Ordering::Relaxed);
+    until("both parts", || store.names().len() == 3).await;
 }
 
 #[tokio::test]
@@ -260,9 +280,9 @@ async fn two_operators_that_believe_they_lead_do_no_harm() {
     store.allow(100);
     let rivals = [operator(&store, 15), operator(&store, 15)];
     until("both parts", || store.names().len() == 3).await;
-    until("a status that tells of the split", || {
-        let tells = |rival: &Operator| rival.handle.status.borrow().restructuring.is_some();
-        rivals.iter().all(tells)
+    until("a status that shows the split", || {
+        let shows = |rival: &Operator| rival.handle.status.borrow().restructuring.is_some();
+        rivals.iter().all(shows)
     })
     .await;
     assert!(*store.conflicts.lock().unwrap() > 0, "they did collide");
@@ -309,29 +329,32 @@ async fn a_deleted_record_is_written_again() {
     .await;
 }
 
-/// Otherwise nothing would look after that cell until the operator is restarted.
+/// Otherwise nothing would run that cell until the operator is restarted.
 #[tokio::test]
 async fn the_end_of_a_cells_task_is_noticed() {
     let store = Store::with(&map(8, 0, 1, 2048));
     store.breaks.store(true, Ordering::Relaxed);
     let operator = operator(&store, 250);
-    until("the end of all", || operator.handle.is_finished()).await;
+    until("the end of all", || {
+        operator.handle.status.has_changed().is_err()
+    })
+    .await;
 }
 
 #[tokio::test]
-async fn a_missing_right_is_reported_until_it_is_granted_again() {
+async fn a_missing_permission_is_reported_until_it_is_granted_again() {
     let store = Store::with(&map(16, 0, 1, 1024));
     store.allow(10);
     *store.forbids.lock().unwrap() = true;
     let operator = operator(&store, 15);
-    let told = || operator.handle.status.borrow().forbidden.clone();
-    until("the missing right", || told().is_some()).await;
-    let message = told().unwrap();
+    let reported = || operator.handle.status.borrow().forbidden.clone();
+    until("the missing permission", || reported().is_some()).await;
+    let message = reported().unwrap();
     assert!(message.contains("gossipcells"), "{message}");
     assert!(message.contains("ClusterRole"), "{message}");
     *store.forbids.lock().unwrap() = false;
     until("both parts", || store.names().len() == 3).await;
-    until("nothing to complain of", || told().is_none()).await;
+    until("nothing to complain of", || reported().is_none()).await;
 }
 
 #[tokio::test]

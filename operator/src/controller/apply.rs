@@ -1,184 +1,247 @@
 //! Applies a child if it is missing, if its wanted content has changed, or if somebody has changed
-//! it.
+//! it. Removes the routers when the spec no longer asks for them.
 
 pub mod drift;
 pub mod object;
-mod routers;
 
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
+use kube::Resource;
 use serde_json::Value;
-use slotmesh_api::{GossipCluster, UpdateType};
+use slotmesh_api::GossipCluster;
+use slotmesh_api::conditions::reasons;
 
-use crate::controller::apply::drift::Judgement;
-use crate::controller::apply::object::{ApplyError, apply, look};
-use crate::controller::build::{self, Child, Parent, Trust};
-use crate::controller::context::Context;
-use crate::controller::queue::Name;
-use crate::controller::status::Stalled;
+use crate::children::{self, Child, Parent, Trust, router};
+use crate::context::Context;
+use crate::error::Error;
 use crate::interface::{ClusterKey, ClusterKeys};
 
-use super::validate::{invalid_overrides, refused};
-use super::{Managed, owner_of};
+use super::validate::{classify, invalid_overrides};
+use drift::{Judgement, Memory};
+use object::{ApplyError, Target};
 
-impl Managed {
-    /// Brings the children to what is wanted. Those of a paused cluster stay as they are.
-    pub(super) async fn apply_children(
-        &mut self,
-        context: &Context,
-        cluster: &GossipCluster,
-        key: &ClusterKey,
-        keys: &ClusterKeys,
-    ) -> Result<(), Stalled> {
-        let agent = cluster.spec.agent.clone().unwrap_or_default();
-        let uid = key.uid.to_string();
-        let router = cluster.spec.router.as_ref();
-        let mut owners = cluster.spec.owners.iter();
-        let verify_source_address = owners.any(|it| it.verify_source_address == Some(true));
-        let parent = Parent {
-            namespace: &key.namespace,
-            name: &key.name,
-            uid: &uid,
-            owner: owner_of(cluster),
-            agent_image: cluster.agent_image().unwrap_or(&context.agent_image),
-            agent: &agent,
-            valkey: cluster
-                .spec
-                .owners
-                .as_ref()
-                .and_then(|it| it.valkey.as_ref()),
-            lease_seconds: cluster.lease_seconds(),
-            verify_source_address,
-            load_token: build::router::load_token(&keys.seal)
-                .filter(|_| verify_source_address && router.is_some()),
-        };
-        let map_keys = format!("{}\n", STANDARD.encode(keys.map.public().as_bytes()));
-        let join_address = context.join_addresses();
-        let trust = Trust {
-            ca: keys.ca.certificate_pem(),
-            map_keys: &map_keys,
-            join_address: &join_address,
-        };
-        self.rollout.on_delete = cluster.agent_update().type_ == UpdateType::OnDelete;
-        let mut wanted = build::before_agents(&parent, &trust);
-        // Wrong overrides affect only the DaemonSet: the other children are applied anyway.
-        let agents = build::agents(&parent).map(|agents| wanted.push(agents));
-        // Teams give an application and its cluster the same name, and the application has a
-        // Service of that name. So a cluster with selected pods gets none of that name, and where
-        // it is taken, everything else is applied before.
-        let first = build::first_service(&parent);
-        let found = context.views.child(&key.namespace, &first);
-        let exists = found.is_some_and(|it| it.is_of(&key.name));
-        wanted.extend(Some(first).filter(|_| cluster.spec.owners.is_none() || exists));
-        let overrides = agent.pod_overrides.as_ref();
-        let provided = self
-            .provide_children(context, cluster, key, &wanted, overrides)
-            .await;
-        let routers = match router {
-            Some(router) => {
-                self.provide_routers(context, cluster, key, &parent, router)
-                    .await
-            }
-            None => self.remove_routers(context, cluster, key, &parent).await,
-        };
-        provided?;
-        agents.map_err(|error| invalid_overrides(key, "agent", &error))?;
-        routers
+/// What is left to do after the children were applied.
+#[derive(Debug, Default)]
+pub(super) struct Applied {
+    /// Why a child was not applied.
+    pub(super) error: Option<Error>,
+    /// What waits because the cluster is paused.
+    pub(super) paused: Vec<String>,
+    /// The time after which a child that somebody keeps changing may be corrected again.
+    pub(super) retry_after: Option<Duration>,
+}
+
+impl Applied {
+    fn failed(error: Error) -> Self {
+        Self {
+            error: Some(error),
+            ..Self::default()
+        }
     }
 
-    async fn provide_children(
-        &mut self,
-        context: &Context,
-        cluster: &GossipCluster,
-        key: &ClusterKey,
-        wanted: &[Child],
-        overrides: Option<&Value>,
-    ) -> Result<(), Stalled> {
+    /// Both outcomes together. The first error counts.
+    fn and(self, other: Self) -> Self {
+        Self {
+            error: self.error.or(other.error),
+            paused: [self.paused, other.paused].concat(),
+            retry_after: self.retry_after.into_iter().chain(other.retry_after).min(),
+        }
+    }
+}
+
+/// Makes the children match the spec. Those of a paused cluster stay as they are.
+pub(super) async fn children(
+    context: &Context,
+    cluster: &GossipCluster,
+    key: &ClusterKey,
+    keys: &ClusterKeys,
+    memory: &mut Memory,
+) -> Applied {
+    let spec = &cluster.spec;
+    let agent = spec.agent.clone().unwrap_or_default();
+    let uid = key.uid.to_string();
+    let owners = spec.owners.as_ref();
+    let verify_source_address = owners.is_some_and(|it| it.verify_source_address == Some(true));
+    let parent = Parent {
+        namespace: &key.namespace,
+        name: &key.name,
+        uid: &uid,
+        owner: cluster.controller_owner_ref(&()).unwrap_or_default(),
+        agent_image: cluster.agent_image().unwrap_or(&context.agent_image),
+        agent: &agent,
+        valkey: owners.and_then(|owners| owners.valkey.as_ref()),
+        lease_seconds: cluster.lease_seconds(),
+        verify_source_address,
+        load_token: router::load_token(&keys.seal)
+            .filter(|_| verify_source_address && spec.router.is_some()),
+    };
+    let agents = apply_agents(context, cluster, key, keys, &parent, memory).await;
+    agents.and(apply_routers(context, cluster, key, &parent, memory).await)
+}
+
+async fn apply_agents(
+    context: &Context,
+    cluster: &GossipCluster,
+    key: &ClusterKey,
+    keys: &ClusterKeys,
+    parent: &Parent<'_>,
+    memory: &mut Memory,
+) -> Applied {
+    let trust = Trust {
+        ca: keys.ca.certificate_pem(),
+        map_keys: &format!("{}\n", STANDARD.encode(keys.map.public().as_bytes())),
+        join_address: &context.join_addresses(),
+    };
+    let mut wanted = children::before_agents(parent, &trust);
+    // Wrong overrides affect only the DaemonSet: the other children are applied anyway.
+    let built = children::agents(parent).map(|agents| wanted.push(agents));
+    // The first release named the Service like the cluster, but an application often has a Service
+    // of that name. So a cluster with selected pods gets that Service only if it has it already. It
+    // comes last, so that a name conflict holds up no other child.
+    let first = children::first_service(parent);
+    let found = context.views.child(&key.namespace, &first);
+    if cluster.spec.owners.is_none() || found.is_some_and(|it| it.is_of(&key.name)) {
+        wanted.push(first);
+    }
+    let overrides = parent.agent.pod_overrides.as_ref();
+    let applied = apply_all(context, cluster, key, &wanted, overrides, memory).await;
+    match built {
+        Ok(()) => applied,
+        Err(error) => applied.and(Applied::failed(invalid_overrides(key, "agent", &error))),
+    }
+}
+
+async fn apply_routers(
+    context: &Context,
+    cluster: &GossipCluster,
+    key: &ClusterKey,
+    parent: &Parent<'_>,
+    memory: &mut Memory,
+) -> Applied {
+    let Some(spec) = &cluster.spec.router else {
+        return remove_routers(context, cluster, key, parent, memory).await;
+    };
+    if !context.views.are_routers_listed(&key.namespace) {
+        let message = "for spec.router the operator needs get, list, watch, create, patch and \
+            delete on deployments.apps and poddisruptionbudgets.policy; upgrade the chart, or with \
+            rbac.create=false add them to your role";
+        return Applied::failed(Error::stalled(reasons::FORBIDDEN_BY_RBAC, message.into()));
+    }
+    let overrides = spec.pod_overrides.as_ref();
+    match router::children(parent, spec) {
+        Ok(wanted) => apply_all(context, cluster, key, &wanted, overrides, memory).await,
+        Err(error) => Applied::failed(invalid_overrides(key, "router", &error)),
+    }
+}
+
+/// Deletes only what the cache shows, so a cluster that never had routers costs no call and needs
+/// no permission.
+async fn remove_routers(
+    context: &Context,
+    cluster: &GossipCluster,
+    key: &ClusterKey,
+    parent: &Parent<'_>,
+    memory: &mut Memory,
+) -> Applied {
+    let mut applied = Applied::default();
+    for child in &router::obsolete(parent) {
+        memory.forget(child);
+        let Some(found) = context.views.child(&key.namespace, child).filter(|found| {
+            found.is_controlled_by(parent.uid) && found.metadata().deletion_timestamp.is_none()
+        }) else {
+            continue;
+        };
         if cluster.is_paused() {
-            let undone = self.left_undone(context, key, wanted);
-            self.rollout.paused_before.extend(undone);
-            return Ok(());
+            applied
+                .paused
+                .push(format!("{} {}", child.kind, child.name));
+            continue;
         }
-        let name = (key.namespace.clone(), key.name.clone());
-        for child in wanted {
-            context.health.step();
-            self.provide_child(context, key, child, &name)
-                .await
-                .map_err(|error| refused(key, &error, child, overrides))?;
+        let target = Target::new(&context.client, &context.tenure, key, child);
+        if let Err(error) = target.delete(found.metadata().uid.clone()).await {
+            return Applied::failed(classify(key, &error, child, None));
         }
-        Ok(())
-    }
-
-    async fn provide_child(
-        &mut self,
-        context: &Context,
-        key: &ClusterKey,
-        child: &Child,
-        name: &Name,
-    ) -> Result<(), ApplyError> {
-        let again = self.children.is_to_be_offered_again(child, Instant::now());
-        let corrects = match self.judge(context, key, child) {
-            Judgement::Sound if again => None,
-            Judgement::Sound => return Ok(()),
-            Judgement::Later(wait) => {
-                self.wake_later(context, name, wait);
-                return Ok(());
-            }
-            Judgement::Apply => None,
-            Judgement::Suspect { difference } => Some(difference),
-        };
-        if corrects.is_some() {
-            let live = look(&context.client, key, child).await?;
-            if live.is_some_and(|live| self.children.is_sound(child, &live)) {
-                return Ok(());
-            }
-        }
-        context.tenure.check().map_err(|error| ApplyError::Api {
-            kind: child.kind,
-            name: child.name.clone(),
-            message: error.to_string(),
-        })?;
-        let ours = corrects.as_ref().and(self.children.ours(child));
-        let stored = apply(&context.client, key, child, ours).await?;
-        let now = Instant::now();
-        match corrects {
-            Some(_) => self.children.corrected(child, &stored, now),
-            None => self.children.applied(child, &stored),
-        }
-        let cause = corrects.as_deref().unwrap_or("spec");
         tracing::info!(
             cluster = key.name,
             kind = child.kind,
             name = child.name,
-            cause,
-            "applied"
+            "deleted"
         );
-        Ok(())
     }
+    applied
+}
 
-    fn judge(&mut self, context: &Context, key: &ClusterKey, child: &Child) -> Judgement {
+/// Applies children in their order, and stops at the first that fails: later ones refer to it.
+async fn apply_all(
+    context: &Context,
+    cluster: &GossipCluster,
+    key: &ClusterKey,
+    wanted: &[Child],
+    overrides: Option<&Value>,
+    memory: &mut Memory,
+) -> Applied {
+    let mut applied = Applied::default();
+    for child in wanted {
         let cached = context.views.child(&key.namespace, child);
-        let cached = cached
-            .as_ref()
-            .map(|cached| (cached.version(), || cached.object()));
-        self.children.judge(child, cached, Instant::now())
+        let cached = cached.as_ref().map(|it| (it.version(), || it.object()));
+        let judgement = memory.judge(child, cached, Instant::now());
+        if cluster.is_paused() {
+            if memory.knows(child) && judgement != Judgement::Sound {
+                applied
+                    .paused
+                    .push(format!("{} {}", child.kind, child.name));
+            }
+            continue;
+        }
+        let drift = match judgement {
+            Judgement::Sound if !memory.is_to_be_offered_again(child, Instant::now()) => continue,
+            Judgement::Sound | Judgement::Apply => None,
+            Judgement::Suspect { difference } => Some(difference),
+            Judgement::Later(wait) => {
+                applied.retry_after = applied.retry_after.into_iter().chain([wait]).min();
+                continue;
+            }
+        };
+        if let Err(error) = apply_one(context, key, child, drift, memory).await {
+            applied.error = Some(classify(key, &error, child, overrides));
+            break;
+        }
     }
+    applied
+}
 
-    /// Children of a paused cluster that are known to differ from what is wanted.
-    fn left_undone(
-        &mut self,
-        context: &Context,
-        key: &ClusterKey,
-        wanted: &[Child],
-    ) -> Vec<String> {
-        wanted
-            .iter()
-            .filter(|child| {
-                self.children.knows(child) && self.judge(context, key, child) != Judgement::Sound
-            })
-            .map(|child| format!("{} {}", child.kind, child.name))
-            .collect()
+/// `drift` names the field in which the cache differs from what was applied, if it does.
+async fn apply_one(
+    context: &Context,
+    key: &ClusterKey,
+    child: &Child,
+    drift: Option<String>,
+    memory: &mut Memory,
+) -> Result<(), ApplyError> {
+    let target = Target::new(&context.client, &context.tenure, key, child);
+    let live = target.get().await?;
+    if drift.is_none() {
+        let stored = target.apply(live, None).await?;
+        memory.applied(child, &stored);
+    } else if live
+        .as_ref()
+        .is_some_and(|it| memory.is_sound(child, &object::to_value(it)))
+    {
+        // Only the cache was behind.
+        return Ok(());
+    } else {
+        let stored = target.apply(live, memory.ours(child)).await?;
+        memory.corrected(child, &stored, Instant::now());
     }
+    let cause = drift.as_deref().unwrap_or("spec");
+    tracing::info!(
+        cluster = key.name,
+        kind = child.kind,
+        name = child.name,
+        cause,
+        "applied"
+    );
+    Ok(())
 }

@@ -1,14 +1,14 @@
-//! Status and conditions of a GossipCluster: a pure function of what its cell reports and of what
-//! went wrong with its children.
+//! Status and conditions of a GossipCluster. [`gather`] collects what is known, [`build`] is a pure
+//! function of that, and [`write`] stores the result.
 
 pub mod absent;
-pub(super) mod by_record;
+mod by_record;
+mod causes;
 mod degraded;
+mod gather;
 mod leases;
-mod missing;
-mod missing_agents;
 mod owners;
-pub(super) mod pod_events;
+mod pod_events;
 mod ready;
 mod routers;
 pub mod versions;
@@ -22,24 +22,20 @@ use slotmesh_api::{
     AgentVersion, CellMode, CellSummary, GossipCluster, GossipClusterStatus, MapConvergence,
     PlanSummary, names,
 };
-use slotmesh_planner::{DeadOwners, FrozenCause, Restructuring};
+use slotmesh_planner::{DeadOwners, Restructuring};
 
-use crate::controller::inventory::UnclearCapacity;
-use crate::controller::owners::Selection;
 use crate::controller::status::absent::Absent;
+use crate::error::Stalled;
+use crate::events::frozen_reason;
 use crate::interface::{CellBrief, CellPhase, CellStatus};
+use crate::inventory::owners::Selection;
+use crate::inventory::{UnclearCapacity, ended};
+
+pub(super) use gather::{Memory, gather};
+pub(super) use write::write;
 
 /// Characters of a condition's message.
 const MESSAGE_MAX: usize = 1024;
-
-/// A problem that keeps the operator from its work.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Stalled {
-    /// A reason of the condition `Stalled`.
-    pub reason: &'static str,
-    /// What is affected, why, and what to do next.
-    pub message: String,
-}
 
 /// The state of the children.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -52,6 +48,8 @@ pub struct Rollout {
     pub on_delete: bool,
     /// What the DaemonSet reports about its pods; `None` while that is not known.
     pub agents: Option<Agents>,
+    /// `metadata.generation` of the routers' Deployment at the operator's last write.
+    pub routers_generation: Option<i64>,
 }
 
 /// How many agents run the current pod template.
@@ -83,8 +81,8 @@ pub struct Events {
     pub cause: Option<String>,
 }
 
-/// The owners of the slots by the records alone, and whether their pods are ready. While the
-/// records cannot be trusted, nothing more can be said.
+/// The owners of the slots according to the records alone, and whether their pods are ready. While
+/// the records cannot be trusted, nothing more can be said.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ByRecord {
     /// Slots with an owner.
@@ -134,7 +132,7 @@ pub fn build(
 ) -> GossipClusterStatus {
     let before = cluster.status.clone().unwrap_or_default();
     let generation = cluster.metadata.generation;
-    let declared = super::ended::declared(cluster).into_iter();
+    let declared = ended::declared(cluster).into_iter();
     let mut status = GossipClusterStatus {
         declared_ended: declared
             .map(|(uid, last)| format!("{uid}@{last}"))
@@ -250,16 +248,16 @@ fn fill(status: &mut GossipClusterStatus, cell: &CellStatus, known: &Known<'_>) 
     status.cell_count = count(status.cells.len());
 }
 
-fn convergence(told: &crate::interface::MapConvergence) -> MapConvergence {
+fn convergence(spread: &crate::interface::MapConvergence) -> MapConvergence {
     let count = |number: usize| i32::try_from(number).unwrap_or(i32::MAX);
     let milliseconds = |time: std::time::Duration| i64::try_from(time.as_millis()).ok();
     MapConvergence {
-        epoch: i64::try_from(told.epoch).unwrap_or(i64::MAX),
-        members: count(told.members),
-        applied_members: count(told.applied),
-        half_milliseconds: told.half.and_then(milliseconds),
-        ninety_nine_percent_milliseconds: told.ninety_nine_percent.and_then(milliseconds),
-        all_milliseconds: told.all.and_then(milliseconds),
+        epoch: i64::try_from(spread.epoch).unwrap_or(i64::MAX),
+        members: count(spread.members),
+        applied_members: count(spread.applied),
+        half_milliseconds: spread.half.and_then(milliseconds),
+        ninety_nine_percent_milliseconds: spread.ninety_nine_percent.and_then(milliseconds),
+        all_milliseconds: spread.all.and_then(milliseconds),
     }
 }
 
@@ -267,7 +265,7 @@ fn reconciling(cluster: &GossipCluster, known: &Known<'_>) -> Holds {
     let (namespace, name) = place(cluster);
     let rollout = known.rollout;
     if known.stalled.is_some() {
-        // The cluster does not go on by itself, so `kubectl wait` must stop.
+        // A stalled cluster makes no progress, so tools that wait while it reconciles must stop.
         return None.into();
     }
     if let Some(reason) = &rollout.not_applied {
@@ -290,7 +288,7 @@ fn reconciling(cluster: &GossipCluster, known: &Known<'_>) -> Holds {
             "{} of {} agents run an older pod template and are replaced node by node; {}",
             agents.outdated,
             agents.outdated + agents.current,
-            missing::why_it_rolls_no_further(cluster, known.missing).unwrap_or_else(|| format!(
+            causes::why_it_rolls_no_further(cluster, known.missing).unwrap_or_else(|| format!(
                 "see kubectl -n {namespace} rollout status daemonset {set}"
             ))
         ),
@@ -348,19 +346,6 @@ fn frozen(cluster: &GossipCluster, known: &Known<'_>) -> Holds {
     frozen
         .map(|frozen| (frozen_reason(frozen.cause), frozen.message.clone()))
         .into()
-}
-
-/// Reason of the condition `Frozen`, and of its event.
-#[must_use]
-pub fn frozen_reason(cause: FrozenCause) -> &'static str {
-    match cause {
-        FrozenCause::RecordTampered => reasons::RECORD_TAMPERED,
-        FrozenCause::EpochRegression => reasons::EPOCH_REGRESSION,
-        FrozenCause::MapConflict => reasons::MAP_CONFLICT,
-        FrozenCause::PartialView => reasons::PARTIAL_VIEW,
-        FrozenCause::MassFailure => reasons::MASS_FAILURE,
-        FrozenCause::OwnersDyingInSequence => reasons::OWNERS_DYING_IN_SEQUENCE,
-    }
 }
 
 fn condition_of<'a>(status: &'a GossipClusterStatus, kind: &str) -> Option<&'a Condition> {

@@ -1,109 +1,65 @@
-//! Validates the spec: what it asks for, and which of that is impossible. The schema refuses most
-//! mistakes when the resource is applied; the others show only when children are made from the
-//! spec.
-
-use std::time::Duration;
+//! Finds the mistakes of a spec that the schema cannot refuse. They show only when children are
+//! built from the spec, or when the API server refuses a child.
 
 use serde_json::Value;
 use slotmesh_api::conditions::reasons;
-use slotmesh_api::{Automation, BalancingObjective, BalancingSpec, GossipCluster};
-use slotmesh_mesh::slot::SLOT_COUNT;
-use slotmesh_planner::{Balancing, LoadPolicy, Policy, Splitting};
 
+use crate::call::CallError;
+use crate::children::{Child, PodOverridesError};
+use crate::error::Error;
 use crate::interface::ClusterKey;
 
 use super::apply::object::ApplyError;
-use super::build::{Child, PodOverridesError};
-use super::status::Stalled;
-use super::transient;
 
-/// What the operator may do with the cells of a cluster.
-pub(super) fn policy_of(cluster: &GossipCluster) -> Policy {
-    let balancing = cluster.balancing();
-    let cells = cluster.cells();
-    Policy {
-        paused: cluster.is_paused(),
-        servers_follow: cluster
-            .spec
-            .owners
-            .as_ref()
-            .is_some_and(|it| it.valkey.is_some()),
-        balancing: Balancing {
-            mode: balancing.mode,
-            max_unhealthy_percent: u8::try_from(balancing.max_unhealthy_percent).unwrap_or(100),
-            load: load_policy(&balancing),
-        },
-        splitting: Splitting {
-            // A split would change all members that lend slots at once.
-            mode: match cluster.lease_seconds() {
-                Some(_) => Automation::Disabled,
-                None => cells.mode,
-            },
-            max_members: usize::try_from(cells.max_members).unwrap_or(usize::MAX),
-        },
-    }
+/// Overrides that cannot be merged into the pod template of `part`: `agent` or `router`.
+pub(super) fn invalid_overrides(key: &ClusterKey, part: &str, error: &PodOverridesError) -> Error {
+    let mistake = format!("spec.{part}.{error}; the {part}s go on as they are");
+    Error::in_spec(reasons::INVALID_POD_OVERRIDES, key, &mistake)
 }
 
-/// How slots are divided by load, if they are. The schema limits the numbers.
-fn load_policy(balancing: &BalancingSpec) -> Option<LoadPolicy> {
-    let percent = u16::try_from(balancing.tolerance_percent);
-    let moves = u16::try_from(balancing.max_moves_per_minute);
-    let cooldown = u64::try_from(balancing.cooldown_seconds);
-    (balancing.objective == BalancingObjective::Load).then(|| LoadPolicy {
-        tolerance_percent: percent.unwrap_or(100),
-        moves_a_minute_max: moves.unwrap_or(SLOT_COUNT),
-        cooldown: Duration::from_secs(cooldown.unwrap_or(0)),
-    })
-}
-
-/// The problem of overrides that cannot be merged into the pod template of `part`: `agent` or
-/// `router`.
-pub(super) fn invalid_overrides(
-    key: &ClusterKey,
-    part: &str,
-    error: &PodOverridesError,
-) -> Stalled {
-    Stalled {
-        reason: reasons::INVALID_POD_OVERRIDES,
-        message: format!(
-            "spec.{part}.{error}; the {part}s go on as they are; correct it: kubectl -n {} edit \
-             gossip {}",
-            key.namespace, key.name
-        ),
-    }
-}
-
-/// What it means for the cluster that a child was not applied. Most of the time the spec is at
-/// fault.
-pub(super) fn refused(
+/// Decides whether a person has to act because a child was not applied, and what they must change.
+pub(super) fn classify(
     key: &ClusterKey,
     error: &ApplyError,
     child: &Child,
     overrides: Option<&Value>,
-) -> Stalled {
-    let reason = match error {
-        ApplyError::Conflict { .. } => reasons::NAME_CONFLICT,
-        ApplyError::Forbidden { .. } => reasons::FORBIDDEN_BY_RBAC,
-        // The API server would refuse the same object again, so a person has to change it.
-        ApplyError::Invalid { message, .. } => {
+) -> Error {
+    let (kind, name) = (child.kind, &child.name);
+    match error {
+        ApplyError::Conflict => Error::stalled(
+            reasons::NAME_CONFLICT,
+            format!(
+                "{kind} {name} exists and is not this cluster's; give the cluster another name, or \
+                 delete that object: kubectl -n {} delete {} {name}",
+                key.namespace, child.plural
+            ),
+        ),
+        ApplyError::Leftover => Error::Transient(format!(
+            "{kind} {name} belongs to a deleted cluster of this name, and is about to go"
+        )),
+        ApplyError::Call(error) if error.is_namespace_terminating() => Error::NamespaceTerminating,
+        ApplyError::Call(CallError::Refused(status)) if status.code == 403 => Error::stalled(
+            reasons::FORBIDDEN_BY_RBAC,
+            format!(
+                "the operator may not write {kind} {name}: {}; compare its ClusterRole with the \
+                 chart's",
+                status.message
+            ),
+        ),
+        // The API server would refuse the same object again, so a person has to change the spec.
+        ApplyError::Call(CallError::Refused(status)) if matches!(status.code, 400 | 422) => {
+            let complaint = &status.message;
             let overrides = overrides.filter(|_| child.is_daemon_set() || child.is_deployment());
-            let reason = match overrides.filter(|it| may_have_set(it, message)) {
+            let reason = match overrides.filter(|it| may_have_set(it, complaint)) {
                 Some(_) => reasons::INVALID_POD_OVERRIDES,
                 None => reasons::INVALID_SPEC,
             };
-            let (namespace, name) = (&key.namespace, &key.name);
-            return Stalled {
-                reason,
-                message: format!("{error}; correct it: kubectl -n {namespace} edit gossip {name}"),
-            };
+            let mistake = format!("the API server does not take {kind} {name}: {complaint}");
+            Error::in_spec(reason, key, &mistake)
         }
-        ApplyError::Leftover { .. } | ApplyError::Api { .. } => {
-            return transient(error.to_string());
+        ApplyError::Call(error) => {
+            Error::Transient(format!("{kind} {name} was not applied: {error}"))
         }
-    };
-    Stalled {
-        reason,
-        message: error.to_string(),
     }
 }
 

@@ -7,23 +7,25 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::ErrorKind;
 use std::net::SocketAddr;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use futures::stream::FuturesUnordered;
 use futures::{StreamExt, future};
 use k8s_openapi::api::core::v1::Pod;
+use parking_lot::Mutex;
 use tokio::net::TcpStream;
 
 use super::marks::node_of;
 
-/// Kubelets may listen elsewhere: then the refusal is the answer.
+/// If a kubelet listens on another port, the kernel refuses the connection, which also shows that
+/// the node is alive.
 const KUBELET_PORT: u16 = 10250;
 /// A probe makes several attempts, because the kernel repeats a lost first packet only after a
 /// second.
 const ATTEMPTS: u32 = 3;
 const ATTEMPT_PAUSE: Duration = Duration::from_millis(100);
-const PATIENCE: Duration = Duration::from_millis(400);
+const PROBE_TIMEOUT: Duration = Duration::from_millis(400);
 /// Time between two probes of a node that answers, and of one that has not.
 const PERIOD: Duration = Duration::from_secs(60);
 const PERIOD_OF_SILENT: Duration = Duration::from_secs(2);
@@ -60,7 +62,7 @@ impl Kubelets {
     pub async fn follow(self, agents: impl Fn() -> Vec<Arc<Pod>>) {
         loop {
             self.learn(&agents());
-            let mut due: Vec<(String, Node)> = self.lock().clone().into_iter().collect();
+            let mut due: Vec<(String, Node)> = self.0.lock().clone().into_iter().collect();
             due.retain(|(_, node)| node.due <= Instant::now());
             due.sort_by_key(|(_, node)| node.due);
             due.truncate(PROBES_MAX);
@@ -70,7 +72,7 @@ impl Kubelets {
     }
 
     fn learn(&self, agents: &[Arc<Pod>]) {
-        let (mut nodes, now) = (self.lock(), Instant::now());
+        let (mut nodes, now) = (self.0.lock(), Instant::now());
         let known = agents.iter().filter_map(|pod| {
             let ip = pod.status.as_ref()?.host_ip.as_ref()?.parse().ok()?;
             let address = SocketAddr::new(ip, KUBELET_PORT);
@@ -97,6 +99,7 @@ impl Kubelets {
             return BTreeSet::new();
         }
         let known = self
+            .0
             .lock()
             .clone()
             .into_iter()
@@ -108,8 +111,8 @@ impl Kubelets {
         witnesses.sort_by_key(|(_, node)| std::cmp::Reverse(node.answered));
         witnesses.truncate(WITNESSES);
         let silent = self.probe(&probed).await;
-        // The witnesses come second: what has kept the first probes out by now keeps theirs out
-        // too.
+        // The witnesses are probed second. If the operator's own network failed during the first
+        // probes, theirs fail too.
         if silent.is_empty()
             || witnesses.len() - self.probe(&witnesses).await.len() < WITNESSES_NEEDED
         {
@@ -121,14 +124,14 @@ impl Kubelets {
     /// Whether a node has had time to answer, and has not.
     #[must_use]
     pub fn is_unreachable(&self, node: &str) -> bool {
-        let node = self.lock().get(node).copied();
+        let node = self.0.lock().get(node).copied();
         node.is_some_and(|it| !it.has_answered() && it.known_since.elapsed() > PERIOD)
     }
 
     /// Returns the nodes that are silent.
     async fn probe(&self, nodes: &[(String, Node)]) -> BTreeSet<String> {
         let answers = future::join_all(nodes.iter().map(|(_, node)| answers(node.address))).await;
-        let (mut known, now) = (self.lock(), Instant::now());
+        let (mut known, now) = (self.0.lock(), Instant::now());
         let mut silent = BTreeSet::new();
         for ((name, _), answers) in nodes.iter().zip(answers) {
             if let Some(node) = known.get_mut(name) {
@@ -139,10 +142,6 @@ impl Kubelets {
         }
         silent
     }
-
-    fn lock(&self) -> MutexGuard<'_, BTreeMap<String, Node>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
 }
 
 async fn answers(address: SocketAddr) -> bool {
@@ -150,8 +149,8 @@ async fn answers(address: SocketAddr) -> bool {
     // delay for silence.
     let attempt = |number: u32| async move {
         tokio::time::sleep(ATTEMPT_PAUSE * number).await;
-        let patience = PATIENCE.saturating_sub(ATTEMPT_PAUSE * number);
-        match tokio::time::timeout(patience, TcpStream::connect(address)).await {
+        let time_left = PROBE_TIMEOUT.saturating_sub(ATTEMPT_PAUSE * number);
+        match tokio::time::timeout(time_left, TcpStream::connect(address)).await {
             Ok(Ok(_)) => true,
             Ok(Err(error)) => error.kind() == ErrorKind::ConnectionRefused,
             Err(_) => false,

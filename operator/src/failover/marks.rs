@@ -9,7 +9,7 @@ use kube::ResourceExt;
 use serde_json::{Value, json};
 use slotmesh_api::conditions::events::NODE_DEAD;
 
-use crate::controller::owners::made_from;
+use crate::inventory::owners::made_from;
 
 /// Whether an operator wrote this condition. It then repeats what the mesh found, and is no second
 /// opinion.

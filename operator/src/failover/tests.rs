@@ -1,6 +1,6 @@
 use serde_json::json;
 
-use crate::controller::inventory::{Nodes, pod_facts};
+use crate::inventory::{Nodes, pod_facts};
 
 use super::*;
 

@@ -1,5 +1,7 @@
 //! The name of a cluster, for maps and logs.
 
+use kube::ResourceExt;
+use slotmesh_api::GossipCluster;
 use slotmesh_mesh::identity::Uid;
 
 /// Identifies a cluster. A cluster that is deleted and created again is another one.
@@ -8,6 +10,24 @@ pub struct ClusterKey {
     pub namespace: String,
     pub name: String,
     pub uid: Uid,
+}
+
+impl ClusterKey {
+    /// `None` for an object that the API server has not stored.
+    #[must_use]
+    pub fn of(cluster: &GossipCluster) -> Option<Self> {
+        Some(Self {
+            namespace: cluster.namespace()?,
+            name: cluster.name_any(),
+            uid: cluster.uid()?.parse().ok()?,
+        })
+    }
+
+    /// Namespace and name, by which the views know the cluster.
+    #[must_use]
+    pub fn namespaced_name(&self) -> (String, String) {
+        (self.namespace.clone(), self.name.clone())
+    }
 }
 
 /// `namespace/name`, as in logs.

@@ -9,7 +9,7 @@ use super::CellStatus;
 /// the beginning of a rollout shows what the rollout did.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct SlotTotals {
-    /// Number of slots that pods handed to their heirs on the same node.
+    /// Number of slots that pods handed to their successors on the same node.
     pub inherited: u64,
     /// Number of slots that had an owner and got one on another node.
     pub changed_node: u64,

@@ -19,11 +19,11 @@ const RETRY_UNAVAILABLE_MS: u32 = 1000;
 
 /// Why an agent is not admitted.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) enum No {
+pub(super) enum Rejection {
     /// Not now: ask again after this time.
     Later { after_ms: u32, reason: String },
     /// Not with this request.
-    Never {
+    Refused {
         pod: String,
         category: &'static str,
         message: String,
@@ -37,7 +37,7 @@ pub(super) async fn admit<K: Kubernetes>(
     cluster: &ClusterKey,
     daemon_set: Option<Uid>,
     kubernetes: &K,
-) -> Result<Candidate, No> {
+) -> Result<Candidate, Rejection> {
     let unknown = || request.pod_uid.to_string();
     let key = key_of_request(&request.csr_der)
         .map_err(|error| never(unknown(), "BadSigningRequest", error.to_string()))?;
@@ -80,7 +80,7 @@ pub(super) async fn admit<K: Kubernetes>(
         address: SocketAddr::new(ip, names::PORT_MESH),
         client_address: SocketAddr::new(ip, names::PORT_HTTP),
         capacity: pod.capacity,
-        // The connection tells a newer one.
+        // The caller replaces it with the version that the connection negotiated.
         wire_version: 1,
     })
 }
@@ -103,7 +103,11 @@ pub(super) fn certificate(
         .map_err(|error| error.to_string())
 }
 
-fn check_token(token: &TokenFacts, request: &JoinRequest, cluster: &ClusterKey) -> Result<(), No> {
+fn check_token(
+    token: &TokenFacts,
+    request: &JoinRequest,
+    cluster: &ClusterKey,
+) -> Result<(), Rejection> {
     let expected = names::agent(&cluster.name);
     if token.pod_uid != request.pod_uid {
         let message = format!(
@@ -131,7 +135,7 @@ fn check_pod(
     token: &TokenFacts,
     cluster: &ClusterKey,
     daemon_set: Option<Uid>,
-) -> Result<(), No> {
+) -> Result<(), Rejection> {
     let no = |category, message: &str| Err(never(pod.name.clone(), category, message.to_owned()));
     if pod.uid != token.pod_uid {
         return no("PodGone", "another pod has that name now");
@@ -175,16 +179,16 @@ fn is_from(remote: IpAddr, pod: IpAddr) -> bool {
     remote.to_canonical() == pod.to_canonical()
 }
 
-fn never(pod: String, category: &'static str, mut message: String) -> No {
+fn never(pod: String, category: &'static str, mut message: String) -> Rejection {
     message.truncate(message.floor_char_boundary(slotmesh_mesh::limits::REASON_BYTES_MAX));
-    No::Never {
+    Rejection::Refused {
         pod,
         category,
         message,
     }
 }
 
-fn later(after_ms: u32, mut reason: String) -> No {
+fn later(after_ms: u32, mut reason: String) -> Rejection {
     reason.truncate(reason.floor_char_boundary(slotmesh_mesh::limits::REASON_BYTES_MAX));
-    No::Later { after_ms, reason }
+    Rejection::Later { after_ms, reason }
 }

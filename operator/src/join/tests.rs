@@ -12,7 +12,7 @@ use crate::interface::{
     ApiFailure, RecordFailure, RecordList, RecordVersion, ReviewFailure, TokenFacts,
 };
 
-use super::admission::{No, admit};
+use super::admission::{Rejection, admit};
 use super::*;
 
 /// Far longer than any step takes.
@@ -117,8 +117,8 @@ fn request() -> JoinRequest {
 async fn category(api: &Api, request: &JoinRequest, remote: [u8; 4]) -> String {
     match admit(request, remote.into(), &cluster(), Some(uid(3)), api).await {
         Ok(candidate) => candidate.name,
-        Err(No::Later { .. }) => "later".into(),
-        Err(No::Never { category, .. }) => category.into(),
+        Err(Rejection::Later { .. }) => "later".into(),
+        Err(Rejection::Refused { category, .. }) => category.into(),
     }
 }
 
@@ -208,7 +208,7 @@ async fn a_pod_waits_until_the_daemon_set_is_known() {
     let remote = IpAddr::from([127, 0, 0, 1]);
     let answer = admit(&request(), remote, &cluster(), None, &api()).await;
     assert!(
-        matches!(answer, Err(No::Later { after_ms: 200, .. })),
+        matches!(answer, Err(Rejection::Later { after_ms: 200, .. })),
         "{answer:?}"
     );
     let mut of_nobody = api();
@@ -218,7 +218,7 @@ async fn a_pod_waits_until_the_daemon_set_is_known() {
     assert!(
         matches!(
             answer,
-            Err(No::Never {
+            Err(Rejection::Refused {
                 category: "WrongController",
                 ..
             })
@@ -275,6 +275,26 @@ impl Scene {
         self.registered = Some((registered, nobody));
         join_events
     }
+}
+
+/// Cells are restarted when the heartbeat interval changes, and the old task is dropped late.
+#[tokio::test]
+async fn a_registration_survives_the_end_of_its_predecessor() {
+    let mut scene = Scene::set();
+    let (authority, keypair) = (scene.authority.clone(), Keypair::from_seed([8; 32]));
+    let leaf = authority.issue_operator(&keypair, uid(1), SystemTime::now(), CERTIFICATE_LIFETIME);
+    let credentials = Credentials {
+        chain: vec![leaf.unwrap()],
+        keypair,
+    };
+    let inventory = watch::channel(Inventory::default()).1;
+    let successor = scene
+        .registry
+        .register(&cluster(), authority, &credentials, inventory);
+    scene.registered = None;
+    assert!(scene.registry.get(uid(1)).is_some());
+    drop(successor);
+    assert!(scene.registry.get(uid(1)).is_none());
 }
 
 /// An agent at that port.
@@ -408,8 +428,8 @@ async fn joins_under_way_go_to_the_next_leader() {
         agent
     })
     .await;
-    // This operator was deposed: the cell is gone, and the reply with it. The Lease names another
-    // leader by now.
+    // This operator has lost the Lease: the cell is gone, and the reply with it. The Lease names
+    // another leader by now.
     let next: SocketAddr = "127.0.0.9:7401".parse().unwrap();
     scene.leader.send(Some(next)).unwrap();
     drop((join_events, scene.registered.take()));

@@ -16,9 +16,9 @@ use slotmesh_api::{
     CellMode, CellProtocol, ClusterReference, GossipCell, GossipCellSpec, GossipCluster,
 };
 
+use crate::call::{self, CallError};
 use crate::namespaces::Scope;
 
-const CALL_TIMEOUT: Duration = Duration::from_secs(5);
 /// Time between two checks whether the other release is gone.
 const PAUSE: Duration = Duration::from_secs(5);
 const PAUSE_WITHOUT_ANSWER: Duration = Duration::from_secs(1);
@@ -40,12 +40,12 @@ pub struct Newcomer<'a> {
 
 /// Returns once no other release serves any of the newcomer's namespaces.
 pub async fn wait_until_alone(client: &Client, newcomer: Newcomer<'_>) {
-    let mut told = String::new();
+    let mut logged = String::new();
     loop {
         let pause = match other(client, newcomer).await {
             Ok(None) => return,
             Ok(Some(Refusal { namespace, message })) => {
-                if told != message {
+                if logged != message {
                     tracing::error!(
                         namespace,
                         policy = message,
@@ -53,18 +53,18 @@ pub async fn wait_until_alone(client: &Client, newcomer: Newcomer<'_>) {
                          nothing; uninstall one of the two, or give each namespaces of its own \
                          (watchNamespaces); waiting"
                     );
-                    told = message;
+                    logged = message;
                 }
                 PAUSE
             }
             Err(NoAnswer(reason)) => {
-                if told != reason {
+                if logged != reason {
                     tracing::warn!(
                         reason,
                         "the API server does not say whether another release of SlotMesh is there; \
                          trying on"
                     );
-                    told = reason;
+                    logged = reason;
                 }
                 PAUSE_WITHOUT_ANSWER
             }
@@ -132,13 +132,12 @@ async fn refusal(client: &Client, namespace: String) -> Result<Option<Refusal>, 
 async fn answered<T>(
     call: impl Future<Output = kube::Result<T>>,
 ) -> Result<Result<T, Box<Status>>, NoAnswer> {
-    match tokio::time::timeout(CALL_TIMEOUT, call).await {
-        Ok(Ok(value)) => Ok(Ok(value)),
-        Ok(Err(kube::Error::Api(status))) if status.code < 500 && status.code != 429 => {
+    match call::with_timeout(call).await {
+        Ok(value) => Ok(Ok(value)),
+        Err(CallError::Refused(status)) if status.code < 500 && status.code != 429 => {
             Ok(Err(status))
         }
-        Ok(Err(error)) => Err(NoAnswer(error.to_string())),
-        Err(_) => Err(NoAnswer("no answer in time".to_owned())),
+        Err(error) => Err(NoAnswer(error.to_string())),
     }
 }
 

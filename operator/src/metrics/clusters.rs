@@ -7,10 +7,10 @@ use slotmesh_api::conditions::{reasons, types};
 
 use crate::interface::ClusterKey;
 
-/// The label `cluster` often names the Kubernetes cluster already.
+/// Not `cluster`: many installations of Prometheus use that label for the Kubernetes cluster.
 const LABELS: [&str; 2] = ["namespace", "gossipcluster"];
 
-/// What moves slots, as [`Change::cause`](crate::interface::Change) names it, and the move from a
+/// What moves slots, as [`slotmesh_planner::Changes::cause`] names it, and the move from a
 /// pod to the next one on the same node.
 const CAUSES: [&str; 8] = [
     "members_failed",
@@ -142,7 +142,7 @@ impl Clusters {
         })
     }
 
-    /// Begins to show a cluster.
+    /// Adds the series of a cluster.
     pub(crate) fn add(&self, cluster: &ClusterKey) -> Series {
         for cause in CAUSES {
             self.count(cluster, cause, 0);
@@ -181,8 +181,8 @@ fn snake_case(name: &str) -> String {
     text
 }
 
-/// The series of one cluster. They go with this value: when the cluster is gone, or this operator
-/// leads no longer.
+/// The series of one cluster. They are removed when this value is dropped: when the cluster is
+/// gone, or this operator leads no longer.
 #[derive(Debug)]
 pub(crate) struct Series {
     all: Clusters,
@@ -190,7 +190,7 @@ pub(crate) struct Series {
 }
 
 impl Series {
-    /// Shows the state that the status tells.
+    /// Sets the gauges from a status.
     pub(crate) fn show(&self, status: &GossipClusterStatus, outdated_agents: i32) {
         let shown = Shown {
             status,

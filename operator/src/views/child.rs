@@ -9,8 +9,8 @@ use kube::api::DynamicObject;
 use serde_json::Value;
 use slotmesh_api::GossipCluster;
 
-use crate::controller::inventory;
-use crate::controller::queue::Name;
+use crate::changes::Name;
+use crate::inventory;
 
 /// A child in the cache.
 #[derive(Clone, Debug)]

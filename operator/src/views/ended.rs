@@ -1,14 +1,16 @@
 //! Agents' pods that have finished, also when the API server has deleted them since: that can
-//! happen before the operator looks, and then nothing else proves that a voter's process has ended.
+//! happen before the cluster's task reads the view, and then nothing else proves that a voter's
+//! process has ended.
 
 use std::collections::{BTreeSet, VecDeque};
-use std::sync::{Arc, PoisonError, RwLock};
+use std::sync::Arc;
 
 use k8s_openapi::api::core::v1::Pod;
+use parking_lot::RwLock;
 use slotmesh_mesh::identity::Uid;
 
-use crate::controller::inventory::cluster_of;
-use crate::controller::queue::Name;
+use crate::changes::Name;
+use crate::inventory::cluster_of;
 
 /// Pods that are remembered: more than end while a cluster of the largest size is replaced.
 const ENDED_MAX: usize = 4096;
@@ -27,7 +29,7 @@ impl EndedPods {
         let Some(ended) = cluster_of(&pod.metadata).zip(uid) else {
             return;
         };
-        let mut all = self.0.write().unwrap_or_else(PoisonError::into_inner);
+        let mut all = self.0.write();
         if !all.contains(&ended) {
             all.push_back(ended);
             let surplus = all.len().saturating_sub(ENDED_MAX);
@@ -38,15 +40,15 @@ impl EndedPods {
     /// Those of one cluster.
     #[must_use]
     pub fn of(&self, cluster: &Name) -> BTreeSet<Uid> {
-        let all = self.0.read().unwrap_or_else(PoisonError::into_inner);
+        let all = self.0.read();
         let its = all.iter().filter(|(name, _)| name == cluster);
         its.map(|(_, uid)| *uid).collect()
     }
 }
 
 /// Whether the pod's kubelet has seen all its containers terminate, for good. The phase alone does
-/// not tell: the garbage collector sets it to Failed when the Node is deleted, whatever still runs
-/// there.
+/// not prove it: the garbage collector sets it to Failed when the Node is deleted, whatever still
+/// runs there.
 fn has_ended(pod: &Pod) -> bool {
     let Some((spec, status)) = pod.spec.as_ref().zip(pod.status.as_ref()) else {
         return false;

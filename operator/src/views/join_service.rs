@@ -3,20 +3,21 @@
 //! address they do not know yet. (A kubelet shows a changed ConfigMap after a minute or more.)
 
 use std::net::{IpAddr, SocketAddr};
-use std::sync::{Arc, PoisonError, RwLock};
+use std::sync::Arc;
 use std::time::Duration;
 
 use k8s_openapi::api::core::v1::Service;
-use kube::runtime::reflector::Store;
+use parking_lot::RwLock;
+
 use kube::{Api, Client};
-use slotmesh_api::GossipCluster;
+
 use slotmesh_api::names::PORT_JOIN;
 
-use crate::controller::queue::Queue;
+use crate::call::{self, CallError};
+use crate::changes::Changes;
 
 /// Time between two reads: the Service may be created anew, or later than the operator.
 const INTERVAL: Duration = Duration::from_secs(30);
-const CALL_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Identifies the Service.
 #[derive(Clone, Debug)]
@@ -33,33 +34,31 @@ impl JoinService {
     /// Address at which agents reach some operator.
     #[must_use]
     pub fn address(&self) -> Option<SocketAddr> {
-        *self.0.read().unwrap_or_else(PoisonError::into_inner)
+        *self.0.read()
     }
 
-    /// Reads the Service again and again. When its address has changed, puts every cluster into the
-    /// queue.
-    pub(super) async fn follow(
-        self,
-        client: Client,
-        service: ServiceName,
-        clusters: Vec<Store<GossipCluster>>,
-        queue: Queue,
-    ) {
+    /// Reads the Service again and again. When its address has changed, announces that for all
+    /// clusters.
+    pub(super) async fn follow(self, client: Client, service: ServiceName, changes: Changes) {
         let api: Api<Service> = Api::namespaced(client, &service.namespace);
-        let mut told = false;
+        let mut logged = false;
         loop {
-            match tokio::time::timeout(CALL_TIMEOUT, api.get_opt(&service.name)).await {
-                Ok(Ok(found)) => {
+            match call::with_timeout(api.get_opt(&service.name)).await {
+                Ok(found) => {
                     let address = found.as_ref().and_then(address_of);
-                    let mut known = self.0.write().unwrap_or_else(PoisonError::into_inner);
+                    let mut known = self.0.write();
                     if std::mem::replace(&mut *known, address) != address {
-                        super::queue_clusters(&clusters, &queue);
+                        changes.notify_all();
                     }
                 }
-                Ok(Err(error @ kube::Error::Api(_))) if !told => {
-                    told = true;
-                    tracing::warn!(service = service.name, %error, "the Service of the join port \
-                        cannot be read: agents find a new leader by its own address only");
+                Err(error @ CallError::Refused(_)) if !logged => {
+                    logged = true;
+                    tracing::warn!(
+                        service = service.name,
+                        %error,
+                         "the Service of the join port \
+                        cannot be read: agents find a new leader by its own address only"
+                    );
                 }
                 _ => {}
             }

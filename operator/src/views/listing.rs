@@ -4,7 +4,7 @@
 use kube::runtime::watcher;
 use tokio::sync::watch;
 
-use crate::controller::build::ROUTER_KINDS;
+use crate::children::ROUTER_KINDS;
 
 /// How the first listing of a kind went.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -41,18 +41,19 @@ impl Listed {
 
     /// A listing or a watch failed; the watcher tries again by itself.
     pub(super) fn failed(&self, error: &watcher::Error) {
+        let (kind, namespace) = (&self.kind, &self.namespace);
         if !is_refused(error) {
-            return tracing::warn!(kind = self.kind, namespace = self.namespace, %error, "a watch failed; trying on");
+            return tracing::warn!(kind, namespace, %error, "a watch failed; trying on");
         }
-        let news = self.first.send_if_modified(|listing| {
-            let news = *listing == Listing::Awaited;
-            if news {
+        let is_first_refusal = self.first.send_if_modified(|listing| {
+            let is_first_refusal = *listing == Listing::Awaited;
+            if is_first_refusal {
                 *listing = Listing::Refused;
             }
-            news
+            is_first_refusal
         });
-        if !news {
-            return tracing::debug!(kind = self.kind, namespace = self.namespace, %error, "still refused");
+        if !is_first_refusal {
+            return tracing::debug!(kind, namespace, %error, "still refused");
         }
         match &self.namespace {
             _ if ROUTER_KINDS

@@ -1,15 +1,16 @@
 //! Which records exist, and in which version. Their content is not kept.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, PoisonError, RwLock};
+use std::sync::Arc;
 
 use futures::{Stream, StreamExt};
 use kube::api::PartialObjectMeta;
 use kube::runtime::watcher;
+use parking_lot::RwLock;
 use slotmesh_api::GossipCell;
 use slotmesh_api::names::LABEL_CLUSTER;
 
-use crate::controller::queue::{Name, Queue};
+use crate::changes::{Changes, Name};
 
 type Object = PartialObjectMeta<GossipCell>;
 type Event = watcher::Event<Object>;
@@ -22,16 +23,15 @@ impl Records {
     /// The versions of one cluster's records.
     #[must_use]
     pub fn of(&self, cluster: &Name) -> BTreeMap<String, String> {
-        let all = self.0.read().unwrap_or_else(PoisonError::into_inner);
+        let all = self.0.read();
         all.get(cluster).cloned().unwrap_or_default()
     }
 
-    /// Follows the records of one namespace, or of all, and puts the clusters of changed ones into
-    /// the queue.
+    /// Follows the records of one namespace, or of all, and announces the clusters of changed ones.
     pub(super) async fn follow(
         self,
         stream: impl Stream<Item = Result<Event, watcher::Error>>,
-        queue: Queue,
+        changes: Changes,
     ) {
         let mut stream = std::pin::pin!(stream);
         let mut listed = Vec::new();
@@ -42,13 +42,13 @@ impl Records {
                     if let Some((cluster, cell, version)) = facts(&object) {
                         known.insert((cluster.clone(), cell.clone()));
                         self.put(&cluster, cell, version);
-                        queue.push(cluster);
+                        changes.notify(cluster);
                     }
                 }
                 Ok(Event::Delete(object)) => {
                     if let Some((cluster, cell, _)) = facts(&object) {
                         self.remove(&cluster, &cell);
-                        queue.push(cluster.clone());
+                        changes.notify(cluster.clone());
                         known.remove(&(cluster, cell));
                     }
                 }
@@ -58,12 +58,12 @@ impl Records {
                     // No event shows records that vanished while the watch was down.
                     for (cluster, cell) in std::mem::take(&mut known) {
                         self.remove(&cluster, &cell);
-                        queue.push(cluster);
+                        changes.notify(cluster);
                     }
                     for (cluster, cell, version) in listed.drain(..) {
                         known.insert((cluster.clone(), cell.clone()));
                         self.put(&cluster, cell, version);
-                        queue.push(cluster);
+                        changes.notify(cluster);
                     }
                 }
                 Err(error) => tracing::warn!(%error, "the watch of records failed; trying on"),
@@ -72,14 +72,14 @@ impl Records {
     }
 
     fn put(&self, cluster: &Name, cell: String, version: String) {
-        let mut all = self.0.write().unwrap_or_else(PoisonError::into_inner);
+        let mut all = self.0.write();
         all.entry(cluster.clone())
             .or_default()
             .insert(cell, version);
     }
 
     fn remove(&self, cluster: &Name, cell: &str) {
-        let mut all = self.0.write().unwrap_or_else(PoisonError::into_inner);
+        let mut all = self.0.write();
         if let Some(cells) = all.get_mut(cluster) {
             cells.remove(cell);
             if cells.is_empty() {

@@ -10,9 +10,7 @@ use kube::runtime::reflector::store::Writer;
 use kube::runtime::{WatchStreamExt, watcher};
 use kube::{Api, Client};
 use tokio::sync::watch;
-use tokio::task::JoinHandle;
-
-use crate::controller::queue::{Name, Queue};
+use tokio_util::task::AbortOnDropHandle;
 
 use super::WATCH_SECONDS;
 use super::listing::{Listed, Listing};
@@ -26,17 +24,22 @@ pub struct SelectedView {
     selector: String,
     store: Store<Pod>,
     listing: watch::Receiver<Listing>,
-    task: JoinHandle<()>,
+    _task: AbortOnDropHandle<()>,
 }
 
 impl SelectedView {
-    /// Starts to watch. Every change puts the cluster into the queue.
+    /// Starts to watch. Calls `on_change` after each change.
     #[must_use]
-    pub fn start(client: &Client, cluster: &Name, selector: &Selector, queue: &Queue) -> Self {
+    pub fn start(
+        client: &Client,
+        namespace: &str,
+        selector: &Selector,
+        on_change: impl Fn() + Send + 'static,
+    ) -> Self {
         let writer = Writer::new(());
         let store = writer.as_reader();
         let config = watcher::Config::default().timeout(WATCH_SECONDS);
-        let pods: Api<Pod> = Api::namespaced(client.clone(), &cluster.0);
+        let pods: Api<Pod> = Api::namespaced(client.clone(), namespace);
         let stream = watcher(pods, config.labels_from(selector))
             .default_backoff()
             .modify(trim)
@@ -44,28 +47,28 @@ impl SelectedView {
         let (first, listing) = watch::channel(Listing::Awaited);
         let listed = Listed {
             kind: "selected pods".to_owned(),
-            namespace: Some(cluster.0.clone()),
+            namespace: Some(namespace.to_owned()),
             first,
         };
-        let (queue, cluster) = (queue.clone(), cluster.clone());
+
         let task = tokio::spawn(async move {
             let mut stream = std::pin::pin!(stream);
             while let Some(event) = stream.next().await {
                 match event {
-                    // The listing is one piece of news.
+                    // The store shows a listing only when it is complete.
                     Ok(watcher::Event::Init | watcher::Event::InitApply(_)) => continue,
                     Ok(watcher::Event::InitDone) => listed.complete(),
                     Ok(watcher::Event::Apply(_) | watcher::Event::Delete(_)) => {}
                     Err(error) => listed.failed(&error),
                 }
-                queue.push(cluster.clone());
+                on_change();
             }
         });
         Self {
             selector: selector.to_string(),
             store,
             listing,
-            task,
+            _task: AbortOnDropHandle::new(task),
         }
     }
 
@@ -88,13 +91,7 @@ impl SelectedView {
     }
 }
 
-impl Drop for SelectedView {
-    fn drop(&mut self) {
-        self.task.abort();
-    }
-}
-
-/// Keeps only what [`crate::controller::owners`] reads of a pod.
+/// Keeps only what [`crate::inventory::owners`] reads of a pod.
 fn trim(pod: &mut Pod) {
     super::trim::trim(pod);
     let container = |container: Container| Container {

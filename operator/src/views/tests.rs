@@ -1,26 +1,12 @@
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use serde_json::{Value, json};
 
+use k8s_openapi::api::core::v1::Node;
+
+use crate::changes::tests::drain;
+use crate::inventory::NodeFacts;
+
 use super::*;
-
-fn name(name: &str) -> Name {
-    ("default".to_owned(), name.to_owned())
-}
-
-#[test]
-fn objects_that_vanished_while_a_watch_was_down_are_noticed() {
-    let mut seen = Seen::default();
-    seen.listed.extend([name("a"), name("b")]);
-    assert!(
-        seen.relisted().is_empty(),
-        "the first listing lacks nothing"
-    );
-    seen.before.insert(name("c"));
-    seen.listed.extend([name("b")]);
-    assert_eq!(seen.relisted(), [name("a"), name("c")]);
-    seen.listed.extend([name("b")]);
-    assert!(seen.relisted().is_empty(), "told once");
-}
 
 /// Trimming may remove only what nothing reads.
 #[test]
@@ -65,13 +51,10 @@ fn a_trimmed_pod_is_smaller_and_gives_the_same_facts() {
     let evicts = json!({"spec": {"taints": [{"key": "gpu", "effect": "NoExecute"}]}});
     let evicts: Node = serde_json::from_value(evicts).unwrap();
     let nodes = Nodes::from([("n".to_owned(), NodeFacts::of(&evicts))]);
-    let facts = crate::controller::inventory::pod_facts(&whole, &nodes).unwrap();
+    let facts = crate::inventory::pod_facts(&whole, &nodes).unwrap();
     assert!(facts.ready && facts.ip.is_some() && facts.daemon_set_uid.is_some());
     assert_eq!(facts.capacity, 100, "it tolerates that taint");
-    assert_eq!(
-        crate::controller::inventory::pod_facts(&trimmed, &nodes),
-        Some(facts)
-    );
+    assert_eq!(crate::inventory::pod_facts(&trimmed, &nodes), Some(facts));
     let key = crate::interface::ClusterKey {
         namespace: "team".into(),
         name: "sessions".into(),
@@ -93,7 +76,7 @@ fn a_trimmed_pod_is_smaller_and_gives_the_same_facts() {
     assert_eq!(kept["metadata"].get("managedFields"), None);
 }
 
-/// Somebody may edit the labels; the cluster must be put into the queue anyway.
+/// Somebody may edit the labels; the cluster must be reconciled anyway.
 #[test]
 fn a_child_belongs_to_its_controller() {
     let metadata = |owners: Value| -> ObjectMeta {
@@ -109,18 +92,31 @@ fn a_child_belongs_to_its_controller() {
     assert_eq!(of(json!([])), "edited");
 }
 
+#[tokio::test]
+async fn a_new_listing_wakes_every_cluster_because_objects_may_have_vanished() {
+    let changes = Changes::default();
+    let mut notified = changes.subscribe();
+    let listed = Listed {
+        kind: "pods".into(),
+        namespace: None,
+        first: watch::Sender::new(Listing::Complete),
+    };
+    let events = [watcher::Event::<Pod>::Init, watcher::Event::InitDone];
+    follow(
+        futures::stream::iter(events.map(Ok)),
+        changes,
+        |_| None,
+        listed,
+    )
+    .await;
+    assert_eq!(drain(&mut notified), ["*"]);
+}
+
 /// A cordoned node drains its owner, and no other event would wake the cluster.
 #[tokio::test]
 async fn a_changed_node_wakes_every_cluster_and_its_heartbeat_wakes_none() {
-    let mut writer = Writer::<GossipCluster>::default();
-    let watch = NodeWatch {
-        nodes: Arc::default(),
-        clusters: vec![writer.as_reader()],
-        queue: Queue::default(),
-    };
-    let mut cluster = GossipCluster::new("sessions", slotmesh_api::GossipClusterSpec::default());
-    cluster.metadata.namespace = Some("team".to_owned());
-    writer.apply_watcher_event(&watcher::Event::Apply(cluster));
+    let (known, changes) = (Arc::<RwLock<Nodes>>::default(), Changes::default());
+    let mut notified = changes.subscribe();
     let node = |unschedulable: bool, heartbeat: &str| -> Node {
         serde_json::from_value(json!({
             "metadata": {"name": "n", "annotations": {"beat": heartbeat}},
@@ -128,15 +124,22 @@ async fn a_changed_node_wakes_every_cluster_and_its_heartbeat_wakes_none() {
         }))
         .unwrap()
     };
-    let expected = ("team".to_owned(), "sessions".to_owned());
+
     for (unschedulable, heartbeat, wakes) in [
         (false, "1", true),
         (false, "2", false),
         (true, "3", true),
         (true, "4", false),
     ] {
-        watch.seen(&node(unschedulable, heartbeat));
-        let next = futures::FutureExt::now_or_never(watch.queue.next());
-        assert_eq!(next, wakes.then(|| expected.clone()), "beat {heartbeat}");
+        let events =
+            futures::stream::iter([Ok(watcher::Event::Apply(node(unschedulable, heartbeat)))]);
+        nodes::follow(
+            events,
+            known.clone(),
+            watch::Sender::default(),
+            changes.clone(),
+        )
+        .await;
+        assert_eq!(drain(&mut notified) == ["*"], wakes, "beat {heartbeat}");
     }
 }

@@ -3,7 +3,7 @@
 use k8s_openapi::api::core::v1::{Container, ContainerStatus, Pod, PodSpec, PodStatus, Toleration};
 use kube::Resource;
 
-use crate::controller::inventory::NO_EXECUTE;
+use crate::inventory::NO_EXECUTE;
 
 /// Conditions of a pod that are read.
 const CONDITIONS: [&str; 4] = [
@@ -18,7 +18,7 @@ pub(super) fn trim<T: Resource>(object: &mut T) {
     object.meta_mut().managed_fields = None;
 }
 
-/// Keeps only what [`crate::controller::inventory`], [`crate::controller::status::absent`] and
+/// Keeps only what [`crate::inventory`], [`crate::controller::status::absent`] and
 /// [`crate::controller::status::versions`] read of a pod, because there may be a thousand pods.
 pub(super) fn trim_pod(pod: &mut Pod) {
     trim(pod);

@@ -64,6 +64,15 @@ fn machine() -> OperatorMachine {
     machine
 }
 
+#[test]
+fn an_operator_without_the_lease_leaves_its_successors_address_alone() {
+    let mut machine = machine();
+    machine.set_holds_lease(false);
+    hear(&mut machine, other(5000, &keypair(500)));
+    machine.handle(machine.next_deadline().unwrap(), Input::Timer);
+    assert_eq!(sent(&mut machine), [0; 0]);
+}
+
 /// The previous operator's clock was ahead.
 #[test]
 fn an_earlier_operators_higher_number_is_outbid_with_the_next_tick() {

@@ -5,7 +5,7 @@ use slotmesh_mesh::time::Instant;
 
 use super::*;
 
-fn told(members: usize, ages_ms: &[u64]) -> Convergence {
+fn actual(members: usize, ages_ms: &[u64]) -> Convergence {
     let mut counts = Counts::default();
     for ms in ages_ms {
         counts.add(&Counts::one(Duration::from_millis(*ms)));
@@ -22,14 +22,14 @@ fn told(members: usize, ages_ms: &[u64]) -> Convergence {
 fn each_reached_share_has_a_time_and_incomplete_maps_are_counted() {
     let metrics = Metrics::new().unwrap();
     let ms = |ms| Some(Duration::from_millis(ms));
-    let whole = summary(&told(4, &[1, 1, 4, 30]));
+    let whole = summary(&actual(4, &[1, 1, 4, 30]));
     assert_eq!(
         (whole.half, whole.ninety_nine_percent, whole.all),
         (ms(1), ms(50), ms(50))
     );
     observe(&metrics, &whole);
     assert_eq!(metrics.maps_not_applied.get(), 0);
-    let part = summary(&told(4, &[1, 1, 4]));
+    let part = summary(&actual(4, &[1, 1, 4]));
     assert_eq!((part.applied, part.half, part.all), (3, ms(1), None));
     observe(&metrics, &part);
     assert_eq!(metrics.maps_not_applied.get(), 1);

@@ -1,4 +1,4 @@
-//! The part of a record that says more about owners than their slots.
+//! The part of a record with the owners' tokens, their probe, and the leases.
 
 use slotmesh_api::{CellLeases, CellOwnerProbe, CellOwnership, CellToken, CellVoter};
 use slotmesh_mesh::identity::MemberId;

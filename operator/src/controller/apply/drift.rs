@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 
 use serde_json::Value;
 
-use crate::controller::build::Child;
+use crate::children::Child;
 
 /// Time between a correction of a child and the next one. It doubles with each correction, so that
 /// a program that keeps changing the child back, for example another controller, costs less and
@@ -167,7 +167,7 @@ impl Memory {
         self.children.insert(key(wanted), applied);
     }
 
-    /// The same, after somebody had changed the child.
+    /// Remembers an apply that undid a change by somebody else.
     pub fn corrected(&mut self, wanted: &Child, stored: &Value, now: Instant) {
         let known = self.children.get(&key(wanted));
         let earlier = known.and_then(|applied| applied.corrected);

@@ -1,130 +1,144 @@
-//! Applies children, and never takes over an object that belongs to somebody else.
-
-use std::time::Duration;
+//! Reads, applies and deletes one child, and never takes over an object that belongs to somebody
+//! else.
 
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ManagedFieldsEntry;
-use kube::api::{
-    ApiResource, DeleteParams, DynamicObject, GroupVersionKind, Patch, PatchParams, Preconditions,
-};
-use kube::core::Status;
+use kube::api::{DeleteParams, DynamicObject, Patch, PatchParams, Preconditions};
 use kube::{Api, Client, ResourceExt};
 use serde_json::{Value, json};
 use slotmesh_api::names::FIELD_MANAGER;
-use thiserror::Error;
 
-use crate::controller::build::{Child, labels, router};
+use crate::call::{self, CallError};
+use crate::children::{Child, labels, resource_of, router};
 use crate::interface::ClusterKey;
-
-const CALL_TIMEOUT: Duration = Duration::from_secs(10);
+use crate::lease::Tenure;
 
 /// Why a child was not applied.
-#[derive(Debug, Error)]
+#[derive(Debug)]
 pub enum ApplyError {
     /// An object of that name belongs to somebody else.
-    #[error(
-        "{kind} {name} exists and is not this cluster's; give the cluster another name, or delete \
-         that object: kubectl -n {namespace} delete {plural} {name}"
-    )]
-    Conflict {
-        /// Kind.
-        kind: &'static str,
-        /// Plural.
-        plural: &'static str,
-        /// Namespace.
-        namespace: String,
-        /// Name.
-        name: String,
-    },
-    /// The object belongs to a deleted cluster of this name.
-    #[error("{kind} {name} belongs to a deleted cluster of this name, and is about to go")]
-    Leftover {
-        /// Kind.
-        kind: &'static str,
-        /// Name.
-        name: String,
-    },
-    /// The API server refused the object itself.
-    #[error("the API server does not take {kind} {name}: {message}")]
-    Invalid {
-        /// Kind.
-        kind: &'static str,
-        /// Name.
-        name: String,
-        /// The API server's message.
-        message: String,
-    },
-    /// The operator lacks a right.
-    #[error(
-        "the operator may not write {kind} {name}: {message}; compare its ClusterRole with the \
-         chart's"
-    )]
-    Forbidden {
-        /// Kind.
-        kind: &'static str,
-        /// Name.
-        name: String,
-        /// The API server's message.
-        message: String,
-    },
-    /// The call to the API server failed.
-    #[error("{kind} {name} was not applied: {message}")]
-    Api {
-        /// Kind.
-        kind: &'static str,
-        /// Name.
-        name: String,
-        /// Why.
-        message: String,
-    },
+    Conflict,
+    /// An object of that name belongs to a deleted cluster of this name, and is about to go.
+    Leftover,
+    Call(CallError),
 }
 
-/// Applies one child of a cluster, and returns it as the API server stored it. If somebody has
-/// changed the child, `ours` is the operator's part of it as it was stored before.
-///
-/// # Errors
-/// If the name is taken, a right is missing, or a call to the API server fails.
-pub async fn apply(
-    client: &Client,
-    cluster: &ClusterKey,
-    child: &Child,
-    ours: Option<&Value>,
-) -> Result<Value, ApplyError> {
-    let api = api_of(client, cluster, child);
-    let parameters = PatchParams::apply(FIELD_MANAGER);
-    let mut live = in_time(child, api.get_opt(&child.name)).await?;
-    if let Some(found) = &live {
-        let standing = standing(cluster, child, found)?;
-        if standing == Standing::Remains {
-            remove(client, cluster, child, found).await?;
-            live = None;
-        } else if let Some(ours) = ours {
-            // Server-side apply never removes what another manager has added to a list, and a port
-            // whose number was changed is such an addition.
-            let patch = Patch::Merge(ours);
-            live = Some(in_time(child, api.patch(&child.name, &parameters, &patch)).await?);
+impl From<CallError> for ApplyError {
+    fn from(error: CallError) -> Self {
+        Self::Call(error)
+    }
+}
+
+/// The place of one child in the API server.
+pub struct Target<'a> {
+    api: Api<DynamicObject>,
+    tenure: &'a Tenure,
+    cluster: &'a ClusterKey,
+    child: &'a Child,
+}
+
+impl<'a> Target<'a> {
+    pub fn new(
+        client: &Client,
+        tenure: &'a Tenure,
+        cluster: &'a ClusterKey,
+        child: &'a Child,
+    ) -> Self {
+        let resource = resource_of(child.api_version, child.kind, child.plural);
+        Self {
+            api: Api::namespaced_with(client.clone(), &cluster.namespace, &resource),
+            tenure,
+            cluster,
+            child,
         }
     }
-    let forced = parameters.clone().force();
-    let offer = async |object: &Value| {
-        let patch = Patch::Apply(object);
-        in_time(child, api.patch(&child.name, &forced, &patch)).await
-    };
-    let scaled = with_live_replicas(child, live.as_ref());
-    let object = scaled.as_ref().unwrap_or(&child.object);
-    let mut stored = match (offer(object).await, child.object_for_older()) {
-        (Err(ApplyError::Invalid { .. }), Some(older)) => offer(&older).await?,
-        (offered, _) => offered?,
-    };
-    if let Some(patch) = without_update(&stored) {
-        let patch = Patch::Merge(patch);
-        stored = in_time(child, api.patch(&child.name, &parameters, &patch)).await?;
+
+    /// Reads the object with the child's name from the API server, not from a cache.
+    pub async fn get(&self) -> Result<Option<DynamicObject>, ApplyError> {
+        Ok(call::with_timeout(self.api.get_opt(&self.child.name)).await?)
     }
-    value_of(child, stored)
+
+    /// Applies the child over `live`, and returns it as the API server stored it. If somebody has
+    /// changed the child, `ours` is the operator's part of it as it was stored before.
+    pub async fn apply(
+        &self,
+        mut live: Option<DynamicObject>,
+        ours: Option<&Value>,
+    ) -> Result<Value, ApplyError> {
+        let child = self.child;
+        if let Some(found) = &live {
+            if standing(self.cluster, child, found)? == Standing::Orphaned {
+                self.delete_orphan(found).await?;
+                live = None;
+            } else if let Some(ours) = ours {
+                // Server-side apply never removes what another manager has added to a list, and a
+                // port whose number was changed is such an addition.
+                live = Some(self.patch(Patch::Merge(ours)).await?);
+            }
+        }
+        let scaled = with_live_replicas(child, live.as_ref());
+        let object = scaled.as_ref().unwrap_or(&child.object);
+        let mut stored = match (
+            self.patch(Patch::Apply(object)).await,
+            child.object_for_older(),
+        ) {
+            (Err(error), Some(older)) if matches!(error.code(), Some(400 | 422)) => {
+                self.patch(Patch::Apply(&older)).await?
+            }
+            (result, _) => result?,
+        };
+        if let Some(patch) = without_update(&stored) {
+            stored = self.patch(Patch::Merge(&patch)).await?;
+        }
+        Ok(to_value(&stored))
+    }
+
+    /// Deletes the object with that UID, and everything that it owns.
+    pub async fn delete(&self, uid: Option<String>) -> Result<(), ApplyError> {
+        let parameters = DeleteParams::background().preconditions(Preconditions {
+            uid,
+            resource_version: None,
+        });
+        match call::write(self.tenure, self.api.delete(&self.child.name, &parameters)).await {
+            // These codes mean that it is gone already, or that another object has its name.
+            Err(error) if !matches!(error.code(), Some(404 | 409)) => Err(error.into()),
+            _ => Ok(()),
+        }
+    }
+
+    async fn delete_orphan(&self, orphan: &DynamicObject) -> Result<(), ApplyError> {
+        self.delete(orphan.uid()).await?;
+        tracing::info!(
+            cluster = %self.cluster,
+            kind = self.child.kind,
+            name = self.child.name,
+            "replaced: it was left of a deleted cluster of this name"
+        );
+        match self.get().await? {
+            // A finalizer still holds the object.
+            Some(_) => Err(ApplyError::Leftover),
+            None => Ok(()),
+        }
+    }
+
+    async fn patch(&self, patch: Patch<&Value>) -> Result<DynamicObject, CallError> {
+        let mut parameters = PatchParams::apply(FIELD_MANAGER);
+        parameters.force = matches!(patch, Patch::Apply(_));
+        call::write(
+            self.tenure,
+            self.api.patch(&self.child.name, &parameters, &patch),
+        )
+        .await
+    }
 }
 
-/// A Deployment that leaves its replicas to others, with the number that it has now: without the
-/// field it could fall back to one. The resourceVersion makes the write fail if somebody has scaled
-/// it meanwhile.
+pub fn to_value(object: &DynamicObject) -> Value {
+    // An object that was read from JSON can always be written as JSON.
+    serde_json::to_value(object).unwrap_or_default()
+}
+
+/// For a Deployment whose replicas an autoscaler or a person sets: the object with the current
+/// number. Applied without the field, it could fall back to one replica. The resourceVersion makes
+/// the write fail if somebody has scaled it meanwhile.
 fn with_live_replicas(child: &Child, live: Option<&DynamicObject>) -> Option<Value> {
     const REPLICAS: &str = "/spec/replicas";
     if !child.is_deployment() || child.object.pointer(REPLICAS).is_some() {
@@ -140,31 +154,6 @@ fn with_live_replicas(child: &Child, live: Option<&DynamicObject>) -> Option<Val
     let spec = object.get_mut("spec")?.as_object_mut()?;
     spec.insert("replicas".into(), replicas);
     Some(object)
-}
-
-/// Deletes the child with that UID, and everything that it owns.
-///
-/// # Errors
-/// If a permission is missing, or the call to the API server fails.
-pub async fn delete(
-    client: &Client,
-    cluster: &ClusterKey,
-    child: &Child,
-    uid: Option<String>,
-) -> Result<(), ApplyError> {
-    let api = api_of(client, cluster, child);
-    let parameters = DeleteParams::background().preconditions(Preconditions {
-        uid,
-        resource_version: None,
-    });
-    let call = async {
-        match api.delete(&child.name, &parameters).await {
-            // It is gone already, or another object has its name.
-            Err(kube::Error::Api(status)) if matches!(status.code, 404 | 409) => Ok(()),
-            answer => answer.map(drop),
-        }
-    };
-    in_time(child, call).await
 }
 
 /// A patch that removes the operator's merge from the managed fields. Otherwise a field would be
@@ -185,46 +174,13 @@ fn without_update(stored: &DynamicObject) -> Option<Value> {
     })
 }
 
-/// Reads a child from the API server (no cache answers).
-///
-/// # Errors
-/// If a right is missing, or the call to the API server fails.
-pub async fn look(
-    client: &Client,
-    cluster: &ClusterKey,
-    child: &Child,
-) -> Result<Option<Value>, ApplyError> {
-    let api = api_of(client, cluster, child);
-    let found = in_time(child, api.get_opt(&child.name)).await?;
-    found.map(|found| value_of(child, found)).transpose()
-}
-
-fn api_of(client: &Client, cluster: &ClusterKey, child: &Child) -> Api<DynamicObject> {
-    let resource = resource_of(child.api_version, child.kind, child.plural);
-    Api::namespaced_with(client.clone(), &cluster.namespace, &resource)
-}
-
-/// The API's resource of a kind.
-pub(crate) fn resource_of(api_version: &str, kind: &str, plural: &str) -> ApiResource {
-    let (group, version) = api_version.split_once('/').unwrap_or(("", api_version));
-    ApiResource::from_gvk_with_plural(&GroupVersionKind::gvk(group, version, kind), plural)
-}
-
-fn value_of(child: &Child, object: DynamicObject) -> Result<Value, ApplyError> {
-    serde_json::to_value(object).map_err(|error| ApplyError::Api {
-        kind: child.kind,
-        name: child.name.clone(),
-        message: error.to_string(),
-    })
-}
-
 /// How an object with the name of a child is related to the cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Standing {
     /// It is the cluster's child.
     Ours,
     /// It was the child of a deleted cluster of this name, and nothing else removes it.
-    Remains,
+    Orphaned,
 }
 
 /// The operator touches only objects that this cluster controls, and objects that have no owner any
@@ -235,10 +191,6 @@ fn standing(
     child: &Child,
     found: &DynamicObject,
 ) -> Result<Standing, ApplyError> {
-    let leftover = ApplyError::Leftover {
-        kind: child.kind,
-        name: child.name.clone(),
-    };
     let uid = cluster.uid.to_string();
     let owners = found.owner_references();
     let controller = owners.iter().find(|owner| owner.controller == Some(true));
@@ -247,92 +199,22 @@ fn standing(
         (Some(owner), _) if owner.uid == uid => Ok(Standing::Ours),
         // The garbage collector is about to delete the object.
         (Some(owner), _) if owner.kind == "GossipCluster" && owner.name == cluster.name => {
-            Err(leftover)
+            Err(ApplyError::Leftover)
         }
         (None, Some(label)) if owners.is_empty() && label == uid => Ok(Standing::Ours),
         // The backup tool may have restored the DaemonSet's pods too. They are deleted together
         // with it, but only once its controller has adopted them.
         (None, Some(_)) if owners.is_empty() && child.is_daemon_set() && !is_observed(found) => {
-            Err(leftover)
+            Err(ApplyError::Leftover)
         }
-        (None, Some(_)) if owners.is_empty() => Ok(Standing::Remains),
-        _ => Err(ApplyError::Conflict {
-            kind: child.kind,
-            plural: child.plural,
-            namespace: cluster.namespace.clone(),
-            name: child.name.clone(),
-        }),
+        (None, Some(_)) if owners.is_empty() => Ok(Standing::Orphaned),
+        _ => Err(ApplyError::Conflict),
     }
 }
 
 fn is_observed(found: &DynamicObject) -> bool {
     let generation = found.data.pointer("/status/observedGeneration");
     generation.and_then(Value::as_i64) >= found.metadata.generation
-}
-
-/// Makes room for a child.
-async fn remove(
-    client: &Client,
-    cluster: &ClusterKey,
-    child: &Child,
-    found: &DynamicObject,
-) -> Result<(), ApplyError> {
-    delete(client, cluster, child, found.uid()).await?;
-    tracing::info!(%cluster, kind = child.kind, name = child.name, "replaced: it was left of a deleted cluster of this name");
-    match look(client, cluster, child).await? {
-        // Somebody's finalizer still holds the object.
-        Some(_) => Err(ApplyError::Leftover {
-            kind: child.kind,
-            name: child.name.clone(),
-        }),
-        None => Ok(()),
-    }
-}
-
-/// Finds out what an error of the API server means.
-fn refused(kind: &'static str, name: String, status: &Status) -> ApplyError {
-    let message = status.message.clone();
-    // Nothing can be created in a namespace that is being deleted. That has nothing to do with
-    // rights.
-    let ends = message.contains("is being terminated");
-    match status.code {
-        403 if !ends => ApplyError::Forbidden {
-            kind,
-            name,
-            message,
-        },
-        400 | 422 => ApplyError::Invalid {
-            kind,
-            name,
-            message,
-        },
-        _ => ApplyError::Api {
-            kind,
-            name,
-            message,
-        },
-    }
-}
-
-async fn in_time<T>(
-    child: &Child,
-    call: impl Future<Output = Result<T, kube::Error>>,
-) -> Result<T, ApplyError> {
-    let (kind, name) = (child.kind, child.name.clone());
-    match tokio::time::timeout(CALL_TIMEOUT, call).await {
-        Ok(Ok(value)) => Ok(value),
-        Ok(Err(kube::Error::Api(status))) => Err(refused(kind, name, &status)),
-        Ok(Err(error)) => Err(ApplyError::Api {
-            kind,
-            name,
-            message: error.to_string(),
-        }),
-        Err(_) => Err(ApplyError::Api {
-            kind,
-            name,
-            message: "no answer in time".into(),
-        }),
-    }
 }
 
 #[cfg(test)]

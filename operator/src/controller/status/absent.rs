@@ -2,10 +2,10 @@
 //! functions of cached pods and the DaemonSet.
 //!
 //! ```text
-//!   the DaemonSet finds no node ──────────────▶ nowhere
-//!   it wants a pod, and there is none ────────▶ uncreated   (only an event gives the cause: `pod_events.rs`)
-//!   a pod, and no member on its node ─────────▶ pods        (its conditions and containers give the cause)
-//!   a pod beside a member on its node ────────▶ successors  (the same: a roll-out that is stuck)
+//!   the DaemonSet finds no node ───────▶ nowhere
+//!   it wants a pod, and there is none ─▶ uncreated   (only an event gives the cause)
+//!   a pod, and no member on its node ──▶ pods        (its status gives the cause)
+//!   a pod beside a member on its node ─▶ successors  (its status too: a roll-out is stuck)
 //! ```
 
 use std::collections::BTreeSet;
@@ -14,8 +14,8 @@ use k8s_openapi::api::apps::v1::DaemonSet;
 use k8s_openapi::api::core::v1::{ContainerStatus, Pod, PodStatus};
 use slotmesh_mesh::identity::Uid;
 
-use crate::controller::inventory::{cluster_of, cluster_uid};
 use crate::interface::{ClusterKey, MemberStatus};
+use crate::inventory::{cluster_of, cluster_uid};
 
 /// Characters of a cause. Failed pulls of images have long ones, and the next command must fit
 /// after them.
@@ -107,8 +107,8 @@ impl Absent {
     /// The pod that the message names: one with a cause, or else the oldest.
     #[must_use]
     pub fn first(pods: &[AbsentPod]) -> Option<&AbsentPod> {
-        let mut troubled = pods.iter().filter(|pod| pod.cause.is_some());
-        troubled.next().or(pods.first())
+        let mut affected = pods.iter().filter(|pod| pod.cause.is_some());
+        affected.next().or(pods.first())
     }
 
     /// The object whose events may say more. `rolls` says whether agents are being replaced.

@@ -12,60 +12,40 @@ use slotmesh_api::names::LABEL_CLUSTER_UID;
 use slotmesh_mesh::slot::SlotSet;
 use slotmesh_planner::in_force::in_force;
 
-use crate::controller::context::Context;
-use crate::controller::inventory::{Nodes, pod_facts};
+use crate::call;
+use crate::context::Context;
 use crate::controller::status::ByRecord;
-use crate::controller::{CALL_TIMEOUT, Managed};
-use crate::interface::{CellPhase, CellStatus, ClusterKey};
+use crate::inventory::{Nodes, pod_facts};
+
+use crate::interface::ClusterKey;
 
 /// The records in force of one cluster, and the versions at which they were read.
 #[derive(Debug, Default)]
-pub(in crate::controller) struct Records {
+pub(super) struct Records {
     versions: BTreeMap<String, String>,
     cells: Vec<GossipCell>,
 }
 
-impl Managed {
-    /// What the records say, if something is wrong and no cell reports. `None` if there are no
-    /// records, or if they cannot be read.
-    pub(in crate::controller) async fn by_record(
-        &mut self,
-        context: &Context,
-        key: &ClusterKey,
-        cell: Option<&CellStatus>,
-    ) -> Option<ByRecord> {
-        let works = cell.is_some_and(|cell| cell.phase != CellPhase::Starting);
-        let is_frozen = cell.is_some_and(|cell| cell.frozen.is_some());
-        if works || (self.stalled.is_none() && !is_frozen) {
-            self.records = Records::default();
-            return None;
-        }
-        let name = (key.namespace.clone(), key.name.clone());
-        let versions = context.views.records.of(&name);
-        if versions.is_empty() {
-            return None;
-        }
-        if self.records.versions != versions {
-            let cells: Api<GossipCell> = Api::namespaced(context.client.clone(), &key.namespace);
-            let selector = format!("{LABEL_CLUSTER_UID}={}", key.uid);
-            let parameters = ListParams::default().labels(&selector);
-            let listed = tokio::time::timeout(CALL_TIMEOUT, cells.list(&parameters)).await;
-            self.records = Records {
-                versions,
-                cells: in_force(listed.ok()?.ok()?.items),
-            };
-        }
-        let nodes = context.api.nodes();
-        let nodes = nodes
-            .read()
-            .unwrap_or_else(std::sync::PoisonError::into_inner);
-        let pods = context.views.pods.state();
-        Some(owners(
-            &self.records.cells,
-            pods.iter().map(AsRef::as_ref),
-            &nodes,
-        ))
+/// What the records say; `None` if there are none, or if they cannot be read.
+pub(super) async fn read(
+    context: &Context,
+    key: &ClusterKey,
+    cached: &mut Records,
+) -> Option<ByRecord> {
+    let versions = context.views.records.of(&key.namespaced_name());
+    if versions.is_empty() {
+        return None;
     }
+    if cached.versions != versions {
+        let cells: Api<GossipCell> = Api::namespaced(context.client.clone(), &key.namespace);
+        let parameters = ListParams::default().labels(&format!("{LABEL_CLUSTER_UID}={}", key.uid));
+        let listed = call::with_timeout(cells.list(&parameters)).await.ok()?;
+        let cells = in_force(listed.items);
+        *cached = Records { versions, cells };
+    }
+    let pods = context.views.pods.state();
+    let pods = pods.iter().map(AsRef::as_ref);
+    Some(owners(&cached.cells, pods, &context.views.nodes.read()))
 }
 
 /// Counts the slots by the records, and finds the owners whose pods are not ready.

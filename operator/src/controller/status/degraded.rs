@@ -1,4 +1,4 @@
-//! What is missing while the cluster keeps working, the gravest first.
+//! The condition `Degraded`: the gravest problem of a cluster that keeps working.
 
 use jiff::Timestamp;
 use slotmesh_api::conditions::{reasons, types};
@@ -8,7 +8,7 @@ use slotmesh_planner::{Isolation, some};
 use crate::controller::status::absent::Absent;
 use crate::interface::{CellPhase, CellStatus, Degraded};
 
-use super::{Holds, Known, leases, missing, owners, place};
+use super::{Holds, Known, causes, leases, owners, place};
 
 type Problem = (&'static str, String);
 
@@ -93,9 +93,9 @@ fn members_failed(
     names: &[String],
 ) -> Problem {
     let slots = if cell.frozen.is_some() {
-        "what becomes of their slots, the condition Frozen tells"
+        "the condition Frozen says what becomes of their slots"
     } else if cell.dead_owners.slots > 0 {
-        "what becomes of their slots, the condition Ready tells"
+        "the condition Ready says what becomes of their slots"
     } else if known.selection.is_some() {
         "the pods on their nodes keep their slots as long as they answer"
     } else {
@@ -126,14 +126,14 @@ fn missing(
     }
     let missing = known.missing;
     let failed = cell.failed.max(missing.failed_before.len());
-    let count = missing::count(missing, now).saturating_sub(failed);
+    let count = causes::count(missing, now).saturating_sub(failed);
     if count == 0 {
         return None;
     }
-    let why = missing::why(cluster, missing).unwrap_or_else(|| {
+    let why = causes::why(cluster, missing).unwrap_or_else(|| {
         let pod = Absent::first(&missing.absent.pods);
         pod.map_or_else(
-            || missing::see_pods(cluster),
+            || causes::see_pods(cluster),
             |pod| {
                 format!(
                     "pod {} has not joined; next: {}",
@@ -150,10 +150,10 @@ fn missing(
     ))
 }
 
-/// Somebody has set how much a node should own, but the value is not valid.
+/// A node has a capacity annotation whose value is not valid.
 fn unclear_capacity(known: &Known<'_>) -> Option<Problem> {
     let (node, unclear) = known.unclear_capacities.first_key_value()?;
-    let mut message = unclear.tell(node);
+    let mut message = unclear.message(node);
     let more = known.unclear_capacities.len() - 1;
     if more > 0 {
         message = format!("{message} (and {more} more nodes)");
@@ -179,7 +179,7 @@ fn agents_outdated(cluster: &GossipCluster, known: &Known<'_>) -> Option<Problem
     Some((reasons::AGENTS_OUTDATED, message))
 }
 
-/// No move helps against a slot that costs too much alone.
+/// One slot has more load than an owner's share, so no move can even it out.
 fn hot_slot(cell: &CellStatus) -> Option<Problem> {
     let hot = cell.hot_slot.as_ref()?;
     let message = format!(

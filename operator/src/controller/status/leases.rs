@@ -1,14 +1,14 @@
-//! What is wrong with leases, where at most one owner acts for a slot.
+//! What is wrong with leases, in mode Exclusive.
 
 use slotmesh_api::GossipCluster;
 use slotmesh_api::conditions::reasons;
 
-use crate::controller::ended::ANNOTATION_ENDED;
 use crate::interface::CellStatus;
+use crate::inventory::ended::ANNOTATION_ENDED;
 
 use super::place;
 
-/// Voters that can lose one of them without harm.
+/// The fewest voters that keep a majority when one of them is lost.
 const VOTERS_ENOUGH: usize = 3;
 
 type Problem = (&'static str, String);
@@ -59,7 +59,7 @@ pub(super) fn few_voters(cell: &CellStatus) -> Option<Problem> {
     })
 }
 
-/// The user asks for something that this mode does not have.
+/// The spec asks for splits, which mode Exclusive does not have.
 pub(super) fn cells_not_split(cluster: &GossipCluster) -> Option<Problem> {
     let asks = cluster.spec.cells.is_some() && cluster.lease_seconds().is_some();
     let (namespace, name) = place(cluster);

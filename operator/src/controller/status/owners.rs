@@ -7,9 +7,9 @@ use slotmesh_api::conditions::reasons;
 use slotmesh_mesh::limits::OWNERS_PER_MEMBER_MAX;
 use slotmesh_planner::some;
 
-use crate::controller::inventory::ANNOTATION_CAPACITY;
-use crate::controller::owners::Selection;
 use crate::interface::{CellPhase, CellStatus};
+use crate::inventory::ANNOTATION_CAPACITY;
+use crate::inventory::owners::Selection;
 
 use super::place;
 
@@ -130,7 +130,7 @@ fn crowded(selection: &Selection) -> Option<Problem> {
     })
 }
 
-/// What the probes of agents and kubelets say against pods.
+/// Pods that fail the probes of agents or kubelets.
 fn unhealthy(
     cluster: &GossipCluster,
     selection: &Selection,

@@ -1,6 +1,6 @@
 //! Finds out what only events say: why a pod cannot be created, or what a kubelet waits for. The
 //! operator reads events only while pods are missing, about one object at a time, and less and less
-//! often. Without the right to list events, only the cause is missing.
+//! often. Without the permission to list events, only the cause is missing.
 
 use std::time::Duration;
 
@@ -8,12 +8,14 @@ use k8s_openapi::api::events::v1::Event;
 use kube::api::ListParams;
 use kube::{Api, Client};
 use tokio::sync::watch;
-use tokio::task::JoinHandle;
+use tokio_util::task::AbortOnDropHandle;
 
-use crate::controller::context::Context;
-use crate::controller::queue::{Name, Queue};
+use crate::call;
+use crate::changes::{Changes, Name};
+use crate::context::Context;
 use crate::controller::status::Events;
 use crate::controller::status::absent::{Subject, brief};
+use crate::interface::ClusterKey;
 
 /// A DaemonSet has this much time to create pods, and a kubelet to start them. Pods that are on
 /// their way need no cause.
@@ -21,73 +23,64 @@ const CREATION: Duration = Duration::from_secs(2);
 const START: Duration = Duration::from_secs(10);
 /// Longest time between two reads of events.
 const PAUSE_MAX: Duration = Duration::from_secs(60);
-const CALL_TIMEOUT: Duration = Duration::from_secs(5);
 /// Number of events of one object that are read; Kubernetes folds those that are alike.
 const EVENTS_MAX: u32 = 100;
 /// Reason of the event about a pod that could not be created.
 const FAILED_CREATE: &str = "FailedCreate";
 /// Reasons of events that say no more than the status of the pod.
 const IN_STATUS: [&str; 4] = ["Failed", "BackOff", "FailedScheduling", "Unhealthy"];
-/// Beginnings that are cut off: of events that Kubernetes has folded, and of those that repeat
-/// their reason.
+/// Prefixes that are cut from a note: that of events which Kubernetes has combined, and one that
+/// only repeats the reason.
 const PREFIXES: [&str; 2] = ["(combined from similar events): ", "Error creating: "];
 
-/// Reads the events about one object, for as long as the reconciler asks for them.
+/// Polls the events about one object, for as long as the reconciler asks for them.
 #[derive(Debug, Default)]
-pub(in crate::controller) struct Causes(Option<Looking>);
+pub(super) struct Poller(Option<Polling>);
 
 #[derive(Debug)]
-struct Looking {
+struct Polling {
     subject: Subject,
     found: watch::Receiver<Option<Events>>,
-    task: JoinHandle<()>,
+    _task: AbortOnDropHandle<()>,
 }
 
-impl Drop for Looking {
-    fn drop(&mut self) {
-        self.task.abort();
-    }
-}
-
-impl Causes {
-    /// What is known so far about the subject; `None` before the first read. Each read puts the
-    /// cluster into the queue.
-    pub(in crate::controller) fn of(
+impl Poller {
+    /// What is known so far about the subject; `None` before the first read. Each read triggers a
+    /// reconcile.
+    pub(super) fn about(
         &mut self,
         context: &Context,
-        name: &Name,
+        cluster: &ClusterKey,
         subject: Option<Subject>,
     ) -> Option<Events> {
-        let looking = match (self.0.take(), subject?) {
-            (Some(looking), subject) if looking.subject == subject => looking,
+        let polling = match (self.0.take(), subject?) {
+            (Some(polling), subject) if polling.subject == subject => polling,
             (_, subject) => {
-                let (told, found) = watch::channel(None);
-                let look = keep_looking(
+                let (sender, found) = watch::channel(None);
+                let task = tokio::spawn(poll(
                     context.client.clone(),
-                    context.queue.clone(),
-                    name.clone(),
+                    context.views.changes.clone(),
+                    cluster.namespaced_name(),
                     subject.clone(),
-                    told,
-                );
-                Looking {
+                    sender,
+                ));
+                Polling {
                     subject,
                     found,
-                    task: tokio::spawn(look),
+                    _task: AbortOnDropHandle::new(task),
                 }
             }
         };
-        let found = looking.found.borrow().clone();
-        self.0 = Some(looking);
-        found
+        self.0.insert(polling).found.borrow().clone()
     }
 }
 
-async fn keep_looking(
+async fn poll(
     client: Client,
-    queue: Queue,
+    changes: Changes,
     name: Name,
     subject: Subject,
-    told: watch::Sender<Option<Events>>,
+    found: watch::Sender<Option<Events>>,
 ) {
     let events: Api<Event> = Api::namespaced(client, &name.0);
     let selector = format!("regarding.uid={},type=Warning", subject.uid());
@@ -99,19 +92,18 @@ async fn keep_looking(
     loop {
         tokio::time::sleep(pause).await;
         pause = (pause * 2).min(PAUSE_MAX);
-        let before = told.borrow().clone().unwrap_or_default();
-        let looked = match tokio::time::timeout(CALL_TIMEOUT, events.list(&parameters)).await {
-            Ok(Ok(list)) => Events {
-                cause: newest(&list.items, &subject),
-            },
-            Ok(Err(error)) => {
+        let cause = match call::with_timeout(events.list(&parameters)).await {
+            Ok(list) => newest(&list.items, &subject),
+            Err(error) => {
                 tracing::debug!(%error, "events were not read: a cause may be missing");
-                before
+                found
+                    .borrow()
+                    .as_ref()
+                    .and_then(|before| before.cause.clone())
             }
-            Err(_) => before,
         };
-        told.send_replace(Some(looked));
-        queue.push(name.clone());
+        found.send_replace(Some(Events { cause }));
+        changes.notify(name.clone());
     }
 }
 

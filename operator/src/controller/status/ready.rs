@@ -7,7 +7,7 @@ use slotmesh_planner::{DeadOwners, Readiness};
 
 use crate::interface::{CellPhase, CellStatus, Degraded};
 
-use super::{Holds, Known, degraded, frozen_reason, leases, missing, owners};
+use super::{Holds, Known, causes, degraded, frozen_reason, leases, owners};
 
 /// Names that a message lists.
 const NAMES_MAX: usize = 5;
@@ -28,7 +28,7 @@ fn slots_served(cluster: &GossipCluster, known: &Known<'_>, status: &GossipClust
     let Some(cell) = known.cell_at_work() else {
         return without_a_cell(cluster, known);
     };
-    let why = || stuck(known).or_else(|| missing::why(cluster, known.missing));
+    let why = || stuck(known).or_else(|| causes::why(cluster, known.missing));
     match &cell.phase {
         CellPhase::WaitingForOldPods { pods } => Holds::no(
             reasons::WAITING_FOR_OLD_PODS,
@@ -40,7 +40,7 @@ fn slots_served(cluster: &GossipCluster, known: &Known<'_>, status: &GossipClust
             let why = why().unwrap_or_else(|| {
                 format!(
                     "the first map is made when all have, or 10 s after the first; {}",
-                    missing::see_pods(cluster)
+                    causes::see_pods(cluster)
                 )
             });
             let message = format!("{joined} of {wanted} agents have joined; {why}");
@@ -54,7 +54,7 @@ fn slots_served(cluster: &GossipCluster, known: &Known<'_>, status: &GossipClust
             if let Some(why) = owners_missing(cluster, known, cell) {
                 return Holds::no(reasons::NO_OWNERS, format!("no pod owns slots; {why}"));
             }
-            let why = why().unwrap_or_else(|| missing::see_pods(cluster));
+            let why = why().unwrap_or_else(|| causes::see_pods(cluster));
             Holds::no(reasons::NO_OWNERS, format!("no agent is a member; {why}"))
         }
         CellPhase::Starting | CellPhase::Serving => {
@@ -131,7 +131,7 @@ fn why_not(cluster: &GossipCluster, known: &Known<'_>, cell: &CellStatus) -> Str
     } else if let Some(why) = owners_missing(cluster, known, cell) {
         why
     } else {
-        missing::why(cluster, known.missing).unwrap_or_else(|| missing::see_pods(cluster))
+        causes::why(cluster, known.missing).unwrap_or_else(|| causes::see_pods(cluster))
     }
 }
 

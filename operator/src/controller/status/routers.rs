@@ -5,7 +5,7 @@ use k8s_openapi::api::apps::v1::Deployment;
 use slotmesh_api::conditions::reasons;
 use slotmesh_api::{GossipCluster, RouterStatus, names};
 
-use crate::controller::build::router::INITIAL_REPLICAS;
+use crate::children::router::INITIAL_REPLICAS;
 
 use super::{Holds, Stalled, place};
 

@@ -2,6 +2,7 @@ mod missing;
 
 use slotmesh_api::GossipClusterSpec;
 use slotmesh_mesh::identity::Uid;
+use slotmesh_planner::FrozenCause;
 
 use crate::controller::status::absent::{AbsentPod, Next};
 use crate::interface::{Degraded, Frozen, MemberStatus};

@@ -10,7 +10,7 @@ use crate::interface::MemberStatus;
 
 /// Number of versions that a status names.
 const VERSIONS_MAX: usize = 4;
-/// Characters of a digest that tell images apart.
+/// Characters of a digest that are shown, enough to distinguish images.
 const DIGEST_SHOWN: usize = 12;
 
 /// How many members run each version, the most common first. `pods` may contain those of others.

@@ -3,7 +3,7 @@ use slotmesh_mesh::identity::Uid;
 
 use super::*;
 
-fn stalled_by(message: &str, overrides: Option<&Value>) -> Stalled {
+fn classified(refusal: Value, overrides: Option<&Value>) -> Error {
     let key = ClusterKey {
         namespace: "team".into(),
         name: "lower".into(),
@@ -17,12 +17,29 @@ fn stalled_by(message: &str, overrides: Option<&Value>) -> Stalled {
         object: json!({}),
         for_older: None,
     };
-    let error = ApplyError::Invalid {
-        kind: "DaemonSet",
-        name: "lower-agent".into(),
-        message: message.into(),
-    };
-    refused(&key, &error, &child, overrides)
+    let refusal = CallError::Refused(serde_json::from_value(refusal).unwrap());
+    classify(&key, &refusal.into(), &child, overrides)
+}
+
+fn stalled_by(message: &str, overrides: Option<&Value>) -> crate::error::Stalled {
+    let error = classified(json!({"code": 422, "message": message}), overrides);
+    error.as_stalled().unwrap().clone()
+}
+
+#[test]
+fn refusals_of_the_api_server_are_distinguished() {
+    let forbidden = classified(json!({"code": 403}), None);
+    assert_eq!(
+        forbidden.as_stalled().unwrap().reason,
+        reasons::FORBIDDEN_BY_RBAC
+    );
+    let terminating = json!({"causes": [{"reason": "NamespaceTerminating"}]});
+    let terminating = classified(json!({"code": 403, "details": terminating}), None);
+    assert_eq!(terminating, Error::NamespaceTerminating);
+    assert!(matches!(
+        classified(json!({"code": 500}), None),
+        Error::Transient(_)
+    ));
 }
 
 #[test]

@@ -14,7 +14,8 @@ fn name(cluster: &str) -> Name {
 
 #[tokio::test]
 async fn versions_follow_the_watch_and_a_new_listing() {
-    let (records, queue) = (Records::default(), Queue::default());
+    let (records, changes) = (Records::default(), Changes::default());
+    let mut notified = changes.subscribe();
     let events = [
         Event::Init,
         Event::InitApply(object("a", "a-1", "5")),
@@ -29,10 +30,9 @@ async fn versions_follow_the_watch_and_a_new_listing() {
         Event::InitDone,
     ];
     let stream = futures::stream::iter(events.map(Ok));
-    records.clone().follow(stream, queue.clone()).await;
+    records.clone().follow(stream, changes.clone()).await;
     let expected = BTreeMap::from([("a-2".to_owned(), "11".to_owned())]);
     assert_eq!(records.of(&name("a")), expected);
     assert_eq!(records.of(&name("b")), BTreeMap::new());
-    let named = [queue.next().await, queue.next().await];
-    assert!(named.contains(&name("a")) && named.contains(&name("b")));
+    assert_eq!(crate::changes::tests::drain(&mut notified), ["a", "b"]);
 }

@@ -1,6 +1,6 @@
 use serde_json::json;
 
-use crate::controller::build::ForOlder;
+use crate::children::ForOlder;
 
 use super::*;
 

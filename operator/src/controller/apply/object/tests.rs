@@ -7,7 +7,7 @@ use axum::routing::get;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::OwnerReference;
 use slotmesh_mesh::identity::Uid;
 
-use crate::controller::build::ForOlder;
+use crate::children::ForOlder;
 
 use super::*;
 
@@ -79,10 +79,7 @@ fn only_objects_that_the_cluster_controls_are_touched() {
         // An owner counts, whatever the labels say.
         for labels in [BTreeMap::new(), labelled("sessions", 9)] {
             let found = checked(others.clone(), labels);
-            assert!(
-                matches!(found, Err(ApplyError::Conflict { .. })),
-                "{found:?}"
-            );
+            assert!(matches!(found, Err(ApplyError::Conflict)), "{found:?}");
         }
     }
 }
@@ -94,7 +91,7 @@ fn the_labels_identify_the_cluster_of_an_object_without_an_owner() {
     of_somebody.insert("app.kubernetes.io/managed-by".into(), "Helm".into());
     for (labels, expected) in [
         (labelled("sessions", 1), Some(Standing::Ours)),
-        (labelled("sessions", 9), Some(Standing::Remains)),
+        (labelled("sessions", 9), Some(Standing::Orphaned)),
         (labelled("other", 9), None),
         (of_somebody, None),
         (BTreeMap::new(), None),
@@ -103,7 +100,7 @@ fn the_labels_identify_the_cluster_of_an_object_without_an_owner() {
         match expected {
             Some(standing) => assert_eq!(found.unwrap(), standing, "{labels:?}"),
             None => assert!(
-                matches!(found, Err(ApplyError::Conflict { .. })),
+                matches!(found, Err(ApplyError::Conflict)),
                 "{labels:?}: {found:?}"
             ),
         }
@@ -115,13 +112,10 @@ fn a_restored_daemon_set_is_replaced_once_its_controller_has_seen_it() {
     let mut set = found(vec![], labelled("sessions", 9));
     set.metadata.generation = Some(1);
     let before = standing(&cluster(), &child("daemonsets"), &set);
-    assert!(
-        matches!(before, Err(ApplyError::Leftover { .. })),
-        "{before:?}"
-    );
+    assert!(matches!(before, Err(ApplyError::Leftover)), "{before:?}");
     set.data = json!({"status": {"observedGeneration": 1}});
     let after = standing(&cluster(), &child("daemonsets"), &set);
-    assert_eq!(after.unwrap(), Standing::Remains);
+    assert_eq!(after.unwrap(), Standing::Orphaned);
 }
 
 /// The garbage collector deletes these objects, so nobody has to act.
@@ -129,27 +123,7 @@ fn a_restored_daemon_set_is_replaced_once_its_controller_has_seen_it() {
 fn children_of_a_deleted_cluster_of_this_name_are_waited_for() {
     let gone = owner("GossipCluster", "sessions", Uid::from_bytes([9; 16]));
     let found = checked(vec![gone], labelled("sessions", 9));
-    assert!(
-        matches!(found, Err(ApplyError::Leftover { .. })),
-        "{found:?}"
-    );
-}
-
-#[test]
-fn errors_of_the_api_server_are_distinguished() {
-    let of = |code, message: &str| {
-        let status = Status {
-            code,
-            message: message.into(),
-            ..Status::default()
-        };
-        refused("Service", "sessions".into(), &status)
-    };
-    assert!(matches!(of(403, "no"), ApplyError::Forbidden { .. }));
-    let ends = "namespace team is being terminated";
-    assert!(matches!(of(403, ends), ApplyError::Api { .. }));
-    assert!(matches!(of(422, "no"), ApplyError::Invalid { .. }));
-    assert!(matches!(of(500, "no"), ApplyError::Api { .. }));
+    assert!(matches!(found, Err(ApplyError::Leftover)), "{found:?}");
 }
 
 #[test]
@@ -205,6 +179,15 @@ async fn api_server(known: &'static [&'static str]) -> (Client, Arc<Mutex<Vec<St
     (Client::try_from(config).unwrap(), offered)
 }
 
+async fn apply(client: &Client, child: &Child) -> Result<Value, ApplyError> {
+    let (tenure, cluster) = (Tenure::none(), cluster());
+    tenure.set_end(Some(
+        tokio::time::Instant::now() + std::time::Duration::from_secs(600),
+    ));
+    let target = Target::new(client, &tenure, &cluster, child);
+    target.apply(target.get().await?, None).await
+}
+
 #[tokio::test]
 async fn an_api_server_gets_the_best_value_that_it_knows() {
     let service = Child {
@@ -229,7 +212,7 @@ async fn an_api_server_gets_the_best_value_that_it_knows() {
         (&["PreferClose"], &["PreferSameNode", "PreferClose"]),
     ] {
         let (client, offered) = api_server(known).await;
-        let stored = apply(&client, &cluster(), &service, None).await.unwrap();
+        let stored = apply(&client, &service).await.unwrap();
         assert_eq!(*offered.lock().unwrap(), expected);
         assert_eq!(
             stored["spec"]["trafficDistribution"],
@@ -237,9 +220,9 @@ async fn an_api_server_gets_the_best_value_that_it_knows() {
         );
     }
     let (client, _) = api_server(&[]).await;
-    let refused = apply(&client, &cluster(), &service, None).await;
+    let refused = apply(&client, &service).await;
     assert!(
-        matches!(refused, Err(ApplyError::Invalid { .. })),
+        matches!(&refused, Err(ApplyError::Call(error)) if error.code() == Some(422)),
         "{refused:?}"
     );
 }

@@ -69,7 +69,7 @@ fn daemon_set(desired: i32, labels: Value) -> DaemonSet {
     .unwrap()
 }
 
-fn look(pods: &[Pod], members: &[MemberStatus], desired: i32) -> Absent {
+fn find(pods: &[Pod], members: &[MemberStatus], desired: i32) -> Absent {
     let set = daemon_set(desired, json!({"pool": "cahce"}));
     absent(&key(), pods.iter(), members, Some(&set))
 }
@@ -123,7 +123,7 @@ fn each_cause_is_reported_in_the_words_of_kubernetes() {
         (json!({"phase": "Running"}), None, Next::Logs),
     ];
     for (status, cause, next) in table {
-        let found = look(&[pod(1, "a", true, status.clone())], &[], 1);
+        let found = find(&[pod(1, "a", true, status.clone())], &[], 1);
         let found = &found.pods[0];
         assert_eq!(
             (found.cause.as_deref(), found.next),
@@ -137,7 +137,7 @@ fn each_cause_is_reported_in_the_words_of_kubernetes() {
 fn a_container_that_overrides_add_is_named() {
     let mut status = waiting("ErrImagePull", "not found", json!({}));
     status["containerStatuses"][0]["name"] = json!("proxy");
-    let found = look(&[pod(1, "a", true, status)], &[], 1);
+    let found = find(&[pod(1, "a", true, status)], &[], 1);
     let cause = found.pods[0].cause.as_deref();
     assert_eq!(cause, Some("container proxy: ErrImagePull: not found"));
 }
@@ -151,7 +151,7 @@ fn a_pod_is_absent_or_the_successor_of_a_member_on_its_node() {
         pod(3, "b", false, runs()),
         pod(4, "c", true, runs()),
     ];
-    let found = look(&pods, &[member(1, "a")], 5);
+    let found = find(&pods, &[member(1, "a")], 5);
     let names = |pods: &[AbsentPod]| pods.iter().map(|pod| pod.uid.clone()).collect::<Vec<_>>();
     assert_eq!(names(&found.successors), [uid(2)]);
     assert_eq!(names(&found.pods), [uid(4), uid(3)], "the oldest first");
@@ -174,14 +174,14 @@ fn pods_of_others_and_pods_being_deleted_do_not_count() {
         .insert("slotmesh.dev/cluster-uid".into(), uid(99));
     let mut going = pod(2, "a", true, json!({}));
     going.metadata.deletion_timestamp = going.metadata.creation_timestamp.clone();
-    let found = look(&[other, going], &[], 1);
+    let found = find(&[other, going], &[], 1);
     assert_eq!((found.pods.len(), found.uncreated), (0, 1));
 }
 
 #[test]
 fn a_missing_node_is_reported_with_the_labels_that_the_daemon_set_asks_for() {
-    assert_eq!(look(&[], &[], 0).nowhere.as_deref(), Some("pool=cahce"));
-    assert_eq!(look(&[], &[], 1).nowhere, None);
+    assert_eq!(find(&[], &[], 0).nowhere.as_deref(), Some("pool=cahce"));
+    assert_eq!(find(&[], &[], 1).nowhere, None);
     let nothing_known = absent(&key(), [].iter(), &[], None);
     assert_eq!(nothing_known, Absent::default());
 }

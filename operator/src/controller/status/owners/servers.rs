@@ -9,18 +9,18 @@ use slotmesh_mesh::load::ServerProblem;
 
 use super::{Problem, place, some};
 
-/// The gravest trouble, with all the pods that have it.
+/// The gravest problem, with all the pods that have it.
 pub(super) fn not_following(
     cluster: &GossipCluster,
     problems: &[(String, ServerProblem)],
 ) -> Option<Problem> {
-    // Lacking slots is what the other troubles lead to, so it comes last.
+    // Missing slots are a consequence of the other problems, so they are named last.
     let (pod, gravest) = problems
         .iter()
-        .min_by_key(|(_, trouble)| (*trouble == ServerProblem::Differs, trouble))?;
+        .min_by_key(|(_, problem)| (*problem == ServerProblem::Differs, problem))?;
     let pods = problems
         .iter()
-        .filter(|(_, trouble)| discriminant(trouble) == discriminant(gravest));
+        .filter(|(_, problem)| discriminant(problem) == discriminant(gravest));
     let pods: Vec<&str> = pods.map(|(pod, _)| pod.as_str()).collect();
     let message = format!(
         "the servers in {} do not follow the slots: {}",
@@ -30,7 +30,7 @@ pub(super) fn not_following(
     Some((reasons::SERVERS_NOT_FOLLOWING, message))
 }
 
-fn why(cluster: &GossipCluster, trouble: &ServerProblem, pod: &str) -> String {
+fn why(cluster: &GossipCluster, problem: &ServerProblem, pod: &str) -> String {
     let (namespace, name) = place(cluster);
     let valkey = cluster
         .spec
@@ -48,7 +48,7 @@ fn why(cluster: &GossipCluster, trouble: &ServerProblem, pod: &str) -> String {
         ),
         None => "their Secret is missing".to_owned(),
     };
-    match trouble {
+    match problem {
         ServerProblem::PasswordMissing => missing(password),
         ServerProblem::CaMissing => missing(ca),
         ServerProblem::PasswordRefused => format!(

@@ -35,7 +35,7 @@ fn bootstrapping() -> CellStatus {
 #[test]
 fn a_cluster_that_does_not_start_names_the_cause_and_the_next_command() {
     let (cell, rollout) = (bootstrapping(), Rollout::default());
-    let told = |missing: &Missing| {
+    let reported = |missing: &Missing| {
         let known = Known {
             missing,
             ..known(Some(&cell), None, &rollout)
@@ -55,17 +55,17 @@ fn a_cluster_that_does_not_start_names_the_cause_and_the_next_command() {
         },
         ..Missing::default()
     };
-    assert!(told(&refused).contains("see kubectl -n team get pods"));
+    assert!(reported(&refused).contains("see kubectl -n team get pods"));
     refused.events = events("exceeded quota: q");
     assert_eq!(
-        told(&refused),
+        reported(&refused),
         "False/Bootstrapping: 0 of 3 agents have joined; 3 pods cannot be created: exceeded quota: \
          q; next: kubectl -n team describe daemonset sessions-agent"
     );
     refused.events = Some(Events::default());
     assert!(
-        told(&refused).contains("3 pods cannot be created; next:"),
-        "without a right to events"
+        reported(&refused).contains("3 pods cannot be created; next:"),
+        "without the permission to list events"
     );
 
     let pull = Missing {
@@ -77,7 +77,7 @@ fn a_cluster_that_does_not_start_names_the_cause_and_the_next_command() {
         ..Missing::default()
     };
     assert_eq!(
-        told(&pull),
+        reported(&pull),
         "False/Bootstrapping: 0 of 3 agents have joined; pod b does not start: ErrImagePull: not \
          found; no Secret regcred; next: kubectl -n team describe pod b"
     );
@@ -89,9 +89,15 @@ fn a_cluster_that_does_not_start_names_the_cause_and_the_next_command() {
         },
         ..Missing::default()
     };
-    let told = told(&nowhere);
-    assert!(told.contains("none has the labels pool=cahce"), "{told}");
-    assert!(told.ends_with("kubectl get nodes -l pool=cahce"), "{told}");
+    let reported = reported(&nowhere);
+    assert!(
+        reported.contains("none has the labels pool=cahce"),
+        "{reported}"
+    );
+    assert!(
+        reported.ends_with("kubectl get nodes -l pool=cahce"),
+        "{reported}"
+    );
 }
 
 #[test]
@@ -114,20 +120,23 @@ fn one_node_without_an_agent_does_not_prevent_ready() {
     };
     let cannot = missing(Some("ErrImagePull: no match for platform"));
     assert!(with(&cannot, types::READY, 1).starts_with("True/AllSlotsServed"));
-    let told = with(&cannot, types::DEGRADED, 1);
+    let reported = with(&cannot, types::DEGRADED, 1);
     assert!(
-        told.starts_with("True/MembersMissing: 1 agent is no member; pod windows"),
-        "{told}"
+        reported.starts_with("True/MembersMissing: 1 agent is no member; pod windows"),
+        "{reported}"
     );
-    assert!(told.contains("no match for platform"), "{told}");
+    assert!(reported.contains("no match for platform"), "{reported}");
 
     let silent = missing(None);
     assert!(
         with(&silent, types::DEGRADED, 5).starts_with("False"),
         "it may be joining"
     );
-    let told = with(&silent, types::DEGRADED, 60);
-    assert!(told.contains("pod windows has not joined"), "{told}");
+    let reported = with(&silent, types::DEGRADED, 60);
+    assert!(
+        reported.contains("pod windows has not joined"),
+        "{reported}"
+    );
 }
 
 #[test]
@@ -138,29 +147,29 @@ fn with_a_dead_owner_ready_is_false_and_says_why_no_member_takes_over() {
         slots: 8192,
         names: vec!["a".into()],
     };
-    let told = |cell: &CellStatus, stalled: Option<&Stalled>| {
+    let reported = |cell: &CellStatus, stalled: Option<&Stalled>| {
         shown(types::READY, &known(Some(cell), stalled, &rollout), 0)
     };
     let start = "False/SlotsUnserved: 8192 of 16384 slots have no live owner (a is dead); ";
     assert!(
-        told(&cell, None).starts_with(start),
+        reported(&cell, None).starts_with(start),
         "{}",
-        told(&cell, None)
+        reported(&cell, None)
     );
     cell.unrecorded = Some("admission denied it".into());
-    assert!(told(&cell, None).ends_with("cannot be recorded: admission denied it"));
+    assert!(reported(&cell, None).ends_with("cannot be recorded: admission denied it"));
     let degraded = shown(types::DEGRADED, &known(Some(&cell), None, &rollout), 0);
     assert!(degraded.starts_with("True/NoFailover"), "{degraded}");
     cell.frozen = Some(Frozen {
         cause: FrozenCause::MassFailure,
         message: String::new(),
     });
-    assert!(told(&cell, None).ends_with("Frozen (MassFailure)"));
+    assert!(reported(&cell, None).ends_with("Frozen (MassFailure)"));
     let stalled = Stalled {
         reason: reasons::FORBIDDEN_BY_RBAC,
         message: String::new(),
     };
-    assert!(told(&cell, Some(&stalled)).ends_with("Stalled (ForbiddenByRBAC)"));
+    assert!(reported(&cell, Some(&stalled)).ends_with("Stalled (ForbiddenByRBAC)"));
 }
 
 #[test]
@@ -174,20 +183,20 @@ fn without_keys_ready_follows_from_the_records_and_the_pods() {
         served_slots: 16_384,
         ..ByRecord::default()
     };
-    let told = |by_record: &ByRecord| {
+    let reported = |by_record: &ByRecord| {
         let known = Known {
             by_record: Some(by_record),
             ..known(None, Some(&stalled), &rollout)
         };
         shown(types::READY, &known, 0)
     };
-    assert!(told(&by_record).starts_with("True/AllSlotsServed"));
+    assert!(reported(&by_record).starts_with("True/AllSlotsServed"));
     by_record.dead_owners = DeadOwners {
         slots: 5461,
         names: vec!["a".into(), "b".into()],
     };
     assert_eq!(
-        told(&by_record),
+        reported(&by_record),
         "False/SlotsUnserved: 5461 of 16384 slots have no live owner (a, b are dead); no slot \
          moves, see the condition Stalled (KeysLost)"
     );
@@ -239,14 +248,14 @@ fn a_stuck_rollout_reports_the_cause() {
         }),
         ..Rollout::default()
     };
-    let told = |missing: &Missing| {
+    let reported = |missing: &Missing| {
         let known = Known {
             missing,
             ..known(Some(&cell), None, &rollout)
         };
         shown(types::RECONCILING, &known, 0)
     };
-    assert!(told(&Missing::default()).contains("kubectl -n team rollout status"));
+    assert!(reported(&Missing::default()).contains("kubectl -n team rollout status"));
     let mut missing = Missing {
         absent: Absent {
             successors: vec![pod("new", Some("ImagePullBackOff: not found"))],
@@ -254,12 +263,12 @@ fn a_stuck_rollout_reports_the_cause() {
         },
         ..Missing::default()
     };
-    assert!(told(&missing).contains("pod new does not start: ImagePullBackOff"));
+    assert!(reported(&missing).contains("pod new does not start: ImagePullBackOff"));
     missing.absent = Absent::default();
     missing.events = Some(Events {
         cause: Some("exceeded quota: q".into()),
     });
-    assert!(told(&missing).contains("a new pod cannot be created: exceeded quota: q; next:"));
+    assert!(reported(&missing).contains("a new pod cannot be created: exceeded quota: q; next:"));
 }
 
 #[test]
@@ -273,7 +282,7 @@ fn an_invalid_capacity_is_degraded() {
         unclear_capacities: &BTreeMap::from([("worker-2".to_owned(), unclear)]),
         ..known(Some(&cell), None, &rollout)
     };
-    let told = shown(types::DEGRADED, &known, 0);
-    assert!(told.starts_with("True/InvalidCapacity"), "{told}");
-    assert!(told.contains("worker-2"), "{told}");
+    let reported = shown(types::DEGRADED, &known, 0);
+    assert!(reported.starts_with("True/InvalidCapacity"), "{reported}");
+    assert!(reported.contains("worker-2"), "{reported}");
 }

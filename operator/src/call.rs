@@ -1,0 +1,96 @@
+//! Calls to the API server. Each has a timeout, because kube's client repeats some calls up to 15
+//! times, and each write first checks that this operator holds the Lease.
+
+use std::time::Duration;
+
+use kube::core::Status;
+use thiserror::Error;
+
+use crate::lease::Tenure;
+
+/// Longest time for one call. An API server is often slow just when nodes fail, and a call that is
+/// abandoned has to be made again from the start.
+pub const TIMEOUT: Duration = Duration::from_secs(10);
+
+/// Why a call failed.
+#[derive(Debug, Error)]
+pub enum CallError {
+    #[error("the API server refused: {}", .0.message)]
+    Refused(Box<Status>),
+    #[error("the API server cannot be reached: {0}")]
+    Unreachable(#[source] Box<kube::Error>),
+    /// If the call was a write, it may have taken effect anyway.
+    #[error("the API server did not answer in time")]
+    TimedOut,
+    /// The write was not sent.
+    #[error("this operator does not hold the Lease")]
+    NotLeader,
+}
+
+impl CallError {
+    /// The HTTP status with which the API server refused the call.
+    #[must_use]
+    pub fn code(&self) -> Option<u16> {
+        match self {
+            Self::Refused(status) => Some(status.code),
+            _ => None,
+        }
+    }
+
+    /// Whether an object was not created because its namespace is being deleted, or is gone. The
+    /// first has the code 403, like a missing permission.
+    #[must_use]
+    pub fn is_namespace_terminating(&self) -> bool {
+        let Self::Refused(status) = self else {
+            return false;
+        };
+        status.details.as_ref().is_some_and(|details| {
+            let mut causes = details.causes.iter();
+            causes.any(|cause| cause.reason == "NamespaceTerminating")
+                || status.code == 404 && details.kind == "namespaces"
+        })
+    }
+}
+
+/// Makes a call that needs no Lease: a read, or a write of the Lease itself.
+///
+/// # Errors
+/// If the API server refuses it, or does not answer within [`TIMEOUT`].
+pub async fn with_timeout<T>(call: impl Future<Output = kube::Result<T>>) -> Result<T, CallError> {
+    match tokio::time::timeout(TIMEOUT, call).await {
+        Ok(Ok(value)) => Ok(value),
+        Ok(Err(kube::Error::Api(status))) => Err(CallError::Refused(status)),
+        Ok(Err(error)) => Err(CallError::Unreachable(Box::new(error))),
+        Err(_) => Err(CallError::TimedOut),
+    }
+}
+
+/// Makes a call that changes something, if this operator holds the Lease.
+///
+/// # Errors
+/// As [`with_timeout`], and if the tenure has ended.
+pub async fn write<T>(
+    tenure: &Tenure,
+    call: impl Future<Output = kube::Result<T>>,
+) -> Result<T, CallError> {
+    if !tenure.is_valid() {
+        return Err(CallError::NotLeader);
+    }
+    with_timeout(call).await
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn nothing_is_written_without_the_lease() {
+        let mut is_sent = false;
+        let call = async {
+            is_sent = true;
+            Ok(())
+        };
+        let result = write(&Tenure::none(), call).await;
+        assert!(matches!(result, Err(CallError::NotLeader)) && !is_sent);
+    }
+}

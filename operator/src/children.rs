@@ -1,0 +1,258 @@
+//! Makes the objects that a cluster owns. Each is a pure function of the cluster; the reconciler
+//! applies them (server-side apply, with the operator's field manager). The same spec and image
+//! always give the same bytes, so an upgrade of the operator does not restart agents by surprise.
+
+mod daemonset;
+pub mod labels;
+mod overrides;
+mod platforms;
+mod pod;
+pub mod router;
+mod valkey;
+
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::OwnerReference;
+use kube::api::{ApiResource, GroupVersionKind};
+use serde_json::{Value, json};
+use slotmesh_api::{AgentSpec, ValkeySpec, names};
+
+pub use daemonset::agents;
+pub use overrides::PodOverridesError;
+
+type Kind = (&'static str, &'static str, &'static str);
+const SERVICE_ACCOUNT: Kind = ("v1", "ServiceAccount", "serviceaccounts");
+const CONFIG_MAP: Kind = ("v1", "ConfigMap", "configmaps");
+const SERVICE: Kind = ("v1", "Service", "services");
+const NETWORK_POLICY: Kind = ("networking.k8s.io/v1", "NetworkPolicy", "networkpolicies");
+pub const DAEMON_SET: Kind = ("apps/v1", "DaemonSet", "daemonsets");
+pub const DEPLOYMENT: Kind = ("apps/v1", "Deployment", "deployments");
+const DISRUPTION_BUDGET: Kind = ("policy/v1", "PodDisruptionBudget", "poddisruptionbudgets");
+
+/// apiVersion, kind and plural of the children that every cluster has, except the DaemonSet.
+pub const KINDS: [Kind; 4] = [SERVICE_ACCOUNT, CONFIG_MAP, SERVICE, NETWORK_POLICY];
+/// The kinds that only routers need. An operator without permissions for them serves all other
+/// clusters.
+pub const ROUTER_KINDS: [Kind; 2] = [DEPLOYMENT, DISRUPTION_BUDGET];
+
+/// The API's resource of a kind.
+#[must_use]
+pub fn resource_of(api_version: &str, kind: &str, plural: &str) -> ApiResource {
+    let (group, version) = api_version.split_once('/').unwrap_or(("", api_version));
+    ApiResource::from_gvk_with_plural(&GroupVersionKind::gvk(group, version, kind), plural)
+}
+
+/// What the children are made from.
+#[derive(Clone, Debug)]
+pub struct Parent<'a> {
+    /// Namespace of the cluster.
+    pub namespace: &'a str,
+    /// Name of the cluster.
+    pub name: &'a str,
+    /// UID of the cluster.
+    pub uid: &'a str,
+    /// Controller reference to the cluster.
+    pub owner: OwnerReference,
+    /// Image of the agents.
+    pub agent_image: &'a str,
+    /// The user's settings for the agents.
+    pub agent: &'a AgentSpec,
+    /// How agents reach the owners, if these are Valkey servers.
+    pub valkey: Option<&'a ValkeySpec>,
+    /// Duration of the leases that voters grant; `None` where ownership is best effort.
+    pub lease_seconds: Option<i32>,
+    /// Only the owners' own addresses get leases and report load.
+    pub verify_source_address: bool,
+    /// With it routers report load although addresses are verified.
+    pub load_token: Option<String>,
+}
+
+/// What agents need to trust and find the operator.
+#[derive(Clone, Debug)]
+pub struct Trust<'a> {
+    /// PEM bundle of the CA.
+    pub ca: &'a str,
+    /// Keys that verify maps, base64, one a line.
+    pub map_keys: &'a str,
+    /// `ip:port` of the leader's join endpoint.
+    pub join_address: &'a str,
+}
+
+/// One child, ready to be applied.
+#[derive(Clone, Debug, PartialEq)]
+pub struct Child {
+    /// apiVersion.
+    pub api_version: &'static str,
+    /// kind.
+    pub kind: &'static str,
+    /// Plural of the kind.
+    pub plural: &'static str,
+    /// metadata.name.
+    pub name: String,
+    /// The whole object.
+    pub object: Value,
+    /// A value to fall back on if the API server is too old for the object.
+    pub for_older: Option<ForOlder>,
+}
+
+/// A field whose value not every supported version of Kubernetes knows.
+#[derive(Clone, Debug, PartialEq)]
+pub struct ForOlder {
+    /// JSON pointer to the field.
+    pub place: &'static str,
+    /// The best value that all versions know.
+    pub value: Value,
+}
+
+impl Child {
+    /// The object for an API server that does not know all values of that field.
+    #[must_use]
+    pub fn object_for_older(&self) -> Option<Value> {
+        let ForOlder { place, value } = self.for_older.as_ref()?;
+        let mut object = self.object.clone();
+        *object.pointer_mut(place)? = value.clone();
+        Some(object)
+    }
+
+    /// Whether the API server stored the replacement for older servers.
+    #[must_use]
+    pub fn is_for_older(&self, stored: &Value) -> bool {
+        let older = self.for_older.as_ref();
+        older.is_some_and(|older| stored.pointer(older.place) == Some(&older.value))
+    }
+
+    /// Whether this child runs the routers.
+    #[must_use]
+    pub fn is_deployment(&self) -> bool {
+        self.plural == DEPLOYMENT.2
+    }
+
+    /// Whether this child runs the agents.
+    #[must_use]
+    pub fn is_daemon_set(&self) -> bool {
+        self.plural == DAEMON_SET.2
+    }
+}
+
+/// The agents' Service under the name that the first release gave it.
+#[must_use]
+pub fn first_service(parent: &Parent<'_>) -> Child {
+    service(parent, names::first_service(parent.name))
+}
+
+/// The children that the DaemonSet of [`agents`] refers to.
+#[must_use]
+pub fn before_agents(parent: &Parent<'_>, trust: &Trust<'_>) -> Vec<Child> {
+    vec![
+        service_account(parent),
+        trust_map(parent, trust),
+        service(parent, names::service(parent.name)),
+        network_policy(parent),
+    ]
+}
+
+fn child(
+    parent: &Parent<'_>,
+    (api_version, kind, plural): Kind,
+    name: String,
+    component: &str,
+    body: Value,
+) -> Child {
+    let mut object = json!({
+        "apiVersion": api_version,
+        "kind": kind,
+        "metadata": {
+            "name": name,
+            "namespace": parent.namespace,
+            "labels": labels::of_child(parent.name, parent.uid, component),
+            "ownerReferences": [parent.owner],
+        },
+    });
+    if let (Some(object), Value::Object(body)) = (object.as_object_mut(), body) {
+        object.extend(body);
+    }
+    Child {
+        api_version,
+        kind,
+        plural,
+        name,
+        object,
+        for_older: None,
+    }
+}
+
+fn service_account(parent: &Parent<'_>) -> Child {
+    let body = json!({"automountServiceAccountToken": false});
+    child(
+        parent,
+        SERVICE_ACCOUNT,
+        names::agent(parent.name),
+        "agent",
+        body,
+    )
+}
+
+fn trust_map(parent: &Parent<'_>, trust: &Trust<'_>) -> Child {
+    let body = json!({"data": {
+        names::TRUST_CA: trust.ca,
+        names::TRUST_MAP_KEYS: trust.map_keys,
+        names::TRUST_JOIN_ADDRESS: trust.join_address,
+    }});
+    child(parent, CONFIG_MAP, names::trust(parent.name), "trust", body)
+}
+
+/// A Service that leads to the agent on the client's own node, and to another agent while that node
+/// has none that is ready: every agent knows the whole map.
+fn service(parent: &Parent<'_>, name: String) -> Child {
+    let body = json!({"spec": {
+        "selector": labels::selector(parent.name, parent.uid),
+        // This is the default, but existing Services have `Local`, which leads to the own node or
+        // nowhere.
+        "internalTrafficPolicy": "Cluster",
+        "trafficDistribution": "PreferSameNode",
+        "ports": [
+            {"name": "http", "port": names::PORT_HTTP, "targetPort": "http", "protocol": "TCP"},
+        ],
+    }});
+    Child {
+        // Kubernetes 1.33 knows nothing nearer than the client's zone, unless a feature gate is
+        // set.
+        for_older: Some(ForOlder {
+            place: "/spec/trafficDistribution",
+            value: json!("PreferClose"),
+        }),
+        ..child(parent, SERVICE, name, "api", body)
+    }
+}
+
+fn network_policy(parent: &Parent<'_>) -> Child {
+    let operator = json!({
+        "namespaceSelector": {},
+        "podSelector": {"matchLabels": {
+            "app.kubernetes.io/component": "operator",
+            "app.kubernetes.io/part-of": names::PART_OF,
+        }},
+    });
+    let agents = json!({"matchLabels": labels::selector(parent.name, parent.uid)});
+    let http = json!({"port": names::PORT_HTTP, "protocol": "TCP"});
+    let body = json!({"spec": {
+        "podSelector": agents,
+        "policyTypes": ["Ingress"],
+        "ingress": [
+            {
+                "from": [{"podSelector": agents}, operator],
+                "ports": [{"port": names::PORT_MESH, "protocol": "UDP"}],
+            },
+            {"from": [{"podSelector": {}}], "ports": [http]},
+            {"ports": [{"port": names::PORT_METRICS, "protocol": "TCP"}]},
+        ],
+    }});
+    child(
+        parent,
+        NETWORK_POLICY,
+        names::agent(parent.name),
+        "agent",
+        body,
+    )
+}
+
+#[cfg(test)]
+mod tests;

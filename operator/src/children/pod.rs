@@ -1,0 +1,31 @@
+//! What the pods of agents and routers have in common.
+
+use serde_json::{Value, json};
+
+use super::Parent;
+
+/// The security context sets no user: the image has one, and OpenShift refuses every user but those
+/// that it assigns.
+pub(super) fn pod_security() -> Value {
+    json!({"runAsNonRoot": true, "seccompProfile": {"type": "RuntimeDefault"}})
+}
+
+pub(super) fn container_security() -> Value {
+    json!({
+        "allowPrivilegeEscalation": false,
+        "readOnlyRootFilesystem": true,
+        "capabilities": {"drop": ["ALL"]},
+    })
+}
+
+pub(super) fn from_field(name: &str, path: &str) -> Value {
+    json!({"name": name, "valueFrom": {"fieldRef": {"fieldPath": path}}})
+}
+
+pub(super) fn add_load_token(template: &mut Value, parent: &Parent<'_>) {
+    if let Some(token) = &parent.load_token
+        && let Some(Value::Array(env)) = template.pointer_mut("/spec/containers/0/env")
+    {
+        env.push(json!({"name": "SLOTMESH_LOAD_TOKEN", "value": token}));
+    }
+}

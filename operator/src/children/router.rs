@@ -1,0 +1,194 @@
+//! The Deployment of routers, with its Service and its disruption budget.
+
+use base64::Engine;
+use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+use hmac::{Hmac, KeyInit, Mac};
+use serde_json::{Value, json};
+use sha2::Sha256;
+use slotmesh_api::{OwnerProtocol, RouterKey, RouterSpec, names};
+use slotmesh_mesh::seal::SealKey;
+
+use super::overrides::{self, PodOverridesError};
+use super::pod::{add_load_token, container_security, from_field, pod_security};
+use super::{
+    Child, DEPLOYMENT, DISRUPTION_BUDGET, Kind, Parent, SERVICE, child, labels, platforms,
+};
+
+/// Replicas of a new Deployment, if the spec names no number.
+pub const INITIAL_REPLICAS: i32 = 2;
+/// A router exits within 35 s.
+const GRACE_SECONDS: u32 = 40;
+
+/// The token with which routers report load. It is derived, so that every operator makes the same
+/// pod templates.
+#[must_use]
+pub fn load_token(key: &SealKey) -> Option<String> {
+    let mac = Hmac::<Sha256>::new_from_slice(key.as_bytes()).ok()?;
+    let mac = mac.chain_update(b"slotmesh load token v1\0");
+    Some(URL_SAFE_NO_PAD.encode(mac.finalize().into_bytes()))
+}
+
+/// All objects of the routers.
+///
+/// # Errors
+/// If the overrides cannot be merged.
+pub fn children(parent: &Parent<'_>, router: &RouterSpec) -> Result<[Child; 3], PodOverridesError> {
+    let budget = json!({
+        "selector": {"matchLabels": labels::of_routers(parent.name)},
+        "maxUnavailable": 1,
+        // Routers that cannot start must not block the drain of a node.
+        "unhealthyPodEvictionPolicy": "AlwaysAllow",
+    });
+    Ok([
+        object(parent, SERVICE, service(parent, router)),
+        object(parent, DEPLOYMENT, deployment(parent, router)?),
+        object(parent, DISRUPTION_BUDGET, budget),
+    ])
+}
+
+/// The names of the routers' objects, without their specs, to find those that are left when
+/// `spec.router` is gone.
+#[must_use]
+pub fn obsolete(parent: &Parent<'_>) -> [Child; 3] {
+    [SERVICE, DEPLOYMENT, DISRUPTION_BUDGET].map(|kind| object(parent, kind, Value::Null))
+}
+
+fn object(parent: &Parent<'_>, kind: Kind, mut spec: Value) -> Child {
+    remove_nulls(&mut spec);
+    child(
+        parent,
+        kind,
+        names::router(parent.name),
+        "router",
+        json!({"spec": spec}),
+    )
+}
+
+/// Server-side apply would own a field that is null, and clear it.
+fn remove_nulls(value: &mut Value) {
+    match value {
+        Value::Object(fields) => {
+            fields.retain(|_, field| !field.is_null());
+            fields.values_mut().for_each(remove_nulls);
+        }
+        Value::Array(items) => items.iter_mut().for_each(remove_nulls),
+        _ => {}
+    }
+}
+
+fn service(parent: &Parent<'_>, router: &RouterSpec) -> Value {
+    let protocol = (router.owner_protocol == OwnerProtocol::Http2).then_some("kubernetes.io/h2c");
+    json!({
+        "selector": labels::of_routers(parent.name),
+        "ports": [{
+            "name": "http",
+            "port": 80,
+            "targetPort": "http",
+            "protocol": "TCP",
+            "appProtocol": protocol,
+        }],
+    })
+}
+
+fn deployment(parent: &Parent<'_>, router: &RouterSpec) -> Result<Value, PodOverridesError> {
+    let labels = labels::of_routers(parent.name);
+    let secrets = Some(&parent.agent.image_pull_secrets).filter(|all| !all.is_empty());
+    let mut template = json!({
+        "metadata": {"labels": labels},
+        "spec": {
+            "automountServiceAccountToken": false,
+            "enableServiceLinks": false,
+            "terminationGracePeriodSeconds": GRACE_SECONDS,
+            "securityContext": pod_security(),
+            "imagePullSecrets": secrets,
+            "containers": [container(parent, router)],
+            // Routers spread over nodes only. With a constraint for zones too, the scheduler would
+            // not spread them over nodes that have no zone.
+            "topologySpreadConstraints": [{
+                "topologyKey": "kubernetes.io/hostname",
+                "maxSkew": 1,
+                // If one node is full, the others must still get a second router.
+                "whenUnsatisfiable": "ScheduleAnyway",
+                "labelSelector": {"matchLabels": labels},
+                // Only pods of one revision count. Otherwise the new pods of a roll-out could end
+                // up on one node.
+                "matchLabelKeys": ["pod-template-hash"],
+            }],
+        },
+    });
+    add_load_token(&mut template, parent);
+    if let Some(overrides) = &router.pod_overrides {
+        template = overrides::merge(template, overrides)?;
+    }
+    platforms::add_user_for_sidecars(&mut template);
+    Ok(json!({
+        "replicas": router.replicas,
+        "selector": {"matchLabels": labels},
+        "strategy": {
+            "type": "RollingUpdate",
+            "rollingUpdate": {"maxSurge": "25%", "maxUnavailable": 0},
+        },
+        "template": template,
+    }))
+}
+
+fn container(parent: &Parent<'_>, router: &RouterSpec) -> Value {
+    // A router that is merely busy must stay: without it the others would be busier still.
+    let probe = |path: &str, seconds: u32| {
+        json!({
+            "httpGet": {"path": path, "port": "metrics"},
+            "periodSeconds": seconds,
+            "timeoutSeconds": 5,
+            "failureThreshold": 3,
+        })
+    };
+    let resources = match &router.resources {
+        Some(resources) => json!(resources),
+        None => json!({"requests": {"cpu": "100m", "memory": "64Mi"}, "limits": {"memory": "1Gi"}}),
+    };
+    let agents = format!(
+        "http://{}:{}",
+        names::service(parent.name),
+        names::PORT_HTTP
+    );
+    json!({
+        "name": "router",
+        "image": parent.agent_image,
+        "imagePullPolicy": parent.agent.image_pull_policy.unwrap_or_default(),
+        "command": [format!("/{}", names::ROUTER_NAME)],
+        "env": [
+            {"name": "SLOTMESH_URL", "value": agents},
+            from_field("SLOTMESH_POD_IP", "status.podIP"),
+            from_field("SLOTMESH_NODE_NAME", "spec.nodeName"),
+            {"name": "SLOTMESH_ROUTER_KEY", "value": key_setting(&router.key)},
+            {"name": "SLOTMESH_ROUTER_MISSING_KEY", "value": router.missing_key},
+            {"name": "SLOTMESH_ROUTER_OWNER_PROTOCOL", "value": router.owner_protocol},
+        ],
+        "ports": [
+            {"name": "http", "containerPort": names::PORT_ROUTER, "protocol": "TCP"},
+            {"name": "metrics", "containerPort": names::PORT_METRICS, "protocol": "TCP"},
+        ],
+        "resources": resources,
+        "livenessProbe": probe("/livez", 10),
+        "readinessProbe": probe("/readyz", 1),
+        "securityContext": container_security(),
+    })
+}
+
+/// The schema ensures that exactly one source is set.
+fn key_setting(key: &RouterKey) -> Option<String> {
+    // A kubelet expands `$(NAME)` and `$$` in the environment.
+    let named = |source: &str, name: &Option<String>| {
+        Some(format!("{source}:{}", name.as_ref()?.replace('$', "$$")))
+    };
+    let whole = |source: &str, is_set: Option<bool>| is_set?.then(|| source.to_owned());
+    named("header", &key.header)
+        .or_else(|| named("query", &key.query))
+        .or_else(|| named("cookie", &key.cookie))
+        .or_else(|| Some(format!("pathSegment:{}", key.path_segment?)))
+        .or_else(|| whole("path", key.path))
+        .or_else(|| whole("host", key.host))
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,116 @@
+//! What agents need to reach Valkey servers: settings, and the Secrets that the spec names.
+
+use serde_json::{Value, json};
+use slotmesh_api::{SecretKeyRef, ValkeySpec};
+
+const SECRETS_DIR: &str = "/etc/slotmesh/valkey";
+/// Names of the files there, which the agent knows.
+const PASSWORD: &str = "password";
+const CA: &str = "ca.crt";
+
+/// Adds the settings and the Secrets to the agents' pod template.
+pub(super) fn add(template: &mut Value, valkey: &ValkeySpec) {
+    let ca = valkey.tls.as_ref().map(|tls| &tls.ca_secret_ref);
+    let mut env = vec![variable("SLOTMESH_VALKEY", "true")];
+    if let Some(username) = &valkey.username {
+        env.push(variable("SLOTMESH_VALKEY_USERNAME", username));
+    }
+    if valkey.password_secret_ref.is_some() {
+        env.push(variable("SLOTMESH_VALKEY_PASSWORD", "true"));
+    }
+    if ca.is_some() {
+        env.push(variable("SLOTMESH_VALKEY_TLS", "true"));
+    }
+    let secrets = [(&valkey.password_secret_ref, PASSWORD), (&ca.cloned(), CA)];
+    let sources = secrets.map(|(secret, path)| secret.as_ref().map(|it| source(it, path)));
+    let sources: Vec<Value> = sources.into_iter().flatten().collect();
+    if !sources.is_empty() {
+        env.push(variable("SLOTMESH_VALKEY_SECRETS_DIR", SECRETS_DIR));
+    }
+    append(template, "/spec/containers/0/env", env);
+    if sources.is_empty() {
+        return;
+    }
+    let volume = json!({"name": "valkey", "projected": {"sources": sources}});
+    append(template, "/spec/volumes", vec![volume]);
+    let mount = json!({"name": "valkey", "mountPath": SECRETS_DIR, "readOnly": true});
+    append(template, "/spec/containers/0/volumeMounts", vec![mount]);
+}
+
+/// The Secret is optional, so that a mistake in its name does not keep agents from starting. They
+/// report a missing file.
+fn source(secret: &SecretKeyRef, path: &str) -> Value {
+    json!({"secret": {
+        "name": secret.name,
+        "items": [{"key": secret.key, "path": path}],
+        "optional": true,
+    }})
+}
+
+fn variable(name: &str, value: &str) -> Value {
+    json!({"name": name, "value": value})
+}
+
+fn append(template: &mut Value, list: &str, more: Vec<Value>) {
+    if let Some(list) = template.pointer_mut(list).and_then(Value::as_array_mut) {
+        list.extend(more);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn added(spec: Value) -> Value {
+        let valkey: ValkeySpec = serde_json::from_value(spec).unwrap();
+        let mut template = json!({"spec": {
+            "containers": [{"env": [], "volumeMounts": []}],
+            "volumes": [],
+        }});
+        add(&mut template, &valkey);
+        template["spec"].take()
+    }
+
+    #[test]
+    fn secrets_are_mounted_and_may_be_missing() {
+        let spec = added(json!({
+            "username": "slotmesh",
+            "passwordSecretRef": {"name": "cache", "key": "password"},
+            "tls": {"caSecretRef": {"name": "cache-ca", "key": "tls.ca"}},
+        }));
+        let env = spec["containers"][0]["env"].as_array().unwrap();
+        let names: Vec<&str> = env.iter().map(|it| it["name"].as_str().unwrap()).collect();
+        assert_eq!(
+            names,
+            [
+                "SLOTMESH_VALKEY",
+                "SLOTMESH_VALKEY_USERNAME",
+                "SLOTMESH_VALKEY_PASSWORD",
+                "SLOTMESH_VALKEY_TLS",
+                "SLOTMESH_VALKEY_SECRETS_DIR"
+            ]
+        );
+        let sources = spec["volumes"][0]["projected"]["sources"]
+            .as_array()
+            .unwrap();
+        assert_eq!(sources.len(), 2);
+        for source in sources {
+            assert_eq!(source["secret"]["optional"], true);
+        }
+        assert_eq!(
+            sources[1]["secret"]["items"][0],
+            json!({"key": "tls.ca", "path": "ca.crt"})
+        );
+        assert_eq!(
+            spec["containers"][0]["volumeMounts"][0]["mountPath"],
+            SECRETS_DIR
+        );
+    }
+
+    #[test]
+    fn servers_without_a_password_need_no_volume() {
+        let spec = added(json!({}));
+        assert_eq!(spec["containers"][0]["env"].as_array().unwrap().len(), 1);
+        assert_eq!(spec["volumes"], json!([]));
+    }
+}

@@ -1,0 +1,42 @@
+//! What the tasks of a leader share.
+
+use std::sync::Arc;
+
+use kube::Client;
+
+use crate::cells;
+use crate::events::Recorder;
+use crate::keys::KeyStore;
+use crate::kubernetes::ApiServer;
+use crate::lease::Tenure;
+use crate::views::Views;
+
+pub struct Context {
+    pub(crate) client: Client,
+    pub(crate) tenure: Tenure,
+    pub(crate) keys: KeyStore,
+    pub(crate) agent_image: String,
+    pub(crate) api: Arc<ApiServer>,
+    pub(crate) shared: cells::Shared,
+    pub(crate) recorder: Recorder,
+    pub(crate) views: Arc<Views>,
+}
+
+impl Context {
+    /// Addresses at which agents join, one a line: this operator's, then one that stays the same
+    /// when operators move.
+    pub(crate) fn join_addresses(&self) -> String {
+        let all = [
+            Some(self.shared.join_address),
+            self.views.join_service.address(),
+        ];
+        let lines = all.iter().flatten().map(|address| format!("{address}\n"));
+        lines.collect()
+    }
+}
+
+impl std::fmt::Debug for Context {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Context").finish_non_exhaustive()
+    }
+}

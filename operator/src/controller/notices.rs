@@ -1,0 +1,121 @@
+//! Publishes what a reconcile has found as events and log lines: each finding once, however often
+//! the cluster is reconciled.
+
+use std::collections::BTreeMap;
+
+use kube::Resource;
+use slotmesh_api::GossipCluster;
+use slotmesh_api::conditions::events::{APPLY_FAILED, KEYS_RESTORED};
+use slotmesh_api::conditions::reasons;
+
+use crate::context::Context;
+use crate::error::Error;
+use crate::events::{self, Event};
+use crate::interface::{ClusterKey, SlotTotals};
+use crate::inventory::UnclearCapacity;
+use crate::keys::Restored;
+use crate::runtime::Report;
+
+use super::status::Rollout;
+
+/// The outcome of one reconcile.
+pub(super) struct Findings<'a> {
+    pub(super) error: Option<&'a Error>,
+    pub(super) rollout: &'a Rollout,
+    pub(super) report: &'a Report,
+}
+
+/// What has been published.
+#[derive(Debug, Default)]
+pub(super) struct Memory {
+    error: Option<Error>,
+    unclear_capacities: BTreeMap<String, UnclearCapacity>,
+    /// While a rollout goes on: the cells' totals when it began.
+    rollout_began_at: Option<SlotTotals>,
+}
+
+pub(super) async fn publish(
+    context: &Context,
+    cluster: &GossipCluster,
+    key: &ClusterKey,
+    findings: &Findings<'_>,
+    memory: &mut Memory,
+) {
+    let mut new = new_capacities(findings.report, memory);
+    new.extend(new_error(key, findings.error, memory));
+    new.extend(completed_rollout(key, findings, memory));
+    let about = cluster.object_ref(&());
+    for event in new {
+        context.recorder.publish(&event, &about).await;
+    }
+}
+
+pub(super) async fn keys_restored(
+    context: &Context,
+    cluster: &GossipCluster,
+    key: &ClusterKey,
+    restored: Vec<Restored>,
+) {
+    for Restored { secret, was } in restored {
+        tracing::warn!(cluster = %key, secret, was, "keys in use were written again");
+        let note = format!(
+            "Secret {secret} with keys of this cluster was {was}, and is written again from \
+             memory; without an operator that still held them they were lost; next: find out who \
+             does that (a GitOps tool that prunes, a script that cleans up?), and keep a backup"
+        );
+        let event = events::warning(KEYS_RESTORED, "Restore", note);
+        let about = cluster.object_ref(&());
+        context.recorder.publish(&event, &about).await;
+    }
+}
+
+fn new_error(key: &ClusterKey, error: Option<&Error>, memory: &mut Memory) -> Option<Event> {
+    let previous = std::mem::replace(&mut memory.error, error.cloned());
+    let error = error.filter(|error| previous.as_ref() != Some(error))?;
+    let reason = match error {
+        Error::Stalled(stalled) => stalled.reason,
+        Error::Transient(_) => APPLY_FAILED,
+        Error::NamespaceTerminating => return None,
+    };
+    tracing::warn!(cluster = %key, reason, %error, "not applied");
+    Some(events::warning(reason, "Apply", error.to_string()))
+}
+
+/// One event for each node whose annotation is no valid capacity.
+fn new_capacities(report: &Report, memory: &mut Memory) -> Vec<Event> {
+    let current = &report.unclear_capacities;
+    let previous = std::mem::replace(&mut memory.unclear_capacities, current.clone());
+    current
+        .iter()
+        .filter(|(node, unclear)| previous.get(*node) != Some(unclear))
+        .map(|(node, unclear)| {
+            events::warning(reasons::INVALID_CAPACITY, "Weigh", unclear.message(node))
+        })
+        .collect()
+}
+
+/// An event once the last agent has been replaced.
+fn completed_rollout(
+    key: &ClusterKey,
+    findings: &Findings<'_>,
+    memory: &mut Memory,
+) -> Option<Event> {
+    let agents = findings.rollout.agents.as_ref().filter(|it| !it.unseen)?;
+    let cells = findings.report.cells.as_ref()?;
+    if agents.outdated > 0 {
+        memory.rollout_began_at.get_or_insert(cells.slot_totals);
+        return None;
+    }
+    // The last old agents may not have handed over their slots yet.
+    let is_handing_over = cells.has_two_members_on_a_node();
+    let before = memory.rollout_began_at.take_if(|_| !is_handing_over)?;
+    let slots = cells.slot_totals.since(before);
+    tracing::info!(
+        cluster = %key,
+        agents = agents.current,
+        inherited = slots.inherited,
+        changed_node = slots.changed_node,
+        "rollout completed"
+    );
+    Some(events::rollout_completed(agents.current, slots))
+}

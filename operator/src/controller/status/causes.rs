@@ -1,0 +1,119 @@
+//! Why agents are missing, in the words of Kubernetes, and the next command.
+
+use std::time::Duration;
+
+use slotmesh_api::{GossipCluster, names};
+
+use crate::controller::status::absent::{Absent, AbsentPod};
+
+use super::{Missing, place};
+
+/// An agent that runs joins within a second or two. If it has not joined after this time, it will
+/// not.
+const JOIN_TIMEOUT: Duration = Duration::from_secs(60);
+
+/// Why agents are missing, if anything shows the cause.
+pub(super) fn why(cluster: &GossipCluster, missing: &Missing) -> Option<String> {
+    let absent = &missing.absent;
+    if let Some(labels) = &absent.nowhere {
+        return Some(nowhere(labels));
+    }
+    if absent.uncreated > 0 {
+        return uncreated(cluster, missing);
+    }
+    pods(cluster, missing, &absent.pods)
+}
+
+/// What keeps a roll-out from going on to the next node.
+pub(super) fn why_it_rolls_no_further(
+    cluster: &GossipCluster,
+    missing: &Missing,
+) -> Option<String> {
+    let absent = &missing.absent;
+    if let Some(why) = why(cluster, missing) {
+        return Some(why);
+    }
+    if !absent.successors.is_empty() {
+        return pods(cluster, missing, &absent.successors);
+    }
+    // While a roll-out passes from one node to the next, there is briefly no new pod. That is
+    // normal, and then no event names a cause.
+    let cause = missing.events.as_ref()?.cause.as_ref()?;
+    Some(format!(
+        "a new pod cannot be created: {cause}; {}",
+        see_daemon_set(cluster)
+    ))
+}
+
+/// How many agents are missing, without those that are on their way.
+pub(super) fn count(missing: &Missing, now: jiff::Timestamp) -> usize {
+    let is_late = |pod: &&AbsentPod| {
+        let age = pod.created.map(|created| now.duration_since(created));
+        let age = age.and_then(|age| Duration::try_from(age).ok());
+        pod.cause.is_some() || age.is_some_and(|age| age >= JOIN_TIMEOUT)
+    };
+    let late = missing.absent.pods.iter().filter(is_late).count();
+    let uncreated = match missing.events {
+        Some(_) => missing.absent.uncreated,
+        // The operator has not read their events yet, and the DaemonSet may be creating them.
+        None => 0,
+    };
+    late + uncreated
+}
+
+pub(super) fn see_pods(cluster: &GossipCluster) -> String {
+    let (namespace, name) = place(cluster);
+    format!(
+        "see kubectl -n {namespace} get pods -l {}={name}",
+        names::LABEL_CLUSTER
+    )
+}
+
+fn see_daemon_set(cluster: &GossipCluster) -> String {
+    let (namespace, name) = place(cluster);
+    let set = names::agent(name);
+    format!("next: kubectl -n {namespace} describe daemonset {set}")
+}
+
+fn nowhere(labels: &str) -> String {
+    if labels.is_empty() {
+        return "no node may run an agent: there is none, or each has a taint that \
+                spec.agent.tolerations does not cover; next: kubectl describe nodes"
+            .to_owned();
+    }
+    format!(
+        "no node may run an agent: none has the labels {labels}, or those have a taint that \
+         spec.agent.tolerations does not cover; next: kubectl get nodes -l {labels}"
+    )
+}
+
+fn uncreated(cluster: &GossipCluster, missing: &Missing) -> Option<String> {
+    let count = missing.absent.uncreated;
+    let cause = missing.events.as_ref()?.cause.as_ref();
+    let cause = cause.map(|cause| format!(": {cause}")).unwrap_or_default();
+    Some(format!(
+        "{count} pods cannot be created{cause}; {}",
+        see_daemon_set(cluster)
+    ))
+}
+
+fn pods(cluster: &GossipCluster, missing: &Missing, pods: &[AbsentPod]) -> Option<String> {
+    let pod = Absent::first(pods)?;
+    let events = missing.events.as_ref();
+    let event = events.and_then(|events| events.cause.as_ref());
+    let causes: Vec<&str> = [pod.cause.as_ref(), event]
+        .into_iter()
+        .flatten()
+        .map(String::as_str)
+        .collect();
+    if causes.is_empty() {
+        return None;
+    }
+    let alike = pods.iter().filter(|pod| pod.cause.is_some()).count();
+    let which = match alike {
+        0 | 1 => format!("pod {} does not start", pod.name),
+        _ => format!("{alike} pods do not start, one of them {}", pod.name),
+    };
+    let command = pod.command(place(cluster).0);
+    Some(format!("{which}: {}; next: {command}", causes.join("; ")))
+}

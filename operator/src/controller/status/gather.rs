@@ -1,0 +1,167 @@
+//! Collects what the status is made from: the task's report, the views, and two things that have
+//! to be read from the API server when something is wrong.
+
+use std::time::{Duration, Instant};
+
+use k8s_openapi::api::apps::v1::DaemonSet;
+use slotmesh_api::{GossipCluster, GossipClusterStatus, UpdateType};
+
+use crate::children::{DAEMON_SET, DEPLOYMENT};
+use crate::context::Context;
+use crate::controller::apply::{Applied, drift};
+use crate::error::{Error, Stalled};
+use crate::interface::{CellPhase, CellStatus, ClusterKey};
+use crate::runtime::Report;
+
+use super::absent::{Absent, absent};
+use super::routers::Routers;
+use super::{Agents, Known, Missing, Rollout, by_record, pod_events, versions};
+
+/// What is remembered for the status of one cluster.
+#[derive(Debug, Default)]
+pub(in crate::controller) struct Memory {
+    pod_events: pod_events::Poller,
+    /// Names of members that failed while the previous operator led, once these are known.
+    failed_before: Option<Vec<String>>,
+    records: by_record::Records,
+    pub(super) written_at: Option<Instant>,
+}
+
+impl Rollout {
+    pub(in crate::controller) fn new(
+        context: &Context,
+        cluster: &GossipCluster,
+        key: &ClusterKey,
+        children: &drift::Memory,
+        applied: &Applied,
+        error: Option<&Error>,
+    ) -> Self {
+        let daemon_set = context.views.daemon_set(key);
+        Self {
+            not_applied: error.map(Error::to_string),
+            paused_before: applied.paused.clone(),
+            on_delete: cluster.agent_update().type_ == UpdateType::OnDelete,
+            agents: agents(daemon_set.as_deref(), children.generation(DAEMON_SET.2)),
+            routers_generation: children.generation(DEPLOYMENT.2),
+        }
+    }
+}
+
+/// How many agents run the template that was applied with that generation of the DaemonSet.
+fn agents(set: Option<&DaemonSet>, applied: Option<i64>) -> Option<Agents> {
+    let status = set.and_then(|set| set.status.as_ref());
+    let seen = status.and_then(|status| status.observed_generation);
+    if applied > seen {
+        // The controller's numbers still refer to an older template.
+        return Some(Agents {
+            unseen: true,
+            ..Agents::default()
+        });
+    }
+    status.map(|status| {
+        let current = status.updated_number_scheduled.unwrap_or(0);
+        Agents {
+            unseen: false,
+            outdated: (status.current_number_scheduled - current).max(0),
+            current,
+        }
+    })
+}
+
+/// Returns the next status, and the time after which to make it again if time alone can change it.
+pub(in crate::controller) async fn gather(
+    context: &Context,
+    cluster: &GossipCluster,
+    key: &ClusterKey,
+    report: &Report,
+    rollout: &Rollout,
+    stalled: Option<&Stalled>,
+    memory: &mut Memory,
+) -> (GossipClusterStatus, Option<Duration>) {
+    let (views, cell) = (&context.views, report.cells.as_ref());
+    let is_serving = cell.is_some_and(|cell| cell.phase != CellPhase::Starting);
+    let is_frozen = cell.is_some_and(|cell| cell.frozen.is_some());
+    let by_record = if !is_serving && (stalled.is_some() || is_frozen) {
+        by_record::read(context, key, &mut memory.records).await
+    } else {
+        memory.records = by_record::Records::default();
+        None
+    };
+    let now = jiff::Timestamp::now();
+    let deployment = views.routers(key);
+    let routers = Routers::of(
+        cluster,
+        deployment.as_ref(),
+        rollout.routers_generation,
+        now,
+    );
+    let are_starting = routers.as_ref().is_some_and(Routers::are_starting);
+    let pods = views.pods.state();
+    let members = cell.map_or(&[][..], |cell| &cell.members);
+    let known = Known {
+        cell,
+        agent_versions: versions::count(members, pods.iter().map(AsRef::as_ref)),
+        stalled,
+        rollout,
+        missing: &missing(context, cluster, key, cell, rollout, memory),
+        routers,
+        failover: report.failover_problem.clone(),
+        by_record: by_record.as_ref(),
+        unclear_capacities: &report.unclear_capacities,
+        selection: report.selection.as_ref(),
+    };
+    let recheck_after = are_starting.then_some(crate::controller::RETRY);
+    (super::build(cluster, &known, now), recheck_after)
+}
+
+/// The agents that are missing now. A cause that only events name comes a little later, and then
+/// triggers a reconcile.
+fn missing(
+    context: &Context,
+    cluster: &GossipCluster,
+    key: &ClusterKey,
+    cell: Option<&CellStatus>,
+    rollout: &Rollout,
+    memory: &mut Memory,
+) -> Missing {
+    let agents = rollout.agents.as_ref();
+    // Until the controller has seen the template, its numbers refer to an older one.
+    let seen = agents.is_some_and(|agents| !agents.unseen);
+    let rolls = agents.is_some_and(|agents| agents.outdated > 0) && !rollout.on_delete;
+    let daemon_set = context.views.daemon_set(key).filter(|_| seen);
+    let pods = context.views.pods.state();
+    let pods = pods.iter().map(AsRef::as_ref);
+    let members = cell.map_or(&[][..], |cell| &cell.members);
+    let absent = absent(key, pods, members, daemon_set.as_deref());
+    if cell.is_some_and(|cell| cell.phase != CellPhase::Starting) {
+        let known = memory.failed_before.take();
+        memory.failed_before = Some(still_failed(known, cluster.status.as_ref(), &absent));
+    }
+    let subject = absent.subject(daemon_set.as_deref(), rolls);
+    Missing {
+        events: memory.pod_events.about(context, key, subject),
+        failed_before: memory.failed_before.clone().unwrap_or_default(),
+        absent,
+    }
+}
+
+/// Names of members that had failed when this operator began to lead, and that have not been
+/// members since. The previous operator wrote only their number into the status, so this one
+/// assumes that they are the oldest absent agents.
+fn still_failed(
+    known: Option<Vec<String>>,
+    before: Option<&GossipClusterStatus>,
+    absent: &Absent,
+) -> Vec<String> {
+    let absent = || absent.pods.iter().map(|pod| &pod.name);
+    if let Some(mut known) = known {
+        known.retain(|name| absent().any(|absent| absent == name));
+        return known;
+    }
+    let count = before.and_then(|status| status.failed_members).unwrap_or(0);
+    let count = usize::try_from(count).unwrap_or(0);
+    absent().take(count).cloned().collect()
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,78 @@
+//! Why the operator could not do what the spec of a cluster asks for.
+
+use slotmesh_api::conditions::reasons;
+use thiserror::Error;
+
+use crate::call::CallError;
+use crate::interface::{ClusterKey, RecordFailure};
+use crate::keys::KeysError;
+
+/// A failed step of a cluster's task or of its reconciler. The step is always tried again; the
+/// variants differ in what users get to see.
+#[derive(Clone, Debug, Error, PartialEq, Eq)]
+pub enum Error {
+    /// It may go away by itself. The condition `Reconciling` shows it.
+    #[error("{0}")]
+    Transient(String),
+    /// A person has to act. The condition `Stalled` shows it.
+    #[error("{}", .0.message)]
+    Stalled(Stalled),
+    /// The cluster is about to be deleted with its namespace, so nobody needs a warning.
+    #[error("the namespace is being deleted")]
+    NamespaceTerminating,
+}
+
+/// A problem that only a person can solve.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Stalled {
+    /// A reason of the condition `Stalled`.
+    pub reason: &'static str,
+    /// What is affected, why, and what to do next.
+    pub message: String,
+}
+
+impl Error {
+    #[must_use]
+    pub fn stalled(reason: &'static str, message: String) -> Self {
+        Self::Stalled(Stalled { reason, message })
+    }
+
+    /// A mistake in the spec. The message ends with the command that edits the cluster.
+    #[must_use]
+    pub fn in_spec(reason: &'static str, cluster: &ClusterKey, mistake: &str) -> Self {
+        let ClusterKey {
+            namespace, name, ..
+        } = cluster;
+        let message = format!("{mistake}; correct it: kubectl -n {namespace} edit gossip {name}");
+        Self::stalled(reason, message)
+    }
+
+    #[must_use]
+    pub fn as_stalled(&self) -> Option<&Stalled> {
+        match self {
+            Self::Stalled(stalled) => Some(stalled),
+            Self::Transient(_) | Self::NamespaceTerminating => None,
+        }
+    }
+}
+
+impl From<KeysError> for Error {
+    fn from(error: KeysError) -> Self {
+        let message = error.to_string();
+        match error {
+            KeysError::Lost { .. }
+            | KeysError::Malformed { .. }
+            | KeysError::NotRestored { .. } => Self::stalled(reasons::KEYS_LOST, message),
+            KeysError::Call(CallError::Refused(status)) if status.code == 403 => {
+                Self::stalled(reasons::FORBIDDEN_BY_RBAC, message)
+            }
+            KeysError::Call(_) | KeysError::Generate(_) => Self::Transient(message),
+        }
+    }
+}
+
+impl From<RecordFailure> for Error {
+    fn from(failure: RecordFailure) -> Self {
+        Self::Transient(failure.to_string())
+    }
+}

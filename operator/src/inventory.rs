@@ -1,0 +1,344 @@
+//! Finds out which pods a cluster has: pure functions of cached pods, nodes and its DaemonSet.
+
+pub mod ended;
+pub mod owners;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::str::FromStr;
+
+use k8s_openapi::api::apps::v1::DaemonSet;
+use k8s_openapi::api::core::v1::{Node, Pod, Taint, Toleration};
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
+use slotmesh_api::names::{LABEL_CLUSTER, LABEL_CLUSTER_UID};
+use slotmesh_mesh::identity::Uid;
+use slotmesh_mesh::limits::CAPACITY_MAX;
+use slotmesh_planner::{CAPACITY_DEFAULT, Inventory, PodFacts};
+
+use self::owners::LABEL_REVISION;
+use crate::failover::marks;
+use crate::interface::ClusterKey;
+
+/// Annotation of a node, or of a selected pod: weight of the owner, 0 drains it.
+pub const ANNOTATION_CAPACITY: &str = "slotmesh.dev/capacity";
+/// Taint by which a person says that a node is shut down.
+const OUT_OF_SERVICE: &str = "node.kubernetes.io/out-of-service";
+/// Label that names the zone of a node, and (since 1.35) of its pods.
+const LABEL_ZONE: &str = "topology.kubernetes.io/zone";
+/// Effect of a taint that evicts pods.
+pub const NO_EXECUTE: &str = "NoExecute";
+/// Characters of an annotation that messages repeat.
+const SHOWN_MAX: usize = 40;
+/// Taints by which Kubernetes marks a node as unhealthy. The mesh judges that itself, and an outage
+/// of the API server can put these taints on every node at once, so they drain no node.
+const TAINTS_OF_HEALTH: [&str; 2] = [
+    "node.kubernetes.io/not-ready",
+    "node.kubernetes.io/unreachable",
+];
+
+/// Taints by which cluster-autoscaler and Karpenter mark a node for removal.
+const TAINTS_OF_REMOVAL: [&str; 4] = [
+    "DeletionCandidateOfClusterAutoscaler",
+    "ToBeDeletedByClusterAutoscaler",
+    "karpenter.sh/disrupted",
+    "karpenter.sh/disruption",
+];
+
+/// The facts about a node that matter here.
+#[derive(Clone, Debug, PartialEq)]
+pub struct NodeFacts {
+    pub zone: String,
+    /// The weight from the node's annotation.
+    pub weight: u16,
+    /// The annotation, if it is no valid capacity; then `weight` is a guess.
+    pub unclear: Option<String>,
+    pub cordoned: bool,
+    /// Taints that evict pods that do not tolerate them, except those about the node's health.
+    pub evicting: Vec<Taint>,
+    /// False when its condition Ready is False or Unknown.
+    pub ready: bool,
+    pub marked_for_removal: bool,
+    /// A person says that it is shut down.
+    pub out_of_service: bool,
+    /// Changes with each boot; empty if unknown.
+    pub boot_id: String,
+}
+
+impl Default for NodeFacts {
+    fn default() -> Self {
+        Self {
+            zone: String::new(),
+            weight: CAPACITY_DEFAULT,
+            unclear: None,
+            cordoned: false,
+            evicting: Vec::new(),
+            ready: true,
+            marked_for_removal: false,
+            out_of_service: false,
+            boot_id: String::new(),
+        }
+    }
+}
+
+/// Nodes by name.
+pub type Nodes = BTreeMap<String, NodeFacts>;
+
+impl NodeFacts {
+    /// Reads the facts from the API's object.
+    #[must_use]
+    pub fn of(node: &Node) -> Self {
+        let metadata = &node.metadata;
+        let spec = node.spec.as_ref();
+        let taints = spec.and_then(|spec| spec.taints.as_ref());
+        let evicts = |taint: &&Taint| {
+            taint.effect == NO_EXECUTE && !TAINTS_OF_HEALTH.contains(&taint.key.as_str())
+        };
+        let has_taint = |is: fn(&Taint) -> bool| taints.into_iter().flatten().any(is);
+        let info = node.status.as_ref().and_then(|it| it.node_info.as_ref());
+        let said = annotation(metadata, ANNOTATION_CAPACITY);
+        let (weight, is_clear) = said.map_or((CAPACITY_DEFAULT, true), capacity_of);
+        Self {
+            zone: label(metadata, LABEL_ZONE).unwrap_or_default().to_owned(),
+            weight,
+            unclear: said
+                .filter(|_| !is_clear)
+                .map(|text| text.chars().take(SHOWN_MAX).collect()),
+            cordoned: spec.and_then(|spec| spec.unschedulable).unwrap_or(false),
+            evicting: taints
+                .into_iter()
+                .flatten()
+                .filter(evicts)
+                .cloned()
+                .collect(),
+            marked_for_removal: has_taint(|it| TAINTS_OF_REMOVAL.contains(&it.key.as_str())),
+            out_of_service: has_taint(|it| {
+                it.key == OUT_OF_SERVICE && it.effect != "PreferNoSchedule"
+            }),
+            boot_id: info.map(|it| it.boot_id.clone()).unwrap_or_default(),
+            ready: node
+                .status
+                .as_ref()
+                .and_then(|status| status.conditions.as_ref())
+                .and_then(|all| all.iter().find(|condition| condition.type_ == "Ready"))
+                .is_none_or(|condition| condition.status == "True"),
+        }
+    }
+
+    /// Whether slots must leave a pod with these tolerations.
+    fn drains(&self, tolerations: &[Toleration]) -> bool {
+        let tolerated = |taint: &Taint| tolerations.iter().any(|it| tolerates(it, taint));
+        self.cordoned || !self.evicting.iter().all(tolerated)
+    }
+}
+
+/// Reads a capacity from an annotation, and returns whether the text is clear.
+pub(super) fn capacity_of(text: &str) -> (u16, bool) {
+    match text.trim().parse::<u64>() {
+        Ok(capacity) => match u16::try_from(capacity) {
+            Ok(capacity) if capacity <= CAPACITY_MAX => (capacity, true),
+            _ => (CAPACITY_MAX, false),
+        },
+        Err(_) => (CAPACITY_DEFAULT, false),
+    }
+}
+
+/// Whether a pod may stay on a node with that taint for good.
+fn tolerates(toleration: &Toleration, taint: &Taint) -> bool {
+    let key = toleration.key.as_deref().unwrap_or_default();
+    let effect = toleration.effect.as_deref().unwrap_or_default();
+    let value = || {
+        toleration.value.as_deref().unwrap_or_default()
+            == taint.value.as_deref().unwrap_or_default()
+    };
+    let matches = match toleration.operator.as_deref().unwrap_or_default() {
+        "Exists" => key.is_empty() || key == taint.key,
+        "" | "Equal" => key == taint.key && value(),
+        _ => false,
+    };
+    matches
+        && (effect.is_empty() || effect == taint.effect)
+        && toleration.toleration_seconds.is_none()
+}
+
+/// Facts about one pod; `None` for an object without UID or name.
+#[must_use]
+pub fn pod_facts(pod: &Pod, nodes: &Nodes) -> Option<PodFacts> {
+    let metadata = &pod.metadata;
+    let node = pod
+        .spec
+        .as_ref()
+        .and_then(|spec| spec.node_name.clone())
+        .unwrap_or_default();
+    let status = pod.status.as_ref();
+    let of_node = nodes.get(&node).cloned().unwrap_or_default();
+    let tolerations = pod
+        .spec
+        .as_ref()
+        .and_then(|spec| spec.tolerations.as_deref());
+    let drains = of_node.drains(tolerations.unwrap_or_default());
+    let is_true = |kind: &str| {
+        let mut conditions = status.iter().flat_map(|it| it.conditions.iter().flatten());
+        conditions.any(|condition| {
+            condition.type_ == kind && (condition.status == "True" || marks::is_ours(condition))
+        })
+    };
+    let node_lost = match nodes.get(&node) {
+        Some(node) => !node.ready || node.out_of_service,
+        // The operator may not read nodes. But for the pods of a lost node, the node controller
+        // sets Ready to False and leaves ContainersReady as it is.
+        None if nodes.is_empty() => is_true("ContainersReady") && !is_true("Ready"),
+        None => !node.is_empty(),
+    };
+    Some(PodFacts {
+        name: metadata.name.clone()?,
+        uid: uid(metadata.uid.as_deref())?,
+        zone: label(metadata, LABEL_ZONE).map_or(of_node.zone, str::to_owned),
+        node,
+        ip: status
+            .and_then(|status| status.pod_ip.as_deref())
+            .and_then(|ip| ip.parse().ok()),
+        daemon_set_uid: controller_uid(metadata, "DaemonSet"),
+        cluster_uid_label: cluster_uid(metadata),
+        deleting: metadata.deletion_timestamp.is_some(),
+        finished: of_node.out_of_service
+            || status
+                .and_then(|status| status.phase.as_deref())
+                .is_some_and(|phase| matches!(phase, "Succeeded" | "Failed")),
+        ready: !node_lost && is_true("Ready"),
+        node_lost,
+        node_draining: drains || of_node.marked_for_removal,
+        capacity: if drains { 0 } else { of_node.weight },
+        weight: of_node.weight,
+        revision: label(metadata, LABEL_REVISION)
+            .unwrap_or_default()
+            .to_owned(),
+    })
+}
+
+/// The cluster that an agent's pod names in its labels.
+#[must_use]
+pub fn cluster_of(metadata: &ObjectMeta) -> Option<(String, String)> {
+    Some((
+        metadata.namespace.clone()?,
+        label(metadata, LABEL_CLUSTER)?.to_owned(),
+    ))
+}
+
+/// The UID of the cluster that an agent's pod names in its labels. The name is not enough, because
+/// a deleted cluster may have had the same name.
+#[must_use]
+pub fn cluster_uid(metadata: &ObjectMeta) -> Option<Uid> {
+    uid(label(metadata, LABEL_CLUSTER_UID))
+}
+
+/// A node's annotation that is no valid capacity.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct UnclearCapacity {
+    /// The beginning of the annotation.
+    pub text: String,
+    /// The capacity that the operator uses instead.
+    pub counts_as: u16,
+}
+
+impl UnclearCapacity {
+    /// A message with the node, the capacity that the operator uses, and the next command.
+    #[must_use]
+    pub fn message(&self, node: &str) -> String {
+        format!(
+            "{ANNOTATION_CAPACITY}={:?} of node {node} is no whole number from 0 to {CAPACITY_MAX} \
+             and counts as {}; 0 drains the node: kubectl annotate node {node} --overwrite \
+             {ANNOTATION_CAPACITY}=0",
+            self.text, self.counts_as
+        )
+    }
+}
+
+/// Nodes with agents whose annotation is no valid capacity.
+#[must_use]
+pub fn unclear_capacities(
+    inventory: &Inventory,
+    nodes: &Nodes,
+) -> BTreeMap<String, UnclearCapacity> {
+    let names = inventory.pods.values().map(|pod| &pod.node);
+    let said = |name: &String| {
+        let node = nodes.get(name)?;
+        let unclear = UnclearCapacity {
+            text: node.unclear.clone()?,
+            counts_as: node.weight,
+        };
+        Some((name.clone(), unclear))
+    };
+    names.filter_map(said).collect()
+}
+
+/// The inventory of one cluster. `pods` may contain those of others.
+#[must_use]
+pub fn inventory<'a>(
+    key: &ClusterKey,
+    pods: impl Iterator<Item = &'a Pod>,
+    daemon_set: Option<&DaemonSet>,
+    nodes: &Nodes,
+) -> Inventory {
+    let mut inventory = Inventory {
+        daemon_set_uid: daemon_set.and_then(|set| uid(set.metadata.uid.as_deref())),
+        ..Inventory::default()
+    };
+    for pod in pods {
+        let belongs = cluster_of(&pod.metadata)
+            .is_some_and(|(namespace, name)| namespace == key.namespace && name == key.name);
+        let Some(facts) = pod_facts(pod, nodes).filter(|_| belongs) else {
+            continue;
+        };
+        if facts.cluster_uid_label == Some(key.uid) {
+            inventory.pods.insert(facts.uid, facts);
+        } else {
+            inventory.old_pods += 1;
+        }
+    }
+    inventory.wanted = wanted(&inventory.pods, daemon_set);
+    inventory
+}
+
+/// How many members there should be: the nodes that the DaemonSet counts, or those on which a pod
+/// lives, whichever is more. The DaemonSet does not count a node that is tainted unreachable, and
+/// during a rollout two pods share a node.
+fn wanted(pods: &BTreeMap<Uid, PodFacts>, daemon_set: Option<&DaemonSet>) -> usize {
+    let nodes: BTreeSet<&str> = pods
+        .values()
+        .filter(|pod| !pod.deleting && !pod.finished && !pod.node.is_empty())
+        .map(|pod| pod.node.as_str())
+        .collect();
+    let status = daemon_set.and_then(|set| set.status.as_ref());
+    match status.filter(|status| status.observed_generation.is_some()) {
+        Some(status) => nodes
+            .len()
+            .max(usize::try_from(status.desired_number_scheduled).unwrap_or(0)),
+        None => nodes.len() + 1,
+    }
+}
+
+/// UID of the controller of an object, if it is of that kind.
+#[must_use]
+pub fn controller_uid(metadata: &ObjectMeta, kind: &str) -> Option<Uid> {
+    let owners = metadata.owner_references.as_ref()?;
+    let controller = owners.iter().find(|owner| owner.controller == Some(true))?;
+    if controller.kind == kind {
+        uid(Some(&controller.uid))
+    } else {
+        None
+    }
+}
+
+fn label<'a>(metadata: &'a ObjectMeta, key: &str) -> Option<&'a str> {
+    metadata.labels.as_ref()?.get(key).map(String::as_str)
+}
+
+fn annotation<'a>(metadata: &'a ObjectMeta, key: &str) -> Option<&'a str> {
+    metadata.annotations.as_ref()?.get(key).map(String::as_str)
+}
+
+fn uid(text: Option<&str>) -> Option<Uid> {
+    text.and_then(|text| Uid::from_str(text).ok())
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,105 @@
+//! Collects proof that the processes of agents have ended. Only with it may a cluster of mode
+//! Exclusive go on after it has lost most of its voters. A deleted Node is no proof, and neither is
+//! a pod that Kubernetes marks as Failed for that reason: a node that is cut off runs on.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use kube::ResourceExt;
+use slotmesh_api::{DeletedNodes, GossipCluster};
+use slotmesh_mesh::identity::{Epoch, MemberId, Uid};
+use slotmesh_planner::PodFacts;
+
+use super::Nodes;
+
+/// Annotation of a cluster: agents' pods of which a person says that their processes have ended.
+/// Each is a UID, or `UID@INCARNATION`.
+pub const ANNOTATION_ENDED: &str = "slotmesh.dev/ended";
+/// Entries of the annotation that are read.
+const ENTRIES_MAX: usize = 1000;
+
+/// Where an agent's pod ran when it was last seen.
+#[derive(Clone, Debug)]
+struct Place {
+    node: String,
+    boot_id: String,
+}
+
+/// Where each agent ran. A voter's entry is kept after its pod is gone.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Places(BTreeMap<Uid, Place>);
+
+impl Places {
+    /// The pods whose nodes show that none of their processes runs.
+    pub(crate) fn ended(
+        &mut self,
+        cluster: &GossipCluster,
+        pods: &BTreeMap<Uid, PodFacts>,
+        voters: &[MemberId],
+        nodes: &Nodes,
+    ) -> BTreeSet<Uid> {
+        self.0
+            .retain(|uid, _| pods.contains_key(uid) || voters.iter().any(|it| it.uid == *uid));
+        for pod in pods.values() {
+            if let Some(known) = nodes.get(&pod.node) {
+                let (node, boot_id) = (pod.node.clone(), known.boot_id.clone());
+                self.0.insert(pod.uid, Place { node, boot_id });
+            }
+        }
+        let deleted = cluster
+            .spec
+            .ownership
+            .as_ref()
+            .and_then(|it| it.deleted_nodes);
+        let mut ended = BTreeSet::new();
+        for (uid, place) in &mut self.0 {
+            let has_ended = match nodes.get(&place.node) {
+                Some(node) => {
+                    let are_known = !place.boot_id.is_empty() && !node.boot_id.is_empty();
+                    node.out_of_service || are_known && node.boot_id != place.boot_id
+                }
+                None => {
+                    // A later Node of this name may be another machine.
+                    place.boot_id.clear();
+                    deleted == Some(DeletedNodes::Destroyed)
+                }
+            };
+            ended.extend(has_ended.then_some(*uid));
+        }
+        ended
+    }
+}
+
+/// The pods that the annotation names, each with the last incarnation that it is about. A pod can
+/// run again, so a UID alone means the processes up to the epoch at which the operator first saw
+/// it. The status remembers that epoch.
+#[must_use]
+pub fn declared(cluster: &GossipCluster) -> BTreeMap<Uid, Epoch> {
+    let status = cluster.status.as_ref();
+    let known = status
+        .iter()
+        .flat_map(|it| &it.declared_ended)
+        .filter_map(|it| entry(it));
+    let known: BTreeMap<Uid, Option<Epoch>> = known.collect();
+    let epoch = status.and_then(|it| Epoch::try_from(it.epoch?).ok());
+    let text = cluster.annotations().get(ANNOTATION_ENDED);
+    let words = text
+        .iter()
+        .flat_map(|it| it.split(|letter: char| letter == ',' || letter.is_whitespace()));
+    let bound = words
+        .filter_map(entry)
+        .take(ENTRIES_MAX)
+        .filter_map(|(uid, said)| {
+            Some((uid, said.or(known.get(&uid).copied().flatten()).or(epoch)?))
+        });
+    bound.collect()
+}
+
+fn entry(word: &str) -> Option<(Uid, Option<Epoch>)> {
+    match word.split_once('@') {
+        Some((uid, incarnation)) => Some((uid.parse().ok()?, Some(incarnation.parse().ok()?))),
+        None => Some((word.parse().ok()?, None)),
+    }
+}
+
+#[cfg(test)]
+mod tests;

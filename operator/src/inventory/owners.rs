@@ -1,0 +1,236 @@
+//! The pods that a cluster selects to own its slots: pure functions of cached pods, nodes and
+//! clusters.
+
+use std::collections::BTreeMap;
+use std::net::SocketAddr;
+use std::sync::Arc;
+
+use k8s_openapi::api::core::v1::{Container, Pod, PodCondition};
+use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
+use kube::ResourceExt;
+use kube::core::{Selector, SelectorExt};
+use slotmesh_api::names::is_agent_or_router;
+use slotmesh_api::{GossipCluster, OwnerProbeSpec, OwnerProbeType, OwnersSpec};
+use slotmesh_mesh::map::{HttpProbe, OwnerProbe};
+use slotmesh_planner::{Readiness, SelectedPod, SelectedPods};
+
+use crate::failover::marks;
+
+use super::{ANNOTATION_CAPACITY, NodeFacts, Nodes, capacity_of};
+
+/// Label that names the template of its Deployment from which a pod was made.
+const LABEL_TEMPLATE: &str = "pod-template-hash";
+/// Label that names the template for a pod of a StatefulSet or DaemonSet.
+pub(super) const LABEL_REVISION: &str = "controller-revision-hash";
+
+/// The pods that a cluster's selector matches, sorted by whether they can own slots.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Selection {
+    /// The pods that can own slots.
+    pub selected: SelectedPods,
+    /// Number of pods that match the selector and have not finished.
+    pub matching: usize,
+    /// Pods that another, older cluster selects too, each with the name of that cluster.
+    pub shared: Vec<(String, String)>,
+    /// Pods without a container port of the name that the spec asks for.
+    pub without_port: Vec<String>,
+    /// Pods whose annotation is no valid capacity, each with its text.
+    pub unclear: Vec<(String, String)>,
+}
+
+/// The selector of a spec.
+///
+/// # Errors
+/// If it cannot be read, for example because of an unknown operator.
+pub fn selector_of(owners: &OwnersSpec) -> Result<Selector, String> {
+    Selector::try_from(owners.selector.clone()).map_err(|error| error.to_string())
+}
+
+/// Chooses among the pods that match the cluster's selector. `others` are all clusters of the
+/// namespace.
+#[must_use]
+pub fn select(
+    cluster: &GossipCluster,
+    owners: &OwnersSpec,
+    pods: &[Arc<Pod>],
+    others: &[Arc<GossipCluster>],
+    nodes: &Nodes,
+) -> Selection {
+    let older = older_selectors(cluster, others);
+    let mut selection = Selection {
+        selected: SelectedPods {
+            probe: probe_of(owners.probe.clone().unwrap_or_default()),
+            pods: BTreeMap::new(),
+        },
+        ..Selection::default()
+    };
+    for pod in pods {
+        let labels = pod.labels();
+        if is_agent_or_router(labels) {
+            continue;
+        }
+        let phase = pod.status.as_ref().and_then(|it| it.phase.as_deref());
+        if matches!(phase, Some("Succeeded" | "Failed")) {
+            continue;
+        }
+        selection.matching += 1;
+        let name = pod.name_any();
+        if let Some((other, _)) = older.iter().find(|(_, selector)| selector.matches(labels)) {
+            selection.shared.push((name, other.clone()));
+            continue;
+        }
+        let Some(port) = port_of(pod, &owners.port) else {
+            selection.without_port.push(name);
+            continue;
+        };
+        let said = pod.annotations().get(ANNOTATION_CAPACITY);
+        if let Some(text) = said.filter(|text| !capacity_of(text).1) {
+            selection
+                .unclear
+                .push((name, text.chars().take(40).collect()));
+        }
+        if let Some((uid, pod)) = facts(pod, port, nodes) {
+            selection.selected.pods.insert(uid, pod);
+        }
+    }
+    selection.shared.sort();
+    selection.without_port.sort();
+    selection.unclear.sort();
+    selection
+}
+
+/// How agents probe; `None` if they do not.
+fn probe_of(probe: OwnerProbeSpec) -> Option<OwnerProbe> {
+    let http = match probe.type_ {
+        OwnerProbeType::None => return None,
+        OwnerProbeType::Tcp => None,
+        OwnerProbeType::Http => {
+            let http = probe.http.unwrap_or_default();
+            Some(HttpProbe {
+                path: http.path.unwrap_or_else(|| "/".to_owned()),
+                port: http.port.and_then(|port| u16::try_from(port).ok()),
+            })
+        }
+    };
+    Some(OwnerProbe {
+        http,
+        period_ms: u32::try_from(probe.period_milliseconds)
+            .unwrap_or(500)
+            .max(100),
+        failure_threshold: u8::try_from(probe.failure_threshold).unwrap_or(3).max(1),
+    })
+}
+
+/// Clusters of the namespace that are older than this one and select pods too. Of two clusters that
+/// select the same pod, the older one has it.
+fn older_selectors(
+    cluster: &GossipCluster,
+    others: &[Arc<GossipCluster>],
+) -> Vec<(String, Selector)> {
+    let age = |cluster: &GossipCluster| {
+        let created = cluster
+            .metadata
+            .creation_timestamp
+            .as_ref()
+            .map(|time| time.0);
+        (created, cluster.name_any())
+    };
+    let older = others.iter().filter(|other| {
+        other.namespace() == cluster.namespace()
+            && other.metadata.deletion_timestamp.is_none()
+            && age(other) < age(cluster)
+    });
+    let selectors = older.filter_map(|other| {
+        let owners = other.spec.owners.as_ref()?;
+        Some((other.name_any(), selector_of(owners).ok()?))
+    });
+    selectors.collect()
+}
+
+fn port_of(pod: &Pod, port: &IntOrString) -> Option<u16> {
+    let name = match port {
+        IntOrString::Int(number) => return u16::try_from(*number).ok(),
+        IntOrString::String(name) => name,
+    };
+    let mut ports = containers(pod).flat_map(|container| container.ports.iter().flatten());
+    let port = ports.find(|port| port.name.as_ref() == Some(name))?;
+    u16::try_from(port.container_port).ok()
+}
+
+/// The containers that run as long as the pod, native sidecars included.
+fn containers(pod: &Pod) -> impl Iterator<Item = &Container> {
+    let init = pod
+        .spec
+        .iter()
+        .flat_map(|spec| spec.init_containers.iter().flatten());
+    let sidecars = init.filter(|it| it.restart_policy.as_deref() == Some("Always"));
+    pod.spec
+        .iter()
+        .flat_map(|spec| &spec.containers)
+        .chain(sidecars)
+}
+
+/// The facts about a pod that has an address on a node.
+fn facts(
+    pod: &Pod,
+    port: u16,
+    nodes: &Nodes,
+) -> Option<(slotmesh_mesh::identity::Uid, SelectedPod)> {
+    let status = pod.status.as_ref()?;
+    let node = pod.spec.as_ref()?.node_name.clone()?;
+    let ip = status.pod_ip.as_ref()?.parse().ok()?;
+    let NodeFacts { weight, ready, .. } = nodes.get(&node).cloned().unwrap_or_default();
+    let conditions = status.conditions.as_deref().unwrap_or_default();
+    let (workload, revision) = made_from(pod);
+    let annotation = pod.annotations().get(ANNOTATION_CAPACITY);
+    let facts = SelectedPod {
+        name: pod.name_any(),
+        node,
+        address: SocketAddr::new(ip, port),
+        capacity: annotation.map_or(weight, |text| capacity_of(text).0),
+        readiness: match ready && conditions.iter().any(marks::is_ours) {
+            true => Readiness::Ready,
+            false => readiness(conditions),
+        },
+        readiness_is_probed: containers(pod).any(|container| container.readiness_probe.is_some()),
+        ending: pod.metadata.deletion_timestamp.is_some(),
+        workload,
+        revision,
+    };
+    Some((pod.uid()?.parse().ok()?, facts))
+}
+
+/// What controls the pod, and from which revision of its template the pod was made. Each template
+/// of a Deployment has a ReplicaSet of its own, whose name ends with the template's hash.
+pub(crate) fn made_from(pod: &Pod) -> (String, String) {
+    let labels = pod.labels();
+    let template = labels.get(LABEL_TEMPLATE).map_or("", String::as_str);
+    let revision = labels.get(LABEL_REVISION).map_or(template, String::as_str);
+    let controller = pod
+        .owner_references()
+        .iter()
+        .find(|owner| owner.controller == Some(true));
+    let workload = controller.map(|owner| {
+        let name = owner.name.strip_suffix(template).unwrap_or(&owner.name);
+        format!("{}/{}", owner.kind, name.trim_end_matches('-'))
+    });
+    (workload.unwrap_or_default(), revision.to_owned())
+}
+
+/// A kubelet sets Ready to False when the pod has been initialized, and changes it when the pod
+/// becomes ready. So a later change to False means that the pod was ready before.
+fn readiness(conditions: &[PodCondition]) -> Readiness {
+    let find = |kind: &str| conditions.iter().find(|condition| condition.type_ == kind);
+    let since = |condition: &PodCondition| condition.last_transition_time.as_ref().map(|at| at.0);
+    match find("Ready") {
+        None => Readiness::NotYet,
+        Some(ready) if ready.status == "True" => Readiness::Ready,
+        Some(ready) => match find("Initialized").and_then(since) {
+            Some(initialized) if since(ready) > Some(initialized) => Readiness::Lost,
+            _ => Readiness::NotYet,
+        },
+    }
+}
+
+#[cfg(test)]
+mod tests;

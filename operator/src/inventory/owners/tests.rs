@@ -1,0 +1,138 @@
+use serde_json::{Value, json};
+
+use super::*;
+
+fn cluster(name: &str, created: &str, app: &str, port: &Value) -> Arc<GossipCluster> {
+    let cluster = json!({
+        "apiVersion": "slotmesh.dev/v1alpha1", "kind": "GossipCluster",
+        "metadata": {"name": name, "namespace": "team", "creationTimestamp": created},
+        "spec": {"owners": {"selector": {"matchLabels": {"app": app}}, "port": port}},
+    });
+    Arc::new(serde_json::from_value(cluster).unwrap())
+}
+
+fn pod(n: u8, labels: &Value, annotations: &Value) -> Arc<Pod> {
+    let pod = json!({
+        "metadata": {
+            "name": format!("rooms-5d8f-{n}"), "namespace": "team",
+            "uid": format!("6f1c2d3e-0000-4000-8000-{n:012}"),
+            "labels": labels, "annotations": annotations,
+            "ownerReferences": [{"apiVersion": "apps/v1", "kind": "ReplicaSet", "name": "rooms-5d8f", "controller": true, "uid": "1"}],
+        },
+        "spec": {"nodeName": "worker-1", "containers": [{"name": "app", "ports": [{"name": "http", "containerPort": 8080}]}]},
+        "status": {"podIP": format!("10.1.0.{n}"), "phase": "Running", "conditions": [
+            {"type": "Initialized", "status": "True", "lastTransitionTime": "2026-01-01T00:00:00Z"},
+            {"type": "Ready", "status": "True", "lastTransitionTime": "2026-01-01T00:00:05Z"},
+        ]},
+    });
+    Arc::new(serde_json::from_value(pod).unwrap())
+}
+
+fn of_rooms() -> Value {
+    json!({"app": "rooms", "pod-template-hash": "5d8f"})
+}
+
+fn selection_of(
+    cluster: &GossipCluster,
+    pods: &[Arc<Pod>],
+    others: &[Arc<GossipCluster>],
+) -> Selection {
+    let owners = cluster.spec.owners.as_ref().unwrap();
+    select(cluster, owners, pods, others, &Nodes::new())
+}
+
+#[test]
+fn a_pod_is_read_as_an_owner() {
+    let cluster = cluster("rooms", "2026-01-01T00:00:00Z", "rooms", &json!("http"));
+    let pod = pod(7, &of_rooms(), &json!({"slotmesh.dev/capacity": "250"}));
+    let selection = selection_of(&cluster, &[pod], &[]);
+    let expected = SelectedPod {
+        name: "rooms-5d8f-7".into(),
+        node: "worker-1".into(),
+        address: "10.1.0.7:8080".parse().unwrap(),
+        capacity: 250,
+        readiness: Readiness::Ready,
+        readiness_is_probed: false,
+        ending: false,
+        workload: "ReplicaSet/rooms".into(),
+        revision: "5d8f".into(),
+    };
+    let found: Vec<&SelectedPod> = selection.selected.pods.values().collect();
+    assert_eq!(found, [&expected]);
+    let probe = selection.selected.probe.unwrap();
+    assert_eq!(
+        (probe.http, probe.period_ms, probe.failure_threshold),
+        (None, 500, 3)
+    );
+}
+
+#[test]
+fn what_keeps_pods_from_owning_slots_is_reported() {
+    let older = cluster("a", "2026-01-01T00:00:00Z", "rooms", &json!(8080));
+    let newer = cluster("b", "2026-01-01T00:00:01Z", "rooms", &json!("grpc"));
+    let both = [older.clone(), newer.clone()];
+    let agent = json!({"app": "rooms", "app.kubernetes.io/name": "slotmesh-agent"});
+    let unclear = json!({"slotmesh.dev/capacity": "much"});
+    let pods = [
+        pod(1, &of_rooms(), &json!({})),
+        pod(2, &of_rooms(), &unclear),
+        pod(3, &agent, &json!({})),
+    ];
+    let of_older = selection_of(&older, &pods, &both);
+    assert_eq!((of_older.matching, of_older.selected.pods.len()), (2, 2));
+    assert_eq!(
+        of_older.unclear,
+        [("rooms-5d8f-2".to_owned(), "much".to_owned())]
+    );
+    let of_newer = selection_of(&newer, &pods, &both);
+    let shared = ["rooms-5d8f-1", "rooms-5d8f-2"].map(|pod| (pod.to_owned(), "a".to_owned()));
+    assert_eq!(of_newer.shared, shared);
+    assert!(of_newer.selected.pods.is_empty());
+    let alone = selection_of(&newer, &pods, &[]);
+    assert_eq!(alone.without_port, ["rooms-5d8f-1", "rooms-5d8f-2"]);
+}
+
+#[test]
+fn a_pod_that_was_ready_before_differs_from_one_that_starts() {
+    let condition = |kind: &str, status: &str, second: u8| -> PodCondition {
+        let at = format!("2026-01-01T00:00:{second:02}Z");
+        serde_json::from_value(json!({"type": kind, "status": status, "lastTransitionTime": at}))
+            .unwrap()
+    };
+    let initialized = condition("Initialized", "True", 3);
+    for (ready, expected) in [
+        (condition("Ready", "False", 1), Readiness::NotYet),
+        (condition("Ready", "False", 3), Readiness::NotYet),
+        (condition("Ready", "True", 9), Readiness::Ready),
+        (condition("Ready", "False", 9), Readiness::Lost),
+    ] {
+        assert_eq!(readiness(&[initialized.clone(), ready]), expected);
+    }
+    assert_eq!(readiness(&[]), Readiness::NotYet);
+}
+
+#[test]
+fn ports_of_native_sidecars_count_and_finished_pods_do_not() {
+    let cluster = cluster("rooms", "2026-01-01T00:00:00Z", "rooms", &json!("proxy"));
+    let [mut with_sidecar, mut finished] = [1, 2].map(|n| pod(n, &of_rooms(), &json!({})));
+    let sidecars = json!([{"name": "proxy", "restartPolicy": "Always", "ports": [{"name": "proxy", "containerPort": 9000}]}]);
+    Arc::make_mut(&mut with_sidecar)
+        .spec
+        .as_mut()
+        .unwrap()
+        .init_containers = serde_json::from_value(sidecars).unwrap();
+    Arc::make_mut(&mut finished).status.as_mut().unwrap().phase = Some("Succeeded".into());
+    let selection = selection_of(&cluster, &[with_sidecar, finished], &[]);
+    assert_eq!((selection.matching, selection.without_port.len()), (1, 0));
+    assert_eq!(
+        selection
+            .selected
+            .pods
+            .values()
+            .next()
+            .unwrap()
+            .address
+            .port(),
+        9000
+    );
+}

@@ -1,0 +1,458 @@
+//! The keys of a cluster. The operator makes them once, keeps them as Secrets in its own namespace,
+//! and deletes them with the cluster. It never stores them where a tenant can read them. While they
+//! are in use, it also holds them in memory: if somebody deletes or edits the Secrets, it writes
+//! them again ([`KeyStore::restore`]).
+
+mod held;
+#[cfg(test)]
+mod released_tests;
+mod shown;
+pub mod sweep;
+
+use std::collections::BTreeMap;
+use std::time::SystemTime;
+
+use k8s_openapi::ByteString;
+use k8s_openapi::api::core::v1::Secret;
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
+use kube::api::{
+    DeleteParams, ListParams, PartialObjectMeta, Patch, PatchParams, PostParams, Preconditions,
+};
+use kube::{Api, Client, ResourceExt};
+use serde_json::json;
+use slotmesh_api::names::{self, ANNOTATION_ACCEPT_KEY_LOSS, OPERATOR_NAME};
+use slotmesh_mesh::identity::Keypair;
+use slotmesh_mesh::seal::SealKey;
+use slotmesh_transport::authority::Authority;
+use thiserror::Error;
+
+use crate::call::{self, CallError};
+use crate::children::labels;
+use crate::interface::ca::CaKey;
+use crate::interface::{ClusterKey, ClusterKeys};
+use crate::lease::Tenure;
+
+use held::Held;
+pub use held::Restored;
+use shown::Shown;
+
+/// Annotation of a Secret whose seal key replaces a lost one. Records of lower eras were sealed
+/// with the lost key, and are sealed anew under this era, once.
+const ANNOTATION_SEALS_FROM_ERA: &str = "slotmesh.dev/seals-from-era";
+const CA_CERTIFICATE: &str = "ca.crt";
+const CA_KEY: &str = "ca.key";
+const MAP_KEY: &str = "map.key";
+const SEAL_KEY: &str = "seal.key";
+
+/// Why the operator has no keys for a cluster.
+#[derive(Debug, Error)]
+pub enum KeysError {
+    #[error(transparent)]
+    Call(#[from] CallError),
+    /// The cluster has a record, but its keys are missing.
+    #[error("Secret {secret} is missing, though the cluster has a record: {}", recovery(.cluster))]
+    Lost {
+        /// Name of the Secret.
+        secret: String,
+        /// The cluster that it belongs to.
+        cluster: ClusterKey,
+    },
+    /// An entry of a Secret is not valid.
+    #[error("Secret {secret} holds no valid {what}: {}", recovery(.cluster))]
+    Malformed {
+        /// Name of the Secret.
+        secret: String,
+        /// The entry.
+        what: &'static str,
+        /// The cluster that it belongs to.
+        cluster: ClusterKey,
+    },
+    /// Somebody deleted or edited a Secret, and it cannot be written again.
+    #[error(
+        "Secret {secret} with keys of this cluster was {was}, and is not written again: {error}; \
+         this operator still holds them, the next one will not"
+    )]
+    NotRestored {
+        /// Name of the Secret.
+        secret: String,
+        /// What happened to it: deleted or edited.
+        was: &'static str,
+        /// Why it cannot be written again.
+        error: Box<Self>,
+    },
+    /// No key can be made.
+    #[error("no key can be made: {0}")]
+    Generate(String),
+}
+
+/// What a person can do about lost keys.
+fn recovery(cluster: &ClusterKey) -> String {
+    let ClusterKey {
+        namespace,
+        name,
+        uid,
+    } = cluster;
+    format!(
+        "restore it from a backup; or, if there is none, accept the loss, and every agent joins \
+         anew: kubectl -n {namespace} annotate gossipcluster {name} \
+         {ANNOTATION_ACCEPT_KEY_LOSS}={uid}"
+    )
+}
+
+/// The two Secrets of a cluster as they were read; `None` for one that does not exist.
+pub struct Stored {
+    ca: Option<Secret>,
+    map: Option<Secret>,
+}
+
+impl Stored {
+    /// Whether both exist and hold valid keys.
+    #[must_use]
+    pub fn are_complete(&self, cluster: &ClusterKey) -> bool {
+        let secrets = self.ca.as_ref().zip(self.map.as_ref());
+        secrets.is_some_and(|(ca, map)| {
+            read_ca(ca, cluster).is_ok() && read_map_keys(map, cluster).is_ok()
+        })
+    }
+}
+
+/// Leaves the keys out.
+impl std::fmt::Debug for Stored {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Stored").finish_non_exhaustive()
+    }
+}
+
+/// What to do if keys are missing.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum WhenMissing {
+    /// Create them: nothing depends on them yet.
+    Create,
+    /// Refuse: a record depends on them, and a person has to know.
+    Refuse,
+    /// A person accepted the loss: create new keys in their place. Records go on under this era.
+    Replace {
+        /// Higher than the eras of all records.
+        era: u32,
+    },
+}
+
+/// The place where the operator keeps keys.
+#[derive(Clone, Debug)]
+pub struct KeyStore {
+    secrets: Api<Secret>,
+    /// The same Secrets without their data.
+    watched: Api<PartialObjectMeta<Secret>>,
+    tenure: Tenure,
+    held: Held,
+    shown: Shown,
+}
+
+impl KeyStore {
+    /// Keeps keys in the operator's own namespace, and writes them only while it leads.
+    #[must_use]
+    pub fn new(client: Client, namespace: &str, tenure: Tenure) -> Self {
+        Self {
+            secrets: Api::namespaced(client.clone(), namespace),
+            watched: Api::namespaced(client, namespace),
+            tenure,
+            held: Held::default(),
+            shown: Shown::default(),
+        }
+    }
+
+    /// Reads both Secrets of a cluster at once.
+    ///
+    /// # Errors
+    /// If a call to the API server fails.
+    pub async fn read(&self, cluster: &ClusterKey) -> Result<Stored, KeysError> {
+        let (ca_name, map_name) = secret_names(cluster);
+        let (ca, map) = tokio::try_join!(
+            call::with_timeout(self.secrets.get_opt(&ca_name)),
+            call::with_timeout(self.secrets.get_opt(&map_name)),
+        )?;
+        Ok(Stored { ca, map })
+    }
+
+    /// The keys of a cluster: those that are stored, and new ones for the rest if `missing` allows.
+    ///
+    /// # Errors
+    /// [`KeysError::Lost`] and [`KeysError::Malformed`] if a person has to decide.
+    pub async fn complete(
+        &self,
+        cluster: &ClusterKey,
+        stored: Stored,
+        missing: WhenMissing,
+    ) -> Result<ClusterKeys, KeysError> {
+        let (ca_name, map_name) = secret_names(cluster);
+        let ca = Entry {
+            name: ca_name,
+            cluster,
+            read: read_ca,
+            make: new_ca,
+        };
+        let map = Entry {
+            name: map_name,
+            cluster,
+            read: read_map_keys,
+            make: new_map_keys,
+        };
+        let (ca, (map, seal, seals_from_era)) = (
+            self.parse_or_create(&ca, stored.ca, missing).await?,
+            self.parse_or_create(&map, stored.map, missing).await?,
+        );
+        Ok(ClusterKeys {
+            ca,
+            map,
+            seal,
+            seals_from_era,
+        })
+    }
+
+    async fn parse_or_create<T>(
+        &self,
+        entry: &Entry<'_, T>,
+        stored: Option<Secret>,
+        missing: WhenMissing,
+    ) -> Result<T, KeysError> {
+        if let Some(found) = stored {
+            match (entry.read)(&found, entry.cluster) {
+                Err(KeysError::Malformed { .. })
+                    if matches!(missing, WhenMissing::Replace { .. }) =>
+                {
+                    self.remove(&found).await?;
+                }
+                result => {
+                    if result.is_ok() {
+                        self.label(&found, entry.cluster).await;
+                        self.held.insert(&entry.name, &found);
+                    }
+                    return result;
+                }
+            }
+        }
+        if missing == WhenMissing::Refuse {
+            return Err(KeysError::Lost {
+                secret: entry.name.clone(),
+                cluster: entry.cluster.clone(),
+            });
+        }
+        let annotations = match missing {
+            WhenMissing::Replace { era } => Some(BTreeMap::from([(
+                ANNOTATION_SEALS_FROM_ERA.to_owned(),
+                era.to_string(),
+            )])),
+            WhenMissing::Create | WhenMissing::Refuse => None,
+        };
+        let data = (entry.make)(entry.cluster)?;
+        let secret = new_secret(&entry.name, entry.cluster, annotations, data);
+        let created = self.create(&secret).await;
+        let there = match created {
+            // Somebody was faster. The existing Secret counts: the operator never overwrites one.
+            Err(error) if error.code() == Some(409) => {
+                call::with_timeout(self.secrets.get(&entry.name)).await?
+            }
+            result => result?,
+        };
+        let replaced = missing != WhenMissing::Create;
+        tracing::info!(cluster = %entry.cluster, secret = entry.name, replaced, "keys made");
+        let read = (entry.read)(&there, entry.cluster)?;
+        self.held.insert(&entry.name, &there);
+        Ok(read)
+    }
+
+    async fn create(&self, secret: &Secret) -> Result<Secret, CallError> {
+        call::write(
+            &self.tenure,
+            self.secrets.create(&PostParams::default(), secret),
+        )
+        .await
+    }
+
+    /// Gives a Secret the labels that it should have. This may fail without harm, because the Role
+    /// of an earlier release does not allow it.
+    async fn label(&self, secret: &Secret, cluster: &ClusterKey) {
+        let name = secret.name_any();
+        let Some(changes) = labels::changes_for_keys(secret.labels(), cluster) else {
+            return;
+        };
+
+        let patch = Patch::Merge(json!({"metadata": {"labels": changes}}));
+        let parameters = PatchParams::default();
+        let patch = self.secrets.patch_metadata(&name, &parameters, &patch);
+        match call::write(&self.tenure, patch).await {
+            Err(CallError::NotLeader) => {}
+            Ok(_) => tracing::info!(%cluster, secret = name, "labels corrected"),
+            Err(error) => tracing::warn!(
+                %cluster, secret = name, %error,
+                "its labels are not as they should be: a GitOps tool may take it for part of an \
+                 application, and prune it; the operator's Role lacks `patch` on secrets: upgrade \
+                 it with the chart's"
+            ),
+        }
+    }
+
+    /// Deletes the keys of a cluster that is gone.
+    ///
+    /// # Errors
+    /// If a call to the API server fails.
+    pub async fn delete(&self, cluster: &ClusterKey) -> Result<(), KeysError> {
+        let (ca_name, map_name) = secret_names(cluster);
+        for name in [ca_name, map_name] {
+            self.held.forget(&name);
+            let parameters = DeleteParams::default();
+            match call::write(&self.tenure, self.secrets.delete(&name, &parameters)).await {
+                Ok(_) => {
+                    tracing::info!(%cluster, secret = name, "keys deleted with their cluster");
+                }
+                Err(error) if error.code() == Some(404) => {}
+                Err(error) => return Err(error.into()),
+            }
+        }
+        Ok(())
+    }
+
+    /// All Secrets that hold keys of clusters.
+    ///
+    /// # Errors
+    /// If the call to the API server fails.
+    pub async fn list(&self) -> Result<Vec<PartialObjectMeta<Secret>>, KeysError> {
+        let parameters = ListParams::default().labels(&selector());
+        Ok(call::with_timeout(self.secrets.list_metadata(&parameters))
+            .await?
+            .items)
+    }
+
+    /// Deletes exactly this Secret, not another one that has taken its name since.
+    ///
+    /// # Errors
+    /// If the call to the API server fails.
+    pub async fn remove<K: ResourceExt>(&self, secret: &K) -> Result<(), KeysError> {
+        let parameters = DeleteParams::default().preconditions(Preconditions {
+            uid: secret.uid(),
+            resource_version: None,
+        });
+        let name = secret.name_any();
+        match call::write(&self.tenure, self.secrets.delete(&name, &parameters)).await {
+            Err(error) if error.code() != Some(404) => Err(error.into()),
+            _ => Ok(()),
+        }
+    }
+}
+
+/// The selector that finds all Secrets with keys.
+fn selector() -> String {
+    format!(
+        "app.kubernetes.io/component={},app.kubernetes.io/managed-by={OPERATOR_NAME}",
+        labels::COMPONENT_KEYS
+    )
+}
+
+fn new_secret(
+    name: &str,
+    cluster: &ClusterKey,
+    annotations: Option<BTreeMap<String, String>>,
+    data: BTreeMap<String, ByteString>,
+) -> Secret {
+    Secret {
+        metadata: ObjectMeta {
+            name: Some(name.to_owned()),
+            labels: Some(labels::of_keys(cluster)),
+            annotations,
+            ..ObjectMeta::default()
+        },
+        data: Some(data),
+        type_: Some("Opaque".to_owned()),
+        ..Secret::default()
+    }
+}
+
+/// One Secret of a cluster: how to read and how to make it.
+struct Entry<'a, T> {
+    name: String,
+    cluster: &'a ClusterKey,
+    read: fn(&Secret, &ClusterKey) -> Result<T, KeysError>,
+    make: fn(&ClusterKey) -> Result<BTreeMap<String, ByteString>, KeysError>,
+}
+
+pub(crate) fn secret_names(cluster: &ClusterKey) -> (String, String) {
+    let uid = cluster.uid.to_string();
+    (
+        names::ca_secret(&cluster.namespace, &cluster.name, &uid),
+        names::map_key_secret(&cluster.namespace, &cluster.name, &uid),
+    )
+}
+
+fn read_ca(secret: &Secret, cluster: &ClusterKey) -> Result<CaKey, KeysError> {
+    let text = |what| {
+        let bytes = entry_of(secret, cluster, what)?;
+        String::from_utf8(bytes).map_err(|_| malformed(secret, cluster, what))
+    };
+    let (certificate, key) = (text(CA_CERTIFICATE)?, text(CA_KEY)?);
+    Authority::from_pem(&certificate, &key)
+        .map_err(|_| malformed(secret, cluster, "pair of ca.crt and ca.key"))?;
+    Ok(CaKey::from_pem(&certificate, &key))
+}
+
+type MapKeys = (Keypair, SealKey, Option<u32>);
+
+fn read_map_keys(secret: &Secret, cluster: &ClusterKey) -> Result<MapKeys, KeysError> {
+    let seed = |what| {
+        let bytes = entry_of(secret, cluster, what)?;
+        bytes
+            .try_into()
+            .map_err(|_| malformed(secret, cluster, what))
+    };
+    let era = secret.annotations().get(ANNOTATION_SEALS_FROM_ERA);
+    Ok((
+        Keypair::from_seed(seed(MAP_KEY)?),
+        SealKey::from_bytes(seed(SEAL_KEY)?),
+        era.and_then(|era| era.parse().ok()),
+    ))
+}
+
+fn new_ca(cluster: &ClusterKey) -> Result<BTreeMap<String, ByteString>, KeysError> {
+    let authority = Authority::generate(cluster.uid, SystemTime::now())
+        .map_err(|error| KeysError::Generate(error.to_string()))?;
+    Ok(BTreeMap::from([
+        (
+            CA_CERTIFICATE.to_owned(),
+            ByteString(authority.certificate_pem().into()),
+        ),
+        (CA_KEY.to_owned(), ByteString(authority.key_pem().into())),
+    ]))
+}
+
+fn new_map_keys(_: &ClusterKey) -> Result<BTreeMap<String, ByteString>, KeysError> {
+    let random = || {
+        let mut bytes = vec![0; 32];
+        getrandom::fill(&mut bytes).map_err(|error| KeysError::Generate(error.to_string()))?;
+        Ok::<_, KeysError>(ByteString(bytes))
+    };
+    Ok(BTreeMap::from([
+        (MAP_KEY.to_owned(), random()?),
+        (SEAL_KEY.to_owned(), random()?),
+    ]))
+}
+
+fn entry_of(
+    secret: &Secret,
+    cluster: &ClusterKey,
+    what: &'static str,
+) -> Result<Vec<u8>, KeysError> {
+    let entry = secret.data.as_ref().and_then(|data| data.get(what));
+    entry
+        .map(|bytes| bytes.0.clone())
+        .ok_or_else(|| malformed(secret, cluster, what))
+}
+
+fn malformed(secret: &Secret, cluster: &ClusterKey, what: &'static str) -> KeysError {
+    KeysError::Malformed {
+        secret: secret.name_any(),
+        what,
+        cluster: cluster.clone(),
+    }
+}
+
+#[cfg(test)]
+mod tests;

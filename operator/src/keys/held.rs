@@ -1,0 +1,154 @@
+//! Holds the keys that are in use, as their Secrets contained them. Somebody may delete or edit a
+//! Secret meanwhile, for example a GitOps tool that prunes or a script that cleans up. Nothing
+//! would notice that until the next operator starts, and then the keys would be gone for good. So
+//! an operator that still holds them writes them again.
+
+use std::collections::BTreeMap;
+use std::fmt;
+use std::sync::Arc;
+
+use k8s_openapi::ByteString;
+use k8s_openapi::api::core::v1::Secret;
+use kube::ResourceExt;
+use parking_lot::Mutex;
+
+use crate::call;
+use crate::interface::ClusterKey;
+
+use super::{ANNOTATION_SEALS_FROM_ERA, KeyStore, KeysError, new_secret, secret_names};
+
+/// Secrets by name. Their data is compared and written, but never shown.
+#[derive(Clone, Default)]
+pub(super) struct Held(Arc<Mutex<BTreeMap<String, Content>>>);
+
+#[derive(Clone)]
+struct Content {
+    data: BTreeMap<String, ByteString>,
+    annotations: Option<BTreeMap<String, String>>,
+    /// `metadata.resourceVersion` at which the Secret last had this content.
+    sound_at: Option<String>,
+    /// Number of the last change of any Secret after which this one was checked.
+    checked_at: u64,
+}
+
+impl Content {
+    /// Whether the Secret still has this content. Entries that somebody added do no harm.
+    fn is_in(&self, secret: &Secret) -> bool {
+        let found = |name: &String| secret.data.as_ref().and_then(|data| data.get(name));
+        let mut entries = self.data.iter();
+        entries.all(|(name, value)| found(name) == Some(value))
+    }
+}
+
+impl fmt::Debug for Held {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("Held(..)")
+    }
+}
+
+impl Held {
+    /// Takes a Secret whose keys are in use from now on.
+    pub fn insert(&self, name: &str, secret: &Secret) {
+        let content = Content {
+            data: secret.data.clone().unwrap_or_default(),
+            annotations: secret
+                .annotations()
+                .get_key_value(ANNOTATION_SEALS_FROM_ERA)
+                .map(|(key, era)| BTreeMap::from([(key.clone(), era.clone())])),
+            sound_at: secret.resource_version(),
+            checked_at: 0,
+        };
+        self.0.lock().insert(name.to_owned(), content);
+    }
+
+    pub fn forget(&self, name: &str) {
+        self.0.lock().remove(name);
+    }
+
+    fn get(&self, name: &str) -> Option<Content> {
+        self.0.lock().get(name).cloned()
+    }
+
+    /// Notes that the Secret had its content at that version.
+    fn is_sound(&self, name: &str, version: Option<String>, change: u64) {
+        if let Some(content) = self.0.lock().get_mut(name) {
+            content.sound_at = version;
+            content.checked_at = change;
+        }
+    }
+}
+
+/// A Secret that was written again.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Restored {
+    /// Its name.
+    pub secret: String,
+    /// What had happened to it.
+    pub was: &'static str,
+}
+
+impl KeyStore {
+    /// Writes Secrets of this cluster again if they no longer contain the keys in use. The operator
+    /// asks the API server only about Secrets for which the watch shows a change.
+    ///
+    /// # Errors
+    /// [`KeysError::NotRestored`] if a Secret cannot be written; those before it were written.
+    pub async fn restore(
+        &self,
+        cluster: &ClusterKey,
+        restored: &mut Vec<Restored>,
+    ) -> Result<(), KeysError> {
+        let (ca_name, map_name) = secret_names(cluster);
+        for name in [ca_name, map_name] {
+            let Some(content) = self.held.get(&name) else {
+                continue;
+            };
+            let change = self.shown.differs(&name, content.sound_at.as_deref());
+            let Some(change) = change.filter(|change| *change != content.checked_at) else {
+                continue;
+            };
+            let found = call::with_timeout(self.secrets.get_opt(&name)).await?;
+            let was = match &found {
+                Some(found) if content.is_in(found) => {
+                    self.label(found, cluster).await;
+                    self.held.is_sound(&name, found.resource_version(), change);
+                    continue;
+                }
+                Some(_) => "edited",
+                None => "deleted",
+            };
+            match self.recreate(&name, cluster, content, found).await {
+                Ok(written) => {
+                    let version = written.resource_version();
+                    self.held.is_sound(&name, version, change);
+                    restored.push(Restored { secret: name, was });
+                }
+                // Somebody was faster. The watch will show the new Secret, and the operator will
+                // check it then.
+                Err(KeysError::Call(error)) if error.code() == Some(409) => {}
+                Err(error) => {
+                    let error = Box::new(error);
+                    let secret = name;
+                    return Err(KeysError::NotRestored { secret, was, error });
+                }
+            }
+        }
+        Ok(())
+    }
+
+    async fn recreate(
+        &self,
+        name: &str,
+        cluster: &ClusterKey,
+        content: Content,
+        edited: Option<Secret>,
+    ) -> Result<Secret, KeysError> {
+        // The operator may lack the permission to change the Secret, or the Secret may be
+        // immutable. It can be deleted in any case.
+        if let Some(edited) = edited {
+            self.remove(&edited).await?;
+        }
+        let secret = new_secret(name, cluster, content.annotations, content.data);
+        Ok(self.create(&secret).await?)
+    }
+}

@@ -1,0 +1,287 @@
+//! The pure core of the election: it takes what was observed, and returns what to do.
+//! ```text
+//!     read: the Lease is free, has expired,
+//!     or its holder is gone                          the write succeeds
+//!   Follower ───────────────────────────▶ (write) ───────────────────▶ Leader ◀─┐ a renewal
+//!     ▲  ▲                                   │                          │  └────┘ succeeds
+//!     │  └── conflict: somebody else wrote ──┘                          │
+//!     └───── the renew deadline passes, or a read shows another holder ─┘
+//! ```
+//!
+//! Calls overlap when the API server is slow, so answers can arrive in any order.
+
+use std::time::Duration;
+
+use thiserror::Error;
+
+/// Longest duration that is believed of a Lease that another process wrote, in seconds.
+const FOREIGN_LEASE_SECONDS_MAX: i32 = 600;
+
+/// The times of an election.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Times {
+    /// How long an unchanged Lease keeps others away.
+    pub lease: Duration,
+    /// How long a leader goes on without a successful renewal.
+    pub renew_deadline: Duration,
+    /// Time between two attempts.
+    pub retry: Duration,
+}
+
+impl Default for Times {
+    fn default() -> Self {
+        Self {
+            lease: Duration::from_secs(15),
+            renew_deadline: Duration::from_secs(10),
+            retry: Duration::from_secs(2),
+        }
+    }
+}
+
+/// Times with which two leaders could write, or no leader could stay.
+#[derive(Clone, Debug, Error, PartialEq, Eq)]
+pub enum TimesError {
+    #[error("the lease duration ({lease:?}) must be longer than the renew deadline ({renew:?})")]
+    LeaseTooShort { lease: Duration, renew: Duration },
+    #[error(
+        "the renew deadline ({renew:?}) must be longer than the retry period ({retry:?}), which \
+         must not be 0"
+    )]
+    RetryTooLong { renew: Duration, retry: Duration },
+}
+
+impl Times {
+    /// Checks the order of the three.
+    pub fn validate(self) -> Result<Self, TimesError> {
+        if self.lease <= self.renew_deadline {
+            return Err(TimesError::LeaseTooShort {
+                lease: self.lease,
+                renew: self.renew_deadline,
+            });
+        }
+        if self.retry.is_zero() || self.renew_deadline <= self.retry {
+            return Err(TimesError::RetryTooLong {
+                renew: self.renew_deadline,
+                retry: self.retry,
+            });
+        }
+        Ok(self)
+    }
+}
+
+/// The content of a Lease.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct LeaseView {
+    /// `metadata.resourceVersion`.
+    pub version: String,
+    /// Empty if the Lease was released.
+    pub holder: String,
+    pub duration_seconds: i32,
+    /// Kept as text, because it is only compared for equality.
+    pub renewed: String,
+    pub transitions: i32,
+}
+
+/// What to do next.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Step {
+    Read,
+    Write(Intent),
+    /// Nothing before the next retry.
+    Wait,
+}
+
+/// A Lease to be written in the name of this process.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Intent {
+    /// The version to replace; `None` creates the Lease.
+    pub parent: Option<String>,
+    /// Whether the holder changes, which needs a new `acquireTime`.
+    pub takes: bool,
+    pub transitions: i32,
+}
+
+/// Whether this process leads.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Role {
+    Follower,
+    Leader,
+}
+
+#[derive(Clone, Debug)]
+struct Observed {
+    view: LeaseView,
+    /// When this content was first seen, on the local clock.
+    since: Duration,
+}
+
+/// One candidate. Times are durations since an origin of the caller's monotonic clock.
+#[derive(Clone, Debug)]
+pub struct Election {
+    identity: String,
+    times: Times,
+    observed: Option<Observed>,
+    /// When the last successful write was sent.
+    renewed_at: Option<Duration>,
+    /// The Lease may differ from what was observed, so read it before writing.
+    stale: bool,
+    /// When the last answer arrived that showed the Lease.
+    answered_at: Duration,
+}
+
+impl Election {
+    /// A follower that has observed nothing. No other process may have the same `identity`.
+    #[must_use]
+    pub fn new(identity: String, times: Times) -> Self {
+        Self {
+            identity,
+            times,
+            observed: None,
+            renewed_at: None,
+            stale: true,
+            answered_at: Duration::ZERO,
+        }
+    }
+
+    /// Whether this process leads at `now`.
+    #[must_use]
+    pub fn role(&self, now: Duration) -> Role {
+        match self.leads_until() {
+            Some(until) if now < until => Role::Leader,
+            _ => Role::Follower,
+        }
+    }
+
+    /// End of the tenure if no renewal succeeds.
+    #[must_use]
+    pub fn leads_until(&self) -> Option<Duration> {
+        self.renewed_at
+            .map(|renewed| renewed + self.times.renew_deadline)
+    }
+
+    /// When a process that cannot renew the Lease stops its cells; `None` if it has seen another
+    /// holder, or has never led.
+    #[must_use]
+    pub fn gives_up_at(&self) -> Option<Duration> {
+        self.leads_until().map(|until| until + self.times.lease)
+    }
+
+    /// Whether the answer to a read, or the failure of a write, that was sent at that time must be
+    /// ignored: an answer that arrived since may show a newer Lease.
+    #[must_use]
+    pub fn is_outdated(&self, sent: Duration) -> bool {
+        sent < self.answered_at
+    }
+
+    /// Whether a successful write must be ignored, because the Lease was seen to change after it.
+    #[must_use]
+    pub fn is_superseded(&self, intent: &Intent, written: &LeaseView) -> bool {
+        self.observed.as_ref().is_some_and(|observed| {
+            let version = &observed.view.version;
+            intent.parent.as_ref() != Some(version) && written.version != *version
+        })
+    }
+
+    /// The first step of an attempt. The holder renews the Lease without reading it first.
+    #[must_use]
+    pub fn attempt(&self) -> Step {
+        match &self.observed {
+            Some(observed) if !self.stale && observed.view.holder == self.identity => {
+                Step::Write(self.renewal(&observed.view))
+            }
+            _ => Step::Read,
+        }
+    }
+
+    /// Takes the result of a read. `holder_is_gone` says that the process that holds the Lease is
+    /// known to have ended, so that its time need not run out.
+    pub fn on_read(
+        &mut self,
+        now: Duration,
+        view: Option<LeaseView>,
+        holder_is_gone: bool,
+    ) -> Step {
+        self.stale = false;
+        self.answered_at = now;
+        let Some(view) = view else {
+            self.observed = None;
+            return Step::Write(Intent {
+                parent: None,
+                takes: true,
+                transitions: 0,
+            });
+        };
+        self.observe(now, view);
+        let Some(Observed { view, since }) = &self.observed else {
+            return Step::Wait;
+        };
+        if view.holder == self.identity {
+            return Step::Write(self.renewal(view));
+        }
+        self.renewed_at = None;
+        let expired = now.saturating_sub(*since) >= self.keeps_away(view);
+        if view.holder.is_empty() || expired || holder_is_gone {
+            Step::Write(Intent {
+                parent: Some(view.version.clone()),
+                takes: true,
+                transitions: view.transitions.saturating_add(1),
+            })
+        } else {
+            Step::Wait
+        }
+    }
+
+    /// A write that was sent at `sent` succeeded, and left the Lease as `view`.
+    pub fn on_written(&mut self, sent: Duration, now: Duration, view: LeaseView) {
+        self.answered_at = now;
+        self.renewed_at = Some(sent);
+        self.stale = false;
+        self.observed = Some(Observed { view, since: sent });
+    }
+
+    /// A call was refused, failed or timed out. A write may have taken effect anyway.
+    pub fn on_failure(&mut self) {
+        self.stale = true;
+    }
+
+    /// Gives up the Lease. Returns the version to replace, if this process holds it.
+    pub fn resign(&mut self) -> Option<LeaseView> {
+        self.renewed_at = None;
+        self.stale = true;
+        let observed = self.observed.take()?;
+        (observed.view.holder == self.identity).then_some(observed.view)
+    }
+
+    fn renewal(&self, view: &LeaseView) -> Intent {
+        Intent {
+            parent: Some(view.version.clone()),
+            takes: false,
+            transitions: view.transitions,
+        }
+    }
+
+    fn observe(&mut self, now: Duration, view: LeaseView) {
+        let since = match &self.observed {
+            Some(seen) if same_term(&seen.view, &view) => seen.since,
+            _ => now,
+        };
+        self.observed = Some(Observed { view, since });
+    }
+
+    /// How long an unchanged Lease keeps this process away: for the time that its holder was
+    /// promised, but never for less than this process's own setting.
+    fn keeps_away(&self, view: &LeaseView) -> Duration {
+        let promised = view.duration_seconds.clamp(0, FOREIGN_LEASE_SECONDS_MAX);
+        let promised = Duration::from_secs(u64::try_from(promised).unwrap_or(0));
+        promised.max(self.times.lease)
+    }
+}
+
+/// Whether the Lease was not renewed between the two views. The version does not count, because a
+/// changed label is no renewal.
+fn same_term(a: &LeaseView, b: &LeaseView) -> bool {
+    (&a.holder, &a.renewed, a.transitions) == (&b.holder, &b.renewed, b.transitions)
+}
+
+#[cfg(test)]
+mod tests;

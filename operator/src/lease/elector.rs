@@ -1,0 +1,397 @@
+//! Carries out the steps of an [`Election`] with the API server.
+
+use std::collections::BTreeMap;
+use std::net::SocketAddr;
+use std::time::Duration;
+
+use futures::StreamExt;
+use futures::future::BoxFuture;
+use futures::stream::FuturesUnordered;
+use k8s_openapi::api::coordination::v1::{Lease, LeaseSpec};
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::{MicroTime, ObjectMeta};
+use kube::api::PostParams;
+use kube::{Api, Client};
+use prometheus::IntCounter;
+use slotmesh_api::names::{ANNOTATION_JOIN_ADDRESS, ANNOTATION_LEADER_CERTIFICATE};
+use slotmesh_transport::leadership::Fingerprint;
+
+use tokio::sync::watch;
+use tokio::time::{Instant, sleep_until};
+use tracing::{debug, info, warn};
+
+use crate::call::{self, CallError};
+
+use super::election::{Election, Intent, LeaseView, Role, Step, Times};
+use super::holder::{HolderWatch, join_address};
+use super::tenure::Tenure;
+
+/// Reads and writes that one attempt may make: read, write, read again after a conflict, write.
+const STEPS_PER_ATTEMPT_MAX: usize = 4;
+/// An operator that has not heard the leader after this time counts as ready anyway.
+const HEARD_WITHIN: Duration = Duration::from_secs(5);
+/// Longest time for handing the Lease over at shutdown.
+const RELEASE_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// A call that has ended.
+struct Call {
+    /// What was written; `None` for a read.
+    intent: Option<Intent>,
+    sent: Duration,
+    /// Calls that its attempt may still make.
+    steps_left: usize,
+    /// The Lease; `None` if a read finds none.
+    result: Result<Option<Lease>, CallError>,
+}
+
+/// A candidate's identity and addresses.
+#[derive(Clone, Debug)]
+pub struct Candidacy {
+    /// Namespace of the Lease.
+    pub namespace: String,
+    /// Name of the Lease.
+    pub lease: String,
+    /// The identity of this process; no other process has it.
+    pub identity: String,
+    /// Address at which it answers joins. The others read it from the Lease.
+    pub join_address: SocketAddr,
+    /// The certificate that it shows there to operators that watch whether it leads.
+    pub certificate: Fingerprint,
+    /// Counts how often the Lease was seen to pass to another holder.
+    pub changes: IntCounter,
+}
+
+/// A candidate for one Lease.
+#[derive(Debug)]
+pub struct Elector {
+    api: Api<Lease>,
+    namespace: String,
+    name: String,
+    identity: String,
+    join_address: SocketAddr,
+    certificate: Fingerprint,
+    changes: IntCounter,
+    /// Address at which another leader answers joins.
+    leader: watch::Sender<Option<SocketAddr>>,
+    holder: HolderWatch,
+    /// The highest version of the Lease that this process has seen.
+    newest: u64,
+    /// A lower version was seen since then: the API server's store was restored from a backup.
+    restored: bool,
+    times: Times,
+    election: Election,
+    tenure: Tenure,
+    origin: Instant,
+    /// Each ends within [`call::TIMEOUT`], so there are only a few.
+    calls: FuturesUnordered<BoxFuture<'static, Call>>,
+    next_attempt: Instant,
+    /// Whether the last call that counted got an answer; `None` before the first.
+    is_answered: Option<bool>,
+    /// `acquireTime` and holder as last seen. Renewals keep them, and changes are logged.
+    acquired: Option<MicroTime>,
+    logged_holder: String,
+}
+
+impl Elector {
+    #[must_use]
+    pub fn new(client: Client, candidacy: Candidacy, times: Times) -> Self {
+        let identity = candidacy.identity;
+        Self {
+            api: Api::namespaced(client, &candidacy.namespace),
+            namespace: candidacy.namespace,
+            name: candidacy.lease,
+            election: Election::new(identity.clone(), times),
+            identity,
+            join_address: candidacy.join_address,
+            certificate: candidacy.certificate,
+            changes: candidacy.changes,
+            leader: watch::channel(None).0,
+            holder: HolderWatch::new(candidacy.join_address.ip()),
+            newest: 0,
+            restored: false,
+            times,
+            tenure: Tenure::none(),
+            origin: Instant::now(),
+            calls: FuturesUnordered::new(),
+            next_attempt: Instant::now(),
+            is_answered: None,
+            acquired: None,
+            logged_holder: String::new(),
+        }
+    }
+
+    /// Address at which another leader answers joins, from the Lease; `None` while this process
+    /// leads or none does.
+    #[must_use]
+    pub fn leader(&self) -> watch::Receiver<Option<SocketAddr>> {
+        self.leader.subscribe()
+    }
+
+    /// Whether the API server's store was restored from a backup since the last call. If so, what
+    /// the watches have shown is of no use: they wait for versions that may never come.
+    pub fn take_restored(&mut self) -> bool {
+        std::mem::take(&mut self.restored)
+    }
+
+    /// Returns once this process leads, or `None` if the API server's store was restored. Calls
+    /// `on_ready` when the API server has answered and another leader is heard: from then on this
+    /// process notices the leader's death.
+    pub async fn acquire(&mut self, on_ready: impl Fn()) -> Option<Tenure> {
+        let begun = Instant::now();
+        let mut is_unheard = false;
+        loop {
+            self.advance(None).await;
+            if self.is_answered == Some(true) {
+                let was_unheard = is_unheard;
+                is_unheard = self.holder.is_unheard() && begun.elapsed() > HEARD_WITHIN;
+                if is_unheard && !was_unheard {
+                    warn!(
+                        next_step = "let operators reach each other's join port over UDP",
+                        "the leader is not heard: if it dies, its Lease has to run out first"
+                    );
+                }
+                if is_unheard || !self.holder.is_unheard() {
+                    on_ready();
+                }
+            }
+            if self.restored {
+                return None;
+            }
+            if self.election.role(self.origin.elapsed()) == Role::Leader {
+                info!(lease = %self.name, identity = %self.identity, "leading");
+                return Some(self.tenure.clone());
+            }
+        }
+    }
+
+    /// Renews the Lease. Returns when another operator holds it, or when it could not be renewed
+    /// for too long. Calls `on_tenure` when the tenure ends or resumes before that.
+    pub async fn keep(&mut self, on_tenure: impl Fn(bool)) {
+        let mut was_valid = true;
+        while !self.restored
+            && let Some(gives_up_at) = self.election.gives_up_at()
+            && self.origin.elapsed() < gives_up_at
+        {
+            let is_valid = self.tenure.is_valid();
+            if is_valid != was_valid {
+                if is_valid {
+                    info!(lease = %self.name, "the lease is renewed; writing again");
+                } else {
+                    warn!(lease = %self.name, "the lease was not renewed in time; writing nothing");
+                }
+                on_tenure(is_valid);
+                was_valid = is_valid;
+            }
+            let tenure_ends = self.election.leads_until().filter(|_| is_valid);
+            let deadline = self.origin + tenure_ends.unwrap_or(gives_up_at);
+            self.advance(Some(deadline)).await;
+        }
+        self.tenure.set_end(None);
+        warn!(lease = %self.name, "leading no longer");
+    }
+
+    /// Gives up the Lease, so that the next leader need not wait until it runs out. Call this when
+    /// everything that writes has stopped.
+    pub async fn release(&mut self) {
+        self.tenure.set_end(None);
+        self.calls.clear();
+        let Some(view) = self.election.resign() else {
+            return;
+        };
+        let mut lease = self.lease(&Intent {
+            parent: Some(view.version),
+            takes: false,
+            transitions: view.transitions,
+        });
+        if let Some(spec) = &mut lease.spec {
+            spec.holder_identity = Some(String::new());
+            spec.lease_duration_seconds = Some(1);
+        }
+        lease.metadata.annotations = None;
+        let parameters = PostParams::default();
+        let write = self.api.replace(&self.name, &parameters, &lease);
+        match tokio::time::timeout(RELEASE_TIMEOUT, write).await {
+            Ok(Ok(_)) => info!(lease = %self.name, "released"),
+            Ok(Err(error)) => warn!(%error, "the lease was not released; it runs out by itself"),
+            Err(_) => warn!("the lease was not released in time; it runs out by itself"),
+        }
+    }
+
+    /// Waits for one event and handles it, but not beyond the deadline. Cancel-safe.
+    async fn advance(&mut self, deadline: Option<Instant>) {
+        let wake_at = deadline.map_or(self.next_attempt, |at| at.min(self.next_attempt));
+        tokio::select! {
+            biased;
+            Some(call) = self.calls.next() => self.on_answer(call),
+            () = self.holder.changes() => self.next_attempt = Instant::now(),
+            () = sleep_until(wake_at) => {}
+        }
+        // Earlier attempts may still be under way: one of them may hang, or just be slow.
+        if self.next_attempt <= Instant::now() {
+            self.next_attempt = Instant::now() + self.times.retry;
+            self.send(self.election.attempt(), STEPS_PER_ATTEMPT_MAX);
+        }
+        let end = self.election.leads_until();
+        self.tenure.set_end(end.map(|end| self.origin + end));
+    }
+
+    fn send(&mut self, step: Step, steps_left: usize) {
+        let (intent, steps_left) = match (step, steps_left.checked_sub(1)) {
+            (Step::Wait, _) | (_, None) => return,
+            (Step::Read, Some(left)) => (None, left),
+            (Step::Write(intent), Some(left)) => (Some(intent), left),
+        };
+        let lease = intent.as_ref().map(|intent| self.lease(intent));
+        let (api, name, sent) = (self.api.clone(), self.name.clone(), self.origin.elapsed());
+        let request = async move {
+            let parameters = PostParams::default();
+            match lease {
+                None => api.get_opt(&name).await,
+                Some(lease) if lease.metadata.resource_version.is_some() => {
+                    api.replace(&name, &parameters, &lease).await.map(Some)
+                }
+                Some(lease) => api.create(&parameters, &lease).await.map(Some),
+            }
+        };
+        self.calls.push(Box::pin(async move {
+            Call {
+                intent,
+                sent,
+                steps_left,
+                result: call::with_timeout(request).await,
+            }
+        }));
+    }
+
+    fn on_answer(&mut self, call: Call) {
+        let now = self.origin.elapsed();
+        match (call.intent, call.result) {
+            (Some(intent), Ok(Some(written))) => {
+                if self.election.is_superseded(&intent, &view(&written)) {
+                    return;
+                }
+                self.note(Some(&written));
+                self.election.on_written(call.sent, now, view(&written));
+                // The tenure counts from the sending, so after a slow answer the next renewal is
+                // due at once.
+                self.next_attempt = self.origin + call.sent + self.times.retry;
+            }
+            _ if self.election.is_outdated(call.sent) => {}
+            (_, Ok(lease)) => {
+                self.note(lease.as_ref());
+                let view = lease.as_ref().map(view);
+                let step = self.election.on_read(now, view, self.holder.is_gone());
+                self.send(step, call.steps_left);
+            }
+            (Some(_), Err(error)) if matches!(error.code(), Some(404 | 409)) => {
+                self.election.on_failure();
+                self.send(Step::Read, call.steps_left);
+            }
+            (_, Err(error)) => {
+                self.election.on_failure();
+                if self.is_answered.replace(false) == Some(false) {
+                    debug!(%error, "the lease cannot be read or written");
+                } else {
+                    warn!(%error, "the lease cannot be read or written; trying on");
+                }
+            }
+        }
+    }
+
+    fn lease(&self, intent: &Intent) -> Lease {
+        let now = MicroTime(jiff::Timestamp::now());
+        let acquired = if intent.takes {
+            Some(now.clone())
+        } else {
+            self.acquired.clone()
+        };
+        Lease {
+            metadata: ObjectMeta {
+                name: Some(self.name.clone()),
+                namespace: Some(self.namespace.clone()),
+                resource_version: intent.parent.clone(),
+                annotations: Some(BTreeMap::from([
+                    (
+                        ANNOTATION_JOIN_ADDRESS.to_owned(),
+                        self.join_address.to_string(),
+                    ),
+                    (
+                        ANNOTATION_LEADER_CERTIFICATE.to_owned(),
+                        self.certificate.to_string(),
+                    ),
+                ])),
+                ..ObjectMeta::default()
+            },
+            spec: Some(LeaseSpec {
+                holder_identity: Some(self.identity.clone()),
+                lease_duration_seconds: i32::try_from(self.times.lease.as_secs()).ok(),
+                acquire_time: acquired,
+                renew_time: Some(now),
+                lease_transitions: Some(intent.transitions),
+                ..LeaseSpec::default()
+            }),
+        }
+    }
+
+    /// Versions only ever grow, unless the store was restored from a backup.
+    fn note_version(&mut self, lease: Option<&Lease>) {
+        let version = lease.and_then(|lease| lease.metadata.resource_version.as_deref());
+        let Some(version) = version.and_then(|version| version.parse().ok()) else {
+            return;
+        };
+        if version < self.newest {
+            warn!(
+                seen = self.newest,
+                version,
+                "the API server's store was restored from a backup: everything is read anew"
+            );
+            self.restored = true;
+        }
+        self.newest = version;
+    }
+
+    fn note(&mut self, lease: Option<&Lease>) {
+        self.is_answered = Some(true);
+        self.note_version(lease);
+        let spec = lease.and_then(|lease| lease.spec.as_ref());
+        self.acquired = spec.and_then(|spec| spec.acquire_time.clone());
+        let holder = spec
+            .and_then(|spec| spec.holder_identity.as_deref())
+            .unwrap_or_default();
+        let others = lease.filter(|_| !holder.is_empty() && holder != self.identity);
+        self.holder.follow(others);
+        let leader = others.and_then(join_address);
+        self.leader.send_if_modified(|known| {
+            let changed = *known != leader;
+            *known = leader;
+            changed
+        });
+        if holder != self.logged_holder {
+            info!(lease = %self.name, holder, "the lease has a new holder");
+            if !holder.is_empty() {
+                self.changes.inc();
+            }
+            self.logged_holder = holder.to_owned();
+        }
+    }
+}
+
+fn view(lease: &Lease) -> LeaseView {
+    let spec = lease.spec.as_ref();
+    LeaseView {
+        version: lease.metadata.resource_version.clone().unwrap_or_default(),
+        holder: spec
+            .and_then(|spec| spec.holder_identity.clone())
+            .unwrap_or_default(),
+        duration_seconds: spec
+            .and_then(|spec| spec.lease_duration_seconds)
+            .unwrap_or(0),
+        renewed: spec
+            .and_then(|spec| spec.renew_time.as_ref())
+            .map(|time| time.0.to_string())
+            .unwrap_or_default(),
+        transitions: spec.and_then(|spec| spec.lease_transitions).unwrap_or(0),
+    }
+}
+
+#[cfg(test)]
+mod tests;

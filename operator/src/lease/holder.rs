@@ -1,0 +1,116 @@
+//! Watches the process that holds the Lease: an operator that stands by listens to it over QUIC
+//! ([`slotmesh_transport::leadership`]).
+
+use std::net::{IpAddr, SocketAddr};
+
+use k8s_openapi::api::coordination::v1::Lease;
+use slotmesh_api::names::{ANNOTATION_JOIN_ADDRESS, ANNOTATION_LEADER_CERTIFICATE};
+use slotmesh_transport::leadership::{Fingerprint, Gone, watch_leader};
+use tokio::sync::watch;
+use tokio_util::task::AbortOnDropHandle;
+
+/// One process that leads.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+struct Holder {
+    address: SocketAddr,
+    fingerprint: Fingerprint,
+}
+
+impl Holder {
+    fn of(lease: &Lease) -> Option<Self> {
+        let annotations = lease.metadata.annotations.as_ref()?;
+        let fingerprint = annotations.get(ANNOTATION_LEADER_CERTIFICATE)?;
+        Some(Self {
+            address: join_address(lease)?,
+            fingerprint: fingerprint.parse().ok()?,
+        })
+    }
+}
+
+/// Address at which the holder of a Lease answers joins.
+pub(super) fn join_address(lease: &Lease) -> Option<SocketAddr> {
+    let annotations = lease.metadata.annotations.as_ref()?;
+    annotations.get(ANNOTATION_JOIN_ADDRESS)?.parse().ok()
+}
+
+/// What this process knows about the holder of the Lease.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Contact {
+    /// Not heard yet.
+    None,
+    Heard,
+    /// It was heard before, and is gone now.
+    Lost,
+}
+
+/// Watches the holder of the Lease.
+#[derive(Debug)]
+pub(super) struct HolderWatch {
+    local: IpAddr,
+    watched: Option<(Holder, AbortOnDropHandle<()>)>,
+    contact: watch::Sender<Contact>,
+    contact_changes: watch::Receiver<Contact>,
+}
+
+impl HolderWatch {
+    pub(super) fn new(local: IpAddr) -> Self {
+        let (contact, contact_changes) = watch::channel(Contact::None);
+        Self {
+            local,
+            watched: None,
+            contact,
+            contact_changes,
+        }
+    }
+
+    /// Follows the Lease that was read, of another process; `None` if there is none to watch. A
+    /// holder of an earlier release cannot be watched either, so its Lease has to run out.
+    pub(super) fn follow(&mut self, lease: Option<&Lease>) {
+        let holder = lease.and_then(Holder::of);
+        if self.watched.as_ref().map(|(watched, _)| *watched) == holder {
+            return;
+        }
+        self.watched = None;
+        self.contact.send_replace(Contact::None);
+        let Some(holder) = holder else { return };
+        let (local, contact) = (self.local, self.contact.clone());
+        let task = tokio::spawn(async move {
+            let Holder {
+                address,
+                fingerprint,
+            } = holder;
+            let on_heard = || {
+                contact.send_replace(Contact::Heard);
+            };
+            match watch_leader(local, address, fingerprint, on_heard).await {
+                Gone::Resigned => tracing::info!(leader = %address, "the leader resigned"),
+                Gone::Silent => {
+                    tracing::warn!(leader = %address, "the leader is not heard any more")
+                }
+            }
+            contact.send_replace(Contact::Lost);
+        });
+        self.watched = Some((holder, AbortOnDropHandle::new(task)));
+    }
+
+    /// Whether the holder is known to be gone.
+    pub(super) fn is_gone(&self) -> bool {
+        *self.contact.borrow() == Contact::Lost
+    }
+
+    /// Whether the holder can be watched but was not heard yet, so that its death would not be
+    /// noticed.
+    pub(super) fn is_unheard(&self) -> bool {
+        self.watched.is_some() && *self.contact.borrow() == Contact::None
+    }
+
+    /// Returns when the holder is heard for the first time, and when it is gone. Cancel-safe.
+    pub(super) async fn changes(&mut self) {
+        // This object owns the sender, so this never fails.
+        while self.contact_changes.changed().await.is_ok() {
+            if *self.contact_changes.borrow_and_update() != Contact::None {
+                return;
+            }
+        }
+    }
+}

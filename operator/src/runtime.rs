@@ -1,0 +1,150 @@
+//! Runs a task for each cluster. The views wake the task directly, and it feeds the cluster's cells
+//! and its fail-over of Services. So the way from a deleted pod to the planner has no call to the
+//! API server in it, and nothing that another cluster could delay.
+//!
+//! The reconciler learns what a task knows from its [`Report`]. The task never waits for the
+//! reconciler.
+
+mod failover;
+mod inputs;
+mod secrets;
+mod task;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use futures::{Stream, StreamExt};
+use parking_lot::Mutex;
+use slotmesh_mesh::identity::Uid;
+use tokio::sync::Notify;
+use tokio::task::JoinSet;
+use tokio_util::task::AbortOnDropHandle;
+
+use crate::changes::{Change, Changes, Name};
+use crate::context::Context;
+use crate::error::Error;
+use crate::interface::{CellStatus, ClusterKey, ClusterKeys};
+use crate::inventory::UnclearCapacity;
+use crate::inventory::owners::Selection;
+use crate::keys::sweep::is_gone;
+
+/// What the task of a cluster knows.
+#[derive(Clone, Debug, Default)]
+pub struct Report {
+    /// `metadata.generation` of the spec that the task follows.
+    pub generation: Option<i64>,
+    /// `None` if the keys cannot be read or made, or if the cluster has been paused from the start.
+    pub keys: Option<Arc<ClusterKeys>>,
+    /// `None` while the cells do not run.
+    pub cells: Option<CellStatus>,
+    /// The pods that the spec selects; `None` where the agents own the slots.
+    pub selection: Option<Selection>,
+    /// By the name of the node.
+    pub unclear_capacities: BTreeMap<String, UnclearCapacity>,
+    /// Why `spec.serviceFailover` has no effect, or none on some nodes.
+    pub failover_problem: Option<String>,
+    /// Why the task cannot do all that the spec asks for.
+    pub error: Option<Error>,
+}
+
+/// The newest report of each cluster. Clones share them.
+#[derive(Clone, Debug, Default)]
+pub struct Reports {
+    newest: Arc<Mutex<BTreeMap<Uid, Arc<Report>>>>,
+    changes: Changes,
+}
+
+impl Reports {
+    /// `None` until the cluster's task has reported, and after the cluster is gone.
+    #[must_use]
+    pub fn get(&self, cluster: Uid) -> Option<Arc<Report>> {
+        self.newest.lock().get(&cluster).cloned()
+    }
+
+    /// Names each cluster whose task has reported, or has been stopped. A task reports after every
+    /// change in the views, so the reconciler needs no other trigger.
+    pub fn subscribe(&self) -> impl Stream<Item = Change> + use<> {
+        self.changes.subscribe()
+    }
+
+    fn publish(&self, cluster: &ClusterKey, report: Report) {
+        self.newest.lock().insert(cluster.uid, Arc::new(report));
+        self.changes.notify(cluster.namespaced_name());
+    }
+
+    fn remove(&self, cluster: &ClusterKey) {
+        self.newest.lock().remove(&cluster.uid);
+        self.changes.notify(cluster.namespaced_name());
+    }
+}
+
+/// The task of one cluster. Dropping it stops the task.
+struct Running {
+    key: ClusterKey,
+    changed: Arc<Notify>,
+    task: AbortOnDropHandle<()>,
+}
+
+/// Starts a task for each cluster, wakes it when the views change, and stops it when the cluster is
+/// gone.
+pub async fn supervise(context: Arc<Context>, reports: Reports) {
+    let views = &context.views;
+    let mut changes = futures::stream::iter([Change::All]).chain(views.changes.subscribe());
+    let mut running: BTreeMap<Name, Running> = BTreeMap::new();
+    let mut clean_ups = JoinSet::new();
+    while let Some(change) = changes.next().await {
+        while clean_ups.try_join_next().is_some() {}
+        let mut names: BTreeSet<Name> = match change {
+            Change::Cluster(name) => [name].into(),
+            Change::All => views
+                .cluster_names()
+                .chain(running.keys().cloned())
+                .collect(),
+        };
+        names.retain(|(namespace, _)| views.are_listed(namespace));
+        for name in names {
+            let wanted = views.cluster(&name).and_then(|it| ClusterKey::of(&it));
+            match running.remove(&name) {
+                Some(gone) if Some(&gone.key) != wanted.as_ref() => {
+                    reports.remove(&gone.key);
+                    clean_ups.spawn(clean_up(context.clone(), gone.key));
+                }
+                Some(alive) if !alive.task.is_finished() => {
+                    alive.changed.notify_one();
+                    running.insert(name, alive);
+                    continue;
+                }
+                _ => {}
+            }
+            running.extend(wanted.map(|key| (name, start(&context, &reports, key))));
+        }
+    }
+}
+
+fn start(context: &Arc<Context>, reports: &Reports, key: ClusterKey) -> Running {
+    let changed = Arc::new(Notify::new());
+    let run = task::run(
+        context.clone(),
+        key.clone(),
+        changed.clone(),
+        reports.clone(),
+    );
+    Running {
+        key,
+        changed,
+        task: AbortOnDropHandle::new(tokio::spawn(run)),
+    }
+}
+
+/// Deletes the keys of a cluster that has vanished from the views, once the API server confirms
+/// that it is gone. If that fails, the sweep deletes them later.
+async fn clean_up(context: Arc<Context>, key: ClusterKey) {
+    context.api.forget(key.uid);
+    if !is_gone(&context.client, &key).await {
+        return tracing::warn!(cluster = %key, "the deletion could not be confirmed; its keys stay");
+    }
+    tracing::info!(cluster = %key, "the cluster is gone");
+    if let Err(error) = context.keys.delete(&key).await {
+        tracing::warn!(cluster = %key, %error, "its keys were not deleted");
+    }
+}

@@ -1,0 +1,74 @@
+//! Keeps the fail-over of a cluster's Services ([`crate::failover`]) in step with the spec, and
+//! finds what keeps it from working.
+
+use kube::core::Selector;
+use slotmesh_api::GossipCluster;
+use slotmesh_api::conditions::reasons;
+use slotmesh_planner::{Policy, some};
+use tokio::sync::watch;
+
+use crate::children::labels;
+use crate::context::Context;
+use crate::error::Error;
+use crate::failover::Failover;
+use crate::interface::{CellStatus, ClusterKey};
+
+/// Returns the running fail-over if it has the spec's selectors, or else starts one. `None` if this
+/// operator may not take pods out of Services.
+pub(super) fn follow(
+    context: &Context,
+    cluster: &GossipCluster,
+    key: &ClusterKey,
+    running: Option<Failover>,
+    status: watch::Receiver<CellStatus>,
+    policy: watch::Receiver<Policy>,
+) -> Result<Option<Failover>, Error> {
+    let mut selectors = Vec::new();
+    if cluster.spec.router.is_some() {
+        selectors.push(Selector::from_iter(labels::of_routers(&key.name)));
+    }
+    if let Some(spec) = &cluster.spec.service_failover {
+        selectors.push(Selector::try_from(spec.selector.clone()).map_err(|error| {
+            let mistake = format!("serviceFailover.selector cannot be read: {error}");
+            Error::in_spec(reasons::INVALID_SPEC, key, &mistake)
+        })?);
+    }
+    Ok(running.filter(|it| it.is_for(&selectors)).or_else(|| {
+        let kubelets = context.views.kubelets.clone()?;
+        Some(Failover::start(
+            context, key, selectors, kubelets, status, policy,
+        ))
+    }))
+}
+
+/// Why `spec.serviceFailover` has no effect, or none on some nodes.
+pub(super) fn problem(
+    context: &Context,
+    cluster: &GossipCluster,
+    running: Option<&Failover>,
+    cells: &CellStatus,
+) -> Option<String> {
+    cluster.spec.service_failover.as_ref()?;
+    let refusal = running.and_then(Failover::refusal);
+    let (Some(kubelets), None) = (&context.views.kubelets, &refusal) else {
+        let why = refusal.as_deref();
+        let why = why.unwrap_or("the operator has no permission to patch pods/status");
+        return Some(format!(
+            "spec.serviceFailover has no effect: {why}; upgrade the chart with --set \
+             rbac.serviceFailover=true"
+        ));
+    };
+    let members = cells.members.iter().filter(|member| !member.failed);
+    let nodes: Vec<&String> = members
+        .map(|member| &member.node)
+        .filter(|node| kubelets.is_unreachable(node))
+        .collect();
+    (!nodes.is_empty()).then(|| {
+        format!(
+            "spec.serviceFailover has no effect on {}: the operator gets no answer from port 10250 \
+             there, so it could not tell a dead node from a dead agent; let the operators reach \
+             that port (TCP) in NetworkPolicies and firewalls",
+            some(&nodes)
+        )
+    })
+}

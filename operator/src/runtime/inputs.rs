@@ -1,0 +1,141 @@
+//! Makes the planner's inputs, inventory and policy, from the views and the spec.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use slotmesh_api::conditions::reasons;
+use slotmesh_api::{Automation, BalancingObjective, BalancingSpec, GossipCluster};
+use slotmesh_mesh::identity::{Epoch, MemberId};
+use slotmesh_mesh::slot::SLOT_COUNT;
+use slotmesh_planner::{Balancing, Inventory, LoadPolicy, Policy, Splitting};
+
+use crate::context::Context;
+use crate::error::Error;
+use crate::interface::ClusterKey;
+use crate::inventory::owners::{self, Selection};
+use crate::inventory::{UnclearCapacity, ended, inventory, unclear_capacities};
+use crate::views::SelectedView;
+
+/// What the inventory of one cluster is made from, beside the views that all clusters share.
+#[derive(Debug, Default)]
+pub(super) struct Sources {
+    selected: Option<SelectedView>,
+    places: ended::Places,
+    /// Found while the last inventory was made, and kept for the status.
+    pub(super) selection: Option<Selection>,
+    pub(super) unclear_capacities: BTreeMap<String, UnclearCapacity>,
+}
+
+impl Sources {
+    /// Watches the pods that the spec selects, unless they are watched already.
+    pub(super) fn watch(
+        &mut self,
+        context: &Context,
+        cluster: &GossipCluster,
+        key: &ClusterKey,
+    ) -> Result<(), Error> {
+        let Some(spec) = &cluster.spec.owners else {
+            (self.selected, self.selection) = (None, None);
+            return Ok(());
+        };
+        let selector = owners::selector_of(spec).map_err(|error| {
+            let mistake = format!("owners.selector cannot be read: {error}");
+            Error::in_spec(reasons::INVALID_SPEC, key, &mistake)
+        })?;
+        if !self
+            .selected
+            .as_ref()
+            .is_some_and(|it| it.is_for(&selector))
+        {
+            let (name, changes) = (key.namespaced_name(), context.views.changes.clone());
+            let notify = move || changes.notify(name.clone());
+            let view = SelectedView::start(&context.client, &key.namespace, &selector, notify);
+            self.selected = Some(view);
+            self.selection = Some(Selection::default());
+        }
+        Ok(())
+    }
+
+    /// The cluster's pods as the views show them now; `None` until the selected pods are listed.
+    pub(super) fn inventory(
+        &mut self,
+        context: &Context,
+        cluster: &GossipCluster,
+        key: &ClusterKey,
+        voters: &[MemberId],
+    ) -> Option<Inventory> {
+        let views = &context.views;
+        let nodes = views.nodes.read();
+        if let Some((spec, view)) = cluster.spec.owners.as_ref().zip(self.selected.as_ref()) {
+            let (pods, clusters) = (view.pods()?, views.clusters.state());
+            self.selection = Some(owners::select(cluster, spec, &pods, &clusters, &nodes));
+        }
+        let agents = views.pods.state();
+        let agents = agents.iter().map(AsRef::as_ref);
+        let mut next = inventory(key, agents, views.daemon_set(key).as_deref(), &nodes);
+        next.selected = self.selection.as_ref().map(|it| it.selected.clone());
+        let name = key.namespaced_name();
+        if cluster.lease_seconds().is_some() {
+            let mut proven = self.places.ended(cluster, &next.pods, voters, &nodes);
+            proven.extend(views.ended.of(&name));
+            next.ended = ended::declared(cluster);
+            next.ended
+                .extend(proven.into_iter().map(|uid| (uid, Epoch::MAX)));
+        }
+        // An agent is ready only once it has a map. An epoch from before the cluster's creation
+        // proves nothing: that status was restored from a backup.
+        let status = cluster.status.as_ref();
+        let epoch = status.and_then(|status| Epoch::try_from(status.epoch?).ok());
+        next.had_map =
+            epoch >= Some(first_epoch(cluster)) || next.pods.values().any(|pod| pod.ready);
+        next.records = views.records.of(&name);
+        self.unclear_capacities = unclear_capacities(&next, &nodes);
+        Some(next)
+    }
+}
+
+/// The epoch of a cluster's first map: the Unix time of its creation, in seconds.
+pub(super) fn first_epoch(cluster: &GossipCluster) -> Epoch {
+    let created = cluster.metadata.creation_timestamp.as_ref();
+    let seconds = created.and_then(|time| Epoch::try_from(time.0.as_second()).ok());
+    seconds.unwrap_or(1).max(1)
+}
+
+/// What the operator may do with the cells of a cluster.
+pub(super) fn policy_of(cluster: &GossipCluster) -> Policy {
+    let balancing = cluster.balancing();
+    let cells = cluster.cells();
+    Policy {
+        paused: cluster.is_paused(),
+        servers_follow: cluster
+            .spec
+            .owners
+            .as_ref()
+            .is_some_and(|it| it.valkey.is_some()),
+        balancing: Balancing {
+            mode: balancing.mode,
+            max_unhealthy_percent: u8::try_from(balancing.max_unhealthy_percent).unwrap_or(100),
+            load: load_policy(&balancing),
+        },
+        splitting: Splitting {
+            // A split would replace all voters at once.
+            mode: match cluster.lease_seconds() {
+                Some(_) => Automation::Disabled,
+                None => cells.mode,
+            },
+            max_members: usize::try_from(cells.max_members).unwrap_or(usize::MAX),
+        },
+    }
+}
+
+/// The settings for balancing by load, if the spec asks for that. The schema limits the numbers.
+fn load_policy(balancing: &BalancingSpec) -> Option<LoadPolicy> {
+    let percent = u16::try_from(balancing.tolerance_percent);
+    let moves = u16::try_from(balancing.max_moves_per_minute);
+    let cooldown = u64::try_from(balancing.cooldown_seconds);
+    (balancing.objective == BalancingObjective::Load).then(|| LoadPolicy {
+        tolerance_percent: percent.unwrap_or(100),
+        moves_a_minute_max: moves.unwrap_or(SLOT_COUNT),
+        cooldown: Duration::from_secs(cooldown.unwrap_or(0)),
+    })
+}

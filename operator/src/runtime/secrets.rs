@@ -1,0 +1,60 @@
+//! Reads or makes the keys of a cluster, and decides what happens to records whose keys were lost.
+
+use std::sync::Arc;
+
+use kube::{Resource, ResourceExt};
+use slotmesh_api::GossipCluster;
+use slotmesh_api::names::ANNOTATION_ACCEPT_KEY_LOSS;
+
+use crate::context::Context;
+use crate::error::Error;
+use crate::interface::{ClusterKey, ClusterKeys};
+use crate::keys::WhenMissing;
+use crate::kubernetes::RecordContext;
+
+/// Returns the cluster's keys, and makes them for a new cluster. `None` while a cluster that has no
+/// keys yet is paused.
+pub(super) async fn load(
+    context: &Context,
+    cluster: &GossipCluster,
+    key: &ClusterKey,
+) -> Result<Option<Arc<ClusterKeys>>, Error> {
+    // A new leader may have deaths to record, so existing keys cost it only one round trip.
+    let stored = context.keys.read(key).await?;
+    let mut missing = WhenMissing::Refuse;
+    if !stored.are_complete(key) {
+        missing = when_missing(context, cluster, key).await?;
+        if cluster.is_paused() && missing == WhenMissing::Create {
+            return Ok(None);
+        }
+    }
+    let keys = Arc::new(context.keys.complete(key, stored, missing).await?);
+    let record = RecordContext {
+        owner: cluster.controller_owner_ref(&()).unwrap_or_default(),
+        keys: keys.clone(),
+    };
+    context.api.set_record_context(key.uid, record);
+    // Records that a lost key sealed get the new seal before the cells read them.
+    if let Some(era) = keys.seals_from_era {
+        context.api.reseal(key, era).await?;
+    }
+    Ok(Some(keys))
+}
+
+/// Decides what to do about missing keys: for a cluster without a record, create them; for any
+/// other, create them only if its annotation accepts the loss.
+async fn when_missing(
+    context: &Context,
+    cluster: &GossipCluster,
+    key: &ClusterKey,
+) -> Result<WhenMissing, Error> {
+    let Some(era) = context.api.highest_era(key).await? else {
+        context.api.delete_orphaned_records(key).await?;
+        return Ok(WhenMissing::Create);
+    };
+    let accepted = cluster.annotations().get(ANNOTATION_ACCEPT_KEY_LOSS);
+    if accepted != Some(&key.uid.to_string()) {
+        return Ok(WhenMissing::Refuse);
+    }
+    Ok(WhenMissing::Replace { era: era + 1 })
+}

@@ -1,0 +1,208 @@
+//! The task of one cluster. It first gets the cluster's keys. After that it makes no call to the
+//! API server itself: it passes each change on to the cells and the fail-over, and reports.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use kube::Resource;
+use slotmesh_api::GossipCluster;
+use slotmesh_api::conditions::reasons;
+use slotmesh_planner::{Inventory, Policy};
+use tokio::sync::{Notify, watch};
+use tokio_util::task::AbortOnDropHandle;
+
+use crate::cells;
+use crate::context::Context;
+use crate::error::Error;
+use crate::events;
+use crate::failover::Failover;
+use crate::interface::{CellHandle, CellSettings, ClusterKey, ClusterKeys};
+
+use super::inputs::{Sources, first_epoch, policy_of};
+use super::{Report, Reports, failover, secrets};
+
+/// Pause after a failure.
+const RETRY: Duration = Duration::from_secs(5);
+
+/// Runs until it is aborted. `changed` is notified when the views have changed.
+pub(super) async fn run(
+    context: Arc<Context>,
+    key: ClusterKey,
+    changed: Arc<Notify>,
+    reports: Reports,
+) {
+    let mut task = Task {
+        context,
+        key,
+        keys: None,
+        sources: Sources::default(),
+        inventory: watch::Sender::default(),
+        policy: watch::Sender::default(),
+        cells: None,
+        failover: None,
+    };
+    loop {
+        let report = task.update().await;
+        let has_failed = report.as_ref().is_some_and(|report| report.error.is_some());
+        if let Some(report) = report {
+            reports.publish(&task.key, report);
+        }
+        tokio::select! {
+            () = changed.notified() => {}
+            () = task.cells_changed() => {}
+            () = tokio::time::sleep(RETRY), if has_failed => {}
+        }
+    }
+}
+
+struct Task {
+    context: Arc<Context>,
+    key: ClusterKey,
+    keys: Option<Arc<ClusterKeys>>,
+    sources: Sources,
+    inventory: watch::Sender<Inventory>,
+    policy: watch::Sender<Policy>,
+    cells: Option<Cells>,
+    failover: Option<Failover>,
+}
+
+/// The running cells of a cluster.
+struct Cells {
+    handle: CellHandle,
+    heartbeat_interval_ms: i32,
+    /// Writes their events to the API server.
+    _events: AbortOnDropHandle<()>,
+}
+
+impl Task {
+    /// Follows the views. Returns `None` if there is nothing to report yet.
+    async fn update(&mut self) -> Option<Report> {
+        if self.keys.is_none() {
+            let cluster = self.cluster()?;
+            // The selected pods are listed while the keys are read. An error is reported below.
+            let _ = self.sources.watch(&self.context, &cluster, &self.key);
+            match secrets::load(&self.context, &cluster, &self.key).await {
+                Ok(Some(keys)) => self.keys = Some(keys),
+                without_keys => {
+                    return Some(Report {
+                        generation: cluster.metadata.generation,
+                        error: without_keys.err(),
+                        ..Report::default()
+                    });
+                }
+            }
+        }
+        let (cluster, keys) = (self.cluster()?, self.keys.clone()?);
+        let error = self.follow(&cluster, &keys).err();
+        let cells = self.cells.as_ref().map(|cells| &cells.handle.status);
+        let cells = cells.map(|status| status.borrow().clone());
+        if cells.is_none() && error.is_none() {
+            // The selected pods are still being listed.
+            return None;
+        }
+        let forbidden = cells.as_ref().and_then(|cells| cells.forbidden.clone());
+        Some(Report {
+            generation: cluster.metadata.generation,
+            keys: Some(keys),
+            selection: self.sources.selection.clone(),
+            unclear_capacities: self.sources.unclear_capacities.clone(),
+            failover_problem: cells.as_ref().and_then(|cells| {
+                failover::problem(&self.context, &cluster, self.failover.as_ref(), cells)
+            }),
+            error: error.or(forbidden.map(|why| Error::stalled(reasons::FORBIDDEN_BY_RBAC, why))),
+            cells,
+        })
+    }
+
+    fn cluster(&self) -> Option<Arc<GossipCluster>> {
+        self.context.views.live_cluster(&self.key)
+    }
+
+    /// Passes inventory and policy on, and starts what does not run.
+    fn follow(&mut self, cluster: &GossipCluster, keys: &Arc<ClusterKeys>) -> Result<(), Error> {
+        let (context, key) = (&self.context, &self.key);
+        self.sources.watch(context, cluster, key)?;
+        let status = self.cells.as_ref().map(|it| it.handle.status.borrow());
+        let voters = status.map(|status| status.lease_problems.voters.clone());
+        let voters = voters.unwrap_or_default();
+        match self.sources.inventory(context, cluster, key, &voters) {
+            Some(inventory) => send_if_changed(&self.inventory, inventory),
+            // While the pods of a new selector are listed, the previous inventory stays in force.
+            None if self.cells.is_some() => {}
+            None => return Ok(()),
+        }
+        send_if_changed(&self.policy, policy_of(cluster));
+
+        let interval = cluster.heartbeat_interval_milliseconds();
+        let cells = match self.cells.take() {
+            Some(cells) if cells.heartbeat_interval_ms == interval => cells,
+            outdated => {
+                drop(outdated);
+                self.failover = None;
+                self.start_cells(cluster, keys)?
+            }
+        };
+        let status = self.cells.insert(cells).handle.status.clone();
+        let running = self.failover.take();
+        let policy = self.policy.subscribe();
+        self.failover = failover::follow(context, cluster, key, running, status, policy)?;
+        Ok(())
+    }
+
+    fn start_cells(
+        &self,
+        cluster: &GossipCluster,
+        keys: &Arc<ClusterKeys>,
+    ) -> Result<Cells, Error> {
+        let context = &self.context;
+        let heartbeat_interval_ms = cluster.heartbeat_interval_milliseconds();
+        let lease_seconds = cluster
+            .lease_seconds()
+            .and_then(|it| u32::try_from(it).ok());
+        let settings = CellSettings {
+            cluster: self.key.clone(),
+            keys: keys.clone(),
+            heartbeat_interval_ms: u32::try_from(heartbeat_interval_ms).unwrap_or(200),
+            lease_ms: lease_seconds.map(|seconds| seconds * 1000),
+            first_epoch: first_epoch(cluster),
+        };
+        let (handle, mut cell_events) = cells::start(
+            settings,
+            context.api.clone(),
+            self.inventory.subscribe(),
+            self.policy.subscribe(),
+            &context.shared,
+        )
+        .map_err(|error| Error::Transient(error.to_string()))?;
+        let (recorder, about) = (context.recorder.clone(), cluster.object_ref(&()));
+        let events = tokio::spawn(async move {
+            while let Some(event) = cell_events.recv().await {
+                recorder.publish(&events::event_of(&event), &about).await;
+            }
+        });
+        Ok(Cells {
+            handle,
+            heartbeat_interval_ms,
+            _events: AbortOnDropHandle::new(events),
+        })
+    }
+
+    /// Returns when the cells have a new status, or have ended. Only a bug ends them; the next
+    /// update then starts them again.
+    async fn cells_changed(&mut self) {
+        let Some(cells) = &mut self.cells else {
+            return std::future::pending().await;
+        };
+        if cells.handle.status.changed().await.is_err() {
+            self.cells = None;
+        }
+    }
+}
+
+fn send_if_changed<T: PartialEq>(sender: &watch::Sender<T>, next: T) {
+    sender.send_if_modified(|current| {
+        let changed = *current != next;
+        *current = next;
+        changed
+    });
+}

@@ -1,0 +1,59 @@
+//! Watches nodes. They are optional: without the permission to read them, zones come from the
+//! labels of pods, and no node is drained.
+
+use std::sync::Arc;
+
+use futures::{Stream, StreamExt};
+use k8s_openapi::api::core::v1::Node;
+use kube::ResourceExt;
+use kube::runtime::watcher::{self, Event};
+use parking_lot::RwLock;
+use tokio::sync::watch;
+
+use crate::changes::Changes;
+use crate::inventory::{NodeFacts, Nodes};
+
+/// Keeps `nodes` up to date. A changed node is announced for all clusters, because each may have an
+/// agent on it. `settled` becomes true when the first listing is there, or has failed.
+pub(super) async fn follow(
+    stream: impl Stream<Item = Result<Event<Node>, watcher::Error>>,
+    nodes: Arc<RwLock<Nodes>>,
+    settled: watch::Sender<bool>,
+    changes: Changes,
+) {
+    let mut stream = std::pin::pin!(stream);
+    let (mut is_error_logged, mut listed) = (false, Nodes::new());
+    while let Some(event) = stream.next().await {
+        match event {
+            Ok(Event::Apply(node)) => {
+                let facts = NodeFacts::of(&node);
+                // Most events of a node are heartbeats, which change nothing that matters here.
+                if nodes.write().insert(node.name_any(), facts.clone()) == Some(facts) {
+                    continue;
+                }
+            }
+            Ok(Event::Delete(node)) => drop(nodes.write().remove(&node.name_any())),
+            // A node that is missing counts as deleted, so a listing takes effect only when it is
+            // complete.
+            Ok(Event::Init) => {
+                listed.clear();
+                continue;
+            }
+            Ok(Event::InitApply(node)) => {
+                listed.insert(node.name_any(), NodeFacts::of(&node));
+                continue;
+            }
+            Ok(Event::InitDone) => *nodes.write() = std::mem::take(&mut listed),
+            Err(error) if is_error_logged => {
+                tracing::debug!(%error, "nodes cannot be read");
+                continue;
+            }
+            Err(error) => {
+                is_error_logged = true;
+                tracing::info!(%error, "nodes cannot be read: zones come from the pods' labels");
+            }
+        }
+        settled.send_replace(true);
+        changes.notify_all();
+    }
+}
