@@ -1,14 +1,17 @@
 //! etcd, kube-apiserver, kube-controller-manager and kube-scheduler as child processes.
 //!
 //! ```text
-//!   etcd ◀─ kube-apiserver ◀─ kube-controller-manager, kube-scheduler     (started in this order,
-//!                          ◀─ nodes, operators, kubectl, helm              ended in the opposite one)
+//!   etcd ◀─ kube-apiserver ◀─ kube-controller-manager, kube-scheduler
+//!                          ◀─ nodes, operators, kubectl, helm
 //! ```
+//!
+//! They are started from left to right, and ended in the opposite order.
 
 mod arguments;
 mod audit;
 mod backup;
 mod kubeconfig;
+mod slow_calls;
 mod tools;
 
 use std::net::{IpAddr, Ipv4Addr, TcpListener};
@@ -28,6 +31,7 @@ use crate::tokens::TokenMint;
 use crate::wait;
 
 pub use audit::Write;
+use slow_calls::SlowCalls;
 pub use tools::Complaint;
 
 /// Longest time until a paused component's threads have stopped.
@@ -46,8 +50,9 @@ pub struct ControlPlane {
     certificates: Certificates,
     server: String,
     kubeconfig: PathBuf,
-    client: Client2,
+    client: DebugClient,
     audit_log: Option<PathBuf>,
+    slow_calls: SlowCalls,
     // In the order of their start.
     running: Vec<Running>,
 }
@@ -106,9 +111,9 @@ impl Default for Options {
 }
 
 /// `kube::Client` does not implement `Debug`.
-struct Client2(Client);
+struct DebugClient(Client);
 
-impl std::fmt::Debug for Client2 {
+impl std::fmt::Debug for DebugClient {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.write_str("Client")
     }
@@ -154,7 +159,7 @@ impl ControlPlane {
         let kubeconfig = folder.join("admin.kubeconfig");
         let admin = certificates.client("admin", Some("system:masters"))?;
         kubeconfig::write(&kubeconfig, &server, &certificates.ca(), &admin)?;
-        let client = Client2(kubeconfig::client(&kubeconfig, None).await?);
+        let client = DebugClient(kubeconfig::client(&kubeconfig, None).await?);
         let audit_log = options.audit.then(|| folder.join("audit.log"));
         Ok(Self {
             assets,
@@ -163,6 +168,7 @@ impl ControlPlane {
             kubeconfig,
             client,
             audit_log,
+            slow_calls: SlowCalls::create(folder)?,
             running: Vec::new(),
         })
     }
@@ -181,6 +187,11 @@ impl ControlPlane {
         let port = self.server.rsplit_once(':').map_or("", |(_, port)| port);
         let mut arguments =
             arguments::api_server(&self.certificates, folder, &etcd_url, options.address, port)?;
+        let authorization = self.slow_calls.config();
+        arguments.push(format!(
+            "--authorization-config={}",
+            authorization.display()
+        ));
         if let Some(log) = &self.audit_log {
             arguments.extend(audit::arguments(folder, log)?);
         }
@@ -279,13 +290,13 @@ impl ControlPlane {
             .find_map(|it| (!it.killed && it.process.has_ended()).then_some(it.component))
     }
 
-    /// A client with all rights.
+    /// A client with all permissions.
     #[must_use]
     pub fn client(&self) -> Client {
         self.client.0.clone()
     }
 
-    /// A kubeconfig with all rights.
+    /// A kubeconfig with all permissions.
     #[must_use]
     pub fn kubeconfig(&self) -> &Path {
         &self.kubeconfig
@@ -322,7 +333,7 @@ impl ControlPlane {
         audit::read(log)
     }
 
-    /// A client that impersonates another user, with that user's rights.
+    /// A client that impersonates another user, with that user's permissions.
     ///
     /// # Errors
     /// When the kubeconfig cannot be read.
@@ -330,7 +341,7 @@ impl ControlPlane {
         kubeconfig::client(&self.kubeconfig, Some(user)).await
     }
 
-    /// A client with the rights of a node.
+    /// A client with the permissions of a node.
     ///
     /// # Errors
     /// When its files cannot be written.
@@ -338,7 +349,7 @@ impl ControlPlane {
         kubeconfig::client(&self.node_kubeconfig(node)?, None).await
     }
 
-    /// A kubeconfig with the rights of a node.
+    /// A kubeconfig with the permissions of a node.
     ///
     /// # Errors
     /// When it cannot be written.
@@ -346,7 +357,7 @@ impl ControlPlane {
         self.user_kubeconfig(&format!("system:node:{node}"), Some("system:nodes"))
     }
 
-    /// A kubeconfig with the rights of a user of a group.
+    /// A kubeconfig with the permissions of a user of a group.
     ///
     /// # Errors
     /// When it cannot be written.
@@ -355,6 +366,15 @@ impl ControlPlane {
         let path = pair.key.with_extension("kubeconfig");
         kubeconfig::write(&path, &self.server, &self.certificates.ca(), &pair)?;
         Ok(path)
+    }
+
+    /// Makes each call of the operators take that much longer, up to 30 s; zero ends it. The API
+    /// server follows a moment later.
+    ///
+    /// # Errors
+    /// When its configuration cannot be written.
+    pub fn delay_operators(&self, delay: Duration) -> Result<()> {
+        self.slow_calls.set(delay)
     }
 
     /// Freezes a component: an outage in which requests hang. When this returns, all its threads

@@ -20,6 +20,7 @@ pub mod image;
 pub mod jobs;
 pub mod join_requests;
 pub mod lookups;
+pub mod many_clusters;
 pub mod measure;
 pub mod monitoring;
 pub mod network;

@@ -1,5 +1,5 @@
-//! The commit that `make test-upgrade` upgrades from, as `e2e/released/build` has unpacked and
-//! built it.
+//! The commit that `make test-upgrade` upgrades from, or that a benchmark compares with, as
+//! `e2e/released/build` has unpacked and built it.
 
 use std::path::PathBuf;
 

@@ -55,7 +55,7 @@ pub struct TestCluster {
     pub operators: Nodes,
     run: Arc<RunFolder>,
     networks: Vec<Network>,
-    // Or the reason why there is none.
+    /// The network between isolated nodes, or the reason why there is none.
     fabric: std::result::Result<Arc<Fabric>, String>,
 }
 
@@ -68,7 +68,7 @@ impl TestCluster {
         Self::start_with(assets, run, Options::default()).await
     }
 
-    /// The same with the given kind of control plane.
+    /// Like [`TestCluster::start`], with the given kind of control plane.
     ///
     /// # Errors
     /// When something does not start.
@@ -78,7 +78,7 @@ impl TestCluster {
     }
 
     /// Starts the control plane and the operators' nodes. In a network of our own, nodes can be
-    /// added on loopback and [apart](TestCluster::add_isolated_nodes): the operators reach both.
+    /// added on loopback and [isolated](TestCluster::add_isolated_nodes): the operators reach both.
     ///
     /// # Errors
     /// When something does not start.
@@ -216,12 +216,6 @@ impl TestCluster {
         &self.run
     }
 
-    /// The reason why this machine cannot have nodes in namespaces of their own, if it cannot.
-    #[must_use]
-    pub fn why_not_apart(&self) -> Option<&str> {
-        self.fabric.as_ref().err().map(String::as_str)
-    }
-
     /// Adds a group of nodes on loopback.
     ///
     /// # Errors
@@ -281,7 +275,8 @@ impl TestCluster {
         self.wait_ready_for(name, members, DEADLINE).await
     }
 
-    /// The same with another deadline, because large clusters need more time.
+    /// Like [`TestCluster::wait_ready`], with another deadline, because large clusters need more
+    /// time.
     ///
     /// # Errors
     /// When the deadline passes, with the current status.
@@ -379,7 +374,7 @@ impl TestCluster {
         Ok(folder)
     }
 
-    /// Process number of a running pod, or of a program that was started here.
+    /// Process ID of a running pod, or of a program that was started here.
     ///
     /// # Errors
     /// When none runs.
@@ -406,7 +401,7 @@ impl TestCluster {
     }
 }
 
-/// Image -> binary of this build, in the folder of this program.
+/// The program that process nodes run for each image.
 fn images() -> Result<BTreeMap<String, PathBuf>> {
     let version = env!("CARGO_PKG_VERSION");
     let mut images = BTreeMap::new();

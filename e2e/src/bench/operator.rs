@@ -1,5 +1,6 @@
-//! The table `operator`: changes of the leader, and what the operator costs.
+//! The table `operator`: changes of the leader, many new clusters, and what the operator costs.
 
+mod clusters;
 mod idle;
 mod leader;
 
@@ -17,6 +18,12 @@ pub(super) const TABLE: Table = Table {
             |report, rounds| Box::pin(leader::measure(report, rounds)),
         )
         .rounds(5),
+        Part::new(
+            "clusters",
+            "200 clusters are created, and pods of another one are deleted meanwhile",
+            2,
+            |report, _| Box::pin(clusters::measure(report)),
+        ),
         Part::new(
             "idle",
             "memory, CPU and API writes at rest, with 1 cluster of 8 and with 20 clusters of 3",

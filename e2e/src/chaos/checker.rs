@@ -8,7 +8,7 @@ use slotmesh_mesh::slot::SLOT_COUNT;
 use super::history::{History, Operation, Served, Source};
 use super::workloads::{KEYS, Workload};
 
-/// Recovery needs so long a time without an error.
+/// The workloads have recovered when this much time has passed without an error.
 pub const QUIET_SECONDS: f64 = 8.0;
 /// From the end of the faults until every key is served. Nodes boot and kubelets back off within
 /// it, on a busy machine.
@@ -90,8 +90,8 @@ pub fn safety(history: &History) -> Vec<Violation> {
     violations
 }
 
-/// Whether, lately, nothing failed and each key had one pod, with a token that a fencing store
-/// still takes.
+/// Whether in the last seconds nothing failed and each key had one pod, with a token that a fencing
+/// store still takes.
 fn all_served(history: &History, now: f64) -> Result<(), String> {
     let mut highest = BTreeMap::new();
     for (it, served) in successes(history).filter(|(it, _)| it.ended < now - QUIET_SECONDS) {
@@ -154,7 +154,7 @@ fn status_true(history: &History, workload: Workload, now: f64) -> Result<(), St
 
 /// Names a key that nobody served since then, although its cluster was Ready all the time.
 fn falsely_ready(history: &History, since: f64) -> Option<String> {
-    // Ready speaks of owners, not of routers.
+    // The condition Ready is about owners, not about routers.
     let sources = [Source::Affinity, Source::Exclusive, Source::Valkey];
     sources.into_iter().find_map(|source| {
         let ready = (history.statuses.iter())

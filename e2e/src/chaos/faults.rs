@@ -15,7 +15,8 @@ use crate::network::OPERATORS;
 use crate::real_nodes::{Fixture, signal_container};
 use crate::test_cluster::{OPERATOR_NAMESPACE, RELEASE};
 
-/// Returns when all have ended, with the times at which they really began and ended.
+/// Injects the faults of a round. Returns when all have ended, with the times at which they really
+/// began and ended.
 pub async fn inject(
     fixture: &mut Fixture,
     observers: &Observers,
@@ -132,6 +133,10 @@ async fn switch(
             let replicas = if begins { 0 } else { 2 };
             kubectl(plane, &format!("scale {operators} --replicas={replicas}")).await?;
         }
+        (Fault::ApiServerSlow(seconds), _) => {
+            let seconds = if begins { *seconds } else { 0 };
+            plane.delay_operators(Duration::from_secs(seconds.into()))?;
+        }
         (Fault::ApiServerAway { hangs: true }, true) => plane.pause(ApiServer).await?,
         (Fault::ApiServerAway { hangs: true }, false) => plane.resume(ApiServer)?,
         (Fault::ApiServerAway { hangs: false }, true) => {
@@ -147,7 +152,7 @@ async fn switch(
     Ok(())
 }
 
-/// The command that changes a pod template of the operator's.
+/// The command that changes the pod template of agents or routers.
 fn new_template(workload: Workload, field: &str) -> String {
     let annotations = json!({"example.com/revision": boot_seconds().to_string()});
     let patch =

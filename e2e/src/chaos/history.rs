@@ -49,7 +49,7 @@ pub struct Operation {
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Served {
     pub pod: String,
-    /// Valkey has none, and gets 0.
+    /// The fencing token; 0 for Valkey, which has none.
     pub token: u64,
 }
 

@@ -26,7 +26,7 @@ use crate::jobs::boot_seconds;
 use crate::test_cluster::{NAMESPACE, TestCluster};
 
 const PERIOD: Duration = Duration::from_secs(2);
-/// Far more than the faults of a round take, in which nobody collects.
+/// Far more observations than arrive during the faults of a round, when none is collected.
 const QUEUED_EVENTS: usize = 100_000;
 
 /// A pod whose container runs, as far as the API server knows.
@@ -35,7 +35,7 @@ pub struct Pod {
     pub name: String,
     pub container: String,
     address: IpAddr,
-    /// A Service would lead to it.
+    /// Whether a Service would send requests to the pod.
     ready: bool,
 }
 
@@ -91,7 +91,7 @@ impl Shared {
     }
 }
 
-/// Dropping it ends them.
+/// The running observers. Dropping this value stops them.
 pub struct Observers {
     shared: Shared,
     events: mpsc::Receiver<Event>,
@@ -131,7 +131,8 @@ impl Observers {
         })
     }
 
-    /// In the order of their nodes. While the API server is away, the last known ones.
+    /// The pods of a target, in the order of their nodes. While the API server is away, the last
+    /// known ones.
     pub fn pods(&self, target: Target) -> Vec<Pod> {
         self.shared.pods(target)
     }

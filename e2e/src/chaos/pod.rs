@@ -1,5 +1,5 @@
-//! The application in the pods: it works on the keys that the Rust client gives it, and tells a
-//! router's clients who it is.
+//! The application in the pods: it works on the keys that the Rust client gives it, and names
+//! itself in its answers to a router's clients.
 
 use std::convert::Infallible;
 use std::fs::File;
@@ -31,7 +31,7 @@ const WORK: Duration = Duration::from_millis(500);
 /// Requests still come for a moment after SIGTERM.
 const LINGER: Duration = Duration::from_secs(3);
 
-/// Who this pod is.
+/// This pod's identity.
 #[derive(Debug, clap::Args)]
 pub struct Options {
     workload: Workload,

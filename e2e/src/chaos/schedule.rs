@@ -1,4 +1,4 @@
-//! Which faults come when. It follows from the seed alone.
+//! Decides which faults come when, from the seed alone.
 
 use rand::seq::SliceRandom;
 use rand::{RngExt, SeedableRng};
@@ -47,6 +47,8 @@ pub enum Fault {
     ApiServerAway {
         hangs: bool,
     },
+    /// Each call of the operators takes so many seconds.
+    ApiServerSlow(u8),
 }
 
 impl Fault {
@@ -63,6 +65,7 @@ impl Fault {
             Self::Scale(..) => "scaling",
             Self::OperatorsAway => "operators away",
             Self::ApiServerAway { .. } => "API server away",
+            Self::ApiServerSlow(_) => "API server slow",
         }
     }
 
@@ -88,6 +91,8 @@ pub struct Timed {
 pub struct Schedule {
     random: Pcg64Mcg,
     deck: Vec<Fault>,
+    /// For slow calls. It is a generator of its own, so that they change no other fault of a seed.
+    latency: Pcg64Mcg,
 }
 
 impl Schedule {
@@ -95,6 +100,7 @@ impl Schedule {
         Self {
             random: Pcg64Mcg::seed_from_u64(seed),
             deck: Vec::new(),
+            latency: Pcg64Mcg::seed_from_u64(!seed),
         }
     }
 
@@ -105,6 +111,15 @@ impl Schedule {
         }
         let faults = self.deck.split_off(self.deck.len() - FAULTS_A_ROUND);
         let mut round: Vec<Timed> = faults.into_iter().map(|it| self.timed(it)).collect();
+        // An API server is slow just when nodes fail, so in every second round it is slow
+        // throughout.
+        if !self.deck.is_empty() {
+            round.push(Timed {
+                fault: Fault::ApiServerSlow(self.latency.random_range(1..=6)),
+                began: 0.0,
+                ended: round.iter().map(|it| it.ended).fold(0.0, f64::max),
+            });
+        }
         // kubectl has to wait for the API server.
         if let Some(outage) = api_outage(&round) {
             for it in round.iter_mut().filter(|it| it.fault.needs_api()) {
@@ -166,7 +181,7 @@ impl Schedule {
         }
     }
 
-    /// So many nodes, and the others.
+    /// A random number of nodes within that range, and all other nodes.
     fn sides(&mut self, count: std::ops::RangeInclusive<usize>) -> (Vec<u8>, Vec<u8>) {
         let mut nodes: Vec<u8> = (1..=NODES).collect();
         nodes.shuffle(&mut self.random);
@@ -213,7 +228,7 @@ mod tests {
         assert_eq!(rounds(1), rounds(1));
         assert_ne!(rounds(1), rounds(2));
         let kinds: BTreeSet<_> = rounds(1).iter().map(|it| it.fault.name()).collect();
-        assert_eq!(kinds.len(), 11);
+        assert_eq!(kinds.len(), 12);
     }
 
     #[test]

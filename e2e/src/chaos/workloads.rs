@@ -34,7 +34,7 @@ pub enum Workload {
 impl Workload {
     pub const ALL: [Self; 3] = [Self::Routed, Self::Exclusive, Self::Valkey];
 
-    /// Of its GossipCluster, and the label `app` of its pods.
+    /// The name of its GossipCluster, and the label `app` of its pods.
     pub fn name(self) -> &'static str {
         match self {
             Self::Routed => "routed",
@@ -50,7 +50,7 @@ impl Workload {
         }
     }
 
-    /// Only two cells need all nodes.
+    /// The number of nodes with its agents. Only the workload with two cells needs all of them.
     pub fn nodes(self) -> RangeInclusive<u8> {
         match self {
             Self::Routed => 1..=NODES,

@@ -53,7 +53,6 @@ pub(super) fn api_server(
             "service-account-signing-key-file",
             &certificates.service_account_key(),
         ),
-        "--authorization-mode=Node,RBAC".into(),
         "--enable-admission-plugins=NodeRestriction".into(),
         "--allow-privileged=true".into(),
         file("kubelet-client-certificate", &kubelet.certificate),

@@ -21,7 +21,8 @@ pub(super) fn write(path: &Path, server: &str, ca: &Path, pair: &Pair) -> Result
         .with_context(|| format!("cannot write {}", path.display()))
 }
 
-/// A client with the rights in the file, or with those of the user that it impersonates.
+/// A client with the permissions of the file's user, or with those of the user that it
+/// impersonates.
 pub(super) async fn client(kubeconfig: &Path, plays: Option<&str>) -> Result<Client> {
     let parsed = Kubeconfig::read_from(kubeconfig)?;
     let mut config = Config::from_custom_kubeconfig(parsed, &KubeConfigOptions::default()).await?;

@@ -135,7 +135,7 @@ impl Agent {
         self.locate_by(&Asker::default(), key).await
     }
 
-    /// The same over connections that stay open.
+    /// Like [`Agent::locate`], over connections that stay open.
     ///
     /// # Errors
     /// When it does not answer.

@@ -29,6 +29,7 @@ mod freeze_and_wake;
 mod from_commit;
 mod gitops;
 mod hand_edited;
+mod hung_webhook;
 mod install_uninstall;
 mod kept_map;
 mod keys_kept;
@@ -65,6 +66,7 @@ mod router_objects;
 mod runner;
 mod scale;
 mod silence;
+mod slow_api;
 mod split;
 mod split_killed;
 mod store_restored;
@@ -129,6 +131,8 @@ const BUSY: &[Scenario] = &[
     ("monitoring", "Prometheus scrapes it, a node and the operators die: dashboards have data, alerts hold", |s| Box::pin(monitoring::run(s))),
     ("unauthorized", "wrong certificates, wrong tokens, members of another cluster: all refused", |s| Box::pin(unauthorized::run(s))),
     ("power_off", "a node loses power: its peers know before Kubernetes", |s| Box::pin(power_off::run(s))),
+    ("slow_api", "each call of the operators takes 4 s: the leader stays, and a dead node's jobs move", |s| Box::pin(slow_api::run(s))),
+    ("hung_webhook", "a webhook hangs for many clusters: no other waits; their namespace is deleted", |s| Box::pin(hung_webhook::run(s))),
     ("silence", "nothing gets in or out of a node: verdict, and back", |s| Box::pin(silence::run(s))),
     ("cut", "two of five are cut off: the three agree, the two find nobody failed", |s| Box::pin(cut::run(s))),
     ("split", "a cell of twelve becomes two under look-ups: no slot moves", |s| Box::pin(split::run(s))),
@@ -305,7 +309,8 @@ fn missing<'a>(name: &str, form: &'a Form) -> Option<&'a str> {
             Some(why)
         }
         (
-            "across_cells" | "nodes_lost" | "monitoring" | "rooms" | "router_objects" | "exclusive",
+            "across_cells" | "nodes_lost" | "monitoring" | "rooms" | "router_objects" | "exclusive"
+            | "slow_api" | "hung_webhook",
             _,
         ) if test_cluster::python().is_none() => {
             Some("its pods run Python, and python3 is missing")
