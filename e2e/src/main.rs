@@ -20,11 +20,11 @@ use tracing_subscriber::EnvFilter;
 
 /// Printed below `--help`.
 const HELP: &str = "\
-The programs of Kubernetes are taken from KUBEBUILDER_ASSETS when their version fits (others are named), from an
-earlier build, or from PATH; else they are built once with Go (some minutes) into XDG_CACHE_HOME/slotmesh,
-usually ~/.cache/slotmesh.
-Everything that is started lives in a folder of its own there and ends with this program, also after
-Ctrl-C; what a crash leaves behind is cleaned at the next start, or by `slotmesh-e2e clean`.
+The programs of Kubernetes are taken from KUBEBUILDER_ASSETS when their version fits, from an
+earlier build, or from PATH. Otherwise they are built once with Go (some minutes) into
+XDG_CACHE_HOME/slotmesh, usually ~/.cache/slotmesh.
+Everything that is started lives in a folder of its own there, and ends with this program, also
+after Ctrl-C. What a crash leaves behind is cleaned at the next start, or by `slotmesh-e2e clean`.
 
   slotmesh-e2e demo --keep        run the demo, then leave it running
   slotmesh-e2e up                 only the control plane: point kubectl at the KUBECONFIG it prints
@@ -36,11 +36,11 @@ Ctrl-C; what a crash leaves behind is cleaned at the next start, or by `slotmesh
 #[command(name = "slotmesh-e2e", version, after_help = HELP)]
 struct Arguments {
     #[command(subcommand)]
-    command: What,
+    command: Command,
 }
 
 #[derive(Debug, Subcommand)]
-enum What {
+enum Command {
     /// Runs the demo: pods own the slots, then a process, an agent and a node die; exit code 1 when
     /// a promise is broken.
     Demo {
@@ -115,22 +115,22 @@ fn main() -> ExitCode {
     }
 }
 
-async fn run(command: What) -> Result<bool> {
+async fn run(command: Command) -> Result<bool> {
     match command {
-        What::Demo { keep } => {
+        Command::Demo { keep } => {
             let run = Arc::new(RunFolder::create()?);
             let all_met = match until_signal(demo::run(run.clone())).await {
                 Ok(None) => return Ok(false),
-                Ok(Some(result)) => shown(result, keep).await,
+                Ok(Some(result)) => finish_demo(result, keep).await,
                 Err(error) => Err(error),
             };
             keep_logs_if(!matches!(all_met, Ok(true)), &run);
             all_met
         }
-        What::Bench { what } => Ok(until_signal(bench::run(&what)).await?.unwrap_or(false)),
-        What::Chaos(options) => Ok(until_signal(chaos::run(&options)).await?.unwrap_or(false)),
-        What::ChaosPod(options) => chaos::pod::run(&options).await.map(|()| true),
-        What::Up => {
+        Command::Bench { what } => Ok(until_signal(bench::run(&what)).await?.unwrap_or(false)),
+        Command::Chaos(options) => Ok(until_signal(chaos::run(&options)).await?.unwrap_or(false)),
+        Command::ChaosPod(options) => chaos::pod::run(&options).await.map(|()| true),
+        Command::Up => {
             let run = RunFolder::create()?;
             let up = async {
                 let assets = Assets::ensure(|line| println!("{line}")).await?;
@@ -149,7 +149,7 @@ async fn run(command: What) -> Result<bool> {
             plane.stop().await;
             Ok(true)
         }
-        What::Nodes { count, bare } => {
+        Command::Nodes { count, bare } => {
             let nodes = real_nodes::run(count, async |fixture| {
                 if !bare {
                     fixture.install().await?;
@@ -158,27 +158,27 @@ async fn run(command: What) -> Result<bool> {
             });
             Ok(until_signal(nodes).await?.is_none())
         }
-        What::Assets => {
+        Command::Assets => {
             let built = until_signal(Assets::ensure(|line| println!("{line}"))).await?;
             Ok(built.is_some())
         }
-        What::ChartDocs => chart_docs::write().map(|()| true),
-        What::Manifests => {
+        Command::ChartDocs => chart_docs::write().map(|()| true),
+        Command::Manifests => {
             let written = async {
                 let assets = Assets::ensure(|line| println!("{line}")).await?;
                 deploy::write(&assets).await
             };
             Ok(until_signal(written).await?.is_some())
         }
-        What::Images => release::images().map(|()| true),
-        What::Release => {
+        Command::Images => release::images().map(|()| true),
+        Command::Release => {
             let written = async {
                 let assets = Assets::ensure(|line| println!("{line}")).await?;
                 release::write(&assets).await
             };
             Ok(until_signal(written).await?.is_some())
         }
-        What::Clean => {
+        Command::Clean => {
             let done = clean_leftovers()?;
             println!(
                 "{}",
@@ -194,7 +194,7 @@ async fn run(command: What) -> Result<bool> {
 }
 
 /// Prints the end of the demo; returns whether every promise was kept.
-async fn shown(result: Demo, keep: bool) -> Result<bool> {
+async fn finish_demo(result: Demo, keep: bool) -> Result<bool> {
     if keep {
         println!("\n{}", result.how_to_look());
         until_signal::<()>(std::future::pending()).await?;

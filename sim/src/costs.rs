@@ -13,7 +13,7 @@ use slotmesh_sim::mesh::{Settings, Simulation, processor};
 /// Members of the map that is used.
 const MEMBERS: u16 = 250;
 /// Time for each measurement.
-const PATIENCE: Duration = Duration::from_millis(500);
+const MEASURING_TIME: Duration = Duration::from_millis(500);
 
 /// Measures and prints; always returns true.
 pub fn costs() -> Result<bool> {
@@ -23,13 +23,13 @@ pub fn costs() -> Result<bool> {
     let key = Keypair::from_seed([9; 32]);
     let member = map.members.first().context("an empty map")?.id();
     let sign = || Statement::sign(map, member, &[member], false, 1, &key);
-    let parts: [&[u8]; 1] = [b"a statement of some hundred bytes, which is what evidence has"];
+    let parts: [&[u8]; 1] = [b"a statement of some hundred bytes, about the size of a real one"];
     let signature = key.sign("costs", &parts);
     let public = key.public();
     let encoded = record.encode();
     let kib = encoded.len() as f64 / 1024.0;
 
-    println!("{:<44} {:>10} {:>12}", "work", "here (us)", "taken (us)");
+    println!("{:<44} {:>10} {:>12}", "work", "here (us)", "model (us)");
     let row = |what: &str, here: f64, taken: u64| println!("{what:<44} {here:>10.2} {taken:>12}");
     row("a statement signed", micros(sign), processor::SIGN_MICROS);
     let verify = micros(|| public.verify("costs", &parts, &signature));
@@ -59,7 +59,7 @@ pub fn costs() -> Result<bool> {
 fn micros<T>(what: impl Fn() -> T) -> f64 {
     let begin = Instant::now();
     let mut times = 0_u32;
-    while begin.elapsed() < PATIENCE {
+    while begin.elapsed() < MEASURING_TIME {
         black_box(what());
         times += 1;
     }

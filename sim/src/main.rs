@@ -18,7 +18,7 @@ use clap::{Parser, Subcommand};
 ///
 /// Start with `mesh-sim list`, then `mesh-sim run crash-100`. A scenario is named by its file, or
 /// by the name of a built-in one. Exit code: 0 when everything held, 1 when something did not, 2
-/// for mistakes.
+/// for invalid input.
 #[derive(Debug, Parser)]
 #[command(name = "mesh-sim", version, arg_required_else_help = true)]
 struct Arguments {
@@ -28,7 +28,7 @@ struct Arguments {
 
 #[derive(Debug, Subcommand)]
 enum Command {
-    /// Names the built-in scenarios; with a name, prints its text: the way to learn the format.
+    /// Names the built-in scenarios; with a name, prints its text, which shows the format.
     List {
         /// Print this one.
         name: Option<String>,
@@ -95,8 +95,8 @@ enum Command {
     },
     /// Measures what SlotMesh promises, prints the table and writes it to target/report/mesh.json.
     ///
-    /// Rows above 1000 members need `RUSTFLAGS="--cfg beyond_record"` when mesh-sim is built: `make
-    /// mesh-sim` does that.
+    /// Cells above 1000 members need `RUSTFLAGS="--cfg beyond_record"` when mesh-sim is built:
+    /// `make mesh-sim` does that.
     Bench {
         /// Run this part only; may be given several times.
         #[arg(long, value_name = "PART")]

@@ -2,13 +2,13 @@
 //! simulator.
 //!
 //! ```text
-//!   Schedule ── what is due ──▶ Simulation ── Input ──▶ MemberMachine, OperatorMachine (the real ones)
+//!   Schedule ── what is due ──▶ Simulation ── Input ──▶ MemberMachine, OperatorMachine
 //!      ▲                           │   ▲                      │
 //!      └── delay, loss, cuts ──────┘   └────── Output ────────┘
 //! ```
 //!
 //! The machines are the real ones that agents and the operator run. Modelled are the network and
-//! its connections ([`connection`]), the shell of an agent ([`node`]), and the operator's shell
+//! its connections ([`connection`]), the driver of an agent ([`node`]), and the operator's driver
 //! around the planner ([`operator`]). One seed gives one run, bit by bit
 //! ([`Simulation::trace_digest`]). The [`invariants`] are checked after every input. The structure
 //! follows `proto/sim.rs` of iroh-gossip, the test pair of quinn-proto, and the VOPR of
@@ -85,7 +85,7 @@ impl fmt::Display for NodeId {
     }
 }
 
-/// A process on a node; after a restart it is a different one.
+/// A process on a node; a restart gives it a new generation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 struct ProcessId {
     node: NodeId,
@@ -140,7 +140,7 @@ impl Settings {
 /// An event of a machine.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Record {
-    /// When it happened.
+    /// When the event happened.
     pub at: Instant,
     /// The node of the machine.
     pub node: NodeId,
@@ -149,7 +149,7 @@ pub struct Record {
 }
 
 #[derive(Debug)]
-enum Happening {
+enum Scheduled {
     Wake(ProcessId),
     Arrival {
         end: EndId,
@@ -196,7 +196,7 @@ enum Happening {
     /// A process has finished its work and takes the next item.
     Continue(ProcessId),
     Hostile(ProcessId),
-    Look,
+    CheckViews,
 }
 
 /// A run.
@@ -205,7 +205,7 @@ pub struct Simulation {
     settings: Settings,
     cluster: Uid,
     now: Instant,
-    schedule: Schedule<Happening>,
+    schedule: Schedule<Scheduled>,
     network: Network,
     nodes: Vec<Node>,
     by_uid: BTreeMap<Uid, NodeId>,
@@ -214,12 +214,12 @@ pub struct Simulation {
     connections: Connections,
     /// Messages that were dropped because a queue was full.
     queue_full: u64,
-    /// States of machines that have ended, and states that last only a moment.
+    /// States that machines reached before they ended, and states that last only a moment.
     passed_states: BTreeSet<scenario::State>,
     trace: Trace,
     events: Vec<Record>,
     invariants: Invariants,
-    /// Nodes whose address remains after their process has ended.
+    /// Nodes whose address still exists after their process has ended, so that its port refuses.
     refusing: BTreeSet<NodeId>,
 }
 
@@ -280,31 +280,33 @@ impl Simulation {
         simulation.start_operator();
         for node in simulation.node_ids() {
             let at = simulation.now + simulation.network.below(START_SPREAD);
-            simulation.schedule.push(at, Happening::Begin(node));
+            simulation.schedule.push(at, Scheduled::Begin(node));
         }
-        simulation.schedule.push(Instant::ZERO, Happening::Look);
+        simulation
+            .schedule
+            .push(Instant::ZERO, Scheduled::CheckViews);
         Ok(simulation)
     }
 
     // Running.
 
-    /// Lets that much time pass.
+    /// Advances virtual time by `time`.
     pub fn run_for(&mut self, time: Duration) {
         self.run_until_time(self.now + time);
     }
 
-    /// Lets time pass until then.
+    /// Advances virtual time to `end`.
     pub fn run_until_time(&mut self, end: Instant) {
         while self.step(end).is_some() {}
         self.now = end;
     }
 
-    /// Handles the next event that is due until `end`. One that was due before now (such as the end
-    /// of a window that is no longer held open) happens now: time never goes back.
+    /// Handles the next event that is due until `end`. An overdue event (such as a deadline of the
+    /// planner that lies in the past) happens now: time never goes back.
     fn step(&mut self, end: Instant) -> Option<()> {
         let (at, what) = self.schedule.pop_until(end)?;
         self.now = self.now.max(at);
-        self.happen(what);
+        self.dispatch(what);
         Some(())
     }
 
@@ -320,7 +322,7 @@ impl Simulation {
 
     // Reading the state.
 
-    /// The time.
+    /// The virtual time.
     #[must_use]
     pub fn now(&self) -> Instant {
         self.now
@@ -379,7 +381,7 @@ impl Simulation {
         self.mesh(node).map(MemberMachine::id)
     }
 
-    /// The address of a pod.
+    /// The node of a pod.
     #[must_use]
     pub fn node_of(&self, uid: Uid) -> Option<NodeId> {
         self.by_uid.get(&uid).copied()
@@ -400,7 +402,7 @@ impl Simulation {
     /// The view of every process.
     pub fn views(&self) -> impl Iterator<Item = View> {
         let record = &self.operator.record;
-        // If a member has the newest map and no evidence, its view is that map, and nothing has to
+        // If a member has the newest map and no reports, its view is that map, and nothing has to
         // be counted.
         let plain = record.map().members.iter().all(|member| !member.failed);
         let plain = plain.then(|| *record.sha256());
@@ -456,7 +458,7 @@ fn view(node: NodeId, mesh: Option<&MemberMachine>, plain: Option<&[u8; 32]>) ->
             is_member: false,
             epoch: 0,
             map_sha256: [0; 32],
-            evidence: 0,
+            statements: 0,
             failed: 0,
             reported: 0,
         };
@@ -470,7 +472,7 @@ fn view(node: NodeId, mesh: Option<&MemberMachine>, plain: Option<&[u8; 32]>) ->
         is_member: !mesh.is_evicted(),
         epoch: mesh.signed_map().map().epoch,
         map_sha256: *mesh.signed_map().sha256(),
-        evidence: mesh.statements_digest(),
+        statements: mesh.statements_digest(),
         failed: count(Health::Failed),
         reported: count(Health::Suspect),
     }

@@ -26,8 +26,8 @@ pub fn run(name: &str, seed: u64) -> Result<bool> {
     Ok(verdict(&outcome))
 }
 
-/// How many times faster than real time.
-pub fn times_real(simulated: Duration, took: Duration) -> f64 {
+/// How many times faster than real time a simulation ran.
+fn times_real(simulated: Duration, took: Duration) -> f64 {
     simulated.as_secs_f64() / took.as_secs_f64().max(1e-9)
 }
 
@@ -73,10 +73,10 @@ pub fn print(scenario: &Scenario, outcome: &Outcome, simulation: &Simulation) {
     );
     print_counters(simulation);
     let names: Vec<String> = outcome.reached.0.iter().map(|state| state.name()).collect();
-    println!("came by         {}", names.join(", "));
+    println!("reached         {}", names.join(", "));
 }
 
-/// Prints the counters of members that live at the end: the average over all, since their start.
+/// Prints the mean counters of the members that are alive at the end, counted since their start.
 fn print_counters(simulation: &Simulation) {
     let meshes = || {
         simulation

@@ -8,7 +8,7 @@ const FILE_BYTES_MAX: u64 = 64 * 1024;
 
 macro_rules! built_in {
     ($($name:literal),* $(,)?) => {
-        /// Name and text of each.
+        /// The name and text of each built-in scenario.
         pub const BUILT_IN: &[(&str, &str)] = &[
             $(($name, include_str!(concat!("../scenarios/", $name, ".txt")))),*
         ];
@@ -38,7 +38,7 @@ built_in!(
     "two",
     "deaths-in-waves",
     "staggered-deaths",
-    "doubt",
+    "local-health",
     "one-way",
     "join-1000",
     "half-of-2000",
@@ -74,7 +74,7 @@ pub fn load(name: &str) -> Result<Scenario> {
     parse(&text).map_err(|error| anyhow!("{name}: {error}"))
 }
 
-/// The title in a text.
+/// The title in a scenario's text.
 pub fn title(text: &str) -> &str {
     let lines = text.lines();
     lines
@@ -93,7 +93,6 @@ mod tests {
     /// Each scenario can be read, has a promise, and lists states that it must reach, unless
     /// nothing happens in it.
     #[test]
-    #[allow(clippy::panic)]
     fn all_built_in_ones_are_sound() {
         for (name, text) in BUILT_IN {
             match parse(text) {
@@ -116,7 +115,7 @@ mod tests {
     /// A sweep fails when no seed reaches a state that its scenario lists. So every state must be
     /// listed by at least one scenario.
     #[test]
-    fn every_state_is_one_that_some_scenario_must_come_by() {
+    fn every_state_is_listed_by_some_scenario() {
         let scenarios = BUILT_IN.iter().filter_map(|(_, text)| parse(text).ok());
         let listed: Vec<State> = scenarios.flat_map(|scenario| scenario.reach).collect();
         let missing = State::all().filter(|state| !listed.contains(state));

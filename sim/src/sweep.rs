@@ -12,7 +12,7 @@ use slotmesh_sim::mesh::scenario::{self, Outcome, Scenario, State};
 /// Number of violations that are printed for each seed.
 const BROKEN_SHOWN: usize = 4;
 /// Time between two lines of progress when the output is no terminal.
-const PROGRESS_PACE: Duration = Duration::from_secs(10);
+const PROGRESS_INTERVAL: Duration = Duration::from_secs(10);
 
 /// Runs each scenario with several seeds, starting at `first`; returns whether all promises held.
 pub fn sweep(names: &[String], first: u64, seeds: u64, jobs: Option<usize>) -> Result<bool> {
@@ -51,8 +51,8 @@ pub fn outcomes(
     })
 }
 
-/// Runs a function so many times, on all cores unless the user chose another number, and shows the
-/// progress; returns the results in order.
+/// Runs `work` with each number below `count`, on all cores unless the user chose another number,
+/// and shows the progress; returns the results in order.
 pub fn on_all_cores<T: Send>(
     name: &str,
     what: &str,
@@ -73,8 +73,7 @@ pub fn on_all_cores<T: Send>(
                 return Ok(());
             }
             let result = work(number)?;
-            let mut done = done
-                .lock();
+            let mut done = done.lock();
             done.push((number, result));
             let failed = || done.iter().filter(|(_, result)| is_failed(result)).count();
             progress.show(done.len(), failed);
@@ -90,19 +89,18 @@ pub fn on_all_cores<T: Send>(
             })
     })?;
     progress.clear();
-    let mut done = done
-        .into_inner();
+    let mut done = done.into_inner();
     done.sort_by_key(|(number, _)| *number);
     Ok(done.into_iter().map(|(_, result)| result).collect())
 }
 
 fn summary(name: &str, scenario: &Scenario, outcomes: &[Outcome], took: Duration) -> bool {
     let failed: Vec<&Outcome> = outcomes.iter().filter(|o| !o.broken.is_empty()).collect();
-    let came: BTreeSet<State> = outcomes.iter().flat_map(|o| o.reached.0.clone()).collect();
+    let reached: BTreeSet<State> = outcomes.iter().flat_map(|o| o.reached.0.clone()).collect();
     let missed: Vec<String> = scenario
         .reach
         .iter()
-        .filter(|state| !came.contains(state))
+        .filter(|state| !reached.contains(state))
         .map(|state| state.name())
         .collect();
     let held = failed.is_empty() && missed.is_empty();
@@ -159,10 +157,8 @@ impl<'a> Progress<'a> {
     }
 
     fn show(&self, done: usize, failed: impl FnOnce() -> usize) {
-        let mut shown = self
-            .shown
-            .lock();
-        if !self.terminal && shown.elapsed() < PROGRESS_PACE {
+        let mut shown = self.shown.lock();
+        if !self.terminal && shown.elapsed() < PROGRESS_INTERVAL {
             return;
         }
         *shown = Instant::now();
@@ -207,7 +203,7 @@ mod tests {
         ("two", 3),
         ("deaths-in-waves", 1),
         ("staggered-deaths", 3),
-        ("doubt", 3),
+        ("local-health", 3),
         ("one-way", 3),
         ("hostile", 1),
         ("hostile-crash", 2),
@@ -229,7 +225,7 @@ mod tests {
     fn a_broken_promise_and_a_state_never_reached_are_failures() {
         let path = std::env::temp_dir().join(format!("mesh-sim-{}.txt", std::process::id()));
         let name = path.to_string_lossy().into_owned();
-        for line in ["hold nobody removed", "reach deposed"] {
+        for line in ["hold nobody removed", "reach evicted"] {
             let text = format!("title x\nnodes 5\nrun 4s\nat 0s crash 1\n{line}\n");
             assert!(std::fs::write(&path, text).is_ok());
             assert!(!super::sweep(std::slice::from_ref(&name), 1, 1, None).unwrap_or(true));

@@ -22,12 +22,12 @@ pub fn replay(name: &str, seed: u64, node: Option<u16>, lines: usize) -> Result<
         );
     }
     println!("{name}: {}", scenario.title);
-    let mut told: Vec<(u64, String)> = faults(&scenario, &outcome);
+    let mut timeline: Vec<(u64, String)> = faults(&scenario, &outcome);
     for record in simulation.events() {
         if node.is_none_or(|node| record.node == NodeId(node))
-            && let Some(what) = tell(&simulation, record)
+            && let Some(what) = describe(&simulation, record)
         {
-            told.push((record.at.as_micros(), format!("{}: {what}", record.node)));
+            timeline.push((record.at.as_micros(), format!("{}: {what}", record.node)));
         }
     }
     for change in simulation.map_changes() {
@@ -38,22 +38,22 @@ pub fn replay(name: &str, seed: u64, node: Option<u16>, lines: usize) -> Result<
             nodes(change.removed.iter().copied()),
             change.slots_moved
         );
-        told.push((change.at.as_micros(), what));
+        timeline.push((change.at.as_micros(), what));
     }
-    told.sort_by_key(|(at, _)| *at);
-    for (at, what) in told.iter().take(lines) {
+    timeline.sort_by_key(|(at, _)| *at);
+    for (at, what) in timeline.iter().take(lines) {
         println!("{:>12.6} s  {what}", *at as f64 / 1e6);
     }
-    if told.len() > lines {
-        println!("... {} more lines (--lines, --node)", told.len() - lines);
+    if timeline.len() > lines {
+        println!("... {} more lines (--lines, --node)", timeline.len() - lines);
     }
     crate::run::print(&scenario, &outcome, &simulation);
-    println!("twice the same");
+    println!("both runs were identical");
     Ok(crate::run::verdict(&outcome))
 }
 
 fn faults(scenario: &Scenario, outcome: &scenario::Outcome) -> Vec<(u64, String)> {
-    let mut told = Vec::new();
+    let mut timeline = Vec::new();
     for fault in &scenario.faults {
         let at = (scenario.settle + fault.at).as_micros();
         let lasts = fault
@@ -64,11 +64,11 @@ fn faults(scenario: &Scenario, outcome: &scenario::Outcome) -> Vec<(u64, String)
         } else {
             String::new()
         };
-        let what = format!("! {:?} of {:?}{lasts}{times}", fault.trouble, fault.who);
-        told.push((u64::try_from(at).unwrap_or(u64::MAX), what));
+        let what = format!("! {:?} of {:?}{lasts}{times}", fault.kind, fault.targets);
+        timeline.push((u64::try_from(at).unwrap_or(u64::MAX), what));
     }
     if !outcome.faulty.is_empty() {
-        told.push((
+        timeline.push((
             0,
             format!(
                 "! faulty in this run: {}",
@@ -76,10 +76,10 @@ fn faults(scenario: &Scenario, outcome: &scenario::Outcome) -> Vec<(u64, String)
             ),
         ));
     }
-    told
+    timeline
 }
 
-fn tell(simulation: &Simulation, record: &Record) -> Option<String> {
+fn describe(simulation: &Simulation, record: &Record) -> Option<String> {
     let name = |id: &MemberId| {
         simulation
             .node_of(id.uid)
@@ -111,9 +111,9 @@ fn tell(simulation: &Simulation, record: &Record) -> Option<String> {
         }
         Event::Evicted { epoch } => format!("learns from map {epoch} that it was removed"),
         Event::LocallyUnhealthy { on: true } => {
-            "hears no other member and doubts itself".to_owned()
+            "hears no other member, and is locally unhealthy".to_owned()
         }
-        Event::LocallyUnhealthy { on: false } => "hears somebody again".to_owned(),
+        Event::LocallyUnhealthy { on: false } => "is locally healthy again".to_owned(),
         Event::MapConflict { epoch } => format!("ALARM: two maps of epoch {epoch}"),
         _ => return None,
     })

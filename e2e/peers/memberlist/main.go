@@ -38,7 +38,7 @@ func (p *printer) say(event, node string) {
 	at := time.Now().UnixNano()
 	p.lock.Lock()
 	defer p.lock.Unlock()
-	// Who reads is the bench; without it there is nothing to say.
+	// The benchmark is the only reader of the output; without it a failed write does not matter.
 	_ = p.out.Encode(line{at, event, node})
 }
 

@@ -21,7 +21,8 @@ const EXTRA_MOVES_AIM_PERCENT: f64 = 10.0;
 #[derive(Debug, Parser)]
 struct Arguments {
     /// Nodes at noon; a fifth of them is left at midnight.
-    #[arg(default_values_t = [50, 500, 5000], value_parser = clap::value_parser!(u16).range(5..=5000))]
+    #[arg(default_values_t = [50, 500, 5000])]
+    #[arg(value_parser = clap::value_parser!(u16).range(5..=5000))]
     nodes: Vec<u16>,
 }
 

@@ -6,7 +6,7 @@ use slotmesh_mesh::time::Instant;
 
 const MILLION: i64 = 1_000_000;
 
-/// A clock that was correct up to `since`, apart from jumps, and runs at its own rate from then on.
+/// A clock that has a known offset at `since`, and runs at its own rate from then on.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Clock {
     since: Instant,

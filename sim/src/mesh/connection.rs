@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use super::flight::Flight;
 use super::network::{PACKET_PAYLOAD, packets_of};
-use super::{Happening, NodeId, OPERATOR, ProcessId, Simulation};
+use super::{NodeId, OPERATOR, ProcessId, Scheduled, Simulation};
 use slotmesh_mesh::limits;
 use slotmesh_mesh::machine::{ConnectionId, Disconnect, Input, PeerIdentity};
 use slotmesh_mesh::time::Instant;
@@ -24,12 +24,12 @@ const STREAMS: usize = limits::STREAMS as usize;
 /// Bytes of one message that may be on their way before the receiver has read some: a message of 1
 /// MiB takes 16 turns.
 pub(super) const STREAM_WINDOW: usize = limits::STREAM_WINDOW_BYTES as usize;
-/// The same for all messages of one connection together.
+/// The limit of such bytes for all messages of one connection together.
 const WINDOW: usize = limits::CONNECTION_WINDOW_BYTES as usize;
 /// Inputs that wait for a frozen process; its socket cannot hold more.
 pub const FROZEN_INPUTS_MAX: usize = 4096;
 /// When something waits for a frozen process, the simulator checks after this time whether the
-/// process goes on.
+/// process has resumed.
 const FROZEN_PAUSE: Duration = Duration::from_millis(50);
 
 /// One end of a connection.
@@ -62,7 +62,7 @@ impl EndId {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum State {
-    /// It will be open at that time.
+    /// The handshake completes at that time.
     Opening(Instant),
     Up,
     Gone,
@@ -74,7 +74,7 @@ pub(super) struct End {
     pub(super) state: State,
     pub(super) last_heard: Instant,
     under_way: usize,
-    /// Fields that datagrams do not need.
+    /// Fields that datagrams do not need, boxed to keep the struct small.
     rest: Box<Rest>,
 }
 
@@ -173,7 +173,7 @@ impl Simulation {
     }
 
     pub(super) fn arrive_at(&mut self, at: Instant, end: EndId, what: Arrival) {
-        self.schedule.push(at, Happening::Arrival { end, what });
+        self.schedule.push(at, Scheduled::Arrival { end, what });
     }
 
     // Sending.
@@ -262,12 +262,12 @@ impl Simulation {
             }
             message.missing -= packets - turn.lost;
             message.flight = message.flight.after(turn);
-            if turn.is_told() && message.missing > 0 && !self.is_frozen(there) {
+            if turn.losses_are_detected() && message.missing > 0 && !self.is_frozen(there) {
                 // The receiver allows more packets once it has read these.
                 let read = self.idle_at(there).unwrap_or(turn.last).max(turn.last);
                 message.attempts = 0;
                 let at = read + self.network.latency();
-                return self.schedule.push(at, Happening::Transmit(message));
+                return self.schedule.push(at, Scheduled::Transmit(message));
             }
             let last = turn.last;
             if message.missing == 0 {
@@ -276,14 +276,14 @@ impl Simulation {
                     Some(State::Opening(up)) => last.max(up),
                     _ => last,
                 };
-                return self.schedule.push(at, Happening::Message(message));
+                return self.schedule.push(at, Scheduled::Message(message));
             }
         }
         self.transmit_again(message);
     }
 
-    /// Sends it again after a pause that doubles. A peer that is heard has acknowledged everything
-    /// that is not lost.
+    /// Retransmits a message after a pause that doubles. While packets of the peer arrive, the
+    /// pause is capped, because their acknowledgements show the loss.
     fn transmit_again(&mut self, mut message: Message) {
         let pause = resend_pause(message.attempts);
         let heard = self.end(message.from).map(|end| end.last_heard);
@@ -295,10 +295,11 @@ impl Simulation {
         };
         message.attempts += 1;
         self.schedule
-            .push(self.now + pause, Happening::Transmit(message));
+            .push(self.now + pause, Scheduled::Transmit(message));
     }
 
-    /// A message is complete at the receiver, if a process is there.
+    /// Delivers a message whose packets have all arrived, or retransmits it if no process receives
+    /// it.
     pub(super) fn message_arrives(&mut self, message: Message) {
         let goal = message.from.other();
         if !self.reaches_process(goal) {
@@ -310,8 +311,8 @@ impl Simulation {
         let frozen = self.is_frozen(process.node);
         if frozen || self.is_busy(process.node) {
             // A message that finds no room is not acknowledged, so it is sent again.
-            if let Err(Happening::Message(message)) =
-                self.wait(process.node, frozen, Happening::Message(message))
+            if let Err(Scheduled::Message(message)) =
+                self.wait(process.node, frozen, Scheduled::Message(message))
             {
                 self.transmit_again(message.again());
             }
@@ -321,7 +322,7 @@ impl Simulation {
         self.network
             .count_ack(process.node, packets(&message.bytes));
         self.acknowledge(message.from, 0);
-        self.overhear(process.node, &message.bytes);
+        self.store_for_replay(process.node, &message.bytes);
         self.give(
             process.node,
             Input::Frame {
@@ -342,7 +343,7 @@ impl Simulation {
             let pause = resend_pause(attempts).min(RESEND_PAUSE_MAX);
             (self.now + pause, Some(attempts + 1))
         };
-        let what = Happening::Acknowledged { from, attempts };
+        let what = Scheduled::Acknowledged { from, attempts };
         self.schedule.push(at, what);
     }
 
@@ -353,10 +354,10 @@ impl Simulation {
         self.pump(from);
     }
 
-    /// Puts something into a node's queue; returns it if there is no room.
-    fn wait(&mut self, node: NodeId, frozen: bool, what: Happening) -> Result<(), Happening> {
+    /// Queues an item for a frozen or busy node; returns the item if the queue is full.
+    fn wait(&mut self, node: NodeId, frozen: bool, what: Scheduled) -> Result<(), Scheduled> {
         if frozen {
-            self.wait_for_thaw(node, what)
+            self.wait_for_resume(node, what)
         } else {
             self.wait_for_processor(node, what)
         }
@@ -404,9 +405,9 @@ impl Simulation {
         };
         let frozen = self.is_frozen(process.node);
         if frozen || self.is_busy(process.node) {
-            // Without room the packet is lost, even a close; then the other end learns of it by the
-            // silence.
-            let _ = self.wait(process.node, frozen, Happening::Arrival { end, what });
+            // Without room the packet is lost, even a close; then this end learns of the close by
+            // its idle timeout.
+            let _ = self.wait(process.node, frozen, Scheduled::Arrival { end, what });
             return;
         }
         let connection = end.name();
@@ -414,7 +415,7 @@ impl Simulation {
             (Arrival::Up, State::Opening(_)) => {
                 self.set_state(end, State::Up);
                 self.schedule
-                    .push(self.now + limits::IDLE_TIMEOUT, Happening::Idle(end));
+                    .push(self.now + limits::IDLE_TIMEOUT, Scheduled::Idle(end));
                 let Some(peer) = self.end(end).map(|end| end.rest.peer) else {
                     return;
                 };
@@ -443,7 +444,8 @@ impl Simulation {
         }
     }
 
-    /// Something arrived, and its acknowledgement is sent back.
+    /// Resets the idle time at the end where a packet arrived, and at the end that gets its
+    /// acknowledgement.
     fn hear(&mut self, end: EndId) {
         let now = self.now;
         if let Some(end) = self.end_mut(end) {

@@ -7,10 +7,10 @@ use super::connection::Connection;
 /// All connections by number; a number is never used twice.
 #[derive(Debug, Default)]
 pub(super) struct Connections {
-    /// The first number that is still stored; all later ones are stored too.
+    /// The number of the connection at the front of `all`.
     first: u64,
     all: VecDeque<Option<Connection>>,
-    /// Whether some connections may have become useless since the last removal.
+    /// Whether a connection may have ended since the last call of `retain`.
     pub(super) stale: bool,
 }
 
@@ -41,7 +41,7 @@ impl Connections {
             .map(|(id, _)| id)
     }
 
-    /// Removes all other connections, if there may be useless ones.
+    /// Removes the connections that `keep` rejects. Does nothing unless `stale` is set.
     pub(super) fn retain(&mut self, keep: impl Fn(&Connection) -> bool) {
         if !std::mem::take(&mut self.stale) {
             return;

@@ -20,7 +20,7 @@ pub enum Fault {
     Return(NodeId),
     /// The process is frozen; messages wait for it.
     Pause(NodeId),
-    /// The frozen process goes on.
+    /// The frozen process resumes.
     Resume(NodeId),
     /// The process announces that it leaves, and ends when it is removed from the map.
     Leave(NodeId),
@@ -33,7 +33,7 @@ pub enum Fault {
     Partition(BTreeSet<NodeId>),
     /// Every link works again.
     HealLinks,
-    /// Of a thousand packets, so many that arrive at the node are lost, and so many that leave it.
+    /// The node loses this many of a thousand inbound packets, and this many outbound ones.
     LineLoss(NodeId, u32, u32),
     /// The node's processor needs that many percent of the usual time.
     SlowProcessor(NodeId, u32),
@@ -44,10 +44,9 @@ pub enum Fault {
     ClockStep(NodeId, Duration),
     /// The pod is deleted, and another one starts on the node at another address.
     Replace(NodeId),
-    /// The member becomes hostile.
+    /// The member starts to send hostile messages.
     Turn(NodeId, Hostility),
-    /// Of a thousand edges, so many are reported although their subjects are healthy, because no
-    /// datagram gets through on them.
+    /// This many of a thousand edges drop all datagrams, so their healthy subjects are reported.
     FalseReports(u32),
     /// The operator ends without an announcement; its record stays.
     OperatorDown,
@@ -114,7 +113,7 @@ impl Simulation {
 
     /// Causes a fault later.
     pub fn inflict_at(&mut self, at: Instant, fault: Fault) {
-        self.schedule.push(at, super::Happening::Fault(fault));
+        self.schedule.push(at, super::Scheduled::Fault(fault));
     }
 
     /// The node's clock has changed, so its timer is due at another moment.
@@ -249,15 +248,14 @@ pub fn random_faults(seed: u64, members: u16) -> Vec<(Instant, Fault)> {
     faults
 }
 
-/// From a millisecond to a minute, short ones as likely as long ones.
+/// A random jump of up to about a minute; short jumps are as likely as long ones.
 fn clock_step(rng: &mut Pcg64Mcg) -> Duration {
     let exponent = rng.random_range(10..=26);
     Duration::from_micros(rng.random_range(0..1_u64 << exponent))
 }
 
 /// The largest group that may be cut off: half of a cell in which every member observes all others,
-/// and the largest minority of a larger cell. In 300 seeds, 90 of them with 12 to 30 members, no
-/// such cut broke a rule.
+/// and the largest minority of a larger cell.
 fn cut_off_max(members: u16) -> u16 {
     if usize::from(members) <= limits::RINGS + 1 {
         members.div_ceil(2)

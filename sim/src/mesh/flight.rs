@@ -59,7 +59,7 @@ impl Flight {
 }
 
 impl Turn {
-    /// The same where no process is, so that nothing is acknowledged.
+    /// This turn if no process runs at the receiver: no packet is acknowledged.
     pub(super) fn unanswered(self) -> Self {
         Self {
             lost: self.sent,
@@ -69,13 +69,13 @@ impl Turn {
     }
 
     /// Whether the acknowledgements show all losses, if there were any.
-    pub(super) fn is_told(self) -> bool {
+    pub(super) fn losses_are_detected(self) -> bool {
         self.lost == 0 || self.after_last_loss >= SEEN_BY
     }
 }
 
 impl Network {
-    /// Sends so many packets of a message together.
+    /// Sends `packets` packets of a message of `bytes` bytes together.
     pub(super) fn carry_turn(
         &mut self,
         now: Instant,

@@ -5,7 +5,7 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use super::connection::{Arrival, Connection, End, EndId, State};
-use super::{Happening, NodeId, OPERATOR, ProcessId, Simulation};
+use super::{Scheduled, NodeId, OPERATOR, ProcessId, Simulation};
 use slotmesh_mesh::identity::{PublicKey, Uid};
 use slotmesh_mesh::limits;
 use slotmesh_mesh::machine::{Disconnect, PeerIdentity};
@@ -58,9 +58,9 @@ impl Simulation {
         if next < end {
             return self
                 .schedule
-                .push(next, Happening::Handshake(Box::new(dial)));
+                .push(next, Scheduled::Handshake(Box::new(dial)));
         }
-        let failed = Happening::DialFailed {
+        let failed = Scheduled::DialFailed {
             process: dial.from,
             uid: dial.uid,
         };
@@ -101,7 +101,7 @@ impl Simulation {
             self.arrive_at(dialed_up, at(false), Arrival::Up);
         } else {
             // Another process answered: the dialer closes the connection, and the dial has failed.
-            let failed = Happening::DialFailed {
+            let failed = Scheduled::DialFailed {
                 process: dial.from,
                 uid: dial.uid,
             };

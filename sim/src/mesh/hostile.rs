@@ -5,7 +5,7 @@ use std::collections::{BTreeSet, VecDeque};
 use std::time::Duration;
 
 use super::connection::EndId;
-use super::{Happening, NodeId, ProcessId, Simulation};
+use super::{NodeId, ProcessId, Scheduled, Simulation};
 use slotmesh_mesh::convergence::Counts;
 use slotmesh_mesh::graph::Graph;
 use slotmesh_mesh::identity::{Epoch, MemberId};
@@ -18,10 +18,10 @@ use slotmesh_mesh::statement::{SignerTag, Statement, SummaryEntry};
 use slotmesh_mesh::wire::{Datagram, Frame};
 
 /// Time between two attacks.
-const PACE: Duration = Duration::from_millis(100);
-/// Probes to each peer in that time: answering them takes a quarter of a core.
+const INTERVAL: Duration = Duration::from_millis(100);
+/// Probes to each peer in one interval: answering them takes a quarter of a core.
 const PROBES: u32 = 200;
-/// Number of other members' frames that it keeps for later.
+/// Number of other members' frames that a hostile member stores for replay.
 pub(super) const HEARD_MAX: usize = 64;
 /// Invented statements have sequence numbers from here on: higher than any real one in a run.
 const INVENTED_SEQUENCE: u64 = 1 << 40;
@@ -62,12 +62,12 @@ impl Simulation {
         if let Some(place) = self.node_mut(node) {
             place.hostility = Some(hostility);
             let process = self.process_of(node);
-            self.schedule.push(self.now, Happening::Hostile(process));
+            self.schedule.push(self.now, Scheduled::Hostile(process));
         }
     }
 
     /// A hostile member stores frames that it receives.
-    pub(super) fn overhear(&mut self, node: NodeId, bytes: &[u8]) {
+    pub(super) fn store_for_replay(&mut self, node: NodeId, bytes: &[u8]) {
         if let Some(place) = self.node_mut(node).filter(|p| p.hostility.is_some()) {
             if place.heard.len() >= HEARD_MAX {
                 place.heard.pop_front();
@@ -84,11 +84,11 @@ impl Simulation {
             return;
         };
         self.schedule
-            .push(self.now + PACE, Happening::Hostile(process));
+            .push(self.now + INTERVAL, Scheduled::Hostile(process));
         let frames = self.hostile_frames(process.node, hostility);
         let mut targets = self.connections_of(process);
         if hostility == Hostility::HugeFrames {
-            // One attack after the other, because its own line is the limit.
+            // One peer at a time, because the sender's own line is the limit.
             let tick = self.now.as_micros() / 100_000;
             let one = targets
                 .iter()
@@ -147,7 +147,7 @@ impl Simulation {
     }
 
     /// An invented statement: it reports all members that this one observes and one that it does
-    /// not, with incarnations that differ by so much.
+    /// not, with incarnations that are off by `incarnations`.
     fn accusation(&self, node: NodeId, incarnations: i64) -> Option<Vec<u8>> {
         let (mesh, place) = (self.mesh(node)?, self.node(node)?);
         let map = mesh.signed_map().map();
@@ -165,8 +165,8 @@ impl Simulation {
         let second = u64::from(incarnations > 0);
         let sequence = INVENTED_SEQUENCE + self.now.as_micros() + second;
         let key = place.keypair.as_ref()?;
-        let evidence = Statement::sign(map, mesh.id(), &accused, false, sequence, key);
-        Some(Frame::Statements(vec![evidence]).encode())
+        let statement = Statement::sign(map, mesh.id(), &accused, false, sequence, key);
+        Some(Frame::Statements(vec![statement]).encode())
     }
 
     fn false_offers(&self, node: NodeId) -> Option<Vec<u8>> {
@@ -232,12 +232,12 @@ impl Simulation {
     fn forged_address(&self, node: NodeId) -> Option<Vec<u8>> {
         let key = self.node(node)?.keypair.as_ref()?;
         let (number, address) = (self.now.as_micros(), self.address_at(node));
-        let told = JoinAddress::sign(self.cluster, number, address, key);
-        Some(Frame::JoinAddress(told).encode())
+        let signed = JoinAddress::sign(self.cluster, number, address, key);
+        Some(Frame::JoinAddress(signed).encode())
     }
 
-    /// On so many of a thousand edges the observer gets no more datagrams of its subject, and so
-    /// reports it although it is healthy.
+    /// On `per_mille` of a thousand edges the observer gets no more datagrams of its subject, and
+    /// so reports it although it is healthy.
     pub(super) fn report_falsely(&mut self, per_mille: u32) {
         let Some(graph) = self
             .node_ids()

@@ -17,7 +17,7 @@ use slotmesh_mesh::time::Instant;
 /// A violation of a rule.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Violation {
-    /// When.
+    /// When it was observed.
     pub at: Instant,
     /// Which rule.
     pub rule: &'static str,
@@ -28,13 +28,13 @@ pub struct Violation {
 /// All rules, and their violations.
 #[derive(Debug, Default)]
 pub struct Invariants {
-    /// See there.
+    /// A node never returns to an older map.
     pub epochs: EpochsNeverDecrease,
-    /// See there.
+    /// No healthy member is found failed or removed.
     pub healthy: NoHealthyRemoved,
-    /// See there.
+    /// No queue exceeds its limit.
     pub queues: QueuesWithinLimits,
-    /// See there.
+    /// All views become equal after the faults have ended.
     pub views: ViewsConverge,
     violations: Vec<Violation>,
 }

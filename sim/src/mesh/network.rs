@@ -25,11 +25,11 @@ pub const PACKET_OVERHEAD: usize = 57;
 pub const ACK_BYTES: usize = 61;
 /// Payload of a full packet (QUIC's first datagram budget, RFC 9000 section 14.1).
 pub const PACKET_PAYLOAD: usize = 1162;
-/// A packet that others are to overtake is delayed by this time.
+/// The delay of a packet that is reordered.
 const REORDER_DELAY: Duration = Duration::from_millis(5);
 /// How often the request or the answer of a join is sent; then the joining process starts again.
 const JOIN_SENDS: u32 = 4;
-/// Groups that are cut off at the same time.
+/// Most groups that can be cut off at the same time.
 const CUTS_MAX: u32 = 64;
 
 /// The quality of the network.
@@ -52,7 +52,7 @@ pub struct NetworkSettings {
 }
 
 impl Default for NetworkSettings {
-    /// A data centre's network that is not at its best.
+    /// A data centre's network with some jitter and 1 % loss.
     fn default() -> Self {
         Self {
             latency: Duration::from_micros(250),
@@ -77,11 +77,11 @@ pub fn packets_of(bytes: usize) -> usize {
 pub struct Traffic {
     /// Packets that it sent.
     pub packets: u64,
-    /// Bytes of those, headers included.
+    /// Bytes that it sent, headers included.
     pub bytes: u64,
     /// Packets that were dropped because the queue was full, out or in.
     pub dropped: u64,
-    /// Those among them that were arriving.
+    /// The inbound ones among the dropped packets.
     pub dropped_in: u64,
 }
 
@@ -175,7 +175,7 @@ impl Network {
         self.bad_lines = self.lines.iter().filter(is_bad).count();
     }
 
-    /// Whether its line loses more packets than others.
+    /// Whether the node's line loses more packets than others.
     pub(super) fn has_bad_line(&self, node: NodeId) -> bool {
         let line = self.line(node);
         line.is_some_and(|line| line.loss_in_per_mille + line.loss_out_per_mille > 0)
@@ -219,7 +219,7 @@ impl Network {
 
     /// When the request or the answer of a join arrives, if it does. It uses QUIC, so a lost packet
     /// is sent again after a pause that doubles.
-    pub(super) fn carry_of_join(
+    pub(super) fn carry_join_message(
         &mut self,
         from: NodeId,
         to: NodeId,
@@ -349,8 +349,8 @@ fn line_nanos(settings: NetworkSettings, bytes: u64) -> u64 {
     bytes * 8000 / u64::from(settings.line_mbit.max(1))
 }
 
-/// Sends a packet on a line that is busy until `busy`; returns when it has passed, if the queue has
-/// room for it.
+/// Sends a packet on a line that is busy until `busy`; returns the time at which the packet has
+/// passed, or None if the queue is full.
 fn pass(busy: &mut u64, now: Instant, takes: u64, queue: u64) -> Option<Instant> {
     let nanos = now.as_micros() * 1000;
     let begins = (*busy).max(nanos);

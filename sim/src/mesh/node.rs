@@ -1,5 +1,5 @@
 //! A node with its process: a member, or one that wants to join. This module does what an agent's
-//! shell does around its machine: it joins, joins again when it was removed or hears no other
+//! driver does around its machine: it joins, joins again when it was removed or hears no other
 //! member, and leaves.
 
 use std::collections::VecDeque;
@@ -12,7 +12,7 @@ use super::handshake::HANDSHAKE_PAUSE;
 use super::hostile::Hostility;
 use super::processor::Processor;
 use super::scenario::State;
-use super::{Happening, NodeId, OPERATOR, ProcessId, Simulation};
+use super::{NodeId, OPERATOR, ProcessId, Scheduled, Simulation};
 use slotmesh_mesh::identity::{Keypair, PublicKey, Uid};
 use slotmesh_mesh::limits;
 use slotmesh_mesh::machine::{Event, Input};
@@ -40,11 +40,11 @@ pub(super) struct Node {
     pub(super) joining: Option<Keypair>,
     keys_made: u32,
     pub(super) frozen: bool,
-    inbox: VecDeque<Happening>,
+    inbox: VecDeque<Scheduled>,
     /// When its timer is due.
     pub(super) wake: Option<Instant>,
     pub(super) leaving: bool,
-    lost_its_place: bool,
+    evicted: bool,
     silent_ticks: u32,
     alone: bool,
     /// How often the pod got another address.
@@ -86,7 +86,7 @@ impl Node {
             inbox: VecDeque::new(),
             wake: None,
             leaving: false,
-            lost_its_place: false,
+            evicted: false,
             silent_ticks: 0,
             alone: false,
             moves: 0,
@@ -122,14 +122,14 @@ impl Node {
         self.heard.clear();
         self.processor.reset();
         self.wake = None;
-        self.lost_its_place = false;
+        self.evicted = false;
         self.silent_ticks = 0;
         self.alone = false;
     }
 }
 
 impl Simulation {
-    /// Whether that process still runs.
+    /// Whether the process still runs, and has not been replaced by a later generation.
     pub(super) fn is_current(&self, process: ProcessId) -> bool {
         if process.node == OPERATOR {
             return self.operator.watch.is_some() && self.operator.generation == process.generation;
@@ -169,8 +169,12 @@ impl Simulation {
         self.node(node).and_then(|node| node.key)
     }
 
-    /// Puts something into the queue of a frozen process; returns it if there is no room.
-    pub(super) fn wait_for_thaw(&mut self, node: NodeId, what: Happening) -> Result<(), Happening> {
+    /// Queues an item for a frozen process; returns the item if the queue is full.
+    pub(super) fn wait_for_resume(
+        &mut self,
+        node: NodeId,
+        what: Scheduled,
+    ) -> Result<(), Scheduled> {
         match self.node_mut(node) {
             Some(node) if node.inbox.len() < FROZEN_INPUTS_MAX => {
                 node.inbox.push_back(what);
@@ -192,7 +196,7 @@ impl Simulation {
         }
     }
 
-    /// The process becomes the member in the map.
+    /// Starts the machine of a process that the map lists.
     pub(super) fn become_member(&mut self, node: NodeId, keypair: Keypair, map: SignedMap) {
         let seed = self.network.random();
         let (now, cluster) = (self.now, self.cluster);
@@ -211,7 +215,7 @@ impl Simulation {
             seed,
             interner: Some(interner),
         };
-        // The map does not list this process, so it goes on asking.
+        // The map does not list this process, so it keeps asking to join.
         let Ok(mesh) = MemberMachine::new(config, map, shown) else {
             return;
         };
@@ -227,7 +231,7 @@ impl Simulation {
         }
         let process = self.process_of(node);
         self.schedule
-            .push(now + AGENT_TICK, Happening::AgentTick(process));
+            .push(now + AGENT_TICK, Scheduled::AgentTick(process));
         self.carry_out(node);
     }
 
@@ -252,14 +256,16 @@ impl Simulation {
             return;
         }
         if !self.is_frozen(node)
-            && let Some(after) = self.network.carry_of_join(node, OPERATOR, HANDSHAKE_PAUSE)
+            && let Some(after) = self
+                .network
+                .carry_join_message(node, OPERATOR, HANDSHAKE_PAUSE)
         {
-            let request = Happening::JoinRequest { node, key };
+            let request = Scheduled::JoinRequest { node, key };
             self.schedule.push(self.now + after, request);
         }
         let pause = JOIN_PAUSE + self.network.below(JOIN_PAUSE);
         self.schedule
-            .push(self.now + pause, Happening::AskToJoin { node, key });
+            .push(self.now + pause, Scheduled::AskToJoin { node, key });
     }
 
     pub(super) fn on_join_answer(&mut self, node: NodeId, key: PublicKey, map: Box<SignedMap>) {
@@ -267,9 +273,9 @@ impl Simulation {
             return;
         };
         if place.frozen {
-            let answer = Happening::JoinAnswer { node, key, map };
+            let answer = Scheduled::JoinAnswer { node, key, map };
             // Without room the answer is lost, and the process asks again.
-            let _ = self.wait_for_thaw(node, answer);
+            let _ = self.wait_for_resume(node, answer);
             return;
         }
         let Some(keypair) = place.joining.take_if(|joining| joining.public() == key) else {
@@ -279,7 +285,7 @@ impl Simulation {
         self.become_member(node, keypair, *map);
     }
 
-    /// Closes every connection; the process goes on.
+    /// Closes every connection; the process keeps running.
     fn stop_machine(&mut self, node: NodeId) {
         let process = self.process_of(node);
         self.close_all(process);
@@ -293,13 +299,13 @@ impl Simulation {
         }
     }
 
-    /// The reaction of the shell to an event of its machine.
+    /// Reacts to an event of a member's machine, as the agent's driver does.
     pub(super) fn on_agent_event(&mut self, node: NodeId, event: &Event) {
         match event {
             Event::Verdict { failed, .. } => self.check_verdict(node, failed),
             Event::Evicted { .. } => {
                 if let Some(place) = self.node_mut(node) {
-                    place.lost_its_place = true;
+                    place.evicted = true;
                 }
             }
             _ => {}
@@ -308,7 +314,7 @@ impl Simulation {
 
     /// A member that was removed joins again, or ends if it was leaving.
     pub(super) fn after_outputs(&mut self, node: NodeId) {
-        let Some(place) = self.node(node).filter(|place| place.lost_its_place) else {
+        let Some(place) = self.node(node).filter(|place| place.evicted) else {
             return;
         };
         if place.leaving {
@@ -325,7 +331,7 @@ impl Simulation {
             return;
         }
         self.schedule
-            .push(self.now + AGENT_TICK, Happening::AgentTick(process));
+            .push(self.now + AGENT_TICK, Scheduled::AgentTick(process));
         let (now, node) = (self.clock_at(process.node), process.node);
         let Some(place) = self.node_mut(node).filter(|place| !place.frozen) else {
             return;
@@ -410,8 +416,8 @@ impl Simulation {
         }
     }
 
-    /// The process goes on, with the messages that waited at its socket and with its timers, in
-    /// either order.
+    /// Resumes a frozen process. It handles the messages that waited at its socket, and its timers,
+    /// in the order that the settings choose.
     pub(super) fn resume(&mut self, node: NodeId) {
         let timers_first = self.settings.timers_first;
         let Some(place) = self.node_mut(node).filter(|place| place.frozen) else {
@@ -423,7 +429,7 @@ impl Simulation {
             self.give(node, Input::Timer);
         }
         for what in inbox {
-            self.happen(what);
+            self.dispatch(what);
         }
         self.set_timer(node);
     }
@@ -436,7 +442,7 @@ impl Simulation {
         place.leaving = true;
         self.schedule.push(
             self.now + limits::LEAVE_TIMEOUT,
-            Happening::LeaveTimeout(process),
+            Scheduled::LeaveTimeout(process),
         );
         self.give(node, Input::Leave);
     }

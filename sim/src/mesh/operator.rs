@@ -1,6 +1,6 @@
-//! The operator of one cell: the real [`Planner`] and the real [`OperatorMachine`]. Its record
-//! survives it, as in the API server; everything else is lost when it goes down. Kubernetes finds
-//! all pods ready here, so only the mesh finds deaths.
+//! The operator of one cell: the real [`Planner`] and the real [`OperatorMachine`]. When the
+//! operator goes down, only its record survives, as it does in the API server. Kubernetes finds all
+//! pods ready here, so only the mesh finds deaths.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -21,9 +21,9 @@ use slotmesh_planner::{
 
 use super::connection::resend_pause;
 use super::node::{Node, name_of};
-use super::{FIRST_EPOCH, Happening, NodeId, OPERATOR, Settings, Simulation};
+use super::{FIRST_EPOCH, NodeId, OPERATOR, Scheduled, Settings, Simulation};
 
-/// Time that it needs to record a map.
+/// Time that the operator needs to record a map.
 const RECORD_TIME: Duration = Duration::from_millis(10);
 /// Number of map changes that are kept for tests.
 pub const CHANGES_MAX: usize = 1 << 16;
@@ -50,14 +50,14 @@ pub(super) struct Operator {
     pub(super) watch: Option<OperatorMachine>,
     pub(super) generation: u32,
     pub(super) wake: Option<Instant>,
-    /// The content of the API server.
+    /// The map that is recorded in the API server.
     pub(super) record: SignedMap,
     planner: Option<Planner>,
     /// The agents that wait for an answer.
     candidates: BTreeMap<NodeId, PublicKey>,
     /// The last deadline of the planner that was scheduled.
     plans_at: Option<Instant>,
-    /// Whether it is writing a map at the moment.
+    /// Whether the operator is writing a map at the moment.
     writes: bool,
     pub(super) changes: Vec<MapChange>,
 }
@@ -123,7 +123,7 @@ impl Simulation {
         }
     }
 
-    /// Tells the planner what the mesh finds, and which pods are gone.
+    /// Passes the mesh's observation to the planner, and confirms that missing pods are gone.
     pub(super) fn observe(&mut self) {
         let Operator {
             planner: Some(planner),
@@ -172,10 +172,13 @@ impl Simulation {
     }
 
     fn answer_join(&mut self, node: NodeId, key: PublicKey) {
-        if let Some(after) = self.network.carry_of_join(OPERATOR, node, resend_pause(0)) {
+        if let Some(after) = self
+            .network
+            .carry_join_message(OPERATOR, node, resend_pause(0))
+        {
             let map = Box::new(self.operator.record.clone());
             self.schedule
-                .push(self.now + after, Happening::JoinAnswer { node, key, map });
+                .push(self.now + after, Scheduled::JoinAnswer { node, key, map });
         }
     }
 
@@ -188,11 +191,12 @@ impl Simulation {
         if let Some(at) = deadline.filter(|_| !self.operator.writes)
             && self.operator.plans_at.replace(at) != deadline
         {
-            self.schedule.push(at, Happening::Plan);
+            self.schedule.push(at, Scheduled::Plan);
         }
     }
 
-    /// The deadline may have moved since this was scheduled; then the planner has no writes.
+    /// Runs the planner. Its deadline may have moved since this call was scheduled; then the
+    /// planner has no writes.
     pub(super) fn plan(&mut self) {
         let operator = &mut self.operator;
         operator.plans_at.take_if(|at| *at <= self.now);
@@ -206,7 +210,7 @@ impl Simulation {
                     let generation = operator.generation;
                     self.schedule.push(
                         self.now + RECORD_TIME,
-                        Happening::Recorded { generation, write },
+                        Scheduled::Recorded { generation, write },
                     );
                 }
             }

@@ -1,12 +1,12 @@
 //! Port probes: if a process has ended and its address still exists, the port refuses them.
 //! Otherwise there is no answer.
 
-use super::{Happening, NodeId, Simulation};
+use super::{Scheduled, NodeId, Simulation};
 use slotmesh_mesh::identity::Uid;
 
 impl Simulation {
     /// From now on the address of that node remains when its process ends, as a pod's address does.
-    pub fn let_address_outlive(&mut self, node: NodeId) {
+    pub fn keep_address_after_exit(&mut self, node: NodeId) {
         self.refusing.insert(node);
     }
 
@@ -19,7 +19,7 @@ impl Simulation {
             let when = self.now + self.network.latency() + self.network.latency();
             let process = self.process_of(from);
             self.schedule
-                .push(when, Happening::Refused { process, uid: at });
+                .push(when, Scheduled::Refused { process, uid: at });
         }
     }
 }

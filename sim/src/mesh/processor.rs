@@ -1,5 +1,5 @@
 //! The time that a node's processor needs for its work. While it works on one item the next ones
-//! wait, so storms of messages have a price.
+//! wait, so a flood of messages delays a member.
 //!
 //! ```text
 //!   arrives ──▶ idle? ── yes ──▶ worked on, busy for its cost
@@ -13,7 +13,7 @@ use std::time::Duration;
 
 use super::connection::FROZEN_INPUTS_MAX;
 use super::scenario::State;
-use super::{Happening, NodeId, Simulation};
+use super::{NodeId, Scheduled, Simulation};
 use slotmesh_mesh::machine::Input;
 use slotmesh_mesh::member::MemberMachine;
 use slotmesh_mesh::time::Instant;
@@ -46,8 +46,9 @@ pub(super) struct Processor {
     busy_until: Instant,
     /// Additional time that work takes, in percent of the usual time.
     slower_percent: u32,
-    backlog: VecDeque<Happening>,
-    /// Whether the next item comes from the backlog itself.
+    backlog: VecDeque<Scheduled>,
+    /// Whether the item that is being handled was taken from the backlog, and so must not be queued
+    /// again.
     resumed: bool,
 }
 
@@ -60,7 +61,7 @@ impl Processor {
         !self.resumed && (self.busy_until > now || !self.backlog.is_empty())
     }
 
-    /// A new process runs on the node; the speed of the machine stays.
+    /// Clears the backlog for a new process on the node; the speed of the machine stays.
     pub(super) fn reset(&mut self) {
         self.backlog.clear();
         self.busy_until = Instant::ZERO;
@@ -139,7 +140,7 @@ impl Simulation {
         }
     }
 
-    /// The cost of the signatures and maps that an input required.
+    /// Charges the node for the signatures and maps that an input required.
     pub(super) fn work_done(&mut self, node: NodeId, before: Option<Done>) {
         let Some(before) = before else { return };
         let Some(mesh) = self.mesh(node) else { return };
@@ -148,12 +149,12 @@ impl Simulation {
         self.work(node, micros);
     }
 
-    /// Puts an item into the backlog of a busy node; returns it if there is no room.
+    /// Puts an item into the backlog of a busy node; returns the item if the backlog is full.
     pub(super) fn wait_for_processor(
         &mut self,
         node: NodeId,
-        what: Happening,
-    ) -> Result<(), Happening> {
+        what: Scheduled,
+    ) -> Result<(), Scheduled> {
         let (now, process) = (self.now, self.process_of(node));
         let Some(place) = self.node_mut(node) else {
             return Err(what);
@@ -166,18 +167,18 @@ impl Simulation {
         processor.backlog.push_back(what);
         if processor.backlog.len() == 1 {
             let at = processor.busy_until.max(now);
-            self.schedule.push(at, Happening::Continue(process));
+            self.schedule.push(at, Scheduled::Continue(process));
         }
         Ok(())
     }
 
     /// The node has finished one item and takes the next from its backlog.
-    pub(super) fn go_on(&mut self, process: super::ProcessId) {
+    pub(super) fn take_from_backlog(&mut self, process: super::ProcessId) {
         if !self.is_current(process) {
             return;
         }
         if let Some(idle) = self.idle_at(process.node) {
-            return self.schedule.push(idle, Happening::Continue(process));
+            return self.schedule.push(idle, Scheduled::Continue(process));
         }
         let Some(place) = self.node_mut(process.node) else {
             return;
@@ -186,7 +187,7 @@ impl Simulation {
             return;
         };
         place.processor.resumed = true;
-        self.happen(what);
+        self.dispatch(what);
         let now = self.now;
         let Some(place) = self.node_mut(process.node) else {
             return;
@@ -194,7 +195,7 @@ impl Simulation {
         place.processor.resumed = false;
         if !place.processor.backlog.is_empty() {
             let at = place.processor.busy_until.max(now);
-            self.schedule.push(at, Happening::Continue(process));
+            self.schedule.push(at, Scheduled::Continue(process));
         }
     }
 }

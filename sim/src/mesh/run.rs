@@ -6,14 +6,14 @@ use std::time::Duration;
 use super::invariants::NoMapConflict;
 use super::processor::{DATAGRAM_MICROS, Done, HANDSHAKE_MICROS, cost_of, cost_of_frame};
 use super::scenario;
-use super::{EVENTS_MAX, Happening, NodeId, OPERATOR, ProcessId, Record, Simulation};
+use super::{EVENTS_MAX, NodeId, OPERATOR, ProcessId, Record, Scheduled, Simulation};
 use slotmesh_mesh::identity::{MemberId, Uid};
 use slotmesh_mesh::machine::{Event, Input, Machine, Output};
 use slotmesh_mesh::member::MemberMachine;
 use slotmesh_mesh::time::Instant;
 
 /// How often the views are compared.
-const LOOK_INTERVAL: Duration = Duration::from_millis(250);
+const CHECK_INTERVAL: Duration = Duration::from_millis(250);
 /// A runtime's timers end at whole milliseconds, and never early.
 const TIMER_GRANULARITY_MICROS: u64 = 1000;
 
@@ -21,36 +21,36 @@ const TIMER_GRANULARITY_MICROS: u64 = 1000;
 const HEARD_REPORTS_MEMBERS_MAX: u16 = 128;
 
 impl Simulation {
-    pub(super) fn happen(&mut self, what: Happening) {
+    pub(super) fn dispatch(&mut self, what: Scheduled) {
         match what {
-            Happening::Wake(process) => self.wake(process),
-            Happening::Arrival { end, what } => self.on_arrival(end, what),
-            Happening::Message(message) => self.message_arrives(message),
-            Happening::Transmit(message) => self.transmit(message),
-            Happening::Acknowledged { from, attempts } => match attempts {
+            Scheduled::Wake(process) => self.wake(process),
+            Scheduled::Arrival { end, what } => self.on_arrival(end, what),
+            Scheduled::Message(message) => self.message_arrives(message),
+            Scheduled::Transmit(message) => self.transmit(message),
+            Scheduled::Acknowledged { from, attempts } => match attempts {
                 None => self.acknowledged(from),
                 Some(attempts) => self.acknowledge(from, attempts),
             },
-            Happening::Idle(end) => self.check_idle(end),
-            Happening::Handshake(dial) => self.try_handshake(*dial),
-            Happening::DialFailed { process, uid } => self.dial_failed(process, uid),
-            Happening::Refused { process, uid } => {
+            Scheduled::Idle(end) => self.check_idle(end),
+            Scheduled::Handshake(dial) => self.try_handshake(*dial),
+            Scheduled::DialFailed { process, uid } => self.dial_failed(process, uid),
+            Scheduled::Refused { process, uid } => {
                 if self.is_current(process) && !self.is_frozen(process.node) {
                     self.give(process.node, Input::PortRefused { uid });
                 }
             }
-            Happening::Begin(node) => self.begin(node),
-            Happening::AskToJoin { node, key } => self.ask_to_join(node, key),
-            Happening::JoinRequest { node, key } => self.on_join_request(node, key),
-            Happening::JoinAnswer { node, key, map } => self.on_join_answer(node, key, map),
-            Happening::AgentTick(process) => self.agent_tick(process),
-            Happening::LeaveTimeout(process) => self.leave_timeout(process),
-            Happening::Plan => self.plan(),
-            Happening::Recorded { generation, write } => self.recorded(generation, &write),
-            Happening::Fault(fault) => self.inflict(&fault),
-            Happening::Look => self.look(),
-            Happening::Continue(process) => self.go_on(process),
-            Happening::Hostile(process) => self.act_hostile(process),
+            Scheduled::Begin(node) => self.begin(node),
+            Scheduled::AskToJoin { node, key } => self.ask_to_join(node, key),
+            Scheduled::JoinRequest { node, key } => self.on_join_request(node, key),
+            Scheduled::JoinAnswer { node, key, map } => self.on_join_answer(node, key, map),
+            Scheduled::AgentTick(process) => self.agent_tick(process),
+            Scheduled::LeaveTimeout(process) => self.leave_timeout(process),
+            Scheduled::Plan => self.plan(),
+            Scheduled::Recorded { generation, write } => self.recorded(generation, &write),
+            Scheduled::Fault(fault) => self.inflict(&fault),
+            Scheduled::CheckViews => self.check_views(),
+            Scheduled::Continue(process) => self.take_from_backlog(process),
+            Scheduled::Hostile(process) => self.act_hostile(process),
         }
     }
 
@@ -59,7 +59,8 @@ impl Simulation {
         self.trace.input(self.now, node, &input);
         let now = self.clock_at(node);
         let costs = cost_of(&input);
-        // A single beat cannot fill a queue, and there are very many beats.
+        // Only every 16th datagram is checked: a single beat cannot fill a queue, and there are
+        // very many.
         let checked =
             !matches!(input, Input::Datagram { .. }) || self.trace.inputs().is_multiple_of(16);
         let before = self.mesh(node).map(Done::by);
@@ -154,8 +155,9 @@ impl Simulation {
             return;
         }
         if self.is_frozen(process.node) {
-            // The pause will end; if there is no room, the dial stays under way, as in reality.
-            let _ = self.wait_for_thaw(process.node, Happening::DialFailed { process, uid });
+            // The process gets the failure when it resumes. If its queue is full, the dial stays
+            // pending.
+            let _ = self.wait_for_resume(process.node, Scheduled::DialFailed { process, uid });
             return;
         }
         self.give(process.node, Input::DialFailed { uid });
@@ -192,7 +194,7 @@ impl Simulation {
         };
         if wake.is_none_or(|wake| wake > at || wake <= now) {
             *wake = Some(at);
-            self.schedule.push(at, Happening::Wake(process));
+            self.schedule.push(at, Scheduled::Wake(process));
         }
     }
 
@@ -211,10 +213,10 @@ impl Simulation {
         }
         *wake = idle;
         if let Some(idle) = idle {
-            return self.schedule.push(idle, Happening::Wake(process));
+            return self.schedule.push(idle, Scheduled::Wake(process));
         }
         let now = self.clock_at(process.node);
-        // In most cases beats have moved the deadline that it waited for.
+        // In most cases beats have moved the deadline since the timer was set.
         let due = self
             .machine_mut(process.node)
             .and_then(|m| m.next_deadline());
@@ -231,11 +233,11 @@ impl Simulation {
         let Some(mesh) = self.mesh(node) else {
             return;
         };
-        let (loads, version) = (mesh.queue_sizes(), mesh.signed_map().map().version());
+        let (sizes, version) = (mesh.queue_sizes(), mesh.signed_map().map().version());
         let now = self.now;
         let found = self.invariants.epochs.observe(node, version);
         self.invariants.keep(now, "EpochsNeverDecrease", found);
-        let found = self.invariants.queues.observe(node, &loads);
+        let found = self.invariants.queues.observe(node, &sizes);
         self.invariants.keep(now, "QueuesWithinLimits", found);
     }
 
@@ -245,9 +247,10 @@ impl Simulation {
         self.invariants.keep(self.now, "NoHealthyRemoved", found);
     }
 
-    fn look(&mut self) {
+    fn check_views(&mut self) {
         let now = self.now;
-        self.schedule.push(now + LOOK_INTERVAL, Happening::Look);
+        self.schedule
+            .push(now + CHECK_INTERVAL, Scheduled::CheckViews);
         self.forget_connections();
         self.observe();
         let reported = |node: &NodeId| self.mesh(*node).is_some_and(MemberMachine::holds_reports);

@@ -6,13 +6,14 @@
 //!
 //! ```text
 //! title    one of a hundred crashes
-//! nodes    100                      # 1 to 5000; above 1000 only where built with --cfg beyond_record
+//! nodes    100                      # above 1000 only in a build with --cfg beyond_record
 //! zones    3
 //! network  latency 200us jitter 100us loss 1%
 //! settle   3s
 //! run      10s
 //! at 0s        crash   some 1       # also: some 33%, any 33%, all, 3, 3-7, zone 2, same
-//!                                   # (`any`: chosen again each time; `same`: those of the previous fault)
+//!                                   # `any`: chosen again each time
+//!                                   # `same`: the nodes of the previous fault
 //! at 5s for 2s pause   4-6          # `for`: ends by itself
 //! at 5s for 2s every 20s times 3 deaf some 1%
 //! hold     all agree within 1200ms
@@ -46,7 +47,7 @@ pub struct Scenario {
     pub settings: Settings,
     /// Time before the first fault.
     pub settle: Duration,
-    /// Time from then on.
+    /// Length of the run after the cell has settled.
     pub run: Duration,
     /// What goes wrong.
     pub faults: Vec<Planned>,
@@ -68,14 +69,14 @@ pub struct Planned {
     /// How often it happens, and the time between two starts.
     pub repeat: (u32, Duration),
     /// The fault.
-    pub trouble: Trouble,
+    pub kind: FaultKind,
     /// The nodes that it hits.
-    pub who: Who,
+    pub targets: Targets,
 }
 
 /// What goes wrong.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Trouble {
+pub enum FaultKind {
     /// `crash`: the process ends without an announcement; with `for`, a new one starts after that
     /// time.
     Crash,
@@ -85,7 +86,7 @@ pub enum Trouble {
     Replace,
     /// `pause`: the process is frozen.
     Pause,
-    /// `leave`: it announces that it leaves, and ends.
+    /// `leave`: the process announces that it leaves, and ends.
     Leave,
     /// `deaf`: no packet arrives.
     Deaf,
@@ -95,7 +96,7 @@ pub enum Trouble {
     LoseIn(u32),
     /// `lose-out 80%`: this share of the leaving packets is lost.
     LoseOut(u32),
-    /// `lose-both 10%`: both.
+    /// `lose-both 10%`: this share is lost in each direction.
     LoseBoth(u32),
     /// `cut-off`: no packet gets from these nodes to all others or back, the operator included.
     /// When it ends, all cuts and all losses of lines end.
@@ -116,8 +117,8 @@ pub enum Trouble {
     OperatorDown,
 }
 
-impl Trouble {
-    /// Whether it can end by itself with `for`.
+impl FaultKind {
+    /// Whether `for` can limit the duration of the fault.
     #[must_use]
     pub fn ends(self) -> bool {
         !matches!(
@@ -134,18 +135,18 @@ impl Trouble {
 
 /// The nodes that a fault hits.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Who {
+pub enum Targets {
     /// No particular node.
     Nobody,
-    /// All.
+    /// All nodes.
     All,
     /// This number of nodes, chosen by the seed.
     Some(u16),
     /// This share, rounded down, at least one node, chosen by the seed.
     Share(u16),
-    /// The same share, chosen again each time that the fault happens.
+    /// This share, chosen again each time that the fault happens.
     Any(u16),
-    /// From one number to another.
+    /// The nodes from one number to another, inclusive.
     Range(u16, u16),
     /// The nodes of a zone.
     Zone(u16),

@@ -18,12 +18,12 @@ use std::collections::BTreeMap;
 
 use slotmesh_mesh::time::Instant;
 
-/// Number of scheduled items: a thousand members have some ten thousand datagrams and timers under
-/// way.
+/// Most items that can be scheduled: a thousand members have some ten thousand datagrams and timers
+/// under way.
 pub const SCHEDULE_MAX: usize = 1 << 22;
 /// Slots of the wheel.
 const SLOTS: u64 = 4096;
-/// A slot is 2 to that many microseconds long.
+/// A slot lasts 2^SLOT_BITS microseconds.
 const SLOT_BITS: u32 = 8;
 
 /// A queue by time.

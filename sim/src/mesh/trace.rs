@@ -73,9 +73,9 @@ impl Trace {
             }
             Input::Timer => self.hasher.write_u8(7),
             Input::Leave => self.hasher.write_u8(8),
-            Input::Owners(findings) => {
+            Input::Owners(results) => {
                 self.hasher.write_u8(11);
-                findings.hash(&mut self.hasher);
+                results.hash(&mut self.hasher);
             }
             Input::Load(report) => {
                 self.hasher.write_u8(12);

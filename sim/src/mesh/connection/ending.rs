@@ -1,8 +1,7 @@
-//! How connections end: one end sends a close, which may be lost; and what the simulator keeps
-//! afterwards.
+//! How connections end: by an idle timeout, or by a close, which may be lost.
 
 use super::{Arrival, EndId, FROZEN_PAUSE, State};
-use crate::mesh::{Happening, ProcessId, Simulation};
+use crate::mesh::{Scheduled, ProcessId, Simulation};
 use slotmesh_mesh::limits;
 use slotmesh_mesh::machine::{ConnectionId, Disconnect, Input};
 
@@ -16,12 +15,12 @@ impl Simulation {
             return;
         }
         if self.is_frozen(process.node) {
-            // When the process goes on, it reads its socket before it looks at its timers.
+            // When the process resumes, it reads its socket before it checks its timers.
             let at = self.now + FROZEN_PAUSE;
-            return self.schedule.push(at, Happening::Idle(id));
+            return self.schedule.push(at, Scheduled::Idle(id));
         }
         if due > self.now {
-            return self.schedule.push(due, Happening::Idle(id));
+            return self.schedule.push(due, Scheduled::Idle(id));
         }
         self.set_state(id, State::Gone);
         self.give(

@@ -21,14 +21,14 @@ fn a_signature_that_does_not_hold_takes_as_long_to_verify() {
     let mut simulation = Simulation::new(Settings::new(1, 3)).unwrap();
     simulation.run_for(Duration::from_secs(3));
     let empty = Frame::Statements(Vec::new()).encode();
-    let told = simulation.accusation(NodeId(1), 5).unwrap();
-    let Ok(Frame::Statements(mut evidence)) = Frame::decode(&told) else {
-        panic!("no evidence");
+    let frame = simulation.accusation(NodeId(1), 5).unwrap();
+    let Ok(Frame::Statements(mut statements)) = Frame::decode(&frame) else {
+        panic!("no statements");
     };
-    for item in &mut evidence {
+    for item in &mut statements {
         item.sequence += 1;
     }
-    let forged = Frame::Statements(evidence).encode();
+    let forged = Frame::Statements(statements).encode();
     let read = takes(&mut simulation, empty);
     let verified = takes(&mut simulation, forged);
     let refused = &simulation.mesh(NodeId(2)).unwrap().counters().refused;

@@ -10,12 +10,12 @@ use slotmesh_mesh::identity::Epoch;
 /// The newest map that each node has had.
 #[derive(Debug, Default)]
 pub struct EpochsNeverDecrease {
-    /// By the node's number.
+    /// Indexed by the node's number.
     newest: Vec<(u32, Epoch)>,
 }
 
 impl EpochsNeverDecrease {
-    /// The map (era, epoch) that is in force at a node.
+    /// Checks the version (era, epoch) of the map that is in force at a node.
     ///
     /// # Errors
     /// When a newer one was in force there before.

@@ -27,7 +27,7 @@ impl NoHealthyRemoved {
         self.healthy.remove(&id);
     }
 
-    /// A member, or the operator, reaches a verdict.
+    /// Checks a verdict of a member or of the operator.
     ///
     /// # Errors
     /// Names the healthy members in it.
@@ -38,7 +38,7 @@ impl NoHealthyRemoved {
         )
     }
 
-    /// The operator recorded a map.
+    /// Checks a map that the operator has recorded.
     ///
     /// # Errors
     /// Names the healthy members that it does not list.

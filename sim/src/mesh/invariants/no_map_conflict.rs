@@ -11,7 +11,7 @@ use slotmesh_mesh::machine::Event;
 pub struct NoMapConflict;
 
 impl NoMapConflict {
-    /// A machine reports an event.
+    /// Checks an event of a machine.
     ///
     /// # Errors
     /// When the event is the alarm.

@@ -7,76 +7,76 @@ use crate::mesh::NodeId;
 use slotmesh_mesh::limits;
 use slotmesh_mesh::member::QueueSizes;
 
-/// The largest loads so far.
+/// The largest queue sizes so far.
 #[derive(Debug, Default)]
 pub struct QueuesWithinLimits {
     largest: Option<QueueSizes>,
 }
 
 impl QueuesWithinLimits {
-    /// The largest loads so far.
+    /// The largest queue sizes so far.
     #[must_use]
     pub fn largest(&self) -> Option<QueueSizes> {
         self.largest
     }
 
-    /// The loads of a member after an input, before its outputs are taken.
+    /// Checks the queue sizes of a member after an input, before its outputs are taken.
     ///
     /// # Errors
-    /// Names the first that is beyond its limit.
-    pub fn observe(&mut self, node: NodeId, loads: &QueueSizes) -> Result<(), String> {
-        let largest = self.largest.get_or_insert(*loads);
+    /// Names the first queue that is beyond its limit.
+    pub fn observe(&mut self, node: NodeId, sizes: &QueueSizes) -> Result<(), String> {
+        let largest = self.largest.get_or_insert(*sizes);
         let connections_max =
             limits::CONNECTIONS_MAX + limits::OPERATORS_MAX + limits::UNLISTED_MAX;
         let all = [
             (
                 "connections",
                 &mut largest.connections,
-                loads.connections,
+                sizes.connections,
                 connections_max,
             ),
             (
                 "unlisted",
                 &mut largest.unlisted,
-                loads.unlisted,
+                sizes.unlisted,
                 limits::UNLISTED_MAX,
             ),
             (
                 "departed processes",
                 &mut largest.departed,
-                loads.departed,
+                sizes.departed,
                 limits::DEPARTED_PEERS_MAX,
             ),
             (
-                "evidence",
+                "statements",
                 &mut largest.statements,
-                loads.statements,
+                sizes.statements,
                 limits::STATEMENTS_MAX,
             ),
             (
                 "outputs",
                 &mut largest.outputs,
-                loads.outputs,
+                sizes.outputs,
                 limits::OUTPUTS_MAX,
             ),
             (
                 "edges",
                 &mut largest.edges,
-                loads.edges,
+                sizes.edges,
                 limits::CONNECTIONS_MAX,
             ),
             (
                 "offers",
                 &mut largest.offers,
-                loads.offers,
+                sizes.offers,
                 limits::CONNECTIONS_MAX,
             ),
         ];
         let mut beyond = None;
-        for (what, largest, load, limit) in all {
-            *largest = load.max(*largest);
-            if load > limit && beyond.is_none() {
-                beyond = Some(format!("{node} holds {load} {what}; the limit is {limit}"));
+        for (what, largest, size, limit) in all {
+            *largest = size.max(*largest);
+            if size > limit && beyond.is_none() {
+                beyond = Some(format!("{node} holds {size} {what}; the limit is {limit}"));
             }
         }
         beyond.map_or(Ok(()), Err)

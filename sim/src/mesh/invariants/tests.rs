@@ -54,7 +54,7 @@ fn a_healthy_member_found_failed_or_dropped_is_seen() {
 }
 
 #[test]
-fn every_load_beyond_its_limit_is_seen() {
+fn every_queue_beyond_its_limit_is_seen() {
     let full = QueueSizes {
         connections: limits::CONNECTIONS_MAX + limits::OPERATORS_MAX + limits::UNLISTED_MAX,
         unlisted: limits::UNLISTED_MAX,
@@ -67,13 +67,13 @@ fn every_load_beyond_its_limit_is_seen() {
     let mut rule = QueuesWithinLimits::default();
     rule.observe(NodeId(1), &full).unwrap();
     let increments: [fn(&mut QueueSizes); 7] = [
-        |loads| loads.connections += 1,
-        |loads| loads.unlisted += 1,
-        |loads| loads.departed += 1,
-        |loads| loads.statements += 1,
-        |loads| loads.outputs += 1,
-        |loads| loads.edges += 1,
-        |loads| loads.offers += 1,
+        |sizes| sizes.connections += 1,
+        |sizes| sizes.unlisted += 1,
+        |sizes| sizes.departed += 1,
+        |sizes| sizes.statements += 1,
+        |sizes| sizes.outputs += 1,
+        |sizes| sizes.edges += 1,
+        |sizes| sizes.offers += 1,
     ];
     for increment in increments {
         let mut beyond = full;
@@ -91,14 +91,14 @@ fn a_view_that_stays_different_is_seen() {
         is_member: true,
         epoch: 9,
         map_sha256: [9; 32],
-        evidence: 4,
+        statements: 4,
         failed: 0,
         reported: 0,
     };
     let changes: [fn(&mut View); 5] = [
         |view| view.is_member = false,
         |view| view.map_sha256 = [8; 32],
-        |view| view.evidence = 5,
+        |view| view.statements = 5,
         |view| view.failed = 1,
         |view| view.reported = 1,
     ];
@@ -106,14 +106,14 @@ fn a_view_that_stays_different_is_seen() {
         let mut rule = ViewsConverge::within(Duration::from_secs(10));
         let (equal, mut different) = ([view(1), view(2)], [view(1), view(2)]);
         change(&mut different[1]);
-        look(&mut rule, second(0), different.clone()).unwrap();
-        look(&mut rule, second(9), equal.clone()).unwrap();
+        check_views(&mut rule, second(0), different.clone()).unwrap();
+        check_views(&mut rule, second(9), equal.clone()).unwrap();
         assert_eq!(rule.took(), Some(Duration::from_secs(9)));
         // A fault starts the time again; a difference that lasts longer than that is a violation.
         rule.disturb();
-        look(&mut rule, second(20), different.clone()).unwrap();
-        look(&mut rule, second(30), different.clone()).unwrap();
-        assert!(look(&mut rule, second(31), different.clone()).is_err());
+        check_views(&mut rule, second(20), different.clone()).unwrap();
+        check_views(&mut rule, second(30), different.clone()).unwrap();
+        assert!(check_views(&mut rule, second(31), different.clone()).is_err());
     }
 }
 
@@ -124,25 +124,25 @@ fn at_heavy_loss_reports_may_stand_and_nothing_else() {
         is_member: true,
         epoch: 9,
         map_sha256: [9; 32],
-        evidence: 4,
+        statements: 4,
         failed: 0,
         reported: 1,
     };
     let mut rule = ViewsConverge::within(Duration::ZERO);
     let at = Instant::from_micros;
     rule.at_loss(10);
-    look(&mut rule, at(1), [view.clone()]).unwrap();
-    assert!(look(&mut rule, at(2), [view.clone()]).is_err());
+    check_views(&mut rule, at(1), [view.clone()]).unwrap();
+    assert!(check_views(&mut rule, at(2), [view.clone()]).is_err());
     rule.at_loss(100);
-    look(&mut rule, at(3), [view.clone()]).unwrap();
+    check_views(&mut rule, at(3), [view.clone()]).unwrap();
     let wrong = View { failed: 1, ..view };
-    assert!(look(&mut rule, at(4), [wrong]).is_err());
+    assert!(check_views(&mut rule, at(4), [wrong]).is_err());
 }
 
 /// The rules are checked while a simulation runs: this test adds a member that never existed, and
 /// the rule misses it in the next map.
 #[test]
-fn a_simulation_looks_at_the_rules() {
+fn a_simulation_checks_the_rules() {
     let mut simulation = Simulation::new(Settings::new(1, 4)).unwrap();
     simulation.run_for(Duration::from_secs(3));
     simulation.invariants.healthy.admit(MemberId::OPERATOR);
@@ -152,7 +152,7 @@ fn a_simulation_looks_at_the_rules() {
     assert_eq!(rules, ["NoHealthyRemoved"]);
 }
 
-fn look<const N: usize>(
+fn check_views<const N: usize>(
     rule: &mut ViewsConverge,
     now: Instant,
     views: [View; N],

@@ -2,13 +2,13 @@
 //!
 //! Some time after the last link is healed, the last process runs again and the operator is up,
 //! every process must be a member, all must have the same newest map byte for byte and the same
-//! evidence, and no report may be in force. A cell that stays divided, or forgets one of its
+//! statements, and no report may be in force. A cell that stays divided, or forgets one of its
 //! members, would answer the same question differently for ever.
 //!
 //! Where a network always loses many packets, there is nearly always an edge that is being reported
 //! or cleared: at 10 % loss that happens about once an hour for each edge
 //! ([`slotmesh_mesh::edge`]), which is every twelve seconds for 300 edges. On such a network
-//! reports may remain, and the evidence may differ; membership, maps and verdicts may not.
+//! reports may remain, and the statements may differ; membership, maps and verdicts may not.
 
 use std::time::Duration;
 
@@ -34,21 +34,21 @@ pub struct View {
     pub epoch: Epoch,
     /// SHA-256 of its map.
     pub map_sha256: [u8; 32],
-    /// Digest of its evidence.
-    pub evidence: u64,
+    /// Digest of its statements.
+    pub statements: u64,
     /// Members that it finds failed.
     pub failed: usize,
     /// Members that any observer reports.
     pub reported: usize,
 }
 
-/// Since when there is no fault, and whether all views are equal.
+/// Tracks since when no fault is active, and since when all views are equal.
 #[derive(Debug)]
 pub struct ViewsConverge {
     bound: Duration,
-    /// Whether reports may stand.
+    /// Whether the network loses so many packets that reports may remain in force.
     lossy: bool,
-    calm_since: Option<Instant>,
+    fault_free_since: Option<Instant>,
     /// Since when all views are equal as well.
     equal_since: Option<Instant>,
 }
@@ -66,12 +66,12 @@ impl ViewsConverge {
         Self {
             bound,
             lossy: false,
-            calm_since: None,
+            fault_free_since: None,
             equal_since: None,
         }
     }
 
-    /// For a network that always loses so many packets of a thousand.
+    /// Sets how many packets of a thousand the network always loses.
     pub(in crate::mesh) fn at_loss(&mut self, per_mille: u32) {
         self.lossy = per_mille >= LOSSY_PER_MILLE;
     }
@@ -80,28 +80,28 @@ impl ViewsConverge {
     /// not.
     #[must_use]
     pub fn took(&self) -> Option<Duration> {
-        let (calm, equal) = (self.calm_since?, self.equal_since?);
-        Some(equal.saturating_since(calm))
+        let (fault_free, equal) = (self.fault_free_since?, self.equal_since?);
+        Some(equal.saturating_since(fault_free))
     }
 
-    /// There is a fault: the time counts from its end.
+    /// Notes that a fault is active; the time limit counts from its end.
     pub fn disturb(&mut self) {
-        self.calm_since = None;
+        self.fault_free_since = None;
         self.equal_since = None;
     }
 
-    /// The [comparison](Self::compare) of all views at a moment without faults.
+    /// Records the [comparison](Self::compare) of all views at a moment without faults.
     ///
     /// # Errors
     /// When the time is over and a view differs.
     pub fn observe(&mut self, now: Instant, compared: Result<(), String>) -> Result<(), String> {
-        let calm = *self.calm_since.get_or_insert(now);
+        let fault_free = *self.fault_free_since.get_or_insert(now);
         let Err(difference) = compared else {
             self.equal_since.get_or_insert(now);
             return Ok(());
         };
         self.equal_since = None;
-        if now.saturating_since(calm) <= self.bound {
+        if now.saturating_since(fault_free) <= self.bound {
             return Ok(());
         }
         Err(format!("after {:?}: {difference}", self.bound))
@@ -117,16 +117,16 @@ impl ViewsConverge {
         newest: &[u8; 32],
         views: impl IntoIterator<Item = View>,
     ) -> Result<(), String> {
-        let mut evidence = None;
+        let mut statements = None;
         for view in views {
             let what = if !view.is_member {
                 "is no member"
             } else if view.map_sha256 != *newest {
                 "does not hold the newest map"
-            } else if !self.lossy && view.evidence != *evidence.get_or_insert(view.evidence) {
-                "holds other evidence than the first"
+            } else if !self.lossy && view.statements != *statements.get_or_insert(view.statements) {
+                "holds other statements than the first member"
             } else if view.failed > 0 {
-                "finds somebody failed"
+                "finds a member failed"
             } else if !self.lossy && view.reported > 0 {
                 "holds a report"
             } else {

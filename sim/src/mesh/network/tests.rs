@@ -61,11 +61,11 @@ fn groups_are_cut_off_from_all_others() {
 fn lost_packets_of_a_join_are_sent_again() {
     let mut network = Network::new(NetworkSettings::default(), 1, 2);
     let pause = Duration::from_millis(90);
-    let joins = (0..2000).map(|_| network.carry_of_join(A, B, pause));
+    let joins = (0..2000).map(|_| network.carry_join_message(A, B, pause));
     let after: Vec<Duration> = joins.flatten().collect();
     assert_eq!(after.len(), 2000);
     let late = after.iter().filter(|after| **after >= pause).count();
     assert!((10..=40).contains(&late), "{late}");
     network.cut(A, B);
-    assert_eq!(network.carry_of_join(A, B, pause), None);
+    assert_eq!(network.carry_join_message(A, B, pause), None);
 }

@@ -5,15 +5,15 @@ use std::time::Duration;
 
 use thiserror::Error;
 
-use super::{Planned, Promise, Scenario, State, Trouble, Who};
+use super::{FaultKind, Planned, Promise, Scenario, State, Targets};
 use crate::mesh::{Hostility, Settings};
 use slotmesh_mesh::limits;
 
-/// Lines of a file.
+/// Most lines of a file.
 pub const LINES_MAX: usize = 500;
 /// Longest run, settling included.
 const TIME_MAX: Duration = Duration::from_secs(48 * 3600);
-/// How often a fault can happen.
+/// Most repetitions of a fault.
 const REPEATS_MAX: u32 = 100_000;
 
 /// A mistake in a file.
@@ -120,7 +120,7 @@ fn network(settings: &mut Settings, words: &mut Words<'_>) -> Result<(), String>
             "queue" => network.line_queue_bytes = words.number()?,
             _ => {
                 return Err(format!(
-                    "`{word}` says nothing of a network; there are latency, jitter, loss, \
+                    "`{word}` is no setting of the network; there are latency, jitter, loss, \
                      duplicate, reorder, line (Mbit/s), queue (bytes)"
                 ));
             }
@@ -132,7 +132,7 @@ fn network(settings: &mut Settings, words: &mut Words<'_>) -> Result<(), String>
 fn planned(words: &mut Words<'_>, line: usize) -> Result<Planned, String> {
     let at = words.duration()?;
     let (mut lasts, mut repeat) = (None, (1, Duration::ZERO));
-    let trouble = loop {
+    let kind = loop {
         match words.need("a fault")? {
             "for" => lasts = Some(words.duration()?),
             "every" => {
@@ -143,12 +143,16 @@ fn planned(words: &mut Words<'_>, line: usize) -> Result<Planned, String> {
                     return Err(format!("at most {REPEATS_MAX} times"));
                 }
             }
-            word => break trouble(word, words)?,
+            word => break fault_kind(word, words)?,
         }
     };
-    let whole = matches!(trouble, Trouble::FalseReports(_) | Trouble::OperatorDown);
-    let who = if whole { Who::Nobody } else { who(words)? };
-    if lasts.is_some() && !trouble.ends() {
+    let whole = matches!(kind, FaultKind::FalseReports(_) | FaultKind::OperatorDown);
+    let targets = if whole {
+        Targets::Nobody
+    } else {
+        targets(words)?
+    };
+    if lasts.is_some() && !kind.ends() {
         return Err("`for` does not go with this fault: it does not end by itself".to_owned());
     }
     Ok(Planned {
@@ -156,26 +160,26 @@ fn planned(words: &mut Words<'_>, line: usize) -> Result<Planned, String> {
         at,
         lasts,
         repeat,
-        trouble,
-        who,
+        kind,
+        targets,
     })
 }
 
-fn trouble(word: &str, words: &mut Words<'_>) -> Result<Trouble, String> {
+fn fault_kind(word: &str, words: &mut Words<'_>) -> Result<FaultKind, String> {
     Ok(match word {
-        "crash" => Trouble::Crash,
-        "return" => Trouble::Return,
-        "replace" => Trouble::Replace,
-        "pause" => Trouble::Pause,
-        "leave" => Trouble::Leave,
-        "deaf" => Trouble::Deaf,
-        "mute" => Trouble::Mute,
-        "lose-in" => Trouble::LoseIn(words.per_mille()?),
-        "lose-out" => Trouble::LoseOut(words.per_mille()?),
-        "lose-both" => Trouble::LoseBoth(words.per_mille()?),
-        "cut-off" => Trouble::CutOff,
+        "crash" => FaultKind::Crash,
+        "return" => FaultKind::Return,
+        "replace" => FaultKind::Replace,
+        "pause" => FaultKind::Pause,
+        "leave" => FaultKind::Leave,
+        "deaf" => FaultKind::Deaf,
+        "mute" => FaultKind::Mute,
+        "lose-in" => FaultKind::LoseIn(words.per_mille()?),
+        "lose-out" => FaultKind::LoseOut(words.per_mille()?),
+        "lose-both" => FaultKind::LoseBoth(words.per_mille()?),
+        "cut-off" => FaultKind::CutOff,
         "slow" => match words.percent()? {
-            percent if percent > 100 => Trouble::Slow(percent),
+            percent if percent > 100 => FaultKind::Slow(percent),
             percent => {
                 return Err(format!(
                     "`slow {percent}%` is no slower than usual: `slow 500%` takes five times as \
@@ -183,22 +187,22 @@ fn trouble(word: &str, words: &mut Words<'_>) -> Result<Trouble, String> {
                 ));
             }
         },
-        "clock-rate" => Trouble::ClockRate(words.number()?),
-        "clock-step" => Trouble::ClockStep(words.duration()?),
-        "accuse" => Trouble::Turn(Hostility::Accuse),
-        "replay" => Trouble::Turn(Hostility::Replay),
-        "old-incarnations" => Trouble::Turn(Hostility::OldIncarnations),
-        "huge-frames" => Trouble::Turn(Hostility::HugeFrames),
-        "false-offers" => Trouble::Turn(Hostility::FalseOffers),
-        "false-hellos" => Trouble::Turn(Hostility::FalseHellos),
-        "false-counts" => Trouble::Turn(Hostility::FalseCounts),
-        "forged-maps" => Trouble::Turn(Hostility::ForgedMaps),
-        "asks" => Trouble::Turn(Hostility::Asks),
-        "probes" => Trouble::Turn(Hostility::Probes),
-        "forged-addresses" => Trouble::Turn(Hostility::ForgedAddresses),
-        "corrupted-frames" => Trouble::Turn(Hostility::CorruptedFrames),
-        "false-reports" => Trouble::FalseReports(words.per_mille()?),
-        "operator-down" => Trouble::OperatorDown,
+        "clock-rate" => FaultKind::ClockRate(words.number()?),
+        "clock-step" => FaultKind::ClockStep(words.duration()?),
+        "accuse" => FaultKind::Turn(Hostility::Accuse),
+        "replay" => FaultKind::Turn(Hostility::Replay),
+        "old-incarnations" => FaultKind::Turn(Hostility::OldIncarnations),
+        "huge-frames" => FaultKind::Turn(Hostility::HugeFrames),
+        "false-offers" => FaultKind::Turn(Hostility::FalseOffers),
+        "false-hellos" => FaultKind::Turn(Hostility::FalseHellos),
+        "false-counts" => FaultKind::Turn(Hostility::FalseCounts),
+        "forged-maps" => FaultKind::Turn(Hostility::ForgedMaps),
+        "asks" => FaultKind::Turn(Hostility::Asks),
+        "probes" => FaultKind::Turn(Hostility::Probes),
+        "forged-addresses" => FaultKind::Turn(Hostility::ForgedAddresses),
+        "corrupted-frames" => FaultKind::Turn(Hostility::CorruptedFrames),
+        "false-reports" => FaultKind::FalseReports(words.per_mille()?),
+        "operator-down" => FaultKind::OperatorDown,
         _ => {
             return Err(format!(
                 "`{word}` is no fault; there are crash, return, replace, pause, leave, deaf, mute, \
@@ -211,27 +215,28 @@ fn trouble(word: &str, words: &mut Words<'_>) -> Result<Trouble, String> {
     })
 }
 
-fn who(words: &mut Words<'_>) -> Result<Who, String> {
+fn targets(words: &mut Words<'_>) -> Result<Targets, String> {
     let word = words.need(
-        "whom it befalls: `some 3`, `some 10%`, `any 10%`, `all`, `3`, `3-7`, `zone 1` or `same`",
+        "the nodes that it hits: `some 3`, `some 10%`, `any 10%`, `all`, `3`, `3-7`, `zone 1` or \
+         `same`",
     )?;
     Ok(match word {
-        "all" => Who::All,
-        "same" => Who::Same,
-        "zone" => Who::Zone(words.number()?),
-        "any" => Who::Any(u16::try_from(words.per_mille()?).unwrap_or(1000)),
+        "all" => Targets::All,
+        "same" => Targets::Same,
+        "zone" => Targets::Zone(words.number()?),
+        "any" => Targets::Any(u16::try_from(words.per_mille()?).unwrap_or(1000)),
         "some" => {
             let word = words.need("how many")?;
             match per_mille(word) {
-                Ok(share) => Who::Share(u16::try_from(share).unwrap_or(1000)),
-                Err(_) => Who::Some(number(word)?),
+                Ok(share) => Targets::Share(u16::try_from(share).unwrap_or(1000)),
+                Err(_) => Targets::Some(number(word)?),
             }
         }
         word => match word.split_once('-') {
-            Some((first, last)) => Who::Range(number(first)?, number(last)?),
+            Some((first, last)) => Targets::Range(number(first)?, number(last)?),
             None => {
                 let one = number(word)?;
-                Who::Range(one, one)
+                Targets::Range(one, one)
             }
         },
     })
@@ -322,20 +327,20 @@ fn check(scenario: &Scenario, given: &[String]) -> Result<(), ParseError> {
     }
     let mut before = false;
     for fault in &scenario.faults {
-        let fits = match fault.who {
-            Who::Range(first, last) => first >= 1 && first <= last && last <= nodes,
-            Who::Some(count) => count >= 1 && count <= nodes,
-            Who::Zone(zone) => zone < scenario.settings.zones,
-            Who::Same => before,
+        let fits = match fault.targets {
+            Targets::Range(first, last) => first >= 1 && first <= last && last <= nodes,
+            Targets::Some(count) => count >= 1 && count <= nodes,
+            Targets::Zone(zone) => zone < scenario.settings.zones,
+            Targets::Same => before,
             _ => true,
         };
         if !fits {
             return wrong(
                 fault.line,
-                format!("there are no such nodes: {:?}", fault.who),
+                format!("there are no such nodes: {:?}", fault.targets),
             );
         }
-        before |= fault.who != Who::Nobody;
+        before |= fault.targets != Targets::Nobody;
         let last = fault.repeat.1 * fault.repeat.0.saturating_sub(1);
         if fault.at + last > scenario.run {
             return wrong(
@@ -407,7 +412,7 @@ impl<'a> Words<'a> {
     fn end(mut self) -> Result<(), String> {
         match self.next() {
             None => Ok(()),
-            Some(word) => Err(format!("`{word}` is too much")),
+            Some(word) => Err(format!("unexpected `{word}` at the end of the line")),
         }
     }
 }
@@ -417,7 +422,7 @@ fn number<T: std::str::FromStr>(word: &str) -> Result<T, String> {
         .map_err(|_| format!("`{word}` is no number that fits here"))
 }
 
-/// `250us`, `40ms`, `3s`, `5m`, `1h`.
+/// Parses `250us`, `40ms`, `3s`, `5m`, `1h`.
 fn duration(word: &str) -> Result<Duration, String> {
     let digits = word
         .find(|c: char| !c.is_ascii_digit())
@@ -442,7 +447,7 @@ fn duration(word: &str) -> Result<Duration, String> {
         .ok_or_else(|| format!("`{word}` is longer than {TIME_MAX:?}"))
 }
 
-/// `2%` or `0.5%`: in thousandths.
+/// Parses `2%` or `0.5%` into thousandths.
 fn per_mille(word: &str) -> Result<u32, String> {
     let wrong = || format!("`{word}` is no share: `2%` or `0.5%`, up to `100%`");
     let percent = word.strip_suffix('%').ok_or_else(wrong)?;

@@ -26,15 +26,15 @@ pub enum State {
     ByVoters,
     /// `by-operator`: one of two members was found failed.
     ByOperator,
-    /// `self-doubt`: a member believed that it was sick itself.
+    /// `locally-unhealthy`: a member found its own health bad, as in Lifeguard.
     LocallyUnhealthy,
     /// `deaf`: a member found out that it receives nothing.
     Deaf,
-    /// `deposed`: a member learned that it was removed.
+    /// `evicted`: a member learned that it was removed.
     Evicted,
     /// `left`: a member announced that it leaves.
     Left,
-    /// `repaired`: a summary of evidence was sent, because a digest differed.
+    /// `repaired`: a summary of statements was sent, because a digest differed.
     Repaired,
     /// `refused-CAUSE`: a member refused something from a peer for this cause, named as in the
     /// metrics.
@@ -60,7 +60,7 @@ pub enum State {
     Frozen,
 }
 
-/// All of them, with their names in a file.
+/// The states, with their names in a scenario file.
 const NAMED: &[(State, &str)] = &[
     (State::Suspected, "suspected"),
     (State::Refuted, "refuted"),
@@ -69,9 +69,9 @@ const NAMED: &[(State, &str)] = &[
     (State::Peeled, "peeled"),
     (State::ByVoters, "by-voters"),
     (State::ByOperator, "by-operator"),
-    (State::LocallyUnhealthy, "self-doubt"),
+    (State::LocallyUnhealthy, "locally-unhealthy"),
     (State::Deaf, "deaf"),
-    (State::Evicted, "deposed"),
+    (State::Evicted, "evicted"),
     (State::Left, "left"),
     (State::Repaired, "repaired"),
     (State::Paused, "paused"),
@@ -105,17 +105,17 @@ const CAUSES: &[&str] = &[
     "ConnectionLimit",
 ];
 
-/// The text before the cause.
+/// The prefix of a refusal's name.
 const REFUSED: &str = "refused-";
 
 impl State {
-    /// All of them.
+    /// All states.
     pub fn all() -> impl Iterator<Item = Self> {
         let named = NAMED.iter().map(|(state, _)| *state);
         named.chain(CAUSES.iter().map(|cause| Self::Refused(cause)))
     }
 
-    /// Its name in a file.
+    /// The state's name in a scenario file.
     #[must_use]
     pub fn name(self) -> String {
         if let Self::Refused(cause) = self {
@@ -150,9 +150,9 @@ pub(in crate::mesh) fn of_machine(mesh: &MemberMachine) -> impl Iterator<Item = 
         (State::Paused, counters.pauses > 0),
         (State::Peeled, mesh.has_degraded_links()),
     ];
-    let came = counted.into_iter().filter(|(_, came)| *came);
+    let reached = counted.into_iter().filter(|(_, reached)| *reached);
     let refused = counters.refused.keys().map(|cause| State::Refused(cause));
-    came.map(|(state, _)| state).chain(refused)
+    reached.map(|(state, _)| state).chain(refused)
 }
 
 /// The state that an event shows; `map` is the one that the machine has in force.
@@ -170,7 +170,7 @@ pub(in crate::mesh) fn of_event(event: &Event, map: Option<&Map>) -> impl Iterat
     Some(state).into_iter().chain(more)
 }
 
-/// When exactly half of a cell was found failed: which state shows who decided.
+/// If exactly half of a cell was found failed, the state that shows which tie-breaker decided.
 fn of_half(failed: usize, map: Option<&Map>) -> Option<State> {
     let active = map?.active().count();
     let state = if active == 2 {
@@ -206,7 +206,7 @@ impl Reached {
             states.insert(State::QueueFull);
         }
         let largest = simulation.invariants().queues.largest();
-        if largest.is_some_and(|loads| loads.unlisted >= limits::UNLISTED_MAX) {
+        if largest.is_some_and(|sizes| sizes.unlisted >= limits::UNLISTED_MAX) {
             states.insert(State::UnlistedFull);
         }
         let changes = simulation.map_changes();

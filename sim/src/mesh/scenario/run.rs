@@ -6,7 +6,7 @@ use std::time::Duration;
 use rand::{RngExt, SeedableRng};
 use rand_pcg::Pcg64Mcg;
 
-use super::{Planned, Reached, Scenario, Trouble, Who};
+use super::{FaultKind, Planned, Reached, Scenario, Targets};
 use crate::mesh::{Fault, NodeId, OPERATOR, Simulation};
 use slotmesh_mesh::identity::Epoch;
 use slotmesh_mesh::machine::Event;
@@ -18,7 +18,7 @@ use slotmesh_mesh::time::Instant;
 pub struct Outcome {
     /// Seed of the run.
     pub seed: u64,
-    /// Digest of the run: the same seed gives the same.
+    /// Digest of the run: the same seed gives the same digest.
     pub digest: u64,
     /// Number of inputs that the machines handled.
     pub inputs: u64,
@@ -26,9 +26,9 @@ pub struct Outcome {
     pub faulty: BTreeSet<NodeId>,
     /// Nodes that crashed for good, and how long after the first fault.
     pub crashed: BTreeMap<NodeId, Duration>,
-    /// Number of the other nodes.
+    /// Number of nodes that no fault hit.
     pub survivors: usize,
-    /// Time from the first fault until each of the others agreed, sorted.
+    /// Time from the first fault until each survivor agreed, sorted.
     pub agreed_after: Vec<Duration>,
     /// The members that maps removed, and how long after the first fault.
     pub removals: Vec<(NodeId, Duration)>,
@@ -38,7 +38,7 @@ pub struct Outcome {
     pub changes: usize,
     /// Average bytes per second that a member sent since the cell had settled.
     pub traffic_mean: u64,
-    /// The same for the member that sent most.
+    /// Bytes per second of the member that sent most.
     pub traffic_most: u64,
     /// When the last node became a member.
     pub everybody_member_after: Option<Duration>,
@@ -56,7 +56,7 @@ pub fn run(scenario: &Scenario, seed: u64) -> Result<(Outcome, Simulation), MapE
     let mut settings = scenario.settings;
     settings.seed = seed;
     let mut simulation = Simulation::new(settings)?;
-    let Befallen { faulty, crashed } = plan(scenario, seed, &mut simulation);
+    let Affected { faulty, crashed } = plan(scenario, seed, &mut simulation);
     simulation.run_for(scenario.settle);
     let nodes: Vec<NodeId> = simulation.node_ids().collect();
     let bytes = |simulation: &Simulation| -> Vec<u64> {
@@ -122,65 +122,67 @@ fn first_fault(scenario: &Scenario) -> Duration {
 
 /// The nodes that the faults hit.
 #[derive(Default)]
-struct Befallen {
+struct Affected {
     faulty: BTreeSet<NodeId>,
     crashed: BTreeMap<NodeId, Duration>,
 }
 
 /// Schedules all faults; returns the nodes that they hit.
-fn plan(scenario: &Scenario, seed: u64, simulation: &mut Simulation) -> Befallen {
+fn plan(scenario: &Scenario, seed: u64, simulation: &mut Simulation) -> Affected {
     let mut rng = Pcg64Mcg::seed_from_u64(seed ^ 0x7363_656e);
-    let (mut befallen, mut before) = (Befallen::default(), Vec::new());
+    let (mut affected, mut before) = (Affected::default(), Vec::new());
     let first = first_fault(scenario);
     for planned in &scenario.faults {
-        let mut who = choose(&planned.who, simulation, &before, &mut rng);
+        let mut targets = choose(&planned.targets, simulation, &before, &mut rng);
         for time in 0..planned.repeat.0 {
-            if time > 0 && matches!(planned.who, Who::Any(_)) {
-                who = choose(&planned.who, simulation, &before, &mut rng);
+            if time > 0 && matches!(planned.targets, Targets::Any(_)) {
+                targets = choose(&planned.targets, simulation, &before, &mut rng);
             }
             let at = Instant::ZERO + scenario.settle + planned.at + planned.repeat.1 * time;
-            for fault in beginnings(planned, &who) {
+            for fault in beginnings(planned, &targets) {
                 simulation.inflict_at(at, fault);
             }
             if let Some(lasts) = planned.lasts {
-                for fault in endings(planned.trouble, &who) {
+                for fault in endings(planned.kind, &targets) {
                     simulation.inflict_at(at + lasts, fault);
                 }
             }
-            if makes_faulty(planned.trouble) {
-                befallen.faulty.extend(&who);
+            if makes_faulty(planned.kind) {
+                affected.faulty.extend(&targets);
             }
-            if planned.trouble == Trouble::Crash && planned.lasts.is_none() {
+            if planned.kind == FaultKind::Crash && planned.lasts.is_none() {
                 let after = planned.at + planned.repeat.1 * time - first;
-                let crashed = who.iter().map(|node| (*node, after));
-                befallen.crashed.extend(crashed);
+                let crashed = targets.iter().map(|node| (*node, after));
+                affected.crashed.extend(crashed);
             }
         }
-        if planned.who != Who::Nobody {
-            before = who;
+        if planned.targets != Targets::Nobody {
+            before = targets;
         }
     }
-    befallen
+    affected
 }
 
 fn choose(
-    who: &Who,
+    targets: &Targets,
     simulation: &Simulation,
     before: &[NodeId],
     rng: &mut Pcg64Mcg,
 ) -> Vec<NodeId> {
     let mut all: Vec<NodeId> = simulation.node_ids().collect();
-    let count = match who {
-        Who::Nobody => 0,
-        Who::All => all.len(),
-        Who::Some(count) => usize::from(*count),
-        Who::Share(share) | Who::Any(share) => (all.len() * usize::from(*share) / 1000).max(1),
-        Who::Range(first, last) => return (*first..=*last).map(NodeId).collect(),
-        Who::Zone(zone) => {
+    let count = match targets {
+        Targets::Nobody => 0,
+        Targets::All => all.len(),
+        Targets::Some(count) => usize::from(*count),
+        Targets::Share(share) | Targets::Any(share) => {
+            (all.len() * usize::from(*share) / 1000).max(1)
+        }
+        Targets::Range(first, last) => return (*first..=*last).map(NodeId).collect(),
+        Targets::Zone(zone) => {
             all.retain(|node| simulation.zone_of(*node) == *zone);
             return all;
         }
-        Who::Same => return before.to_vec(),
+        Targets::Same => return before.to_vec(),
     };
     let mut chosen: Vec<NodeId> = Vec::with_capacity(count);
     while chosen.len() < count && !all.is_empty() {
@@ -192,61 +194,61 @@ fn choose(
 }
 
 /// Whether a node that this fault hits may be found failed.
-fn makes_faulty(trouble: Trouble) -> bool {
+fn makes_faulty(kind: FaultKind) -> bool {
     !matches!(
-        trouble,
-        Trouble::Return
-            | Trouble::ClockRate(_)
-            | Trouble::Slow(_)
-            | Trouble::FalseReports(_)
-            | Trouble::OperatorDown
+        kind,
+        FaultKind::Return
+            | FaultKind::ClockRate(_)
+            | FaultKind::Slow(_)
+            | FaultKind::FalseReports(_)
+            | FaultKind::OperatorDown
     )
 }
 
-fn beginnings(planned: &Planned, who: &[NodeId]) -> Vec<Fault> {
-    let each = |fault: &dyn Fn(NodeId) -> Fault| who.iter().map(|node| fault(*node)).collect();
-    match planned.trouble {
-        Trouble::Crash => each(&Fault::Crash),
-        Trouble::Return => each(&Fault::Return),
-        Trouble::Replace => each(&Fault::Replace),
-        Trouble::Pause => each(&Fault::Pause),
-        Trouble::Leave => each(&Fault::Leave),
-        Trouble::Deaf => each(&|node| Fault::LineLoss(node, 1000, 0)),
-        Trouble::Mute => each(&|node| Fault::LineLoss(node, 0, 1000)),
-        Trouble::LoseIn(share) => each(&|node| Fault::LineLoss(node, share, 0)),
-        Trouble::LoseOut(share) => each(&|node| Fault::LineLoss(node, 0, share)),
-        Trouble::LoseBoth(share) => each(&|node| Fault::LineLoss(node, share, share)),
-        Trouble::CutOff => vec![Fault::Partition(who.iter().copied().collect())],
-        Trouble::Slow(percent) => each(&|node| Fault::SlowProcessor(node, percent)),
-        Trouble::ClockRate(gains) => each(&|node| Fault::ClockRate(node, gains)),
-        Trouble::ClockStep(by) => each(&|node| Fault::ClockStep(node, by)),
-        Trouble::Turn(hostility) => each(&|node| Fault::Turn(node, hostility)),
-        Trouble::FalseReports(share) => vec![Fault::FalseReports(share)],
-        Trouble::OperatorDown => vec![Fault::OperatorDown],
+fn beginnings(planned: &Planned, targets: &[NodeId]) -> Vec<Fault> {
+    let each = |fault: &dyn Fn(NodeId) -> Fault| targets.iter().map(|node| fault(*node)).collect();
+    match planned.kind {
+        FaultKind::Crash => each(&Fault::Crash),
+        FaultKind::Return => each(&Fault::Return),
+        FaultKind::Replace => each(&Fault::Replace),
+        FaultKind::Pause => each(&Fault::Pause),
+        FaultKind::Leave => each(&Fault::Leave),
+        FaultKind::Deaf => each(&|node| Fault::LineLoss(node, 1000, 0)),
+        FaultKind::Mute => each(&|node| Fault::LineLoss(node, 0, 1000)),
+        FaultKind::LoseIn(share) => each(&|node| Fault::LineLoss(node, share, 0)),
+        FaultKind::LoseOut(share) => each(&|node| Fault::LineLoss(node, 0, share)),
+        FaultKind::LoseBoth(share) => each(&|node| Fault::LineLoss(node, share, share)),
+        FaultKind::CutOff => vec![Fault::Partition(targets.iter().copied().collect())],
+        FaultKind::Slow(percent) => each(&|node| Fault::SlowProcessor(node, percent)),
+        FaultKind::ClockRate(gains) => each(&|node| Fault::ClockRate(node, gains)),
+        FaultKind::ClockStep(by) => each(&|node| Fault::ClockStep(node, by)),
+        FaultKind::Turn(hostility) => each(&|node| Fault::Turn(node, hostility)),
+        FaultKind::FalseReports(share) => vec![Fault::FalseReports(share)],
+        FaultKind::OperatorDown => vec![Fault::OperatorDown],
     }
 }
 
-fn endings(trouble: Trouble, who: &[NodeId]) -> Vec<Fault> {
-    let each = |fault: &dyn Fn(NodeId) -> Fault| who.iter().map(|node| fault(*node)).collect();
-    match trouble {
-        Trouble::Crash => each(&Fault::Return),
-        Trouble::Pause => each(&Fault::Resume),
-        Trouble::Deaf
-        | Trouble::Mute
-        | Trouble::LoseIn(_)
-        | Trouble::LoseOut(_)
-        | Trouble::LoseBoth(_) => each(&|node| Fault::LineLoss(node, 0, 0)),
-        Trouble::CutOff => vec![Fault::HealLinks],
-        Trouble::Slow(_) => each(&|node| Fault::SlowProcessor(node, 100)),
-        Trouble::ClockRate(_) => each(&|node| Fault::ClockRate(node, 0)),
-        Trouble::OperatorDown => vec![Fault::OperatorUp],
-        // Does not happen with `for`: see [`Trouble::ends`].
-        Trouble::Return
-        | Trouble::Replace
-        | Trouble::Leave
-        | Trouble::ClockStep(_)
-        | Trouble::Turn(_)
-        | Trouble::FalseReports(_) => Vec::new(),
+fn endings(kind: FaultKind, targets: &[NodeId]) -> Vec<Fault> {
+    let each = |fault: &dyn Fn(NodeId) -> Fault| targets.iter().map(|node| fault(*node)).collect();
+    match kind {
+        FaultKind::Crash => each(&Fault::Return),
+        FaultKind::Pause => each(&Fault::Resume),
+        FaultKind::Deaf
+        | FaultKind::Mute
+        | FaultKind::LoseIn(_)
+        | FaultKind::LoseOut(_)
+        | FaultKind::LoseBoth(_) => each(&|node| Fault::LineLoss(node, 0, 0)),
+        FaultKind::CutOff => vec![Fault::HealLinks],
+        FaultKind::Slow(_) => each(&|node| Fault::SlowProcessor(node, 100)),
+        FaultKind::ClockRate(_) => each(&|node| Fault::ClockRate(node, 0)),
+        FaultKind::OperatorDown => vec![Fault::OperatorUp],
+        // Does not happen with `for`: see [`FaultKind::ends`].
+        FaultKind::Return
+        | FaultKind::Replace
+        | FaultKind::Leave
+        | FaultKind::ClockStep(_)
+        | FaultKind::Turn(_)
+        | FaultKind::FalseReports(_) => Vec::new(),
     }
 }
 

@@ -24,7 +24,7 @@ fn a_crash_is_agreed_on_and_replays() {
 
 #[test]
 fn promises_can_be_broken() {
-    for (promise, says) in [
+    for (promise, expected) in [
         ("all agree within 100ms", "never agreed; the slowest after"),
         ("nobody removed", "1 were removed"),
         ("changes at-most 0", "1 changes"),
@@ -34,18 +34,18 @@ fn promises_can_be_broken() {
     ] {
         let scenario = parse(&format!("{SMALL}hold {promise}")).unwrap();
         let (outcome, _) = run(&scenario, 3).unwrap();
-        let told = outcome.broken.join("\n");
+        let messages = outcome.broken.join("\n");
         assert!(
-            told.contains(promise.split(" within").next().unwrap()),
-            "{told}"
+            messages.contains(promise.split(" within").next().unwrap()),
+            "{messages}"
         );
-        assert!(told.contains(says), "{promise}: {told}");
+        assert!(messages.contains(expected), "{promise}: {messages}");
     }
 }
 
 #[test]
 fn mistakes_are_reported_with_their_line() {
-    for (text, line, says) in [
+    for (text, line, expected) in [
         ("title x\nnodes 5\nrum 5s", 3, "`rum` is no statement"),
         ("title x\nnodes five", 2, "`five` is no number"),
         ("title x\nnodes 5\nnodes 6", 3, "`nodes` was given before"),
@@ -86,12 +86,12 @@ fn mistakes_are_reported_with_their_line() {
         (
             "title x\nnodes 5\nrun 5s\nat 1s crash 1 2",
             4,
-            "`2` is too much",
+            "unexpected `2`",
         ),
         (
             "title x\nnodes 5\nrun 5s\nnetwork loss 1% hue 3",
             4,
-            "`hue` says nothing",
+            "`hue` is no setting",
         ),
         (
             "title x\nnodes 5\nrun 5s\nat 0s slow 100% 1",
@@ -111,7 +111,7 @@ fn mistakes_are_reported_with_their_line() {
     ] {
         let error = parse(text).unwrap_err();
         assert!(
-            error.line == line && error.what.contains(says),
+            error.line == line && error.what.contains(expected),
             "{text}: {error}"
         );
     }

@@ -85,7 +85,7 @@ fn with_the_operator_away_nothing_is_claimed_in_a_cell_of_two() {
 /// The mesh finds the members failed by itself; the operator learns it from the mesh when it is
 /// back.
 #[test]
-fn a_crash_while_the_operator_is_away_is_made_good_when_it_is_back() {
+fn a_crash_while_the_operator_is_down_is_recorded_when_it_is_back() {
     let mut simulation = settled(5, 10);
     simulation.inflict(&Fault::OperatorDown);
     let since = simulation.now();
@@ -127,10 +127,10 @@ fn a_quick_restart_is_one_epoch_and_no_verdict() {
 }
 
 /// Half of a cell dies. Some survivors observe only dead members, or apart from those just one that
-/// they do not hear either. Their own observers answer them, so they do not doubt themselves, and
+/// they do not hear either. Their own observers answer them, so they stay locally healthy, and
 /// report the subjects that they do not hear.
 #[test]
-fn a_member_that_observes_only_dead_ones_does_not_doubt_itself() {
+fn a_member_that_observes_only_dead_members_stays_locally_healthy() {
     let text = "title half of it\nnodes 100\nnetwork latency 200us jitter 100us loss 1%\nrun 1s\n\
                 at 0s false-reports 2%\nat 0s crash some 49\n";
     let scenario = scenario::parse(text).unwrap();

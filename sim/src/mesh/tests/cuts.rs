@@ -92,7 +92,7 @@ fn every_minority_finds_its_way_back() {
 /// However a cell is cut in two, and whichever part the operator is in: only a majority finds
 /// members failed.
 #[test]
-fn a_minority_claims_nothing_while_reports_ripen() {
+fn a_minority_reaches_no_verdict_while_reports_accumulate() {
     for seed in 0..seeds(5) {
         for (members, minority) in [(5, 2), (8, 3), (9, 4), (11, 5)] {
             let mut simulation = settled(seed, members);
@@ -107,7 +107,7 @@ fn a_minority_claims_nothing_while_reports_ripen() {
     }
 }
 
-/// Members that maps remove because of a cut and because of its end, and the number of maps. The
+/// Counts the members that maps remove because of a cut and because of its end, and the maps. The
 /// cut divides the cell nearly in half, with the operator in the smaller part.
 fn dropped_by_a_cut(settings: Settings, minority: u16) -> (usize, usize, usize) {
     let beats = |count| Duration::from_millis(settings.heartbeat_interval_ms.into()) * count;

@@ -3,7 +3,7 @@
 use super::*;
 
 #[test]
-fn a_member_that_leaves_is_let_go_without_a_verdict() {
+fn a_member_that_leaves_is_removed_without_a_verdict() {
     for members in [2, 3, 5, 10, 30] {
         let mut simulation = settled(19, members);
         simulation.inflict(&Fault::Leave(NodeId(2)));

@@ -29,19 +29,22 @@ fn a_deaf_member_is_found_and_reports_no_other() {
             others.len(),
             "n = {members}"
         );
-        let blames = |record: &&Record| matches!(&record.event, Event::Suspected { observer, .. } if *observer == id);
+        let blames = |record: &&Record| match &record.event {
+ Event::Suspected { observer, .. } => *observer == id,
+ _ => false,
+};
         assert_eq!(simulation.events().iter().find(blames), None);
-        let doubts = |record: &&Record| {
+        let is_unhealthy = |record: &&Record| {
             record.node == deaf && record.event == Event::LocallyUnhealthy { on: true }
         };
-        assert!(simulation.events().iter().any(|record| doubts(&record)));
+        assert!(simulation.events().iter().any(|record| is_unhealthy(&record)));
         assert_eq!(simulation.map_changes()[0].removed, [deaf]);
         assert_sound(&simulation);
     }
 }
 
 /// Half of the members that it hears are dead: a member that still hears another one is not deaf,
-/// and goes on judging.
+/// and keeps reporting its subjects.
 #[test]
 fn with_nearly_half_dead_no_member_believes_that_it_is_deaf() {
     for seed in 0..4 {
@@ -64,9 +67,10 @@ fn with_nearly_half_dead_no_member_believes_that_it_is_deaf() {
     }
 }
 
-/// The member is late by more than half an interval: it doubts itself, and recovers by itself.
+/// The member is late by more than half an interval: it becomes locally unhealthy, and recovers by
+/// itself.
 #[test]
-fn a_late_member_doubts_itself_for_three_beats() {
+fn a_late_member_is_locally_unhealthy_for_three_beats() {
     let mut simulation = settled(7, 10);
     let late = NodeId(1);
     simulation.inflict(&Fault::Pause(late));
@@ -82,11 +86,11 @@ fn a_late_member_doubts_itself_for_three_beats() {
 /// In cells of up to three members the operator's own probes decide, and a port that refuses does
 /// not make these faster.
 #[test]
-fn where_the_address_outlives_the_process_a_death_is_found_in_a_third_of_a_second() {
+fn a_death_is_found_in_a_third_of_a_second_when_the_port_refuses() {
     for (seed, members) in [(2, 10), (3, 30), (4, 100)] {
         let mut simulation = settled(seed, members);
         let (victim, since) = (NodeId(1), simulation.now());
-        simulation.let_address_outlive(victim);
+        simulation.keep_address_after_exit(victim);
         let killed = kill(&mut simulation, &[victim]);
         simulation.run_for(Duration::from_secs(2));
         let others = survivors(&simulation, &[victim]);

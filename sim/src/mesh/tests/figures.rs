@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 
 use super::*;
 
-/// If all neighbours of a member died, it gets no news from them, and learns of the reports from
-/// the next beat that it receives.
+/// If all neighbours of a member died, it gets no statements from them, and learns of the reports
+/// from the next beat that it receives.
 const SPREAD_P99_MAX: Duration = Duration::from_millis(200);
 
 /// Measurements over many seeds.
@@ -100,7 +100,7 @@ fn percentile(sorted: &[Duration], percent: usize) -> Duration {
 
 /// A survivor whose neighbours all died must not have to wait for a beat to learn what it missed.
 #[test]
-fn news_of_many_deaths_reaches_every_survivor() {
+fn reports_of_many_deaths_reach_every_survivor() {
     let thorough = variable("SLOTMESH_SIM_SEEDS");
     for (members, dead, usual) in [(10, 3, 10), (30, 9, 3), (100, 30, 0)] {
         let seeds = thorough.unwrap_or(usual).min(10_000 / u64::from(members));

@@ -1,11 +1,11 @@
-//! A process is frozen, and goes on.
+//! A process is frozen, and resumes.
 
 use super::*;
 
-/// The process was found failed while it was frozen; when it goes on, it learns that, and joins
+/// The process was found failed while it was frozen; when it resumes, it learns that, and joins
 /// again.
 #[test]
-fn a_member_that_slept_is_removed_and_comes_back() {
+fn a_member_that_was_paused_for_long_is_removed_and_rejoins() {
     for members in [3, 5, 10, 30] {
         let mut simulation = settled(13, members);
         let sleeper = NodeId(1);
@@ -30,7 +30,7 @@ fn a_member_that_slept_is_removed_and_comes_back() {
 /// The pause is shorter than the detection time: no member noticed it, and the process that was
 /// paused reports no other.
 #[test]
-fn a_nap_goes_unnoticed() {
+fn a_short_pause_goes_unnoticed() {
     for seed in 0..20 {
         let mut simulation = settled(seed, 10);
         simulation.inflict(&Fault::Pause(NodeId(1)));

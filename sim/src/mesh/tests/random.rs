@@ -33,8 +33,7 @@ fn run(seed: u64) -> Simulation {
     simulation
 }
 
-/// One seed again: `SLOTMESH_SIM_SEED=17 cargo test -p slotmesh-mesh --all-features
-/// sim::tests::random`.
+/// To repeat one seed: `SLOTMESH_SIM_SEED=17 cargo test -p slotmesh-sim mesh::tests::random`.
 #[test]
 fn the_rules_hold_whatever_happens() {
     let only = variable("SLOTMESH_SIM_SEED");

@@ -100,7 +100,7 @@ impl Figures {
     }
 }
 
-/// Rows P4 and P4z of the protocol's benchmarks, with three zones of a third each.
+/// The benchmark `maps` of `mesh-sim`, with three zones of a third each.
 #[test]
 fn a_map_is_everywhere_at_once_and_arrives_once() {
     const CROSSINGS_MAX: u64 = 10;
@@ -131,32 +131,33 @@ fn the_operator_learns_how_fast_a_map_came_into_force() {
     for (seed, loss) in (0..seeds(3)).flat_map(|seed| [(seed, 0), (seed, 10)]) {
         let mut figures = Figures::default();
         let simulation = change(seed, 60, loss, &mut figures);
-        let told = simulation.watch().unwrap().convergence().unwrap();
+        let convergence = simulation.watch().unwrap().convergence().unwrap();
         figures.applied.sort();
         assert_eq!(
-            (told.members, told.applied()),
+            (convergence.members, convergence.applied()),
             (59, 59),
-            "seed {seed}: {told:?}"
+            "seed {seed}: {convergence:?}"
         );
         let events = simulation.events().iter();
         let converged = events.filter(|record| matches!(record.event, Event::Converged(_)));
-        assert_eq!(converged.count(), 1, "seed {seed}: told once");
+        assert_eq!(converged.count(), 1, "seed {seed}: reported once");
         for percent in [50, 99, 100] {
             let really = figures.applied[(59_usize * percent).div_ceil(100) - 1];
-            let said = told.reached(percent).unwrap();
-            println!("seed {seed}, {loss}/1000 lost, {percent} %: {really:?}, said {said:?}");
+            let reported = convergence.reached(percent).unwrap();
+            println!("seed {seed}, {loss}/1000 lost, {percent} %: {really:?}, said {reported:?}");
             // The end of a bucket; a hop's own delay is measured only as half of an exchange.
-            assert!(loss > 0 || said + Duration::from_millis(1) >= really);
-            assert!(said <= really * 3 + Duration::from_millis(5));
+            assert!(loss > 0 || reported + Duration::from_millis(1) >= really);
+            assert!(reported <= really * 3 + Duration::from_millis(5));
         }
     }
 }
 
-/// How often news arrives at a member, in small and large cells, when one member dies and when a
-/// few do.
+/// How often a statement arrives at a member, in small and large cells, when one member dies and
+/// when a few do.
 #[test]
-fn a_rumour_arrives_at_most_twice_on_average() {
-    // At 5 % loss some news is lost on both ways, and the repair brings some of it twice.
+fn a_statement_arrives_at_most_twice_on_average() {
+    // At 5 % loss some statements are lost on both paths, and the repair delivers some of them
+    // twice.
     let cases = [
         (10, 1, 10, 2.0),
         (10, 3, 10, 2.0),
@@ -182,18 +183,18 @@ fn a_rumour_arrives_at_most_twice_on_average() {
         let dying: Vec<NodeId> = (1..=dead).map(NodeId).collect();
         kill(&mut simulation, &dying);
         simulation.run_for(Duration::from_millis(1200));
-        let [copies, news] = counts.map(|count| sum(&simulation, count));
-        let (copies, news) = (copies - before[0], news - before[1]);
-        let mean = copies as f64 / news as f64;
+        let [copies, distinct] = counts.map(|count| sum(&simulation, count));
+        let (copies, distinct) = (copies - before[0], distinct - before[1]);
+        let mean = copies as f64 / distinct as f64;
         let living = u64::from(members - dead);
         let observers = (u64::from(dead) * limits::RINGS as u64).min(living);
         println!(
-            "{dead} of {members} die, {loss}/1000 lost: {news} news in {copies} copies, {mean:.3} \
-             each"
+            "{dead} of {members} die, {loss}/1000 lost: {distinct} statements in {copies} copies, \
+             {mean:.3} each"
         );
         assert!(
-            10 * news >= 9 * (observers - 1) * (living - 1),
-            "all hear of nearly all who observed them: {news}"
+            10 * distinct >= 9 * (observers - 1) * (living - 1),
+            "all survivors have the statements of nearly all observers: {distinct}"
         );
         assert!(mean <= copies_max, "{mean}");
     }
