@@ -136,10 +136,10 @@ fn a_member_that_observes_only_dead_members_stays_locally_healthy() {
     let scenario = scenario::parse(text).unwrap();
     for seed in [2, 6, 19, 21] {
         let (outcome, _) = scenario::run(&scenario, seed).unwrap();
-        let doubts = outcome
+        let any_unhealthy = outcome
             .reached
             .0
             .contains(&scenario::State::LocallyUnhealthy);
-        assert!(!doubts, "seed {seed}");
+        assert!(!any_unhealthy, "seed {seed}");
     }
 }
