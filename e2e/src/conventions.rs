@@ -65,3 +65,23 @@ fn no_file_names_a_folder_of_one_machine() {
         assert!(found, "{needed} was not looked at");
     }
 }
+
+/// rustfmt wraps code at 100 columns, but leaves comments as they are.
+#[test]
+fn comments_are_no_wider_than_code() {
+    let mut too_wide = Vec::new();
+    for path in files() {
+        if path.extension() != Some("rs".as_ref()) {
+            continue;
+        }
+        for (number, line) in (1..).zip(std::fs::read_to_string(&path).unwrap().lines()) {
+            let words = Vec::from_iter(line.split_whitespace());
+            // A comment of a single word, such as a URL, cannot be wrapped.
+            let is_comment = words.iter().rev().skip(2).any(|it| it.starts_with("//"));
+            if is_comment && line.chars().count() > 100 {
+                too_wide.push(format!("{}:{number}", path.display()));
+            }
+        }
+    }
+    assert!(too_wide.is_empty(), "wider than 100 columns: {too_wide:#?}");
+}
