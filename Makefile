@@ -161,7 +161,7 @@ bench-valkey: build ## measure what stock clients of a Valkey cluster notice, ab
 bench-ownership: build ## measure how long no pod acts for a slot in mode Exclusive, about 20 min (ARGS as above)
 	@$(E2E) bench ownership $(ARGS)
 
-bench-operator: build ## measure the operator on Kubernetes, about 15 min; with ARGS=--all CI in a clean clone too (ARGS as above; BASE=COMMIT measures the part clusters for that commit too)
+bench-operator: build ## measure the operator on Kubernetes, about 17 min; with ARGS=--all CI in a clean clone too (ARGS as above; BASE=COMMIT measures the part clusters for that commit too)
 	@$(if $(BASE),base=$$(PROFILE=release e2e/released/build "$(BASE)" "$(TARGET)/bases") && SLOTMESH_UPGRADE_FROM=$$base) \
 	$(E2E) bench operator $(ARGS)
 

@@ -114,7 +114,7 @@ pub enum Outcome {
 }
 
 /// Exit code for a [`Failure`]; clap has the same one for wrong arguments.
-const CANNOT_TELL: u8 = 2;
+const EXIT_UNKNOWN: u8 = 2;
 
 fn main() -> ExitCode {
     let runtime = tokio::runtime::Builder::new_current_thread()
@@ -141,7 +141,7 @@ fn exit_code(done: Result<Outcome, Failure>) -> ExitCode {
         Ok(Outcome::Unhealthy) => ExitCode::FAILURE,
         Err(failure) => {
             Screen::of_stderr().print_error(&failure.lines());
-            ExitCode::from(CANNOT_TELL)
+            ExitCode::from(EXIT_UNKNOWN)
         }
     }
 }

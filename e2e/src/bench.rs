@@ -114,7 +114,9 @@ mod tests {
     #[test]
     fn every_command_in_the_manual_is_valid() {
         let page = include_str!("../../docs/benchmarks.md").replace("--only PART", "--all");
-        let commands = page.split('`').filter_map(|it| it.strip_prefix("make bench-"));
+        let commands = page
+            .split('`')
+            .filter_map(|it| it.strip_prefix("make bench-"));
         for command in commands {
             let line = format!("bench {}", command.replace("ARGS=", "").replace('"', ""));
             assert!(!parts(&line).expect(&line).is_empty());

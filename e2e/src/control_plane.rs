@@ -32,7 +32,6 @@ use crate::wait;
 
 pub use audit::Write;
 use slow_calls::SlowCalls;
-pub use tools::Complaint;
 
 /// Longest time until a paused component's threads have stopped.
 const STOP_DEADLINE: Duration = Duration::from_secs(30);

@@ -188,12 +188,12 @@ async fn run_steps(
         &applied,
         error.as_ref(),
     );
-    let findings = notices::Findings {
+    let outcome = notices::Outcome {
         error: error.as_ref(),
         rollout: &rollout,
         report: &report,
     };
-    notices::publish(context, &cluster, key, &findings, &mut memory.notices).await;
+    notices::publish(context, &cluster, key, &outcome, &mut memory.notices).await;
     let stalled = error.as_ref().and_then(Error::as_stalled);
     let (next, recheck_after) = status::gather(
         context,

@@ -177,7 +177,10 @@ impl Metrics {
                 "Maps that some members had not said to have applied after 15 s, though no other \
                  map followed.",
             )?,
-            verdicts: counter("slotmesh_operator_verdicts_total", "Verdicts come to.")?,
+            verdicts: counter(
+                "slotmesh_operator_verdicts_total",
+                "Verdicts that members have failed.",
+            )?,
             reconcile_seconds: histogram(
                 "slotmesh_operator_reconcile_seconds",
                 "Time to reconcile one GossipCluster.",

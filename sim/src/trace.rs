@@ -45,7 +45,10 @@ pub fn replay(name: &str, seed: u64, node: Option<u16>, lines: usize) -> Result<
         println!("{:>12.6} s  {what}", *at as f64 / 1e6);
     }
     if timeline.len() > lines {
-        println!("... {} more lines (--lines, --node)", timeline.len() - lines);
+        println!(
+            "... {} more lines (--lines, --node)",
+            timeline.len() - lines
+        );
     }
     crate::run::print(&scenario, &outcome, &simulation);
     println!("both runs were identical");

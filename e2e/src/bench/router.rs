@@ -22,7 +22,9 @@ pub(super) const TABLE: Table = Table {
             "CPU for a request, and what a proxy adds to the 99th percentile of latency",
             2,
             |report, rounds| {
-                Box::pin(with_run(async move |run| cost::measure(report, run, rounds).await))
+                Box::pin(with_run(async move |run| {
+                    cost::measure(report, run, rounds).await
+                }))
             },
         )
         .rounds(7)

@@ -145,9 +145,9 @@ mod tests {
     fn writes_are_read_from_whole_lines() {
         let half = LINE.get(..50).unwrap();
         let found = parse(&format!("{LINE}\n{half}")).unwrap();
-        let told: Vec<String> = found.iter().map(ToString::to_string).collect();
+        let lines: Vec<String> = found.iter().map(ToString::to_string).collect();
         assert_eq!(
-            told,
+            lines,
             ["update gossipclusters/status default/c by system:serviceaccount:a:b (200)"]
         );
     }

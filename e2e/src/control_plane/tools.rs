@@ -1,8 +1,7 @@
 //! kubectl and helm, called as a user calls them.
 
-use std::fmt;
-use std::path::{Path, PathBuf};
-use std::process::{ExitStatus, Stdio};
+use std::path::Path;
+use std::process::Stdio;
 use std::time::Duration;
 
 use anyhow::{Context, Result};
@@ -14,34 +13,11 @@ use super::{Component, ControlPlane};
 /// Longest run of a tool; helm's own `--timeout` is shorter.
 const DEADLINE: Duration = Duration::from_secs(300);
 
-/// The failure of a tool; it is a part of the error.
-#[derive(Debug)]
-pub struct Complaint {
-    command: String,
-    status: ExitStatus,
-    /// What the tool itself printed.
-    pub said: String,
-    log: PathBuf,
-}
-
-impl fmt::Display for Complaint {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self { command, said, .. } = self;
-        let (status, log) = (self.status, self.log.display());
-        write!(
-            f,
-            "{command} failed ({status}): {said}\nThe API server's log: {log}"
-        )
-    }
-}
-
-impl std::error::Error for Complaint {}
-
 impl ControlPlane {
     /// Runs kubectl; returns its output.
     ///
     /// # Errors
-    /// When it fails, with a [`Complaint`].
+    /// When it fails, with what it printed.
     pub async fn kubectl(&self, arguments: &[&str]) -> Result<String> {
         self.tool("kubectl", arguments, "").await
     }
@@ -79,6 +55,8 @@ impl ControlPlane {
             .env_clear()
             .env("PATH", std::env::var_os("PATH").unwrap_or_default())
             .env("HOME", home)
+            // These programs are short-lived, and collecting garbage is a fifth of their start.
+            .env("GOGC", "400")
             .env("KUBECONFIG", &self.kubeconfig)
             .stdin(Stdio::piped())
             .stdout(Stdio::piped())
@@ -103,12 +81,12 @@ impl ControlPlane {
             .await
             .with_context(|| format!("{command}: no end within {} s", DEADLINE.as_secs()))??;
         if !output.status.success() {
-            return Err(anyhow::Error::new(Complaint {
-                command,
-                status: output.status,
-                said: String::from_utf8_lossy(&output.stderr).trim().to_owned(),
-                log: self.process(Component::ApiServer)?.log().to_owned(),
-            }));
+            let (status, said) = (output.status, String::from_utf8_lossy(&output.stderr));
+            let log = self.process(Component::ApiServer)?.log().display();
+            anyhow::bail!(
+                "{command} failed ({status}): {}\nThe API server's log: {log}",
+                said.trim()
+            );
         }
         Ok(String::from_utf8_lossy(&output.stdout).into_owned())
     }

@@ -147,7 +147,6 @@ async fn fetch_from_next_release(cache: &Path) -> Result<()> {
     // One binary is both the server and `valkey-check-rdb`; its `argv[0]` selects which.
     for (name, binary) in [
         ("valkey-server", "valkey-check-rdb"),
-        ("valkey-benchmark", "valkey-benchmark"),
         ("valkey-cli", "valkey-cli"),
     ] {
         let script = format!(

@@ -202,7 +202,11 @@ struct Arguments {
     #[arg(long)]
     list: bool,
     /// Test clusters that run scenarios at once, each with a control plane of its own.
-    #[arg(long, default_value_t = runner::USUAL, value_parser = clap::value_parser!(u8).range(1..=runner::MOST))]
+    #[arg(
+        long,
+        default_value_t = runner::USUAL,
+        value_parser = clap::value_parser!(u8).range(1..=runner::MOST)
+    )]
     test_clusters: u8,
 }
 

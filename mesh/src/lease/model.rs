@@ -33,7 +33,7 @@ enum Without {
     HigherEpochs,
     NewToken,
     SameMap,
-    LentToNobodyElse,
+    GrantedToNobodyElse,
     CountedFromAsking,
     StoppingFirst,
     NewMember,
@@ -170,7 +170,7 @@ impl World {
             assignments = self.assignments(asked_by, to);
         }
         let voter = &mut self.nodes[at].voter;
-        if without == Without::LentToNobodyElse {
+        if without == Without::GrantedToNobodyElse {
             *voter = Voter::default();
         }
         let Answer::Granted { slots, .. } = voter.grant(NOW, me, &terms, to, &assignments, request)
@@ -452,7 +452,7 @@ fn each_rule_is_needed() {
         (Without::HigherEpochs, FIXED),
         (Without::NewToken, FIXED),
         (Without::SameMap, FIXED),
-        (Without::LentToNobodyElse, FIXED),
+        (Without::GrantedToNobodyElse, FIXED),
         (Without::CountedFromAsking, LATE),
         (Without::StoppingFirst, FIXED),
         (Without::NewMember, CRASHES),

@@ -18,8 +18,8 @@ use crate::runtime::Report;
 
 use super::status::Rollout;
 
-/// The outcome of one reconcile.
-pub(super) struct Findings<'a> {
+/// What one reconcile has found.
+pub(super) struct Outcome<'a> {
     pub(super) error: Option<&'a Error>,
     pub(super) rollout: &'a Rollout,
     pub(super) report: &'a Report,
@@ -38,12 +38,12 @@ pub(super) async fn publish(
     context: &Context,
     cluster: &GossipCluster,
     key: &ClusterKey,
-    findings: &Findings<'_>,
+    outcome: &Outcome<'_>,
     memory: &mut Memory,
 ) {
-    let mut new = new_capacities(findings.report, memory);
-    new.extend(new_error(key, findings.error, memory));
-    new.extend(completed_rollout(key, findings, memory));
+    let mut new = new_capacities(outcome.report, memory);
+    new.extend(new_error(key, outcome.error, memory));
+    new.extend(completed_rollout(key, outcome, memory));
     let about = cluster.object_ref(&());
     for event in new {
         context.recorder.publish(&event, &about).await;
@@ -97,11 +97,11 @@ fn new_capacities(report: &Report, memory: &mut Memory) -> Vec<Event> {
 /// An event once the last agent has been replaced.
 fn completed_rollout(
     key: &ClusterKey,
-    findings: &Findings<'_>,
+    outcome: &Outcome<'_>,
     memory: &mut Memory,
 ) -> Option<Event> {
-    let agents = findings.rollout.agents.as_ref().filter(|it| !it.unseen)?;
-    let cells = findings.report.cells.as_ref()?;
+    let agents = outcome.rollout.agents.as_ref().filter(|it| !it.unseen)?;
+    let cells = outcome.report.cells.as_ref()?;
     if agents.outdated > 0 {
         memory.rollout_began_at.get_or_insert(cells.slot_totals);
         return None;

@@ -208,11 +208,11 @@ fn no_slot_moves_when_an_agent_dies_alone() {
     let before = cell.slots();
     let dead = id(&cell.planner, 2);
     die(&mut cell.planner, cell.now, [2]);
-    let deputies_say = [
+    let indirect_results = [
         (uid(102), OwnerState::Answers),
         (uid(106), OwnerState::Answers),
     ];
-    cell.states.extend(deputies_say);
+    cell.states.extend(indirect_results);
     let maps = cell.run();
     assert_eq!(maps.len(), 1);
     assert_eq!((maps[0].moves, maps[0].failed.len()), (0, 1));
@@ -413,7 +413,10 @@ fn a_provisional_owner_keeps_its_slots() {
         moved_again += slots.difference(&owner.slots).len();
     }
     assert_eq!(stayed + moved_again, 4096);
-    assert!(moved_again < 400, "{moved_again} slots leave their provisional owners");
+    assert!(
+        moved_again < 400,
+        "{moved_again} slots leave their provisional owners"
+    );
 }
 
 #[test]

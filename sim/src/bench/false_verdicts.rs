@@ -9,7 +9,10 @@ const LOSSY_MINUTES: u32 = 30;
 
 pub(super) fn loss(bench: &mut Bench) -> Result<()> {
     // 1,600 runs are 1,000 node-days. Removals at 30 % are a documented limit, and have no aim.
-    let runs = [(10, bench.seeds(1600, 8), true), (30, bench.seeds(2, 1), false)];
+    let runs = [
+        (10, bench.seeds(1600, 8), true),
+        (30, bench.seeds(2, 1), false),
+    ];
     for (percent, seeds, has_aim) in runs {
         let case = format!("{percent} % loss each way");
         let text = format!(

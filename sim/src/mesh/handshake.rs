@@ -5,7 +5,7 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use super::connection::{Arrival, Connection, End, EndId, State};
-use super::{Scheduled, NodeId, OPERATOR, ProcessId, Simulation};
+use super::{NodeId, OPERATOR, ProcessId, Scheduled, Simulation};
 use slotmesh_mesh::identity::{PublicKey, Uid};
 use slotmesh_mesh::limits;
 use slotmesh_mesh::machine::{Disconnect, PeerIdentity};

@@ -1,7 +1,7 @@
 //! Port probes: if a process has ended and its address still exists, the port refuses them.
 //! Otherwise there is no answer.
 
-use super::{Scheduled, NodeId, Simulation};
+use super::{NodeId, Scheduled, Simulation};
 use slotmesh_mesh::identity::Uid;
 
 impl Simulation {

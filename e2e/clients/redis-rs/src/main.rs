@@ -15,7 +15,7 @@ use redis::io::tcp::TcpSettings;
 use redis::{AsyncTypedCommands, RedisResult};
 use tokio::time::sleep;
 
-const PATIENCE: Duration = Duration::from_secs(1);
+const TIMEOUT: Duration = Duration::from_secs(1);
 
 #[tokio::main(flavor = "current_thread")]
 async fn main() -> RedisResult<()> {
@@ -24,8 +24,8 @@ async fn main() -> RedisResult<()> {
     let key = arguments.next().unwrap_or_default();
     let seeds = seeds.split(',').map(|seed| format!("redis://{seed}"));
     let client = ClusterClientBuilder::new(seeds)
-        .tcp_settings(TcpSettings::default().set_user_timeout(PATIENCE))
-        .response_timeout(PATIENCE)
+        .tcp_settings(TcpSettings::default().set_user_timeout(TIMEOUT))
+        .response_timeout(TIMEOUT)
         .build()?;
     let mut connection = loop {
         match client.get_async_connection().await {

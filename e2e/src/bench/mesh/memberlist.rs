@@ -5,8 +5,8 @@ use std::path::PathBuf;
 use anyhow::Result;
 use serde::Deserialize;
 
+use super::group::{Event, Group, Implementation, LogEntry, address};
 use crate::bench::go;
-use super::group::{Group, Implementation, LogEntry, Event, address};
 use crate::process::Program;
 use crate::run_folder::RunFolder;
 
@@ -64,20 +64,20 @@ impl Implementation for Memberlist {
         }
     }
 
-fn read(line: &str) -> Option<LogEntry> {
-    let printed: Printed = serde_json::from_str(line).ok()?;
-    let index = printed.node.strip_prefix("m-")?.parse().ok()?;
-    let event = match printed.event.as_str() {
-        "start" => Event::Started,
-        "join" => Event::Back(index),
-        "leave" => Event::Failed(vec![index]),
-        _ => return None,
-    };
-    Some(LogEntry {
-        at: std::time::Duration::from_nanos(printed.at_unix_ns).as_secs_f64(),
-        event,
-    })
-}
+    fn read(line: &str) -> Option<LogEntry> {
+        let printed: Printed = serde_json::from_str(line).ok()?;
+        let index = printed.node.strip_prefix("m-")?.parse().ok()?;
+        let event = match printed.event.as_str() {
+            "start" => Event::Started,
+            "join" => Event::Back(index),
+            "leave" => Event::Failed(vec![index]),
+            _ => return None,
+        };
+        Some(LogEntry {
+            at: std::time::Duration::from_nanos(printed.at_unix_ns).as_secs_f64(),
+            event,
+        })
+    }
 
     async fn is_settled(&self) -> Result<bool> {
         // Its log shows everything, so there is nothing to ask.
@@ -95,7 +95,10 @@ mod tests {
         let read_line = Memberlist::read(line).unwrap();
         assert_eq!(read_line.event, Event::Failed(vec![17]));
         assert!((read_line.at - 2.5).abs() < 1e-9);
-        assert_eq!(Memberlist::read(r#"{"atUnixNs":1,"event":"x","node":"m-1"}"#), None);
+        assert_eq!(
+            Memberlist::read(r#"{"atUnixNs":1,"event":"x","node":"m-1"}"#),
+            None
+        );
         assert_eq!(Memberlist::read("m-1"), None);
     }
 }

@@ -199,7 +199,10 @@ impl JoinService {
         self.map.epoch += 1;
         let pending = std::mem::take(&mut self.pending);
         for one in &pending {
-            let endpoint = self.endpoints.get(&one.uid).context("an agent without an endpoint")?;
+            let endpoint = self
+                .endpoints
+                .get(&one.uid)
+                .context("an agent without an endpoint")?;
             self.map.members.retain(|member| member.uid != one.uid);
             self.map.members.push(Member {
                 name: endpoint.name.clone(),

@@ -51,7 +51,11 @@ async fn measure_clusters(
         let mut groups = Vec::new();
         for group in 0..nodes.div_ceil(GROUP) {
             let size = GROUP.min(nodes - group * GROUP).try_into()?;
-            groups.push(test_cluster.add_nodes(&format!("rack{group}"), size).await?);
+            groups.push(
+                test_cluster
+                    .add_nodes(&format!("rack{group}"), size)
+                    .await?,
+            );
         }
         let names = || (1..=clusters).map(|number| format!("idle-{number}"));
         for name in names() {

@@ -71,9 +71,11 @@ pub(super) fn frames(mesh: &mut MemberMachine) -> Vec<(ConnectionId, Frame)> {
 
 /// Only the frames about maps.
 pub(super) fn said(mesh: &mut MemberMachine) -> Vec<(ConnectionId, Frame)> {
-    let of_evidence = |frame: &Frame| matches!(frame, Frame::Summary(_) | Frame::Statements(_));
+    let is_about_statements =
+        |frame: &Frame| matches!(frame, Frame::Summary(_) | Frame::Statements(_));
     let all = frames(mesh).into_iter();
-    all.filter(|(_, frame)| !of_evidence(frame)).collect()
+    all.filter(|(_, frame)| !is_about_statements(frame))
+        .collect()
 }
 
 pub(super) fn difference(from: Epoch, to: Epoch, age_us: u64) -> Frame {

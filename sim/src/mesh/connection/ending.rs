@@ -1,7 +1,7 @@
 //! How connections end: by an idle timeout, or by a close, which may be lost.
 
 use super::{Arrival, EndId, FROZEN_PAUSE, State};
-use crate::mesh::{Scheduled, ProcessId, Simulation};
+use crate::mesh::{ProcessId, Scheduled, Simulation};
 use slotmesh_mesh::limits;
 use slotmesh_mesh::machine::{ConnectionId, Disconnect, Input};
 

@@ -23,8 +23,8 @@ fn die(members: u16, dead: u16, seed: u64) -> Simulation {
     println!("{dead} of {members}: slowest verdict {slowest:?}, map {change:?}");
     // With many deaths, a survivor may get the map before it has the last report, if that was lost
     // and had to be repaired.
-    let told_first = if dead == 1 { 0 } else { survivors.len() / 10 };
-    let least = survivors.len() - told_first;
+    let first_report = if dead == 1 { 0 } else { survivors.len() / 10 };
+    let least = survivors.len() - first_report;
     assert!(own.len() >= least, "{dead} of {members}: {}", own.len());
     let applied = |node: &NodeId| {
         let epoch = simulation

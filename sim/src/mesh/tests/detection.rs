@@ -30,14 +30,19 @@ fn a_deaf_member_is_found_and_reports_no_other() {
             "n = {members}"
         );
         let blames = |record: &&Record| match &record.event {
- Event::Suspected { observer, .. } => *observer == id,
- _ => false,
-};
+            Event::Suspected { observer, .. } => *observer == id,
+            _ => false,
+        };
         assert_eq!(simulation.events().iter().find(blames), None);
         let is_unhealthy = |record: &&Record| {
             record.node == deaf && record.event == Event::LocallyUnhealthy { on: true }
         };
-        assert!(simulation.events().iter().any(|record| is_unhealthy(&record)));
+        assert!(
+            simulation
+                .events()
+                .iter()
+                .any(|record| is_unhealthy(&record))
+        );
         assert_eq!(simulation.map_changes()[0].removed, [deaf]);
         assert_sound(&simulation);
     }

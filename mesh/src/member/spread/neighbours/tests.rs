@@ -23,7 +23,7 @@ fn without_zones_all_members_count_as_near() {
 fn maps_are_announced_within_the_zone_and_to_members_with_few_neighbours() {
     let map = zoned(300, 3);
     let graph = Graph::of(&map);
-    let mut told_outside = 0;
+    let mut sent_outside = 0;
     for member in &map.members {
         let neighbours = Neighbours::of(&map, &graph, member.uid);
         let zone = |uid: Uid| &map.member(uid).unwrap().zone;
@@ -32,7 +32,7 @@ fn maps_are_announced_within_the_zone_and_to_members_with_few_neighbours() {
             .to_notify()
             .filter(|uid| *zone(*uid) != member.zone);
         for uid in outside.filter(|_| !neighbours.near.is_empty()) {
-            told_outside += 1;
+            sent_outside += 1;
             let around = each_once(&graph, uid).into_iter();
             assert!(
                 around.filter(|other| zone(*other) == zone(uid)).count()
@@ -41,7 +41,7 @@ fn maps_are_announced_within_the_zone_and_to_members_with_few_neighbours() {
         }
     }
     assert!(
-        told_outside > 0,
+        sent_outside > 0,
         "some are lonely in a graph of 300 in three zones"
     );
 }
