@@ -207,6 +207,8 @@ impl Cluster {
         let (after_writes, time) = (self.rng.random_range(0..8), self.some_time(14));
         let handover = |after_writes, how| Incident::Handover { after_writes, how };
         let cell = self.records.maps.keys().choose(&mut self.rng).cloned();
+        let is_handover_in_split = self.operators.handover.is_some()
+            && self.records.maps.values().any(|it| it.delegation.len() > 1);
         match (self.rng.random_range(0..18), cell) {
             (0..=2, _) => (handover(after_writes, Handover::Stalls(time)), None),
             (3 | 4, _) => {
@@ -222,7 +224,7 @@ impl Cluster {
             ),
             // A record is lost only while all operators know its last version: otherwise none could
             // restore it correctly.
-            (7, Some(cell)) if self.operators.know(&self.records) => {
+            (7, Some(cell)) if self.operators.know(&self.records) && !is_handover_in_split => {
                 // No handover during a split: the next operator cannot distinguish a lost part from
                 // one that was never written.
                 if self.rng.random() && self.report().restructuring.is_none() {

@@ -133,6 +133,11 @@ impl Cluster {
     }
 
     fn check_previous_owners(&self) -> Result<(), Violation> {
+        // Without a running agent, nobody reports deaths.
+        let mut agents = self.kubernetes.pods.values().filter(|it| it.is_agent);
+        if !agents.any(|it| self.kubernetes.is_healthy(it)) {
+            return Ok(());
+        }
         let moves = self.records.maps.values().flat_map(|map| &map.moves);
         moves.flat_map(|it| &it.previous_owner).try_for_each(|it| {
             Rule::MovesAreTruthful.demands(self.answers(it.uid), || {
