@@ -121,7 +121,10 @@ impl Planner {
         let inputs = &mut self.inputs;
         let before = inputs.records.clone();
         inputs.records.set(&inputs.settings, listed);
-        inputs.records.note_contested(now);
+        let has_agents = !inputs.inventory.pods.is_empty();
+        inputs
+            .records
+            .note_contested(now, &inputs.settings, has_agents);
         let is_known = |map: &Map| {
             before
                 .get(&map.cell)

@@ -20,6 +20,13 @@ pub struct Settings {
     pub lease_ms: Option<u32>,
 }
 
+impl Settings {
+    /// The name of the cell with which the cluster begins.
+    pub(crate) fn first_cell(&self) -> String {
+        slotmesh_api::names::cell(&self.name, &self.cluster.to_string(), 0)
+    }
+}
+
 /// What the operator may do with the cells of one cluster.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Policy {

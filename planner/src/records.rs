@@ -40,9 +40,9 @@ pub(crate) struct Records {
     /// Cells whose record somebody has deleted. They are written again.
     deleted: BTreeSet<String>,
     faults: BTreeMap<String, RecordFaults>,
-    /// Parts of a split that were missing from a list, each with the time until which a late write
-    /// may still create it. Until then such a part must not be deleted, or the late write would
-    /// revive it.
+    /// Cells whose record was missing from a list when it was due to be created: the parts of a
+    /// split, and a cluster's first cell. Each has the time until which a late write may still
+    /// create it. Until then its record must not be deleted, or the late write would revive it.
     pub(crate) contested: BTreeMap<String, Instant>,
     /// The newest wire version whose maps the installed CRD keeps whole, if that is an older one.
     pub(crate) wire_version_max: Option<u16>,
@@ -177,8 +177,13 @@ impl Records {
     }
 
     /// Updates `contested`. Call it after each list.
-    pub(crate) fn note_contested(&mut self, now: Instant) {
+    pub(crate) fn note_contested(&mut self, now: Instant, settings: &Settings, has_agents: bool) {
         self.contested.retain(|_, until| now < *until);
+        // Before there are agents, nobody can have sent a first map.
+        if self.is_empty() && has_agents {
+            self.contested
+                .insert(settings.first_cell(), now + LATE_WRITES);
+        }
         let parts = self.maps.values().flat_map(|map| &map.delegation);
         for part in parts.filter(|part| !self.maps.contains_key(&part.cell)) {
             self.contested.insert(part.cell.clone(), now + LATE_WRITES);

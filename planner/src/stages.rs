@@ -28,7 +28,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use slotmesh_api::{Automation, names};
+use slotmesh_api::Automation;
 use slotmesh_mesh::identity::Uid;
 use slotmesh_mesh::load::LoadReport;
 use slotmesh_mesh::map::{Map, Protocol, WIRE_VERSION_WITH_TRANSFERS};
@@ -364,7 +364,7 @@ fn first_draft(facts: &Facts<'_>) -> Option<Draft> {
     (is_due && inventory.old_pods == 0 && !inventory.had_map).then(|| {
         Draft::of(&Arc::new(Map {
             cluster: settings.cluster,
-            cell: names::cell(&settings.name, &settings.cluster.to_string(), 0),
+            cell: settings.first_cell(),
             era: 0,
             epoch: settings.first_epoch.saturating_sub(1),
             slots: SlotSet::full(),

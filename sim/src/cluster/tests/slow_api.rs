@@ -95,3 +95,11 @@ fn with_two_cells_the_slots_move_within_ten_seconds_too() {
     let (took, _) = slow_cluster(two_cells(1)).fail_over(0);
     assert!(took <= AIM, "{took:?}");
 }
+
+/// In this life the first map is created twice. The write that timed out arrives last, when the
+/// cell has been split.
+#[test]
+fn a_late_write_does_not_revive_the_first_cell() {
+    let life = live(Setup::random(2371), false);
+    assert!(life.violation.is_none(), "{:?}", life.violation);
+}
