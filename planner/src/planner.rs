@@ -121,10 +121,11 @@ impl Planner {
         let inputs = &mut self.inputs;
         let before = inputs.records.clone();
         inputs.records.set(&inputs.settings, listed);
-        let has_agents = !inputs.inventory.pods.is_empty();
-        inputs
-            .records
-            .note_contested(now, &inputs.settings, has_agents);
+        // This planner has failed to create the first record, or has taken over from another one.
+        // Before there are agents, nobody can have tried.
+        let may_have_tried = !inputs.inventory.pods.is_empty() || !inputs.records.is_empty();
+        let uncertain = (before.is_empty() && may_have_tried).then(|| inputs.settings.first_cell());
+        inputs.records.note_contested(now, uncertain);
         let is_known = |map: &Map| {
             before
                 .get(&map.cell)

@@ -40,9 +40,10 @@ pub(crate) struct Records {
     /// Cells whose record somebody has deleted. They are written again.
     deleted: BTreeSet<String>,
     faults: BTreeMap<String, RecordFaults>,
-    /// Cells whose record was missing from a list when it was due to be created: the parts of a
-    /// split, and a cluster's first cell. Each has the time until which a late write may still
-    /// create it. Until then its record must not be deleted, or the late write would revive it.
+    /// Cells that a write may still be on its way to create: parts of a split that were missing
+    /// from a list, and a cluster's first cell. Each has the time until which a late write may
+    /// still create it. Until then its record must not be deleted, or the late write would revive
+    /// it.
     pub(crate) contested: BTreeMap<String, Instant>,
     /// The newest wire version whose maps the installed CRD keeps whole, if that is an older one.
     pub(crate) wire_version_max: Option<u16>,
@@ -176,14 +177,12 @@ impl Records {
         }
     }
 
-    /// Updates `contested`. Call it after each list.
-    pub(crate) fn note_contested(&mut self, now: Instant, settings: &Settings, has_agents: bool) {
+    /// Updates `contested` after a list. `uncertain_first_cell` names the cluster's first cell if
+    /// an attempt to create it may have timed out.
+    pub(crate) fn note_contested(&mut self, now: Instant, uncertain_first_cell: Option<String>) {
         self.contested.retain(|_, until| now < *until);
-        // Before there are agents, nobody can have sent a first map.
-        if self.is_empty() && has_agents {
-            self.contested
-                .insert(settings.first_cell(), now + LATE_WRITES);
-        }
+        self.contested
+            .extend(uncertain_first_cell.map(|cell| (cell, now + LATE_WRITES)));
         let parts = self.maps.values().flat_map(|map| &map.delegation);
         for part in parts.filter(|part| !self.maps.contains_key(&part.cell)) {
             self.contested.insert(part.cell.clone(), now + LATE_WRITES);

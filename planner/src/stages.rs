@@ -65,6 +65,7 @@ const FIRST_MAP_WAIT: Duration = Duration::from_secs(10);
 pub(crate) struct Stages {
     pub(crate) freezes: Freezes,
     sequences: DeathSequences,
+    attempts: admission::Attempts,
     pub(crate) history: History,
     pub(crate) quarantine: Quarantine,
     rollout: Rollout,
@@ -204,7 +205,7 @@ impl Stages {
         let remove =
             |draft: &mut Draft| members::remove(facts, draft, &dispositions, self.is_frozen());
         let removed = drafts.iter_mut().map(remove).collect();
-        admission::admit(facts, drafts);
+        admission::admit(facts, &mut self.attempts, drafts);
         for draft in drafts.iter_mut() {
             admission::set_protocol(facts, draft);
         }

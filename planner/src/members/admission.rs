@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use slotmesh_mesh::identity::Uid;
 use slotmesh_mesh::limits;
 use slotmesh_mesh::map::{
     Member, Mode, Owner, OwnerSettings, Ownership, WIRE_VERSION_WITH_OWNERSHIP,
@@ -12,10 +13,17 @@ use crate::Candidate;
 use crate::draft::Draft;
 use crate::facts::Facts;
 
+/// The cell in which each waiting agent was last planned. A write that timed out may still arrive,
+/// so the next attempt must be a write of the same record, or the agent could be listed twice.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Attempts(BTreeMap<Uid, String>);
+
 /// Lists each candidate in the cell that has a member on its node, from which it will take over, or
 /// else in the smallest cell that works.
-pub(crate) fn admit(facts: &Facts<'_>, drafts: &mut [Draft]) {
-    if facts.roster.candidates.is_empty() {
+pub(crate) fn admit(facts: &Facts<'_>, attempts: &mut Attempts, drafts: &mut [Draft]) {
+    let candidates = &facts.roster.candidates;
+    attempts.0.retain(|uid, _| candidates.contains_key(uid));
+    if candidates.is_empty() {
         return;
     }
     let (mut by_pod, mut by_node) = (BTreeMap::new(), BTreeMap::new());
@@ -29,15 +37,22 @@ pub(crate) fn admit(facts: &Facts<'_>, drafts: &mut [Draft]) {
     let in_transit = facts.records.in_transit();
     // Otherwise an agent of a cell whose record cannot be read would be listed in a second one.
     let all_are_known = facts.records.is_empty() || facts.records.unclaimed().is_empty();
-    for candidate in facts.roster.candidates.values() {
+    for candidate in candidates.values() {
         if in_transit && candidate.wire_version < WIRE_VERSION_WITH_TRANSFERS {
             continue;
         }
         let home = by_pod.get(&candidate.uid).copied().unwrap_or_else(|| {
             let node = by_node.entry(&candidate.node);
-            *node.or_insert_with(|| smallest(facts, drafts).filter(|_| all_are_known))
+            *node.or_insert_with(|| {
+                let attempted = attempts.0.get(&candidate.uid);
+                let attempted = drafts.iter().position(|it| Some(&it.map.cell) == attempted);
+                attempted
+                    .or_else(|| smallest(facts, drafts))
+                    .filter(|_| all_are_known)
+            })
         });
         if let Some(draft) = home.and_then(|place| drafts.get_mut(place)) {
+            attempts.0.insert(candidate.uid, draft.map.cell.clone());
             list(facts, draft, candidate);
         }
     }

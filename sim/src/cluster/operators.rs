@@ -440,10 +440,14 @@ impl Cluster {
                 .requests
                 .get(&uid)
                 .is_some_and(|it| it.key == key && it.waits && it.at == Some(operator))
-                && self.kubernetes.reaches(uid)
                 && let Some(pod) = self.kubernetes.pods.get(&uid)
             {
                 self.requests.remove(&uid);
+                if !self.kubernetes.reaches(uid) {
+                    // The answer is lost, so the agent asks again with a new key.
+                    self.request(uid, None);
+                    continue;
+                }
                 self.mesh.admit(self.now, pod.node, uid, key, map);
                 self.kubernetes.set_member(self.now, uid, true);
             }

@@ -103,3 +103,10 @@ fn a_late_write_does_not_revive_the_first_cell() {
     let life = live(Setup::random(2371), false);
     assert!(life.violation.is_none(), "{:?}", life.violation);
 }
+
+/// In this life a write that admits an agent times out, and arrives after the next list.
+#[test]
+fn a_late_write_does_not_list_an_agent_twice() {
+    let life = live(Setup::random(3231), false);
+    assert!(life.violation.is_none(), "{:?}", life.violation);
+}
