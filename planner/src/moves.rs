@@ -131,6 +131,7 @@ fn sources(draft: &Draft) -> impl Iterator<Item = &Map> {
 fn departures(draft: &Draft, staying: &BTreeMap<Uid, SlotSet>) -> (Vec<Move>, SlotSet) {
     let under_way = draft.before.outgoing().intersection(&draft.map.outgoing());
     let mut open = draft.map.slots.difference(&under_way);
+    let outgoing = draft.map.outgoing();
     let mut moves = Vec::new();
     for source in sources(draft) {
         let mut left = Vec::new();
@@ -146,11 +147,25 @@ fn departures(draft: &Draft, staying: &BTreeMap<Uid, SlotSet>) -> (Vec<Move>, Sl
             left.push(slots.clone());
             let reason = reason(draft, member, owner);
             let has_failed = matches!(reason, MoveReason::MembersFailed | MoveReason::OwnersFailed);
-            moves.push(Move {
-                slots,
-                reason,
-                previous_owner: (!has_failed).then(|| owner.into()),
-            });
+            // Slots can go to a provisional owner and on to another cell in one map. For the taker
+            // this owner is then not the previous one.
+            let others = draft.map.owners().filter(|(_, it)| it.uid != owner.uid);
+            let leaving = slots.intersection(&outgoing);
+            let passed_on = match leaving.is_empty() {
+                true => leaving,
+                false => leaving.intersection(&others.map(|(_, it)| &it.slots).collect()),
+            };
+            let direct = (
+                slots.difference(&passed_on),
+                (!has_failed).then(|| owner.into()),
+            );
+            for (slots, previous_owner) in [direct, (passed_on, None)] {
+                moves.push(Move {
+                    slots,
+                    reason,
+                    previous_owner,
+                });
+            }
         }
         open.remove(&left.iter().collect());
     }
