@@ -176,9 +176,10 @@ async fn run_steps(
 
     // The cells have gone on meanwhile, and the status should show their newest state.
     let generation = cluster.metadata.generation;
-    let Some((cluster, report)) = current().filter(|(_, new)| new.generation == generation) else {
+    let Some((cached, report)) = current().filter(|(_, new)| new.generation == generation) else {
         return Ok(Action::await_change());
     };
+    let cluster = memory.status.newest(&cached);
     let error = applied.error.clone().or_else(|| report.error.clone());
     let rollout = Rollout::new(
         context,
@@ -207,7 +208,7 @@ async fn run_steps(
     .await;
     let outdated = rollout.agents.as_ref().map_or(0, |agents| agents.outdated);
     memory.series.show(&next, outdated);
-    let write_after = status::write(context, &cluster, key, next, &mut memory.status).await;
+    let write_after = status::write(context, &cached, key, next, &mut memory.status).await;
 
     let metrics = &context.shared.metrics;
     metrics

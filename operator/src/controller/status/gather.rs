@@ -1,7 +1,7 @@
 //! Collects what the status is made from: the task's report, the views, and two things that have
 //! to be read from the API server when something is wrong.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use k8s_openapi::api::apps::v1::DaemonSet;
 use slotmesh_api::{GossipCluster, GossipClusterStatus, UpdateType};
@@ -24,7 +24,7 @@ pub(in crate::controller) struct Memory {
     /// Names of members that failed while the previous operator led, once these are known.
     failed_before: Option<Vec<String>>,
     records: by_record::Records,
-    pub(super) written_at: Option<Instant>,
+    pub(super) written: Option<super::write::Written>,
 }
 
 impl Rollout {

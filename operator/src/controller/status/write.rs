@@ -1,9 +1,10 @@
 //! Writes the status of a cluster when it has changed, but not too often.
 
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use kube::Api;
 use kube::api::PostParams;
+use kube::{Api, ResourceExt};
 use slotmesh_api::names::FIELD_MANAGER_STATUS;
 use slotmesh_api::{GossipCluster, GossipClusterStatus};
 
@@ -16,22 +17,46 @@ use super::Memory;
 /// Shortest time between two writes of one status.
 const STATUS_INTERVAL: Duration = Duration::from_secs(2);
 
+/// The last write of a status.
+#[derive(Debug)]
+pub(super) struct Written {
+    at: Instant,
+    /// The cluster as the API server stored it.
+    cluster: Arc<GossipCluster>,
+    /// The version that the cache showed then, which the write made outdated.
+    cached_version: Option<String>,
+}
+
+impl Memory {
+    /// The cluster as this operator last wrote it, if the cache has not moved on since. After an
+    /// outage the watch can lag by a minute, and each write on top of the cache would be refused.
+    pub(in crate::controller) fn newest(&self, cached: &Arc<GossipCluster>) -> Arc<GossipCluster> {
+        match &self.written {
+            Some(written) if written.cached_version == cached.resource_version() => {
+                written.cluster.clone()
+            }
+            _ => cached.clone(),
+        }
+    }
+}
+
 /// Returns the time after which to try again, if the status still has to be written.
 pub(in crate::controller) async fn write(
     context: &Context,
-    cluster: &GossipCluster,
+    cached: &Arc<GossipCluster>,
     key: &ClusterKey,
     status: GossipClusterStatus,
     memory: &mut Memory,
 ) -> Option<Duration> {
+    let cluster = memory.newest(cached);
     if cluster.status.as_ref() == Some(&status) {
         return None;
     }
-    let since = memory.written_at.map(|at| at.elapsed());
+    let since = memory.written.as_ref().map(|written| written.at.elapsed());
     if let Some(wait) = since.and_then(|since| STATUS_INTERVAL.checked_sub(since)) {
         return Some(wait);
     }
-    let mut next = cluster.clone();
+    let mut next = GossipCluster::clone(&cluster);
     next.status = Some(status);
     let clusters: Api<GossipCluster> = Api::namespaced(context.client.clone(), &key.namespace);
     let parameters = PostParams {
@@ -40,8 +65,12 @@ pub(in crate::controller) async fn write(
     };
     let write = clusters.replace_status(&key.name, &parameters, &next);
     match call::write(&context.tenure, write).await {
-        Ok(_) => {
-            memory.written_at = Some(Instant::now());
+        Ok(stored) => {
+            memory.written = Some(Written {
+                at: Instant::now(),
+                cluster: Arc::new(stored),
+                cached_version: cached.resource_version(),
+            });
             None
         }
         // The cache is behind, and its next event triggers a reconcile.
