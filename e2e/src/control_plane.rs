@@ -232,7 +232,10 @@ impl ControlPlane {
             name: component.name().to_owned(),
             binary: self.assets.path(component.name())?.to_owned(),
             arguments: arguments.into_iter().map(Into::into).collect(),
-            environment: Vec::new(),
+            // Collecting garbage is a large part of their CPU time, which tests are short of.
+            environment: [("GOGC", "400"), ("GOMEMLIMIT", "1GiB")]
+                .map(|(name, value)| (name.into(), value.into()))
+                .into(),
             namespace: None,
         };
         self.running.push(Running {

@@ -34,10 +34,12 @@ use super::status::{ContainerReport, StatusWriter, field, finalize, running, ter
 use super::volumes::{Mounted, Volumes};
 use super::{Host, Starts, Verbs, map_path};
 use crate::process::{Process, Program, exit_code};
+use crate::test_cluster::OPERATOR_NAMESPACE;
 
 /// A kubelet's back-off: it restarts a container at once, then after 10 s, doubling up to 5 min.
 const BACKOFF_MIN: Duration = Duration::from_secs(10);
 const BACKOFF_MAX: Duration = Duration::from_secs(300);
+const BACKOFF_OF_OPERATORS: Duration = Duration::from_secs(1);
 const NEVER: Duration = Duration::from_secs(3600);
 
 struct PodWorker {
@@ -207,7 +209,13 @@ impl PodWorker {
                 backoff = Duration::ZERO;
             }
             again = Instant::now() + backoff;
-            backoff = (backoff * 2).clamp(BACKOFF_MIN, BACKOFF_MAX);
+            // All scenarios of a test cluster share its operators. With a growing back-off, each
+            // scenario that kills one would make the later ones wait longer.
+            backoff = if pod.namespace().as_deref() == Some(OPERATOR_NAMESPACE) {
+                BACKOFF_OF_OPERATORS
+            } else {
+                (backoff * 2).clamp(BACKOFF_MIN, BACKOFF_MAX)
+            };
         }
         Ok(())
     }
