@@ -1,6 +1,7 @@
 //! The pods that a cluster selects to own its slots: pure functions of cached pods, nodes and
 //! clusters.
 
+use std::cell::LazyCell;
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -56,7 +57,7 @@ pub fn select(
     others: &[Arc<GossipCluster>],
     nodes: &Nodes,
 ) -> Selection {
-    let older = older_selectors(cluster, others);
+    let older = LazyCell::new(|| older_selectors(cluster, others));
     let mut selection = Selection {
         selected: SelectedPods {
             probe: probe_of(owners.probe.clone().unwrap_or_default()),
@@ -127,16 +128,12 @@ fn older_selectors(
     cluster: &GossipCluster,
     others: &[Arc<GossipCluster>],
 ) -> Vec<(String, Selector)> {
-    let age = |cluster: &GossipCluster| {
-        let created = cluster
-            .metadata
-            .creation_timestamp
-            .as_ref()
-            .map(|time| time.0);
-        (created, cluster.name_any())
-    };
+    fn age(cluster: &GossipCluster) -> impl Ord {
+        let metadata = &cluster.metadata;
+        (&metadata.creation_timestamp, &metadata.name)
+    }
     let older = others.iter().filter(|other| {
-        other.namespace() == cluster.namespace()
+        other.metadata.namespace == cluster.metadata.namespace
             && other.metadata.deletion_timestamp.is_none()
             && age(other) < age(cluster)
     });

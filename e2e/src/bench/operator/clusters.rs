@@ -18,7 +18,7 @@ const NODES: u8 = 3;
 const TENANT: &str = "tenant";
 const DEADLINE: Duration = Duration::from_secs(900);
 /// Pause between two lists of the clusters, which should not be much of the API server's load.
-const POLL: Duration = Duration::from_millis(500);
+const POLL: Duration = Duration::from_secs(1);
 
 pub(super) async fn measure(report: &mut Report) -> Result<()> {
     let (seconds, moves) = run(None).await?;
