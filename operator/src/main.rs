@@ -91,8 +91,12 @@ async fn client() -> Result<Client, Failure> {
 
 fn start_logging(config: &Config) {
     // The client library returns its errors to the operator, which logs them. The library's own
-    // lines would repeat them.
-    let filter = EnvFilter::new(format!("{},kube_client=off", config.log_level.as_str()));
+    // lines would repeat them. Its controller would also put a span before each line, which names
+    // the cluster a second time.
+    let level = config.log_level.as_str();
+    let filter = EnvFilter::new(format!(
+        "{level},kube_client=off,kube_runtime::controller=off"
+    ));
     let builder = tracing_subscriber::fmt()
         .with_env_filter(filter)
         .with_writer(std::io::stderr);
