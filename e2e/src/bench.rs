@@ -118,7 +118,10 @@ mod tests {
             .split('`')
             .filter_map(|it| it.strip_prefix("make bench-"));
         for command in commands {
-            let line = format!("bench {}", command.replace("ARGS=", "").replace('"', ""));
+            let command = command.replace("ARGS=", "").replace('"', "");
+            // `BASE` is a variable of make, not an argument.
+            let words = command.split(' ').filter(|it| !it.starts_with("BASE="));
+            let line = format!("bench {}", Vec::from_iter(words).join(" "));
             assert!(!parts(&line).expect(&line).is_empty());
         }
     }
