@@ -138,7 +138,8 @@ impl Failure {
                  ConfigMap is read again at each attempt"
             }
             Self::Join(_) => {
-                "does the operator run, and do network policies let this pod reach its 7401/udp?"
+                "does the operator run, and do security groups, firewalls and NetworkPolicies let \
+                 this pod reach its 7401/udp?"
             }
             Self::Retry { .. } => "this agent tries again by itself",
             Self::Refused { .. } => {

@@ -15,6 +15,7 @@ pub mod leadership;
 pub mod refusal;
 pub mod reset;
 pub mod settings;
+pub mod tcp_probe;
 pub mod verifier;
 
 #[cfg(test)]

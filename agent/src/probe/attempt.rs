@@ -5,6 +5,7 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use slotmesh_mesh::map::HttpProbe;
+use slotmesh_transport::tcp_probe;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
@@ -23,6 +24,8 @@ pub(super) enum Outcome {
     Answered,
     /// No process uses its port.
     Refused,
+    /// A firewall rejects the probe, which says nothing about the owner.
+    Rejected,
     /// It answered with an error status.
     Failed,
     /// No answer in time.
@@ -47,6 +50,7 @@ pub(super) async fn attempt(
         Ok(Ok(true)) => Outcome::Answered,
         Ok(Ok(false)) => Outcome::Failed,
         Ok(Err(error)) if error.kind() == io::ErrorKind::ConnectionRefused => Outcome::Refused,
+        Ok(Err(error)) if error.kind() == io::ErrorKind::PermissionDenied => Outcome::Rejected,
         _ => Outcome::Nothing,
     }
 }
@@ -64,10 +68,10 @@ fn probed_address(owner: SocketAddr, http: Option<&HttpProbe>) -> SocketAddr {
 async fn connect(address: SocketAddr) -> io::Result<TcpStream> {
     let second = async {
         tokio::time::sleep(SECOND_TRY).await;
-        TcpStream::connect(address).await
+        tcp_probe::connect(address).await
     };
     tokio::select! {
-        connected = TcpStream::connect(address) => connected,
+        connected = tcp_probe::connect(address) => connected,
         connected = second => connected,
     }
 }

@@ -10,7 +10,7 @@ use super::targets::Target;
 
 #[derive(Clone, Copy, Debug, Default)]
 struct Record {
-    /// Whether it ever answered.
+    /// Whether it ever answered, or has since a firewall last rejected a probe.
     heard: bool,
     refuses: bool,
     /// Probes in a row without an answer.
@@ -37,6 +37,10 @@ impl Records {
                     };
                 }
                 Outcome::Refused => self.note_refusal(owner),
+                // The owner is left to Kubernetes, unless it was already known to have failed.
+                Outcome::Rejected if !record.refuses => {
+                    (record.heard, record.silent) = (false, false)
+                }
                 // An error status shows that no network policy blocks probes. Only a pod that has
                 // been healthy gets further tries.
                 Outcome::Failed => {
@@ -46,7 +50,7 @@ impl Records {
                 }
                 // `refuses` stays set: once the pod is deleted, its address is silent instead of
                 // refusing.
-                Outcome::Nothing => {
+                Outcome::Nothing | Outcome::Rejected => {
                     record.missed = record.missed.saturating_add(1);
                     record.silent |= record.missed >= threshold;
                 }

@@ -14,7 +14,7 @@ use futures::stream::FuturesUnordered;
 use futures::{StreamExt, future};
 use k8s_openapi::api::core::v1::Pod;
 use parking_lot::Mutex;
-use tokio::net::TcpStream;
+use slotmesh_transport::tcp_probe;
 
 use super::marks::node_of;
 
@@ -53,6 +53,14 @@ impl Node {
     }
 }
 
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Outcome {
+    Answered,
+    /// By a firewall on the way, which says nothing about the node.
+    Rejected,
+    Silent,
+}
+
 /// The nodes that run agents, by name.
 #[derive(Clone, Debug, Default)]
 pub struct Kubelets(Arc<Mutex<BTreeMap<String, Node>>>);
@@ -66,7 +74,7 @@ impl Kubelets {
             due.retain(|(_, node)| node.due <= Instant::now());
             due.sort_by_key(|(_, node)| node.due);
             due.truncate(PROBES_MAX);
-            self.probe(&due).await;
+            self.probe(&due, Outcome::Silent).await;
             tokio::time::sleep(PERIOD_OF_SILENT).await;
         }
     }
@@ -110,11 +118,11 @@ impl Kubelets {
         probed.truncate(PROBES_MAX);
         witnesses.sort_by_key(|(_, node)| std::cmp::Reverse(node.answered));
         witnesses.truncate(WITNESSES);
-        let silent = self.probe(&probed).await;
+        let silent = self.probe(&probed, Outcome::Silent).await;
         // The witnesses are probed second. If the operator's own network failed during the first
         // probes, theirs fail too.
         if silent.is_empty()
-            || witnesses.len() - self.probe(&witnesses).await.len() < WITNESSES_NEEDED
+            || self.probe(&witnesses, Outcome::Answered).await.len() < WITNESSES_NEEDED
         {
             return BTreeSet::new();
         }
@@ -128,34 +136,39 @@ impl Kubelets {
         node.is_some_and(|it| !it.has_answered() && it.known_since.elapsed() > PERIOD)
     }
 
-    /// Returns the nodes that are silent.
-    async fn probe(&self, nodes: &[(String, Node)]) -> BTreeSet<String> {
-        let answers = future::join_all(nodes.iter().map(|(_, node)| answers(node.address))).await;
+    /// Returns the nodes with the `wanted` outcome.
+    async fn probe(&self, nodes: &[(String, Node)], wanted: Outcome) -> BTreeSet<String> {
+        let outcomes = future::join_all(nodes.iter().map(|(_, node)| probe(node.address))).await;
         let (mut known, now) = (self.0.lock(), Instant::now());
-        let mut silent = BTreeSet::new();
-        for ((name, _), answers) in nodes.iter().zip(answers) {
+        let mut found = BTreeSet::new();
+        for ((name, _), outcome) in nodes.iter().zip(outcomes) {
             if let Some(node) = known.get_mut(name) {
-                node.due = now + if answers { PERIOD } else { PERIOD_OF_SILENT };
-                node.answered = answers.then_some(now).or(node.answered);
+                (node.answered, node.due) = match outcome {
+                    Outcome::Answered => (Some(now), now + PERIOD),
+                    Outcome::Rejected => (None, now + PERIOD_OF_SILENT),
+                    Outcome::Silent => (node.answered, now + PERIOD_OF_SILENT),
+                };
             }
-            silent.extend((!answers).then(|| name.clone()));
+            found.extend((outcome == wanted).then(|| name.clone()));
         }
-        silent
+        found
     }
 }
 
-async fn answers(address: SocketAddr) -> bool {
+async fn probe(address: SocketAddr) -> Outcome {
     // Each attempt has its own time, so that an operator that is short of CPU does not take its
     // delay for silence.
     let attempt = |number: u32| async move {
         tokio::time::sleep(ATTEMPT_PAUSE * number).await;
         let time_left = PROBE_TIMEOUT.saturating_sub(ATTEMPT_PAUSE * number);
-        match tokio::time::timeout(time_left, TcpStream::connect(address)).await {
-            Ok(Ok(_)) => true,
-            Ok(Err(error)) => error.kind() == ErrorKind::ConnectionRefused,
-            Err(_) => false,
+        let connected = tokio::time::timeout(time_left, tcp_probe::connect(address)).await;
+        match connected.ok()?.err().map(|error| error.kind()) {
+            None | Some(ErrorKind::ConnectionRefused) => Some(Outcome::Answered),
+            Some(ErrorKind::PermissionDenied) => Some(Outcome::Rejected),
+            Some(_) => None,
         }
     };
     let attempts: FuturesUnordered<_> = (0..ATTEMPTS).map(attempt).collect();
-    attempts.any(future::ready).await
+    let first = attempts.filter_map(future::ready).next().await;
+    first.unwrap_or(Outcome::Silent)
 }

@@ -132,3 +132,23 @@ fn a_bad_answer_is_an_answer() {
         [ProbeResult::Owner(OwnerState::Silent, uid(1))]
     );
 }
+
+#[test]
+fn a_rejected_probe_neither_kills_an_owner_nor_revives_it() {
+    use Outcome::{Answered, Nothing, Refused, Rejected};
+    for (outcomes, state) in [
+        (&[Answered, Rejected][..], OwnerState::Unheard),
+        (
+            &[Answered, Rejected, Nothing, Nothing, Nothing],
+            OwnerState::Unheard,
+        ),
+        (&[Answered, Refused, Rejected], OwnerState::Refuses),
+    ] {
+        let mut records = Records::default();
+        for outcome in outcomes {
+            note(&mut records, &[(1, *outcome)]);
+        }
+        let results = records.results(&[target(1, None, false)]);
+        assert_eq!(results, [ProbeResult::Owner(state, uid(1))], "{outcomes:?}");
+    }
+}
