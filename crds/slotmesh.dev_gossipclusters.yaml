@@ -123,7 +123,7 @@ spec:
                   nodeSelector:
                     additionalProperties:
                       type: string
-                    description: Only nodes with these labels run an agent. Unset is every node.
+                    description: Only nodes with these labels run an agent. Unset is every Linux node.
                     type: object
                   podOverrides:
                     description: |-
@@ -809,8 +809,13 @@ spec:
                   `rbac.serviceFailover`.
                 nullable: true
                 properties:
+                  allNamespaces:
+                    description: |-
+                      Select pods in every namespace that the operator serves, instead of the cluster's own.
+                      Honoured only for a cluster in the operator's namespace.
+                    type: boolean
                   selector:
-                    description: Labels of the pods, in the cluster's own namespace; `{}` selects all of them.
+                    description: Labels of the pods; `{}` selects all of them.
                     properties:
                       matchExpressions:
                         description: >-
@@ -878,6 +883,8 @@ spec:
             - message: "owners.primaries cannot be used with balancing.keepSlotsInUse: a primary hands all its slots to its replica at once, whether they are in use or not"
               rule: "!has(self.owners) || !has(self.owners.primaries) || !has(self.balancing) || !has(self.balancing.keepSlotsInUse)"
           status:
+            default:
+              observedGeneration: -1
             description: >-
               The observed state of a `GossipCluster`. At rest, every condition but `Ready`
               is False.

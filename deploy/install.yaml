@@ -18,7 +18,7 @@ metadata:
     app.kubernetes.io/instance: slotmesh
     app.kubernetes.io/name: slotmesh
     app.kubernetes.io/part-of: slotmesh
-    app.kubernetes.io/version: 0.2.0
+    app.kubernetes.io/version: 0.3.0
 spec:
   podSelector:
     matchLabels:
@@ -41,7 +41,7 @@ metadata:
     app.kubernetes.io/instance: slotmesh
     app.kubernetes.io/name: slotmesh
     app.kubernetes.io/part-of: slotmesh
-    app.kubernetes.io/version: 0.2.0
+    app.kubernetes.io/version: 0.3.0
 spec:
   maxUnavailable: 1
   selector:
@@ -60,7 +60,7 @@ metadata:
     app.kubernetes.io/instance: slotmesh
     app.kubernetes.io/name: slotmesh
     app.kubernetes.io/part-of: slotmesh
-    app.kubernetes.io/version: 0.2.0
+    app.kubernetes.io/version: 0.3.0
 automountServiceAccountToken: false
 ---
 apiVersion: apiextensions.k8s.io/v1
@@ -857,7 +857,7 @@ spec:
                     additionalProperties:
                       type: string
                     description: Only nodes with these labels run an agent. Unset
-                      is every node.
+                      is every Linux node.
                     type: object
                   podOverrides:
                     description: |-
@@ -1560,9 +1560,13 @@ spec:
                   `rbac.serviceFailover`.
                 nullable: true
                 properties:
+                  allNamespaces:
+                    description: |-
+                      Select pods in every namespace that the operator serves, instead of the cluster's own.
+                      Honoured only for a cluster in the operator's namespace.
+                    type: boolean
                   selector:
-                    description: Labels of the pods, in the cluster's own namespace;
-                      `{}` selects all of them.
+                    description: Labels of the pods; `{}` selects all of them.
                     properties:
                       matchExpressions:
                         description: matchExpressions is a list of label selector
@@ -1656,6 +1660,8 @@ spec:
               rule: '!has(self.owners) || !has(self.owners.primaries) || !has(self.balancing)
                 || !has(self.balancing.keepSlotsInUse)'
           status:
+            default:
+              observedGeneration: -1
             description: The observed state of a `GossipCluster`. At rest, every condition
               but `Ready` is False.
             nullable: true
@@ -2059,7 +2065,7 @@ metadata:
     app.kubernetes.io/instance: slotmesh
     app.kubernetes.io/name: slotmesh
     app.kubernetes.io/part-of: slotmesh
-    app.kubernetes.io/version: 0.2.0
+    app.kubernetes.io/version: 0.3.0
 rules:
   - apiGroups: [slotmesh.dev]
     resources: [gossipclusters]
@@ -2112,7 +2118,7 @@ metadata:
     app.kubernetes.io/instance: slotmesh
     app.kubernetes.io/name: slotmesh
     app.kubernetes.io/part-of: slotmesh
-    app.kubernetes.io/version: 0.2.0
+    app.kubernetes.io/version: 0.3.0
     rbac.authorization.k8s.io/aggregate-to-admin: "true"
     rbac.authorization.k8s.io/aggregate-to-edit: "true"
     rbac.authorization.k8s.io/aggregate-to-view: "true"
@@ -2130,7 +2136,7 @@ metadata:
     app.kubernetes.io/instance: slotmesh
     app.kubernetes.io/name: slotmesh
     app.kubernetes.io/part-of: slotmesh
-    app.kubernetes.io/version: 0.2.0
+    app.kubernetes.io/version: 0.3.0
     rbac.authorization.k8s.io/aggregate-to-admin: "true"
     rbac.authorization.k8s.io/aggregate-to-edit: "true"
 rules:
@@ -2147,7 +2153,7 @@ metadata:
     app.kubernetes.io/instance: slotmesh
     app.kubernetes.io/name: slotmesh
     app.kubernetes.io/part-of: slotmesh
-    app.kubernetes.io/version: 0.2.0
+    app.kubernetes.io/version: 0.3.0
 roleRef:
   apiGroup: rbac.authorization.k8s.io
   kind: ClusterRole
@@ -2168,7 +2174,7 @@ metadata:
     app.kubernetes.io/instance: slotmesh
     app.kubernetes.io/name: slotmesh
     app.kubernetes.io/part-of: slotmesh
-    app.kubernetes.io/version: 0.2.0
+    app.kubernetes.io/version: 0.3.0
 rules:
   - apiGroups: [""]
     resources: [secrets]
@@ -2195,7 +2201,7 @@ metadata:
     app.kubernetes.io/instance: slotmesh
     app.kubernetes.io/name: slotmesh
     app.kubernetes.io/part-of: slotmesh
-    app.kubernetes.io/version: 0.2.0
+    app.kubernetes.io/version: 0.3.0
 roleRef:
   apiGroup: rbac.authorization.k8s.io
   kind: Role
@@ -2215,7 +2221,7 @@ metadata:
     app.kubernetes.io/instance: slotmesh
     app.kubernetes.io/name: slotmesh
     app.kubernetes.io/part-of: slotmesh
-    app.kubernetes.io/version: 0.2.0
+    app.kubernetes.io/version: 0.3.0
 spec:
   type: ClusterIP
   selector:
@@ -2235,7 +2241,7 @@ metadata:
     app.kubernetes.io/instance: slotmesh
     app.kubernetes.io/name: slotmesh
     app.kubernetes.io/part-of: slotmesh
-    app.kubernetes.io/version: 0.2.0
+    app.kubernetes.io/version: 0.3.0
 spec:
   replicas: 2
   selector:
@@ -2265,7 +2271,7 @@ spec:
           type: RuntimeDefault
       containers:
         - name: operator
-          image: slotmesh/slotmesh-operator:0.2.0
+          image: slotmesh/slotmesh-operator:0.3.0
           imagePullPolicy: IfNotPresent
           args:
             - --leader-elect-lease-name=slotmesh-operator
@@ -2282,7 +2288,7 @@ spec:
             - name: SLOTMESH_OPERATOR_POD_IP
               valueFrom: {fieldRef: {fieldPath: status.podIP}}
             - name: SLOTMESH_OPERATOR_AGENT_IMAGE
-              value: "slotmesh/slotmesh-agent:0.2.0"
+              value: "slotmesh/slotmesh-agent:0.3.0"
             - name: SLOTMESH_OPERATOR_JOIN_SERVICE
               value: slotmesh-join
           ports:
@@ -2320,6 +2326,8 @@ spec:
           maxSkew: 1
           topologyKey: kubernetes.io/hostname
           whenUnsatisfiable: ScheduleAnyway
+      nodeSelector:
+        kubernetes.io/os: linux
 ---
 apiVersion: admissionregistration.k8s.io/v1
 kind: ValidatingAdmissionPolicy
@@ -2330,7 +2338,7 @@ metadata:
     app.kubernetes.io/instance: slotmesh
     app.kubernetes.io/name: slotmesh
     app.kubernetes.io/part-of: slotmesh
-    app.kubernetes.io/version: 0.2.0
+    app.kubernetes.io/version: 0.3.0
 spec:
   failurePolicy: Fail
   matchConstraints:
@@ -2370,7 +2378,7 @@ metadata:
     app.kubernetes.io/instance: slotmesh
     app.kubernetes.io/name: slotmesh
     app.kubernetes.io/part-of: slotmesh
-    app.kubernetes.io/version: 0.2.0
+    app.kubernetes.io/version: 0.3.0
   annotations:
     slotmesh.dev/release-namespace: slotmesh-system
 spec:

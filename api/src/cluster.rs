@@ -188,8 +188,13 @@ pub struct GossipClusterSpec {
 #[derive(KubeSchema, Serialize, Deserialize, Clone, Debug, PartialEq)]
 #[serde(rename_all = "camelCase")]
 pub struct ServiceFailoverSpec {
-    /// Labels of the pods, in the cluster's own namespace; `{}` selects all of them.
+    /// Labels of the pods; `{}` selects all of them.
     pub selector: LabelSelector,
+
+    /// Select pods in every namespace that the operator serves, instead of the cluster's own.
+    /// Honoured only for a cluster in the operator's namespace.
+    #[serde(default, skip_serializing_if = "is_false")]
+    pub all_namespaces: bool,
 }
 
 /// How failures are detected.

@@ -55,6 +55,7 @@ pub mod reasons {
     pub const OWNERS_WITHOUT_AGENT: &str = "OwnersWithoutAgent";
     pub const TOO_MANY_OWNERS: &str = "TooManyOwners";
     pub const PROBES_UNANSWERED: &str = "ProbesUnanswered";
+    pub const OWNERS_UNREACHABLE: &str = "OwnersUnreachable";
     pub const OWNERS_UNHEALTHY: &str = "OwnersUnhealthy";
     pub const HOT_SLOT: &str = "HotSlot";
     pub const SERVERS_NOT_FOLLOWING: &str = "ServersNotFollowing";

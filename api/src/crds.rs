@@ -2,7 +2,7 @@
 //! as YAML, and a test checks that these files are up to date.
 
 use k8s_openapi::apiextensions_apiserver::pkg::apis::apiextensions::v1::{
-    CustomResourceDefinition, JSONSchemaProps, JSONSchemaPropsOrArray, JSONSchemaPropsOrBool,
+    CustomResourceDefinition, JSON, JSONSchemaProps, JSONSchemaPropsOrArray, JSONSchemaPropsOrBool,
 };
 use kube::CustomResourceExt;
 
@@ -14,7 +14,7 @@ pub fn all() -> Vec<(&'static str, CustomResourceDefinition)> {
     vec![
         (
             "slotmesh.dev_gossipclusters.yaml",
-            as_stored(GossipCluster::crd()),
+            as_stored(with_unobserved_status(GossipCluster::crd())),
         ),
         (
             "slotmesh.dev_gossipcells.yaml",
@@ -23,14 +23,28 @@ pub fn all() -> Vec<(&'static str, CustomResourceDefinition)> {
     ]
 }
 
+/// Flux takes an object without a status for healthy. With this default it waits until an operator
+/// has seen the object.
+fn with_unobserved_status(mut definition: CustomResourceDefinition) -> CustomResourceDefinition {
+    let status =
+        schemas(&mut definition).filter_map(|it| it.properties.as_mut()?.get_mut("status"));
+    for status in status {
+        status.default = Some(JSON(serde_json::json!({"observedGeneration": -1})));
+    }
+    definition
+}
+
+fn schemas(
+    definition: &mut CustomResourceDefinition,
+) -> impl Iterator<Item = &mut JSONSchemaProps> {
+    let versions = definition.spec.versions.iter_mut();
+    versions.filter_map(|version| version.schema.as_mut()?.open_api_v3_schema.as_mut())
+}
+
 /// Removes the fields that the API server drops when it stores a definition: a GitOps tool would
 /// report them as a difference for ever.
 fn as_stored(mut definition: CustomResourceDefinition) -> CustomResourceDefinition {
-    let versions = definition.spec.versions.iter_mut();
-    let schemas = versions.filter_map(|version| version.schema.as_mut());
-    for schema in schemas.filter_map(|schema| schema.open_api_v3_schema.as_mut()) {
-        forget_false(schema);
-    }
+    schemas(&mut definition).for_each(forget_false);
     definition
 }
 

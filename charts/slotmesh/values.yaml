@@ -86,7 +86,7 @@ topologySpreadConstraints:
     topologyKey: kubernetes.io/hostname
     whenUnsatisfiable: ScheduleAnyway
 
-# Nodes on which operators may run.
+# Nodes on which operators may run; the chart adds `kubernetes.io/os: linux`.
 nodeSelector: {}
 
 # Taints that operators tolerate.
@@ -115,6 +115,12 @@ rbac:
   readNodes: true
   # Let the operator take the pods of a dead node out of their Services: the agents, and those that `spec.serviceFailover` selects. Grants `patch` on `pods/status`, with an admission policy that limits it to setting Ready to False.
   serviceFailover: false
+
+serviceFailover:
+  # Take the pods of a dead node out of their Services in every namespace that the release serves. Implies `rbac.serviceFailover`, and brings the GossipCluster `service-failover` in the release's namespace, with an agent on every node.
+  enabled: false
+  # More of that cluster's spec, such as `agent.tolerations` for tainted nodes, or a `serviceFailover.selector`.
+  clusterSpec: {}
 
 join:
   service:
@@ -169,7 +175,7 @@ test:
   clusterSpec: {}
   # Namespace of that cluster and of the test's pod; empty means the release's, or the first of `watchNamespaces` where those do not hold the release's. `helm test --logs` finds the pod only in the release's.
   namespace: ""
-  # How long it may take to become Ready.
+  # How long it may take until that cluster is Ready, and all its agents have joined.
   timeoutSeconds: 240
 
 # Labels of every object.

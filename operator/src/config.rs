@@ -66,6 +66,12 @@ pub struct Config {
     )]
     pub service_failover: bool,
 
+    /// A ConfigMap in the operator's namespace, whose key `spec` holds the spec of a GossipCluster
+    /// as JSON. The operator creates that cluster as `service-failover`, and it goes with the
+    /// ConfigMap.
+    #[arg(long, env = "SLOTMESH_OPERATOR_FAILOVER_CONFIG_MAP", value_parser = non_empty)]
+    pub failover_config_map: Option<String>,
+
     /// UDP port on which agents join.
     #[arg(
         long,

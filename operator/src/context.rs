@@ -9,12 +9,16 @@ use crate::events::Recorder;
 use crate::keys::KeyStore;
 use crate::kubernetes::ApiServer;
 use crate::lease::Tenure;
+use crate::namespaces::Scope;
 use crate::views::Views;
 
 pub struct Context {
     pub(crate) client: Client,
     pub(crate) tenure: Tenure,
     pub(crate) keys: KeyStore,
+    /// The namespace of the operator itself.
+    pub(crate) namespace: String,
+    pub(crate) scope: Scope,
     pub(crate) agent_image: String,
     pub(crate) api: Arc<ApiServer>,
     pub(crate) shared: cells::Shared,

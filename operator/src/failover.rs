@@ -8,11 +8,13 @@
 //!     ─▶ its pods are marked as not ready                            (`marks`)
 //! ```
 
+pub mod installed;
 pub mod kubelets;
 pub mod marks;
 mod outages;
+mod ready_pods;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -20,7 +22,7 @@ use futures::{StreamExt, stream};
 use k8s_openapi::api::core::v1::Pod;
 use kube::api::{Patch, PatchParams};
 use kube::core::Selector;
-use kube::{Api, Resource, ResourceExt};
+use kube::{Api, Client};
 use prometheus::IntCounter;
 use slotmesh_api::conditions::events::NODE_DEAD;
 use slotmesh_planner::Policy;
@@ -33,44 +35,58 @@ use crate::events::{self, Recorder};
 use crate::interface::{CellStatus, ClusterKey};
 use crate::inventory::cluster_uid;
 use crate::lease::Tenure;
-use crate::views::{SelectedView, Views};
+use crate::views::Views;
 
 use kubelets::Kubelets;
+use marks::ReadyPod;
 use outages::Outages;
+use ready_pods::ReadyPods;
 
 /// Time between two checks of nodes whose agents are dead.
 const TICK: Duration = Duration::from_millis(250);
 /// Calls to the API server at once.
 const CALLS_MAX: usize = 32;
 
+/// Some pods that a fail-over covers.
+#[derive(Clone, Debug, PartialEq)]
+pub struct Coverage {
+    /// `None` is all namespaces.
+    pub namespace: Option<String>,
+    pub selector: Selector,
+}
+
 /// The fail-over of one cluster. Dropping it stops it.
 #[derive(Debug)]
 pub struct Failover {
-    selectors: Vec<Selector>,
+    covered: Vec<Coverage>,
     /// Why the API server refused the last mark.
     refusal: watch::Receiver<Option<String>>,
     task: AbortOnDropHandle<()>,
 }
 
 impl Failover {
-    /// Covers the cluster's agents, and the pods that one of the selectors matches.
+    /// Covers the cluster's agents too.
     #[must_use]
     pub fn start(
         context: &Context,
         cluster: &ClusterKey,
-        selectors: Vec<Selector>,
+        covered: Vec<Coverage>,
         kubelets: Kubelets,
         status: watch::Receiver<CellStatus>,
         policy: watch::Receiver<Policy>,
     ) -> Self {
-        // The pods are read only when a node is dead, so their changes need to wake nobody.
-        let watch =
-            |selector| SelectedView::start(&context.client, &cluster.namespace, selector, || ());
+        let watch = |it: &Coverage| {
+            let api = match &it.namespace {
+                Some(namespace) => Api::namespaced(context.client.clone(), namespace),
+                None => Api::all(context.client.clone()),
+            };
+            ReadyPods::start(api, &it.selector)
+        };
         let task = Task {
             cluster: cluster.clone(),
-            selected: selectors.iter().map(watch).collect(),
+            selected: covered.iter().map(watch).collect(),
             views: context.views.clone(),
-            pods: Api::namespaced(context.client.clone(), &cluster.namespace),
+            client: context.client.clone(),
             tenure: context.tenure.clone(),
             recorder: context.recorder.clone(),
             marked: context.shared.metrics.pods_marked.clone(),
@@ -78,16 +94,16 @@ impl Failover {
             kubelets,
         };
         Self {
-            selectors,
+            covered,
             refusal: task.refusal.subscribe(),
             task: AbortOnDropHandle::new(tokio::spawn(task.run(status, policy))),
         }
     }
 
-    /// Whether it runs, and with these selectors.
+    /// Whether it runs, and for these pods.
     #[must_use]
-    pub fn is_for(&self, selectors: &[Selector]) -> bool {
-        self.selectors == selectors && !self.task.is_finished()
+    pub fn is_for(&self, covered: &[Coverage]) -> bool {
+        self.covered == covered && !self.task.is_finished()
     }
 
     /// Why the API server refused the last mark, if it did.
@@ -99,10 +115,10 @@ impl Failover {
 
 struct Task {
     cluster: ClusterKey,
-    selected: Vec<SelectedView>,
+    selected: Vec<ReadyPods>,
     views: Arc<Views>,
     kubelets: Kubelets,
-    pods: Api<Pod>,
+    client: Client,
     tenure: Tenure,
     recorder: Recorder,
     marked: IntCounter,
@@ -117,7 +133,7 @@ impl Task {
                 let status = status.borrow_and_update();
                 (status.dead_nodes.clone(), status.desired)
             };
-            if self.selected.iter().all(SelectedView::is_listed) {
+            if self.selected.iter().all(ReadyPods::is_listed) {
                 let due = outages.due(Instant::now(), &suspects, nodes, &policy.borrow());
                 let dead = self.kubelets.silent(due, &suspects).await;
                 // An agent may have come back during the probes.
@@ -141,13 +157,9 @@ impl Task {
     async fn mark_all(&self, dead: &BTreeSet<String>, suspects: &BTreeSet<String>) -> bool {
         let agents = self.views.pods.state().into_iter();
         let agents = agents.filter(|pod| cluster_uid(&pod.metadata) == Some(self.cluster.uid));
-        let selected = self
-            .selected
-            .iter()
-            .filter_map(SelectedView::pods)
-            .flatten();
-        let pods: BTreeMap<_, _> = agents.chain(selected).map(|pod| (pod.uid(), pod)).collect();
-        let chosen = marks::choose(pods.into_values().collect(), dead, suspects);
+        let agents = agents.filter_map(|pod| ReadyPod::of(&pod).map(Arc::new));
+        let selected = self.selected.iter().flat_map(ReadyPods::pods);
+        let chosen = marks::choose(agents.chain(selected).collect(), dead, suspects);
         let marks: Vec<_> = chosen.iter().map(|pod| self.mark(pod)).collect();
         let results: Vec<bool> = stream::iter(marks).buffered(CALLS_MAX).collect().await;
 
@@ -157,7 +169,7 @@ impl Task {
             .zip(&results)
             .filter(|(_, is_marked)| **is_marked);
         let marked: Vec<_> = marked
-            .map(|(pod, _)| (pod.object_ref(&()), self.message(&pod)))
+            .map(|(pod, _)| (pod.reference(), self.message(&pod)))
             .collect();
         tracing::warn!(
             cluster = %self.cluster,
@@ -175,19 +187,20 @@ impl Task {
         !results.contains(&false)
     }
 
-    async fn mark(&self, pod: &Pod) -> bool {
-        let (name, parameters) = (pod.name_any(), PatchParams::default());
+    async fn mark(&self, pod: &ReadyPod) -> bool {
+        let (name, parameters) = (&pod.name, PatchParams::default());
+        let pods: Api<Pod> = Api::namespaced(self.client.clone(), &pod.namespace);
         let patch = Patch::Strategic(marks::patch(
-            pod,
+            pod.uid,
             &self.message(pod),
             jiff::Timestamp::now(),
         ));
-        let patch = self.pods.patch_status(&name, &parameters, &patch);
+        let patch = pods.patch_status(name, &parameters, &patch);
         let refusal = match call::write(&self.tenure, patch).await {
             Ok(_) => None,
             Err(CallError::Refused(status)) if status.code == 403 => Some(status.message.clone()),
             Err(error) => {
-                tracing::warn!(pod = name, %error, "the pod was not marked");
+                tracing::warn!(namespace = pod.namespace, pod = name, %error, "the pod was not marked");
                 return false;
             }
         };
@@ -199,12 +212,11 @@ impl Task {
         is_marked
     }
 
-    fn message(&self, pod: &Pod) -> String {
+    fn message(&self, pod: &ReadyPod) -> String {
         format!(
             "node {} is dead: the agents of GossipCluster {} no longer hear it, and its kubelet \
              does not answer; the kubelet makes this pod Ready again when it is back",
-            marks::node_of(pod),
-            self.cluster.name
+            pod.node, self.cluster
         )
     }
 }

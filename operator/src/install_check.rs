@@ -1,6 +1,8 @@
 //! Tries an installation as a user would: creates a GossipCluster, waits until it is Ready, asks an
-//! agent for the owner of a key, and deletes the cluster. `helm test` runs this check in a pod.
+//! agent for the owner of a key, and deletes the cluster. It also fails if the network is in the
+//! way of a cluster that exists already. `helm test` runs this check in a pod.
 
+mod heartbeats;
 mod locate;
 
 use std::time::{Duration, Instant};
@@ -11,16 +13,25 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::OwnerReference;
 use kube::api::{ApiResource, DeleteParams, DynamicObject, ListParams, ObjectMeta, PostParams};
 use kube::{Api, Client, ResourceExt};
 use serde_json::{Map, Value, json};
-use slotmesh_api::conditions::types::READY;
+use slotmesh_api::conditions::reasons;
+use slotmesh_api::conditions::types::{DEGRADED, READY};
 use slotmesh_api::{GossipCluster, GossipClusterStatus, names};
 use thiserror::Error;
 
 use crate::config::non_empty;
+use crate::namespaces::Scope;
 
 /// Beginning of the names of the clusters that this check creates.
 const NAME_PREFIX: &str = "slotmesh-check-";
 /// Any key will do: each has an owner.
 const KEY: &str = "user:42";
+/// Reasons of `Degraded` that only a firewall or a NetworkPolicy causes. The check's own cluster
+/// cannot show them: they depend on the namespace, the labels and the port of an application.
+const OF_THE_NETWORK: [&str; 3] = [
+    reasons::PROBES_UNANSWERED,
+    reasons::OWNERS_UNREACHABLE,
+    reasons::ROUTERS_UNREACHABLE,
+];
 /// Pause between two polls.
 const PAUSE: Duration = Duration::from_millis(500);
 
@@ -40,6 +51,11 @@ pub struct CheckInstall {
     /// UID of this pod.
     #[arg(long, env = "SLOTMESH_CHECK_POD_UID")]
     pub pod_uid: Option<String>,
+
+    /// Also fail if the network is in the way of a GossipCluster in these namespaces, separated by
+    /// commas; empty means all.
+    #[arg(long, env = "SLOTMESH_CHECK_CLUSTERS_IN")]
+    pub clusters_in: Option<Scope>,
 
     /// Spec of the cluster, JSON.
     #[arg(long, env = "SLOTMESH_CHECK_SPEC", default_value = "{}", value_parser = object)]
@@ -66,10 +82,18 @@ pub enum CheckError {
         /// The API server's message.
         why: String,
     },
-    /// The cluster never became Ready.
+    /// The network is in the way of a cluster that the check has not created.
+    #[error("GossipCluster {cluster} is Degraded: {message}")]
+    Network {
+        /// Its namespace and name.
+        cluster: String,
+        /// The message of its condition.
+        message: String,
+    },
+    /// The cluster never became Ready, or some of its agents never joined.
     #[error(
-        "{cluster} was not Ready after {seconds} s: {said}. Look at the operator's log and at the \
-         events of namespace {namespace}"
+        "{cluster} was not Ready with all its agents after {seconds} s: {said}. Look at the \
+         operator's log and at the events of namespace {namespace}"
     )]
     NotReady {
         /// Name of the cluster.
@@ -103,6 +127,9 @@ pub async fn run(client: Client, check: &CheckInstall) -> Result<(), CheckError>
     let begun = Instant::now();
     let print = |line: &str| println!("{:>7.1} s  {line}", begun.elapsed().as_secs_f64());
     let clusters: Api<GossipCluster> = Api::namespaced(client.clone(), &check.namespace);
+    if let Some(scope) = &check.clusters_in {
+        check_existing(&client, scope).await?;
+    }
     let name = create(&client, check).await?;
     print(&format!(
         "GossipCluster {}/{name} is created",
@@ -119,6 +146,30 @@ pub async fn run(client: Client, check: &CheckInstall) -> Result<(), CheckError>
     Ok(())
 }
 
+async fn check_existing(client: &Client, scope: &Scope) -> Result<(), CheckError> {
+    for api in scope.apis::<GossipCluster>(client) {
+        let all = ListParams::default();
+        for cluster in in_time("list the GossipClusters", api.list(&all)).await? {
+            if let Some(message) = cluster.status.as_ref().and_then(network_problem) {
+                let namespace = cluster.namespace().unwrap_or_default();
+                let cluster = format!("{namespace}/{}", cluster.name_any());
+                return Err(CheckError::Network { cluster, message });
+            }
+        }
+    }
+    Ok(())
+}
+
+fn network_problem(status: &GossipClusterStatus) -> Option<String> {
+    let degraded = status.conditions.iter().find(|it| it.type_ == DEGRADED)?;
+    // The message ends with the reasons of lesser problems.
+    let said = format!("{}: {}", degraded.reason, degraded.message);
+    OF_THE_NETWORK
+        .iter()
+        .any(|it| said.contains(it))
+        .then_some(said)
+}
+
 async fn try_cluster(
     client: &Client,
     clusters: &Api<GossipCluster>,
@@ -127,10 +178,20 @@ async fn try_cluster(
     print: &impl Fn(&str),
 ) -> Result<(), CheckError> {
     let deadline = Instant::now() + Duration::from_secs(check.timeout_seconds.into());
+    let pods: Api<Pod> = Api::namespaced(client.clone(), &check.namespace);
+    let of_agents = ListParams::default().labels(&format!("{}={name}", names::LABEL_CLUSTER));
+    let agents = async || in_time("list the agents' pods", pods.list(&of_agents)).await;
     let mut said = String::new();
     loop {
         let cluster = in_time("read the GossipCluster", clusters.get(name)).await?;
-        let (ready, now) = standing(&cluster.status.unwrap_or_default());
+        let (mut ready, mut now) = standing(&cluster.status.unwrap_or_default());
+        if ready && heartbeats::are_missing(&agents().await?.items).await {
+            ready = false;
+            now = format!(
+                "waiting for heartbeats between the agents, by {}/UDP",
+                names::PORT_MESH
+            );
+        }
         if now != said {
             print(&now);
             said = now;
@@ -148,11 +209,8 @@ async fn try_cluster(
         }
         tokio::time::sleep(PAUSE).await;
     }
-    let pods: Api<Pod> = Api::namespaced(client.clone(), &check.namespace);
-    let agents = ListParams::default().labels(&format!("{}={name}", names::LABEL_CLUSTER));
     loop {
-        let pods = in_time("list the agents' pods", pods.list(&agents)).await?;
-        match locate::ask_any(&pods.items, KEY).await {
+        match locate::ask_any(&agents().await?.items, KEY).await {
             Ok(answer) => {
                 print(&format!(
                     "{} says that {KEY} belongs to {} (slot {}, epoch {})",
@@ -208,7 +266,7 @@ fn owner(check: &CheckInstall) -> Option<OwnerReference> {
     })
 }
 
-/// Whether the cluster is Ready, and its state in one line.
+/// Whether the cluster is Ready with all its agents, and its state in one line.
 fn standing(status: &GossipClusterStatus) -> (bool, String) {
     let is_true = |kind: &str| {
         let mut conditions = status.conditions.iter();
@@ -228,14 +286,17 @@ fn standing(status: &GossipClusterStatus) -> (bool, String) {
         })
         .collect();
     let members = status.members.unwrap_or(0);
-    let said = match (is_true(READY), words.is_empty()) {
+    // Where UDP between nodes is dropped, the agent beside the operator makes a cluster Ready.
+    let is_whole = is_true(READY) && status.members >= status.desired_members;
+    let said = match (is_whole, words.is_empty()) {
         (true, _) => format!("Ready with {members} members"),
+        (false, true) if is_true(READY) => format!("only {members} agents have joined"),
         (false, true) => {
             "no status yet; does an operator run, and serve this namespace?".to_owned()
         }
         (false, false) => words.join("; "),
     };
-    (is_true(READY), said)
+    (is_whole, said)
 }
 
 async fn in_time<T>(

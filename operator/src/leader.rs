@@ -18,7 +18,7 @@ use crate::lease::Tenure;
 use crate::metrics::Metrics;
 use crate::runtime::{self, Reports};
 use crate::views::Views;
-use crate::{cells, controller};
+use crate::{cells, controller, failover};
 
 /// The tasks of a leader. Dropping it stops them.
 #[derive(Debug)]
@@ -44,6 +44,8 @@ impl Leader {
             keys: KeyStore::new(client.clone(), &config.namespace, tenure.clone()),
             client,
             tenure,
+            namespace: config.namespace.clone(),
+            scope: config.watch_namespaces.clone(),
             agent_image: config.agent_image.clone(),
             api: api.clone(),
             shared: cells::Shared {
@@ -58,6 +60,9 @@ impl Leader {
         let mut tasks = JoinSet::new();
         tasks.spawn(runtime::supervise(context.clone(), reports.clone()));
         tasks.spawn(controller::run(context.clone(), reports));
+        if let Some(name) = config.failover_config_map.clone() {
+            tasks.spawn(failover::installed::maintain(context.clone(), name));
+        }
         let interval = config.key_sweep_interval;
         tasks.spawn(async move {
             let watch = context.keys.watch(&context.views);

@@ -7,6 +7,7 @@
 
 mod failover;
 mod inputs;
+mod reachability;
 mod secrets;
 mod task;
 
@@ -29,6 +30,8 @@ use crate::inventory::UnclearCapacity;
 use crate::inventory::owners::Selection;
 use crate::keys::sweep::is_gone;
 
+pub use reachability::{UnreachableOwner, UnreachableOwners};
+
 /// What the task of a cluster knows.
 #[derive(Clone, Debug, Default)]
 pub struct Report {
@@ -44,6 +47,8 @@ pub struct Report {
     pub unclear_capacities: BTreeMap<String, UnclearCapacity>,
     /// Why `spec.serviceFailover` has no effect, or none on some nodes.
     pub failover_problem: Option<String>,
+    /// Owners to which a router cannot connect.
+    pub unreachable_owners: Option<UnreachableOwners>,
     /// What the routers can do; `None` before the first map.
     pub router_release: Option<Release>,
     /// Why the task cannot do all that the spec asks for.

@@ -27,7 +27,7 @@ pub struct Pod {
     /// Identifies the pod: names and addresses are reused.
     pub uid: String,
     pub address: SocketAddr,
-    node: String,
+    pub node: String,
     pub unhealthy: bool,
     /// It terminates or is drained, and keeps only slots that are in use.
     pub draining: bool,

@@ -38,7 +38,7 @@ pub struct AgentSpec {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub resources: Option<AgentResources>,
 
-    /// Only nodes with these labels run an agent. Unset is every node.
+    /// Only nodes with these labels run an agent. Unset is every Linux node.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub node_selector: BTreeMap<String, String>,
 

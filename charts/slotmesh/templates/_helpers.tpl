@@ -73,6 +73,16 @@ istio.io/dataplane-mode: none
 {{- default "cluster" (.Values.metrics).clusterLabel -}}
 {{- end -}}
 
+{{/* The images are for Linux, and AKS does not taint its Windows nodes. */}}
+{{- define "slotmesh.nodeSelector" -}}
+{{- toYaml (mergeOverwrite (dict "kubernetes.io/os" "linux") (default (dict) .Values.nodeSelector)) -}}
+{{- end -}}
+
+{{/* Not empty if the operator may take pods out of Services. Values that are reused from an earlier release lack serviceFailover. */}}
+{{- define "slotmesh.mayMarkPods" -}}
+{{- if or .Values.rbac.serviceFailover (.Values.serviceFailover).enabled }}true{{ end -}}
+{{- end -}}
+
 {{/* Whole image reference, from a dict of image and root. */}}
 {{- define "slotmesh.image" -}}
 {{- with default .root.Values.global.imageRegistry .image.registry -}}{{ . }}/{{- end -}}

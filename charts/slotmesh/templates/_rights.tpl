@@ -30,7 +30,7 @@
 - apiGroups: [""]
   resources: [pods]
   verbs: [get, list, watch]
-{{- if .Values.rbac.serviceFailover }}
+{{- if include "slotmesh.mayMarkPods" . }}
 - apiGroups: [""]
   resources: [pods/status]
   verbs: [patch]

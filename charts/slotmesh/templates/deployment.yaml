@@ -66,9 +66,13 @@ spec:
             - name: SLOTMESH_OPERATOR_JOIN_SERVICE
               value: {{ include "slotmesh.joinService" . }}
             {{- end }}
-            {{- if .Values.rbac.serviceFailover }}
+            {{- if include "slotmesh.mayMarkPods" . }}
             - name: SLOTMESH_OPERATOR_SERVICE_FAILOVER
               value: "true"
+            {{- end }}
+            {{- if (.Values.serviceFailover).enabled }}
+            - name: SLOTMESH_OPERATOR_FAILOVER_CONFIG_MAP
+              value: {{ include "slotmesh.fullname" . }}-failover
             {{- end }}
             {{- if not .Values.rbac.readNodes }}
             - name: SLOTMESH_OPERATOR_READ_NODES
@@ -95,9 +99,7 @@ spec:
       {{- with .Values.topologySpreadConstraints }}
       topologySpreadConstraints: {{- include "slotmesh.spread" $ | trim | nindent 8 }}
       {{- end }}
-      {{- with .Values.nodeSelector }}
-      nodeSelector: {{- toYaml . | nindent 8 }}
-      {{- end }}
+      nodeSelector: {{- include "slotmesh.nodeSelector" . | nindent 8 }}
       {{- with .Values.tolerations }}
       tolerations: {{- toYaml . | nindent 8 }}
       {{- end }}

@@ -1,4 +1,4 @@
-{{- if .Values.rbac.serviceFailover }}
+{{- if include "slotmesh.mayMarkPods" . }}
 {{- $place := dict "root" . "name" (printf "%s-failover" (include "slotmesh.fullname" .)) }}
 {{- $operator := printf "system:serviceaccount:%s:%s" .Release.Namespace (include "slotmesh.serviceAccount" .) }}
 # A role can only grant the whole status of a pod, with its addresses and, by the same request, its labels.

@@ -46,6 +46,12 @@ rules:
     resources: [leases]
     resourceNames: [{{ $operator }}]
     verbs: [get, update]
+  {{- if (.Values.serviceFailover).enabled }}
+  - apiGroups: [slotmesh.dev]
+    resources: [gossipclusters]
+    resourceNames: [service-failover]
+    verbs: [create, patch]
+  {{- end }}
   {{- if .Values.join.service.enabled }}
   - apiGroups: [""]
     resources: [services]

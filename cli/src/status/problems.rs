@@ -26,7 +26,9 @@ const OWNERS_GONE: &str = "OwnersGone";
 #[must_use]
 pub fn problems(cluster: &GossipCluster, now: Timestamp) -> Vec<Problem> {
     let (namespace, name) = place(cluster);
-    let Some(status) = &cluster.status else {
+    // Until an operator writes one, the API server shows a status of the generation -1.
+    let status = cluster.status.as_ref();
+    let Some(status) = status.filter(|it| it.observed_generation != Some(-1)) else {
         return vec![unseen(cluster, now)];
     };
     let holds = |condition: &&Condition| {

@@ -395,8 +395,8 @@ impl Reporter {
                      ({error}), and tries again each second; look at the operator's pod and its log"
                 ),
                 None => format!(
-                    "no member answers on its mesh port in cell {}; look at NetworkPolicies and \
-                     the agents' logs",
+                    "no member answers on its mesh port in cell {}; allow 7400/UDP in security \
+                     groups, firewalls and NetworkPolicies, and look at the agents' logs",
                     cell.map.cell
                 ),
             };
@@ -404,8 +404,9 @@ impl Reporter {
         } else if let Some(first) = report.unproven.first() {
             let because = format!(
                 "{} members look dead ({}) and too few are left to agree; one is removed when it \
-                 answers no probe for 5 s and its pod or node is not ready; if it is dead all the \
-                 same, delete its pod: kubectl delete pod {first}",
+                 answers no probe for 5 s and its pod or node is not ready; if they run, allow \
+                 7400/UDP between nodes in security groups, firewalls and NetworkPolicies; if one \
+                 is dead all the same, delete its pod: kubectl delete pod {first}",
                 report.unproven.len(),
                 some(&report.unproven),
             );

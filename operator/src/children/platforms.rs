@@ -1,9 +1,10 @@
-//! Labels, annotations and settings of the pod template for service meshes, autoscalers and
-//! OpenShift. These are defaults: they are added after `podOverrides`, where those have no
+//! Labels, annotations and settings of the pod template for service meshes, autoscalers, Windows
+//! and OpenShift. These are defaults: they are added after `podOverrides`, where those have no
 //! value.
 
 use serde_json::{Value, json};
 
+const LABEL_OS: &str = "kubernetes.io/os";
 /// The user of our images.
 const USER: u32 = 65532;
 /// An annotation that only pods on OpenShift have.
@@ -17,13 +18,23 @@ pub(super) fn add_agent_defaults(template: &mut Value) {
     // majority of the voters can vanish at once.
     let eviction = json!({"cluster-autoscaler.kubernetes.io/enable-ds-eviction": "true"});
     fill(template, json!({"metadata": {"annotations": eviction}}));
+    stay_on_linux(template);
     add_user_for_sidecars(template);
 }
 
 pub(super) fn add_router_defaults(template: &mut Value) {
     // A proxy in the router's pod chooses a pod by the header Host, whichever the router dialed.
     stay_out_of_service_meshes(template);
+    stay_on_linux(template);
     add_user_for_sidecars(template);
+}
+
+/// AKS does not taint its Windows nodes.
+fn stay_on_linux(template: &mut Value) {
+    fill(
+        template,
+        json!({"spec": {"nodeSelector": {LABEL_OS: "linux"}}}),
+    );
 }
 
 fn stay_out_of_service_meshes(template: &mut Value) {

@@ -174,7 +174,7 @@ fn each_agent_field_sets_its_field_of_the_daemon_set() {
         (
             json!({"nodeSelector": {"disk": "ssd"}}),
             at(POD, "nodeSelector"),
-            json!({"disk": "ssd"}),
+            json!({"disk": "ssd", "kubernetes.io/os": "linux"}),
         ),
         (
             json!({"tolerations": toleration}),
@@ -230,7 +230,7 @@ fn overrides_win_over_the_other_agent_fields() {
         ("/spec/template/metadata/annotations/team", Some(json!("x"))),
         (
             &format!("{pod}/nodeSelector"),
-            Some(json!({"disk": "nvme"})),
+            Some(json!({"disk": "nvme", "kubernetes.io/os": "linux"})),
         ),
         (
             &format!("{pod}/terminationGracePeriodSeconds"),

@@ -33,6 +33,7 @@ use crate::events::frozen_reason;
 use crate::interface::{CellBrief, CellPhase, CellStatus};
 use crate::inventory::owners::Selection;
 use crate::inventory::{UnclearCapacity, ended};
+use crate::runtime::UnreachableOwners;
 
 pub(super) use gather::{Memory, gather};
 pub(super) use write::write;
@@ -73,6 +74,8 @@ pub struct Missing {
     pub absent: Absent,
     /// What events say about them, once the operator has read these.
     pub events: Option<Events>,
+    /// Names of agents that have run for a while without joining.
+    pub unable_to_join: Vec<String>,
     /// Names of members that failed while another operator led.
     pub failed_before: Vec<String>,
 }
@@ -115,6 +118,8 @@ pub struct Known<'a> {
     pub selection: Option<&'a Selection>,
     /// Why `spec.serviceFailover` has no effect.
     pub failover: Option<String>,
+    /// Owners to which a router cannot connect.
+    pub unreachable_owners: Option<&'a UnreachableOwners>,
     /// The routers, if the spec asks for some.
     pub routers: Option<routers::Routers>,
 }

@@ -1,15 +1,55 @@
 //! Which pods are marked, and what the mark is. Pure.
 
 use std::collections::BTreeSet;
+use std::hash::{DefaultHasher, Hash, Hasher};
 use std::sync::Arc;
 
-use k8s_openapi::api::core::v1::{Pod, PodCondition};
+use k8s_openapi::api::core::v1::{ObjectReference, Pod, PodCondition};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use kube::ResourceExt;
 use serde_json::{Value, json};
 use slotmesh_api::conditions::events::NODE_DEAD;
+use slotmesh_mesh::identity::Uid;
 
 use crate::inventory::owners::made_from;
+
+/// All that is needed of a Ready pod to decide whether to mark it.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) struct ReadyPod {
+    pub(super) uid: Uid,
+    pub(super) namespace: String,
+    pub(super) name: String,
+    pub(super) node: String,
+    workload: u64,
+    terminating: bool,
+}
+
+impl ReadyPod {
+    /// `None` if the pod is not Ready.
+    pub(super) fn of(pod: &Pod) -> Option<Self> {
+        let mut conditions = pod.status.as_ref()?.conditions.iter().flatten();
+        conditions.find(|it| it.type_ == "Ready" && it.status == "True")?;
+        Some(Self {
+            uid: pod.uid()?.parse().ok()?,
+            namespace: pod.namespace()?,
+            name: pod.name_any(),
+            node: node_of(pod).to_owned(),
+            workload: workload(pod),
+            terminating: pod.metadata.deletion_timestamp.is_some(),
+        })
+    }
+
+    pub(super) fn reference(&self) -> ObjectReference {
+        ObjectReference {
+            api_version: Some("v1".to_owned()),
+            kind: Some("Pod".to_owned()),
+            namespace: Some(self.namespace.clone()),
+            name: Some(self.name.clone()),
+            uid: Some(self.uid.to_string()),
+            ..ObjectReference::default()
+        }
+    }
+}
 
 /// Whether an operator wrote this condition. It then repeats what the mesh found, and is no second
 /// opinion.
@@ -27,42 +67,39 @@ pub(super) fn node_of(pod: &Pod) -> &str {
 /// A Service without any endpoint is no better than one with dead ones, and worse if the nodes live
 /// after all.
 pub(super) fn choose(
-    mut pods: Vec<Arc<Pod>>,
+    mut pods: Vec<Arc<ReadyPod>>,
     dead: &BTreeSet<String>,
     suspects: &BTreeSet<String>,
-) -> Vec<Arc<Pod>> {
-    pods.retain(|pod| {
-        let mut conditions = pod
-            .status
-            .iter()
-            .flat_map(|it| it.conditions.iter().flatten());
-        conditions.any(|it| it.type_ == "Ready" && it.status == "True")
-    });
-    let staying = pods.iter().filter(|pod| {
-        !suspects.contains(node_of(pod)) && pod.metadata.deletion_timestamp.is_none()
-    });
-    let served: BTreeSet<String> = staying.map(|pod| workload(pod)).collect();
-    pods.retain(|pod| dead.contains(node_of(pod)) && served.contains(&workload(pod)));
+) -> Vec<Arc<ReadyPod>> {
+    let staying = pods
+        .iter()
+        .filter(|pod| !suspects.contains(&pod.node) && !pod.terminating);
+    let served: BTreeSet<u64> = staying.map(|pod| pod.workload).collect();
+    pods.retain(|pod| dead.contains(&pod.node) && served.contains(&pod.workload));
+    // Several selectors may match one pod.
+    pods.sort_by_key(|pod| pod.uid);
+    pods.dedup_by_key(|pod| pod.uid);
     pods
 }
 
-/// What controls a pod. Pods without a controller are one workload if they have the same labels.
-fn workload(pod: &Pod) -> String {
-    match made_from(pod) {
-        (controller, _) if controller.is_empty() => {
-            let mut labels = pod.labels().clone();
-            // Kubernetes copies these from the node.
-            labels.retain(|key, _| !key.starts_with("topology.kubernetes.io/"));
-            format!("{labels:?}")
-        }
-        (controller, _) => controller,
+/// A hash of a pod's namespace and controller. Pods without a controller are one workload if they
+/// have the same labels.
+fn workload(pod: &Pod) -> u64 {
+    let (controller, _) = made_from(pod);
+    let mut hasher = DefaultHasher::new();
+    (&pod.metadata.namespace, &controller).hash(&mut hasher);
+    if controller.is_empty() {
+        // Kubernetes copies these from the node.
+        let is_own = |(key, _): &(&String, _)| !key.starts_with("topology.kubernetes.io/");
+        Vec::from_iter(pod.labels().iter().filter(is_own)).hash(&mut hasher);
     }
+    hasher.finish()
 }
 
 /// A strategic merge patch. The API server refuses it if another pod has this name by now.
-pub(super) fn patch(pod: &Pod, message: &str, now: jiff::Timestamp) -> Value {
+pub(super) fn patch(uid: Uid, message: &str, now: jiff::Timestamp) -> Value {
     json!({
-        "metadata": {"uid": pod.uid()},
+        "metadata": {"uid": uid.to_string()},
         "status": {"conditions": [{
             "type": "Ready",
             "status": "False",

@@ -8,14 +8,26 @@ fn set(names: &[&str]) -> BTreeSet<String> {
     names.iter().map(ToString::to_string).collect()
 }
 
-fn pod(app: &str, node: &str, ready: &str) -> Arc<Pod> {
+/// `app` may begin with a namespace and a slash.
+fn pod(app: &str, node: &str, ready: &str) -> Pod {
+    let (namespace, app) = app.split_once('/').unwrap_or(("default", app));
+    let number = [namespace, app, node]
+        .concat()
+        .bytes()
+        .map(u64::from)
+        .sum::<u64>();
     let pod = json!({
-        "metadata": {"name": format!("{app}-{node}"), "uid": "11111111-1111-4111-8111-111111111111",
+        "metadata": {"name": format!("{app}-{node}"), "namespace": namespace,
+            "uid": format!("11111111-1111-4111-8111-{number:012}"),
             "labels": {"app": app, "topology.kubernetes.io/zone": node}},
         "spec": {"nodeName": node},
         "status": {"conditions": [{"type": "ContainersReady", "status": "True"}, {"type": "Ready", "status": ready}]},
     });
-    Arc::new(serde_json::from_value(pod).unwrap())
+    serde_json::from_value(pod).unwrap()
+}
+
+fn ready(pods: &[Pod]) -> Vec<Arc<ReadyPod>> {
+    pods.iter().filter_map(ReadyPod::of).map(Arc::new).collect()
 }
 
 #[test]
@@ -62,25 +74,57 @@ fn a_node_that_flaps_is_marked_once_in_an_outage_and_ever_more_seldom() {
 
 #[test]
 fn the_last_ready_pods_of_a_workload_are_not_marked() {
-    let mut pods = ["shop", "single", "unready", "doubtful"]
-        .map(|app| pod(app, "dead", "True"))
-        .to_vec();
+    let mut pods = [
+        "shop",
+        "shop",
+        "other-tenant/shop",
+        "single",
+        "unready",
+        "doubtful",
+    ]
+    .map(|app| pod(app, "dead", "True"))
+    .to_vec();
     pods.extend([
         pod("shop", "alive", "True"),
         pod("unready", "alive", "False"),
         pod("doubtful", "suspect", "True"),
     ]);
-    let chosen = marks::choose(pods, &set(&["dead"]), &set(&["dead", "suspect"]));
-    assert_eq!(chosen, [pod("shop", "dead", "True")]);
+    let chosen = marks::choose(ready(&pods), &set(&["dead"]), &set(&["dead", "suspect"]));
+    assert_eq!(chosen, ready(&[pod("shop", "dead", "True")]));
+}
+
+#[test]
+fn the_watch_keeps_ready_pods_and_shows_only_whole_listings() {
+    use kube::runtime::watcher::Event::{Apply, Delete, Init, InitApply, InitDone};
+    let (mut shown, mut listed) = Default::default();
+    for (event, count) in [
+        (Init, None),
+        (InitApply(pod("shop", "a", "True")), None),
+        (InitApply(pod("shop", "b", "False")), None),
+        (InitDone, Some(1)),
+        (Apply(pod("shop", "b", "True")), Some(2)),
+        (Apply(pod("shop", "c", "True")), Some(3)),
+        (Apply(pod("shop", "a", "False")), Some(2)),
+        (Delete(pod("shop", "b", "True")), Some(1)),
+        (Init, Some(1)),
+        (InitDone, Some(0)),
+    ] {
+        ready_pods::apply(event, &mut shown, &mut listed);
+        assert_eq!(shown.as_ref().map(|it| it.len()), count);
+    }
 }
 
 #[test]
 fn the_planner_does_not_take_a_mark_for_the_word_of_kubernetes() {
-    let mut pod = Pod::clone(&pod("agent", "dead", "False"));
+    let mut pod = pod("agent", "dead", "False");
     let facts = |pod: &Pod| pod_facts(pod, &Nodes::new()).map(|it| (it.ready, it.node_lost));
     assert_eq!(facts(&pod), Some((false, true)));
-    let mark =
-        marks::patch(&pod, "", jiff::Timestamp::UNIX_EPOCH)["status"]["conditions"][0].take();
+    let mark = marks::patch(
+        slotmesh_mesh::identity::Uid::NIL,
+        "",
+        jiff::Timestamp::UNIX_EPOCH,
+    )["status"]["conditions"][0]
+        .take();
     pod.status.as_mut().unwrap().conditions.as_mut().unwrap()[1] =
         serde_json::from_value(mark).unwrap();
     assert_eq!(facts(&pod), Some((true, false)));

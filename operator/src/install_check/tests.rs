@@ -1,7 +1,7 @@
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{Condition, Time};
 use slotmesh_api::GossipClusterStatus;
 
-use super::standing;
+use super::{network_problem, standing};
 
 fn status(conditions: &[(&str, &str)]) -> GossipClusterStatus {
     let conditions = conditions.iter().map(|(kind, state)| Condition {
@@ -47,4 +47,26 @@ fn without_a_status_the_operator_is_asked_for() {
     let (ready, said) = standing(&status(&[]));
     assert!(!ready);
     assert!(said.contains("does an operator run"), "{said}");
+}
+
+#[test]
+fn a_ready_cluster_that_lacks_agents_does_not_pass() {
+    let mut status = status(&[("Ready", "True"), ("Degraded", "True")]);
+    status.desired_members = Some(5);
+    let said = "Degraded=True, Because: it is True";
+    assert_eq!(standing(&status), (false, said.to_owned()));
+}
+
+#[test]
+fn of_other_clusters_only_problems_of_the_network_count() {
+    for (reason, message, counts) in [
+        ("OwnersUnhealthy", "", false),
+        ("OwnersUnreachable", "", true),
+        ("HotSlot", "split its keys (and ProbesUnanswered)", true),
+    ] {
+        let mut status = status(&[("Degraded", "True")]);
+        status.conditions[0].reason = reason.to_owned();
+        status.conditions[0].message = message.to_owned();
+        assert_eq!(network_problem(&status).is_some(), counts, "{reason}");
+    }
 }

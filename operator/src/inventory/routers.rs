@@ -1,4 +1,4 @@
-//! The routers that the operator asks which slots are in use: a pure function of their cached pods.
+//! The routers that the operator polls: a pure function of their cached pods.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;

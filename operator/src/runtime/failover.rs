@@ -10,10 +10,10 @@ use tokio::sync::watch;
 use crate::children::labels;
 use crate::context::Context;
 use crate::error::Error;
-use crate::failover::Failover;
+use crate::failover::{Coverage, Failover};
 use crate::interface::{CellStatus, ClusterKey};
 
-/// Returns the running fail-over if it has the spec's selectors, or else starts one. `None` if this
+/// Returns the running fail-over if it covers the spec's pods, or else starts one. `None` if this
 /// operator may not take pods out of Services.
 pub(super) fn follow(
     context: &Context,
@@ -23,22 +23,38 @@ pub(super) fn follow(
     status: watch::Receiver<CellStatus>,
     policy: watch::Receiver<Policy>,
 ) -> Result<Option<Failover>, Error> {
-    let mut selectors = Vec::new();
+    let (mut covered, own) = (Vec::new(), Some(key.namespace.clone()));
     if cluster.spec.router.is_some() {
-        selectors.push(Selector::from_iter(labels::of_routers(&key.name)));
+        covered.push(Coverage {
+            namespace: own.clone(),
+            selector: Selector::from_iter(labels::of_routers(&key.name)),
+        });
     }
     if let Some(spec) = &cluster.spec.service_failover {
-        selectors.push(Selector::try_from(spec.selector.clone()).map_err(|error| {
+        let selector = Selector::try_from(spec.selector.clone()).map_err(|error| {
             let mistake = format!("serviceFailover.selector cannot be read: {error}");
             Error::in_spec(reasons::INVALID_SPEC, key, &mistake)
-        })?);
+        })?;
+        let namespaces = match spec.all_namespaces && may_cover_all(context, cluster) {
+            true => context.scope.namespaces(),
+            false => vec![own],
+        };
+        covered.extend(namespaces.into_iter().map(|namespace| Coverage {
+            namespace,
+            selector: selector.clone(),
+        }));
     }
-    Ok(running.filter(|it| it.is_for(&selectors)).or_else(|| {
+    Ok(running.filter(|it| it.is_for(&covered)).or_else(|| {
         let kubelets = context.views.kubelets.clone()?;
         Some(Failover::start(
-            context, key, selectors, kubelets, status, policy,
+            context, key, covered, kubelets, status, policy,
         ))
     }))
+}
+
+/// Whoever may create a cluster in another namespace must not reach the pods of others.
+fn may_cover_all(context: &Context, cluster: &GossipCluster) -> bool {
+    cluster.metadata.namespace.as_ref() == Some(&context.namespace)
 }
 
 /// Why `spec.serviceFailover` has no effect, or none on some nodes.
@@ -48,7 +64,7 @@ pub(super) fn problem(
     running: Option<&Failover>,
     cells: &CellStatus,
 ) -> Option<String> {
-    cluster.spec.service_failover.as_ref()?;
+    let spec = cluster.spec.service_failover.as_ref()?;
     let refusal = running.and_then(Failover::refusal);
     let (Some(kubelets), None) = (&context.views.kubelets, &refusal) else {
         let why = refusal.as_deref();
@@ -58,6 +74,14 @@ pub(super) fn problem(
              rbac.serviceFailover=true"
         ));
     };
+    if spec.all_namespaces && !may_cover_all(context, cluster) {
+        return Some(format!(
+            "spec.serviceFailover.allNamespaces is honoured only in the operator's namespace {}, \
+             so this cluster covers only its own; remove the field, and upgrade the chart with \
+             --set serviceFailover.enabled=true",
+            context.namespace
+        ));
+    }
     let members = cells.members.iter().filter(|member| !member.failed);
     let nodes: Vec<&String> = members
         .map(|member| &member.node)

@@ -26,7 +26,6 @@ use crate::wall_clock::WallClock;
 #[derive(Debug, Default)]
 pub(super) struct Sources {
     selected: Option<SelectedView>,
-    /// Watched only with `keepSlotsInUse`.
     routers: Option<SelectedView>,
     clock: WallClock,
     places: ended::Places,
@@ -62,14 +61,14 @@ impl Sources {
         Ok(())
     }
 
-    /// The routers to ask which slots are in use. It watches them from the first call on.
+    /// The routers, if the spec asks for some. It watches them from the first call on.
     pub(super) fn routers(
         &mut self,
         context: &Context,
         key: &ClusterKey,
         policy: &Policy,
     ) -> RouterPods {
-        if policy.balancing.keep_slots_in_use.is_none() {
+        if !policy.routed {
             self.routers = None;
             return None;
         }

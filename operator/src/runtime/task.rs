@@ -20,6 +20,7 @@ use crate::failover::Failover;
 use crate::interface::{CellHandle, CellSettings, ClusterKey, ClusterKeys, RouterPods};
 
 use super::inputs::{Sources, first_epoch, policy_of};
+use super::reachability::Reachability;
 use super::{Report, Reports, failover, secrets};
 
 /// Pause after a failure.
@@ -42,6 +43,7 @@ pub(super) async fn run(
         routers: watch::Sender::default(),
         cells: None,
         failover: None,
+        reachability: None,
     };
     loop {
         let report = task.update().await;
@@ -67,6 +69,7 @@ struct Task {
     routers: watch::Sender<RouterPods>,
     cells: Option<Cells>,
     failover: Option<Failover>,
+    reachability: Option<Reachability>,
 }
 
 /// The running cells of a cluster.
@@ -112,6 +115,10 @@ impl Task {
             failover_problem: cells.as_ref().and_then(|cells| {
                 failover::problem(&self.context, &cluster, self.failover.as_ref(), cells)
             }),
+            unreachable_owners: self
+                .reachability
+                .as_ref()
+                .and_then(|it| it.found.borrow().clone()),
             router_release: self.router_release(&cluster),
             error: error.or(forbidden.map(|why| Error::stalled(reasons::FORBIDDEN_BY_RBAC, why))),
             cells,
@@ -143,6 +150,13 @@ impl Task {
         }
         let policy = policy_of(cluster, self.router_release(cluster));
         send_if_changed(&self.routers, self.sources.routers(context, key, &policy));
+        if !policy.routed {
+            self.reachability = None;
+        } else if self.reachability.is_none() {
+            let (name, changes) = (key.namespaced_name(), context.views.changes.clone());
+            let notify = move || changes.notify(name.clone());
+            self.reachability = Some(Reachability::start(self.routers.subscribe(), notify));
+        }
         send_if_changed(&self.policy, policy);
 
         let interval = cluster.heartbeat_interval_milliseconds();

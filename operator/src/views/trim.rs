@@ -72,9 +72,11 @@ fn trim_status(status: PodStatus) -> PodStatus {
     }
 }
 
-/// Keeps only containers that wait, which gives a cause, or have terminated, which proves an end.
+/// Drops containers that run and are ready. The state of others gives a cause, or proves an end.
 fn trim_container(status: ContainerStatus) -> Option<ContainerStatus> {
-    let state = status.state.filter(|state| state.running.is_none())?;
+    let state = status
+        .state
+        .filter(|state| state.running.is_none() || !status.ready)?;
     Some(ContainerStatus {
         name: status.name,
         state: Some(state),

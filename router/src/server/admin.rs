@@ -4,15 +4,17 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use hyper::body::Incoming;
 use hyper::header::CONTENT_TYPE;
 use hyper::server::conn::http1;
 use hyper::service::service_fn;
-use hyper::{Response, StatusCode, Uri};
+use hyper::{Request, Response, StatusCode, Uri};
 use hyper_util::rt::TokioIo;
 use tokio::net::TcpListener;
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, timeout};
 
+use super::reachability;
 use crate::router::{Phase, Router};
 use crate::sockets;
 
@@ -29,12 +31,15 @@ pub async fn serve(listener: TcpListener, router: Arc<Router>) {
             connections.remove(0).abort();
         }
         let router = router.clone();
-        let service = service_fn(move |request| {
-            let (status, text) = answer(&router, request.uri());
-            let response = Response::builder()
-                .status(status)
-                .header(CONTENT_TYPE, prometheus::TEXT_FORMAT);
-            std::future::ready(response.body(text))
+        let service = service_fn(move |request: Request<Incoming>| {
+            let router = router.clone();
+            async move {
+                let (status, text) = answer(&router, request.uri()).await;
+                Response::builder()
+                    .status(status)
+                    .header(CONTENT_TYPE, prometheus::TEXT_FORMAT)
+                    .body(text)
+            }
         });
         let connection = http1::Builder::new()
             .keep_alive(false)
@@ -44,7 +49,7 @@ pub async fn serve(listener: TcpListener, router: Arc<Router>) {
     }
 }
 
-fn answer(router: &Router, uri: &Uri) -> (StatusCode, String) {
+async fn answer(router: &Router, uri: &Uri) -> (StatusCode, String) {
     match uri.path() {
         "/metrics" => match router.metrics.encode() {
             Ok(text) => (StatusCode::OK, text),
@@ -53,9 +58,13 @@ fn answer(router: &Router, uri: &Uri) -> (StatusCode, String) {
         "/readyz" => readiness(router),
         "/livez" => (StatusCode::OK, "ok\n".into()),
         "/v1/use" => slots_in_use(router, uri.query().unwrap_or_default()),
+        "/v1/reachability" => (
+            StatusCode::OK,
+            format!("{}\n", reachability::report(router).await),
+        ),
         _ => (
             StatusCode::NOT_FOUND,
-            "this port has /metrics, /readyz, /livez and /v1/use\n".into(),
+            "this port has /metrics, /readyz, /livez, /v1/use and /v1/reachability\n".into(),
         ),
     }
 }

@@ -34,6 +34,29 @@ items:
       - kind: ServiceAccount
         name: {{ $name | quote }}
         namespace: {{ $namespace | quote }}
+  {{- /* To read the conditions of the clusters that the release serves. */}}
+  {{- range default (list "") .Values.watchNamespaces }}
+  {{- $kind := empty . | ternary "ClusterRole" "Role" }}
+  {{- $reader := merge (dict "name" (printf "%s-list" $name)) (omit $own "namespace") (dict "namespace" .) }}
+  - apiVersion: rbac.authorization.k8s.io/v1
+    kind: {{ $kind }}
+    metadata: {{- include "slotmesh.metadata" $reader | nindent 6 }}
+    rules:
+      - apiGroups: [slotmesh.dev]
+        resources: [gossipclusters]
+        verbs: [list]
+  - apiVersion: rbac.authorization.k8s.io/v1
+    kind: {{ $kind }}Binding
+    metadata: {{- include "slotmesh.metadata" $reader | nindent 6 }}
+    roleRef:
+      apiGroup: rbac.authorization.k8s.io
+      kind: {{ $kind }}
+      name: {{ $reader.name | quote }}
+    subjects:
+      - kind: ServiceAccount
+        name: {{ $name | quote }}
+        namespace: {{ $namespace | quote }}
+  {{- end }}
   - apiVersion: v1
     kind: Pod
     metadata: {{- include "slotmesh.metadata" (merge (dict "labels" (include "slotmesh.outsideServiceMesh" . | fromYaml)) $own) | nindent 6 }}
@@ -53,6 +76,7 @@ items:
           args:
             - check-install
             - --timeout-seconds={{ .Values.test.timeoutSeconds }}
+            - --clusters-in={{ join "," .Values.watchNamespaces }}
             - {{ printf "--spec=%s" (toJson .Values.test.clusterSpec) | quote }}
           env:
             - name: SLOTMESH_CHECK_NAMESPACE
@@ -63,9 +87,7 @@ items:
               valueFrom: {fieldRef: {fieldPath: metadata.uid}}
           resources: {{- toYaml .Values.resources | nindent 12 }}
           securityContext: {{- toYaml .Values.securityContext | nindent 12 }}
-      {{- with .Values.nodeSelector }}
-      nodeSelector: {{- toYaml . | nindent 8 }}
-      {{- end }}
+      nodeSelector: {{- include "slotmesh.nodeSelector" . | nindent 8 }}
       {{- with .Values.tolerations }}
       tolerations: {{- toYaml . | nindent 8 }}
       {{- end }}

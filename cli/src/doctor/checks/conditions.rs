@@ -50,6 +50,7 @@ fn subject(kind: &str, reason: &str) -> Subject {
         reasons::NO_ROUTER
         | reasons::ROUTERS_UNAVAILABLE
         | reasons::ROUTERS_OUTDATED
+        | reasons::OWNERS_UNREACHABLE
         | reasons::ROUTERS_UNREACHABLE => Subject::Routers,
         _ if matches!(kind, types::STALLED | types::RECONCILING) => Subject::Spec,
         _ => Subject::Slots,

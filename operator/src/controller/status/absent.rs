@@ -22,6 +22,9 @@ use crate::inventory::{cluster_of, cluster_uid};
 const CAUSE_MAX: usize = 320;
 /// Reasons for which a container waits while all is well.
 const STARTING: [&str; 2] = ["ContainerCreating", "PodInitializing"];
+/// An agent that runs joins within a second or two, or some more if an operator has just begun to
+/// lead.
+const JOIN_TIMEOUT: jiff::SignedDuration = jiff::SignedDuration::from_secs(30);
 /// The agent's container. Other containers come from `podOverrides`, and messages name them.
 const AGENT: &str = "agent";
 
@@ -48,6 +51,8 @@ pub struct AbsentPod {
     pub uid: String,
     /// When it was created.
     pub created: Option<jiff::Timestamp>,
+    /// Since when its agent runs, if that is not ready. An agent is ready once it has joined.
+    pub joining_since: Option<jiff::Timestamp>,
     /// What Kubernetes says; `None` if it finds nothing wrong.
     pub cause: Option<String>,
     /// Where a person can see more.
@@ -111,6 +116,15 @@ impl Absent {
         affected.next().or(pods.first())
     }
 
+    /// The names of agents that run and have had time to join.
+    #[must_use]
+    pub fn unable_to_join(&self, now: jiff::Timestamp) -> Vec<String> {
+        let is_late = |since| now.duration_since(since) >= JOIN_TIMEOUT;
+        let pods = self.pods.iter();
+        let late = pods.filter(|pod| pod.joining_since.is_some_and(is_late));
+        late.map(|pod| pod.name.clone()).collect()
+    }
+
     /// The object whose events may say more. `rolls` says whether agents are being replaced.
     #[must_use]
     pub fn subject(&self, daemon_set: Option<&DaemonSet>, rolls: bool) -> Option<Subject> {
@@ -157,6 +171,7 @@ pub fn absent<'a>(
             name: pod.metadata.name.clone().unwrap_or_default(),
             uid: uid.to_owned(),
             created: pod.metadata.creation_timestamp.as_ref().map(|time| time.0),
+            joining_since: joining_since(pod),
             cause: cause.map(|cause| brief(&cause)),
             next,
         };
@@ -238,6 +253,21 @@ fn cause_of(pod: &Pod) -> (Option<String>, Next) {
         _ => Next::Describe,
     };
     (None, next)
+}
+
+fn joining_since(pod: &Pod) -> Option<jiff::Timestamp> {
+    let mut containers = pod.status.as_ref()?.container_statuses.iter().flatten();
+    let agent = containers.find(|it| it.name == AGENT && !it.ready)?;
+    Some(
+        agent
+            .state
+            .as_ref()?
+            .running
+            .as_ref()?
+            .started_at
+            .as_ref()?
+            .0,
+    )
 }
 
 fn unscheduled(status: &PodStatus) -> Option<String> {

@@ -3,14 +3,14 @@
 use std::time::Duration;
 
 use slotmesh_api::{GossipCluster, names};
+use slotmesh_planner::some;
 
 use crate::controller::status::absent::{Absent, AbsentPod};
 
 use super::{Missing, place};
 
-/// An agent that runs joins within a second or two. If it has not joined after this time, it will
-/// not.
-const JOIN_TIMEOUT: Duration = Duration::from_secs(60);
+/// Time for the pod of an agent to start and join.
+const START_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Why agents are missing, if anything shows the cause.
 pub(super) fn why(cluster: &GossipCluster, missing: &Missing) -> Option<String> {
@@ -21,7 +21,19 @@ pub(super) fn why(cluster: &GossipCluster, missing: &Missing) -> Option<String> 
     if absent.uncreated > 0 {
         return uncreated(cluster, missing);
     }
-    pods(cluster, missing, &absent.pods)
+    pods(cluster, missing, &absent.pods).or_else(|| unable_to_join(cluster, missing))
+}
+
+fn unable_to_join(cluster: &GossipCluster, missing: &Missing) -> Option<String> {
+    let first = missing.unable_to_join.first()?;
+    Some(format!(
+        "{} run, but cannot join; most often UDP between nodes is dropped: allow the ports {} and \
+         {}/UDP in security groups, firewalls and NetworkPolicies; next: kubectl -n {} logs {first}",
+        some(&missing.unable_to_join),
+        names::PORT_MESH,
+        names::PORT_JOIN,
+        place(cluster).0
+    ))
 }
 
 /// What keeps a roll-out from going on to the next node.
@@ -50,7 +62,9 @@ pub(super) fn count(missing: &Missing, now: jiff::Timestamp) -> usize {
     let is_late = |pod: &&AbsentPod| {
         let age = pod.created.map(|created| now.duration_since(created));
         let age = age.and_then(|age| Duration::try_from(age).ok());
-        pod.cause.is_some() || age.is_some_and(|age| age >= JOIN_TIMEOUT)
+        pod.cause.is_some()
+            || age.is_some_and(|age| age >= START_TIMEOUT)
+            || missing.unable_to_join.contains(&pod.name)
     };
     let late = missing.absent.pods.iter().filter(is_late).count();
     let uncreated = match missing.events {

@@ -24,6 +24,7 @@ pub(super) fn degraded(cluster: &GossipCluster, known: &Known<'_>, now: Timestam
         failed_before(cluster, known, cell),
         missing(cluster, known, cell, now),
         known.routers.as_ref().and_then(|it| it.degraded(cluster)),
+        owners_unreachable(cluster, known),
         slots_in_use::routers_unreachable(cluster, &cell.slots_in_use),
         known
             .failover
@@ -156,6 +157,25 @@ fn missing(
         reasons::MEMBERS_MISSING,
         format!("{count} {are} no member; {why}"),
     ))
+}
+
+fn owners_unreachable(cluster: &GossipCluster, known: &Known<'_>) -> Option<Problem> {
+    let found = known.unreachable_owners?;
+    let first = found.owners.first()?;
+    let names: Vec<&String> = found.owners.iter().map(|it| &it.name).collect();
+    let (namespace, name) = place(cluster);
+    let message = format!(
+        "router {} cannot connect to {} ({}: {}), so requests for their keys fail; allow TCP to \
+         port {} from pods with the label {}={name} in NetworkPolicies, and between nodes in \
+         security groups and firewalls: kubectl -n {namespace} get networkpolicies",
+        found.router,
+        some(&names),
+        first.address,
+        first.error,
+        first.address.port(),
+        names::LABEL_ROUTER
+    );
+    Some((reasons::OWNERS_UNREACHABLE, message))
 }
 
 /// A node has a capacity annotation whose value is not valid.

@@ -106,12 +106,16 @@ pub(in crate::controller) async fn gather(
         rollout,
         missing: &missing(context, cluster, key, cell, rollout, memory),
         routers,
+        unreachable_owners: report.unreachable_owners.as_ref(),
         failover: report.failover_problem.clone(),
         by_record: by_record.as_ref(),
         unclear_capacities: &report.unclear_capacities,
         selection: report.selection.as_ref(),
     };
-    let recheck_after = are_starting.then_some(crate::controller::RETRY);
+    let absent = &known.missing.absent.pods;
+    let joining = absent.iter().filter(|pod| pod.joining_since.is_some());
+    let are_joining = joining.count() > known.missing.unable_to_join.len();
+    let recheck_after = (are_starting || are_joining).then_some(crate::controller::RETRY);
     (super::build(cluster, &known, now), recheck_after)
 }
 
@@ -140,6 +144,7 @@ fn missing(
     }
     let subject = absent.subject(daemon_set.as_deref(), rolls);
     Missing {
+        unable_to_join: absent.unable_to_join(jiff::Timestamp::now()),
         events: memory.pod_events.about(context, key, subject),
         failed_before: memory.failed_before.clone().unwrap_or_default(),
         absent,

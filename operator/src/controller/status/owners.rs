@@ -67,7 +67,7 @@ pub(super) fn problems(
         .collect();
     if !unheard.is_empty() {
         let message = format!(
-            "{} are Ready, but never answered the agents of their nodes, so only Kubernetes tells \
+            "{} are Ready, but the agents of their nodes cannot reach them, so only Kubernetes tells \
              when they die; most likely a NetworkPolicy keeps the agents out: allow ingress to the \
              probed port from pods with the label app.kubernetes.io/name=slotmesh-agent, or set \
              owners.probe.type to None",
@@ -154,7 +154,8 @@ fn unhealthy(
     };
     let refusing = format!(
         "are Ready, but refuse connections on port {port}; {field} must be the port on which the \
-         container listens, not that of a Service: kubectl -n {namespace} edit gossip {name}"
+         container listens, not that of a Service, and no NetworkPolicy may reject the agents: \
+         kubectl -n {namespace} edit gossip {name}"
     );
     let all = [
         (

@@ -24,6 +24,7 @@ fn known<'a>(
             successors: Vec::new(),
         },
         events: None,
+        unable_to_join: Vec::new(),
         failed_before: Vec::new(),
     };
     const NOWHERE: &BTreeMap<String, UnclearCapacity> = &BTreeMap::new();
@@ -36,6 +37,7 @@ fn known<'a>(
         by_record: None,
         unclear_capacities: NOWHERE,
         selection: None,
+        unreachable_owners: None,
         failover: None,
         routers: None,
     }

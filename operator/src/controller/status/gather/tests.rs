@@ -7,6 +7,7 @@ fn absent(names: &[&str]) -> Absent {
         name: (*name).to_owned(),
         uid: String::new(),
         created: None,
+        joining_since: None,
         cause: None,
         next: Next::Logs,
     };

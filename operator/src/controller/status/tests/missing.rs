@@ -7,6 +7,7 @@ fn pod(name: &str, cause: Option<&str>) -> AbsentPod {
         name: name.into(),
         uid: String::new(),
         created: Some(jiff::Timestamp::UNIX_EPOCH),
+        joining_since: None,
         cause: cause.map(str::to_owned),
         next: Next::Describe,
     }
@@ -285,4 +286,28 @@ fn an_invalid_capacity_is_degraded() {
     let reported = shown(types::DEGRADED, &known, 0);
     assert!(reported.starts_with("True/InvalidCapacity"), "{reported}");
     assert!(reported.contains("worker-2"), "{reported}");
+}
+
+#[test]
+fn an_agent_that_runs_and_does_not_join_points_to_the_network() {
+    let (cell, rollout) = (cell(), Rollout::default());
+    let mut running = pod("far", None);
+    running.joining_since = Some(jiff::Timestamp::UNIX_EPOCH);
+    let absent = Absent {
+        pods: vec![running],
+        ..Absent::default()
+    };
+    for (second, is_reported) in [(29, false), (30, true)] {
+        let missing = Missing {
+            unable_to_join: absent.unable_to_join(jiff::Timestamp::from_second(second).unwrap()),
+            absent: absent.clone(),
+            ..Missing::default()
+        };
+        let known = Known {
+            missing: &missing,
+            ..known(Some(&cell), None, &rollout)
+        };
+        let reported = shown(types::DEGRADED, &known, second);
+        assert_eq!(reported.contains("7401/UDP"), is_reported, "{reported}");
+    }
 }

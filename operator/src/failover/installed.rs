@@ -1,0 +1,76 @@
+//! The GossipCluster that the chart's value `serviceFailover.enabled` asks for. The chart cannot
+//! hold it: at a first install Helm does not know the kind yet. So the chart has a ConfigMap with
+//! the spec, and the operator makes the cluster from that. The ConfigMap owns the cluster, so
+//! Kubernetes deletes both when the value is turned off or the release is uninstalled.
+
+use std::error::Error;
+use std::sync::Arc;
+use std::time::Duration;
+
+use k8s_openapi::api::core::v1::ConfigMap;
+use kube::api::{Patch, PatchParams};
+use kube::{Api, Resource, ResourceExt};
+use serde_json::{Value, json};
+use slotmesh_api::GossipCluster;
+use slotmesh_api::conditions::reasons;
+
+use crate::context::Context;
+use crate::{call, events};
+
+const NAME: &str = "service-failover";
+const FIELD_MANAGER: &str = "slotmesh-chart";
+const PERIOD: Duration = Duration::from_secs(10);
+
+/// Keeps the cluster in step with the ConfigMap of that name, for ever.
+pub async fn maintain(context: Arc<Context>, name: String) {
+    let config_maps: Api<ConfigMap> = Api::namespaced(context.client.clone(), &context.namespace);
+    let mut applied = None;
+    loop {
+        match call::with_timeout(config_maps.get_opt(&name)).await {
+            Ok(Some(source)) if source.metadata.deletion_timestamp.is_none() => {
+                if let Err(error) = apply(&context, &source, &mut applied).await {
+                    let message = format!("the GossipCluster {NAME} is not applied: {error}");
+                    tracing::warn!("{message}");
+                    let event = events::warning(reasons::SPEC_NOT_APPLIED, "Apply", message);
+                    context
+                        .recorder
+                        .publish(&event, &source.object_ref(&()))
+                        .await;
+                }
+            }
+            Ok(_) => {}
+            Err(error) => tracing::warn!(name, %error, "cannot read the ConfigMap"),
+        }
+        tokio::time::sleep(PERIOD).await;
+    }
+}
+
+/// `applied` is the version of the ConfigMap that the cluster was last made from.
+async fn apply(
+    context: &Context,
+    source: &ConfigMap,
+    applied: &mut Option<String>,
+) -> Result<(), Box<dyn Error + Send + Sync>> {
+    let clusters: Api<GossipCluster> = Api::namespaced(context.client.clone(), &context.namespace);
+    let owner = source.owner_ref(&()).ok_or("the ConfigMap has no UID")?;
+    if let Some(cluster) = call::with_timeout(clusters.get_opt(NAME)).await? {
+        if !cluster.owner_references().contains(&owner) {
+            return Err("another one has this name; delete it, or turn the value off".into());
+        }
+        if *applied == source.resource_version() {
+            return Ok(());
+        }
+    }
+    let spec = source.data.as_ref().and_then(|data| data.get("spec"));
+    let spec: Value = serde_json::from_str(spec.ok_or("the ConfigMap has no key `spec`")?)?;
+    let cluster = Patch::Apply(json!({
+        "apiVersion": GossipCluster::api_version(&()),
+        "kind": GossipCluster::kind(&()),
+        "metadata": {"name": NAME, "ownerReferences": [owner]},
+        "spec": spec,
+    }));
+    let parameters = PatchParams::apply(FIELD_MANAGER).force();
+    call::write(&context.tenure, clusters.patch(NAME, &parameters, &cluster)).await?;
+    *applied = source.resource_version();
+    Ok(())
+}

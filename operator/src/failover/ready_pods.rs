@@ -1,0 +1,85 @@
+//! Watches the pods that a fail-over covers. They may be all pods of a Kubernetes cluster, so it
+//! keeps about 200 bytes of each that is Ready, and nothing of the others.
+
+use std::collections::HashMap;
+use std::sync::Arc;
+
+use futures::StreamExt;
+use k8s_openapi::api::core::v1::Pod;
+use kube::core::Selector;
+use kube::runtime::{WatchStreamExt, watcher};
+use kube::{Api, ResourceExt};
+use parking_lot::Mutex;
+use slotmesh_mesh::identity::Uid;
+use tokio_util::task::AbortOnDropHandle;
+
+use super::marks::ReadyPod;
+use crate::views::WATCH_SECONDS;
+
+/// Pods of one answer to a listing. These are in memory whole.
+const PAGE_SIZE: u32 = 200;
+
+type ByUid = HashMap<Uid, Arc<ReadyPod>>;
+
+/// The Ready pods that match a selector. Dropping it ends the watch.
+#[derive(Debug)]
+pub(super) struct ReadyPods {
+    /// `None` until the first listing is complete.
+    pods: Arc<Mutex<Option<ByUid>>>,
+    _task: AbortOnDropHandle<()>,
+}
+
+impl ReadyPods {
+    pub(super) fn start(api: Api<Pod>, selector: &Selector) -> Self {
+        let config = watcher::Config::default().timeout(WATCH_SECONDS);
+        let config = config.page_size(PAGE_SIZE).labels_from(selector);
+        let pods = Arc::new(Mutex::default());
+        let (shown, mut listed) = (pods.clone(), ByUid::new());
+        let events = watcher(api, config).default_backoff();
+        let follow = events.for_each(move |event| {
+            match event {
+                Ok(event) => apply(event, &mut shown.lock(), &mut listed),
+                Err(error) => tracing::warn!(%error, "the watch of pods failed; trying on"),
+            }
+            std::future::ready(())
+        });
+        Self {
+            pods,
+            _task: AbortOnDropHandle::new(tokio::spawn(follow)),
+        }
+    }
+
+    pub(super) fn is_listed(&self) -> bool {
+        self.pods.lock().is_some()
+    }
+
+    pub(super) fn pods(&self) -> Vec<Arc<ReadyPod>> {
+        let pods = self.pods.lock();
+        pods.iter().flat_map(ByUid::values).cloned().collect()
+    }
+}
+
+/// A listing is collected in `listed`, and shown only when it is complete.
+pub(super) fn apply(event: watcher::Event<Pod>, shown: &mut Option<ByUid>, listed: &mut ByUid) {
+    let (pods, pod, exists) = match event {
+        watcher::Event::Init => return listed.clear(),
+        watcher::Event::InitDone => {
+            tracing::info!(
+                ready_pods = listed.len(),
+                "pods for the fail-over are listed"
+            );
+            *shown = Some(std::mem::take(listed));
+            return;
+        }
+        watcher::Event::InitApply(pod) => (Some(listed), pod, true),
+        watcher::Event::Apply(pod) => (shown.as_mut(), pod, true),
+        watcher::Event::Delete(pod) => (shown.as_mut(), pod, false),
+    };
+    let Some((pods, uid)) = pods.zip(pod.uid().and_then(|uid| uid.parse().ok())) else {
+        return;
+    };
+    match ReadyPod::of(&pod).filter(|_| exists) {
+        Some(ready) => pods.insert(uid, Arc::new(ready)),
+        None => pods.remove(&uid),
+    };
+}

@@ -1,0 +1,33 @@
+//! Whether agents hear each other. They join through another port, so a new cluster is Ready for a
+//! moment even if the port of the mesh is blocked.
+
+use std::net::SocketAddr;
+use std::time::Duration;
+
+use k8s_openapi::api::core::v1::Pod;
+use slotmesh_api::names::PORT_METRICS;
+
+use crate::http_client;
+
+const TIMEOUT: Duration = Duration::from_secs(3);
+/// Agents that are asked, all at once.
+const AGENTS_MAX: usize = 32;
+const NOTHING_RECEIVED: &str = "slotmesh_agent_heartbeats_received_total 0";
+
+/// Whether one of several agents says that it has never received a heartbeat.
+pub(super) async fn are_missing(agents: &[Pod]) -> bool {
+    let asked = agents.iter().take(AGENTS_MAX).map(hears_nobody);
+    agents.len() > 1 && futures::future::join_all(asked).await.contains(&Some(true))
+}
+
+async fn hears_nobody(agent: &Pod) -> Option<bool> {
+    let ip = agent.status.as_ref()?.pod_ip.as_ref()?.parse().ok()?;
+    let metrics = http_client::get(SocketAddr::new(ip, PORT_METRICS), "/metrics", TIMEOUT).await;
+    let metrics = metrics.ok()?;
+    Some(
+        str::from_utf8(&metrics)
+            .ok()?
+            .lines()
+            .any(|line| line == NOTHING_RECEIVED),
+    )
+}

@@ -1,0 +1,36 @@
+//! Tries whether this router can connect to the owners. The operator asks for that, so that it can
+//! name a firewall before the first request fails.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use serde_json::{Value, json};
+use tokio::net::TcpStream;
+use tokio::time::timeout;
+
+use crate::router::Router;
+use crate::table::Pod;
+
+/// One owner is tried on each of so many nodes: policies treat the pods of a workload alike, and
+/// security groups those of a node.
+const NODES_MAX: usize = 32;
+/// Long enough for the kernel to repeat a lost first packet.
+const TIMEOUT: Duration = Duration::from_secs(2);
+
+pub async fn report(router: &Router) -> Value {
+    let routes = router.routes.borrow().clone();
+    let pods = routes.table.pods.iter();
+    let serving = pods.filter(|pod| !pod.unhealthy && !pod.draining && !pod.slots.is_empty());
+    let by_node: BTreeMap<&str, &Pod> = serving.map(|pod| (pod.node.as_str(), pod)).collect();
+    let attempts = by_node.into_values().take(NODES_MAX).map(failure);
+    let failures = futures::future::join_all(attempts).await;
+    json!({"unreachable": Vec::from_iter(failures.into_iter().flatten())})
+}
+
+async fn failure(pod: &Pod) -> Option<Value> {
+    let error = match timeout(TIMEOUT, TcpStream::connect(pod.address)).await {
+        Ok(connected) => connected.err()?.kind().to_string(),
+        Err(_) => "no answer".to_owned(),
+    };
+    Some(json!({"name": pod.name, "address": pod.address, "error": error}))
+}
