@@ -15,7 +15,7 @@ spec:
   router:
     key: {query: visitor}
   balancing:
-    keepSlotsInUse: {idleSeconds: 60} # longer than the pauses within a session
+    keepSlotsInUse: {idleSeconds: 600} # longer than the pauses within a session
 ---
 apiVersion: apps/v1
 kind: Deployment
@@ -34,11 +34,12 @@ spec:
       securityContext: {runAsNonRoot: true, runAsUser: 65532, seccompProfile: {type: RuntimeDefault}}
       containers:
         - name: visits
-          image: python:3-alpine
+          image: python:3.13-slim
           securityContext: {allowPrivilegeEscalation: false, capabilities: {drop: [ALL]}}
           env:
             - {name: SLOTMESH_URL, value: "http://visits-slotmesh:7402"}
             - {name: POD_IP, valueFrom: {fieldRef: {fieldPath: status.podIP}}}
+            - {name: POD_NAME, valueFrom: {fieldRef: {fieldPath: metadata.name}}}
             - {name: POD_UID, valueFrom: {fieldRef: {fieldPath: metadata.uid}}}
           readinessProbe: {tcpSocket: {port: 1234}, periodSeconds: 2}
           lifecycle:
@@ -69,7 +70,7 @@ spec:
                       visits[self.path] += 1
                       self.send_response(200)
                       self.end_headers()
-                      self.wfile.write(f"{os.environ['POD_UID']} {visits[self.path]}\n".encode())
+                      self.wfile.write(f"{os.environ['POD_NAME']} {visits[self.path]}\n".encode())
 
               class Server(http.server.ThreadingHTTPServer):
                   address_family = socket.AF_INET6 if ":" in os.environ["POD_IP"] else socket.AF_INET

@@ -44,9 +44,13 @@ spec:
           whenUnsatisfiable: ScheduleAnyway
           labelSelector:
             matchLabels: {app: cache}
+      securityContext: {runAsNonRoot: true, runAsUser: 999, fsGroup: 999, seccompProfile: {type: RuntimeDefault}}
       containers:
         - name: valkey
           image: valkey/valkey:9
+          securityContext: {allowPrivilegeEscalation: false, capabilities: {drop: [ALL]}}
+          # The server keeps nodes.conf here.
+          workingDir: /data
           command:
             - valkey-server
             - --port 6379
@@ -78,3 +82,7 @@ spec:
           resources:
             requests: {cpu: 100m, memory: 256Mi}
             limits: {memory: 512Mi}
+          volumeMounts:
+            - {name: data, mountPath: /data}
+      volumes:
+        - {name: data, emptyDir: {}}

@@ -3,6 +3,7 @@ import http.client
 import json
 import os
 import signal
+import socket
 import socketserver
 import threading
 import time
@@ -44,6 +45,8 @@ signal.signal(signal.SIGTERM, lambda *_: ending.set())
 # The agent on this node tries the port: when nobody listens, the jobs go to other pods.
 address = os.environ.get("POD_IP", ""), int(os.environ.get("PORT", "8080"))
 socketserver.ThreadingTCPServer.allow_reuse_address = True  # a container that starts again finds the port in use
+if ":" in address[0]:
+    socketserver.ThreadingTCPServer.address_family = socket.AF_INET6
 server = socketserver.ThreadingTCPServer(address, socketserver.BaseRequestHandler)
 threading.Thread(target=server.serve_forever, daemon=True).start()
 mesh = SlotMesh()

@@ -25,9 +25,11 @@ spec:
     metadata:
       labels: {app: jobs}
     spec:
+      securityContext: {runAsNonRoot: true, runAsUser: 65532, seccompProfile: {type: RuntimeDefault}}
       containers:
         - name: jobs
           image: python:3-alpine
+          securityContext: {allowPrivilegeEscalation: false, capabilities: {drop: [ALL]}}
           command: ["python3", "/app/jobs.py"]
           env:
             - {name: SLOTMESH_URL, value: "http://jobs-slotmesh:7402"}
@@ -67,9 +69,11 @@ spec:
     metadata:
       labels: {app: jobs-store}
     spec:
+      securityContext: {runAsNonRoot: true, runAsUser: 65532, seccompProfile: {type: RuntimeDefault}}
       containers:
         - name: store
           image: python:3-alpine
+          securityContext: {allowPrivilegeEscalation: false, capabilities: {drop: [ALL]}}
           command: ["python3", "/app/store.py"]
           env:
             - {name: POD_IP, valueFrom: {fieldRef: {fieldPath: status.podIP}}}
@@ -96,6 +100,7 @@ data:
     import json
     import os
     import signal
+    import socket
     import socketserver
     import threading
     import time
@@ -137,6 +142,8 @@ data:
     # The agent on this node tries the port: when nobody listens, the jobs go to other pods.
     address = os.environ.get("POD_IP", ""), int(os.environ.get("PORT", "8080"))
     socketserver.ThreadingTCPServer.allow_reuse_address = True  # a container that starts again finds the port in use
+    if ":" in address[0]:
+        socketserver.ThreadingTCPServer.address_family = socket.AF_INET6
     server = socketserver.ThreadingTCPServer(address, socketserver.BaseRequestHandler)
     threading.Thread(target=server.serve_forever, daemon=True).start()
     mesh = SlotMesh()
@@ -153,6 +160,7 @@ data:
     import json
     import os
     import sqlite3
+    import socket
     import threading
     import time
     from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
@@ -218,6 +226,8 @@ data:
             pass
 
 
+    if ":" in os.environ.get("POD_IP", ""):
+        ThreadingHTTPServer.address_family = socket.AF_INET6
     ThreadingHTTPServer((os.environ.get("POD_IP", ""), int(os.environ.get("PORT", "8081"))), Handler).serve_forever()
   slotmesh.py: |
     """Which pod owns a key, by the map that SlotMesh keeps."""

@@ -2,6 +2,7 @@
 import json
 import os
 import sqlite3
+import socket
 import threading
 import time
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
@@ -67,4 +68,6 @@ class Handler(BaseHTTPRequestHandler):
         pass
 
 
+if ":" in os.environ.get("POD_IP", ""):
+    ThreadingHTTPServer.address_family = socket.AF_INET6
 ThreadingHTTPServer((os.environ.get("POD_IP", ""), int(os.environ.get("PORT", "8081"))), Handler).serve_forever()

@@ -35,9 +35,11 @@ spec:
       labels: {app: rooms}
     spec:
       terminationGracePeriodSeconds: 30
+      securityContext: {runAsNonRoot: true, runAsUser: 65532, seccompProfile: {type: RuntimeDefault}}
       containers:
         - name: rooms
           image: python:3-alpine
+          securityContext: {allowPrivilegeEscalation: false, capabilities: {drop: [ALL]}}
           command: ["python3", "/app/rooms.py"]
           env:
             - {name: SLOTMESH_URL, value: "http://rooms-slotmesh:7402"}

@@ -26,12 +26,15 @@ spec:
       labels: {app: docs}
     spec:
       terminationGracePeriodSeconds: 10
+      securityContext: {runAsNonRoot: true, runAsUser: 65532, seccompProfile: {type: RuntimeDefault}}
       containers:
         - name: server
           image: node:22-alpine
+          securityContext: {allowPrivilegeEscalation: false, capabilities: {drop: [ALL]}}
           command: [npx, --yes, "--package=@y/websocket-server@0.1.1", y-websocket-server]
           env:
             - {name: HOST, valueFrom: {fieldRef: {fieldPath: status.podIP}}}
+            - {name: HOME, value: /tmp} # for the cache of npx
           ports:
             - containerPort: 1234
           readinessProbe: {tcpSocket: {port: 1234}, periodSeconds: 1}
