@@ -10,6 +10,7 @@
 mod arguments;
 mod audit;
 mod backup;
+mod bulk;
 mod kubeconfig;
 mod slow_calls;
 mod tools;
@@ -48,6 +49,8 @@ pub struct ControlPlane {
     assets: Assets,
     certificates: Certificates,
     server: String,
+    /// The URL of etcd.
+    etcd: String,
     kubeconfig: PathBuf,
     client: DebugClient,
     audit_log: Option<PathBuf>,
@@ -154,7 +157,10 @@ impl ControlPlane {
     async fn prepare(assets: Assets, folder: &Path, options: Options) -> Result<Self> {
         let certificates = Certificates::create(&folder.join("pki"))?;
         let [port] = free_ports(options.address)?;
-        let server = format!("https://{}:{port}", options.address);
+        let server = format!(
+            "https://{}",
+            std::net::SocketAddr::new(options.address, port)
+        );
         let kubeconfig = folder.join("admin.kubeconfig");
         let admin = certificates.client("admin", Some("system:masters"))?;
         kubeconfig::write(&kubeconfig, &server, &certificates.ca(), &admin)?;
@@ -164,6 +170,7 @@ impl ControlPlane {
             assets,
             certificates,
             server,
+            etcd: String::new(),
             kubeconfig,
             client,
             audit_log,
@@ -181,6 +188,7 @@ impl ControlPlane {
         let local = IpAddr::V4(Ipv4Addr::LOCALHOST);
         let [etcd, peer, controllers, scheduler] = free_ports(local)?;
         let etcd_url = format!("http://127.0.0.1:{etcd}");
+        self.etcd.clone_from(&etcd_url);
         let arguments = arguments::etcd(folder, &etcd_url, peer);
         self.start_component(Component::Etcd, arguments, run)?;
         let port = self.server.rsplit_once(':').map_or("", |(_, port)| port);

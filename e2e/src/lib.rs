@@ -17,6 +17,7 @@ pub mod counters;
 pub mod demo;
 pub mod deploy;
 pub mod events;
+pub mod field_docs;
 pub mod http;
 pub mod image;
 pub mod jobs;

@@ -171,6 +171,7 @@ async fn run(command: Command) -> Result<bool> {
         Command::Manifests => {
             let written = async {
                 let assets = Assets::ensure(|line| println!("{line}")).await?;
+                slotmesh_e2e::field_docs::write()?;
                 deploy::write(&assets).await
             };
             Ok(until_signal(written).await?.is_some())

@@ -18,6 +18,7 @@
 //! be cut separately. Only random loss needs `iptables`.
 
 mod fabric;
+mod family;
 mod loss;
 mod namespace;
 
@@ -30,6 +31,7 @@ use nix::sched::{CloneFlags, unshare};
 use nix::unistd::{getgid, getuid};
 
 pub use fabric::{Fabric, OPERATORS, ROUTING_NODE, UPLINK_HARNESS};
+pub use family::Family;
 pub use loss::{Forwarded, can_lose};
 pub use namespace::Namespace;
 
@@ -51,7 +53,20 @@ pub enum Form {
 
 /// Proof that [`enter`] has succeeded.
 #[derive(Clone, Copy, Debug)]
-pub struct Entered(());
+pub struct Entered(Family);
+
+impl Entered {
+    /// Makes the networks of this namespace with that family. Only real nodes can have IPv6.
+    #[must_use]
+    pub fn with(self, family: Family) -> Self {
+        Self(family)
+    }
+
+    #[must_use]
+    pub fn family(self) -> Family {
+        self.0
+    }
+}
 
 /// Where a group of nodes lives.
 #[derive(Clone, Debug)]
@@ -105,7 +120,7 @@ pub fn enter() -> Form {
     for way in [Way::Root, Way::User] {
         // A child process tries the way first, because a half-finished one cannot be undone.
         match tried(way).and_then(|()| way.go()) {
-            Ok(()) => return Form::Namespaces(Entered(())),
+            Ok(()) => return Form::Namespaces(Entered(Family::Ipv4)),
             Err(error) => errors.push(format!("{}: {error:#}", way.name())),
         }
     }
@@ -132,7 +147,7 @@ pub(crate) fn trial(way: Option<&str>) -> bool {
         .find(|it| Some(it.name()) == way);
     let done = way.context("no such way").and_then(|way| {
         way.go()?;
-        let fabric = Fabric::create(&Entered(()))?;
+        let fabric = Fabric::create(&Entered(Family::Ipv4))?;
         let _node = fabric.join("trial", 21, 1)?;
         fabric.silence("trial")
     });
@@ -144,8 +159,13 @@ pub(crate) fn trial(way: Option<&str>) -> bool {
 
 /// Runs lines of `ip` commands in the calling thread's namespace.
 fn ip(lines: &str) -> Result<()> {
+    ip_of(Family::Ipv4, lines)
+}
+
+fn ip_of(family: Family, lines: &str) -> Result<()> {
     use std::io::Write as _;
     let mut child = Command::new("ip")
+        .args((family == Family::Ipv6).then_some("-6"))
         .args(["-batch", "-"])
         .stdin(std::process::Stdio::piped())
         .stdout(std::process::Stdio::null())

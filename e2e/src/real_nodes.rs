@@ -48,7 +48,7 @@ use stock_images::StockImage;
 
 pub use clients::Clients;
 pub use failover::{Outage, covering_all};
-pub use fixture::{CLUSTER, Fixture, run};
+pub use fixture::{CLUSTER, Fixture, run, run_with};
 pub(crate) use images::PAUSE;
 pub use needs::missing;
 
@@ -101,7 +101,7 @@ impl RealNodes {
             imported: BTreeSet::new(),
             fabric: test_cluster.fabric()?.clone(),
             _network: network,
-            _dns: dns::serve(test_cluster.plane.client()).await?,
+            _dns: dns::serve(test_cluster.plane.client(), shared.fabric.family).await?,
             _lock: lock,
         };
         nodes.wait_ready(test_cluster).await?;

@@ -96,7 +96,7 @@ impl TestCluster {
     /// When something does not start.
     pub async fn start_bare(assets: Assets, run: Arc<RunFolder>, entered: Entered) -> Result<Self> {
         let options = Options {
-            address: UPLINK_HARNESS.into(),
+            address: entered.family().address(UPLINK_HARNESS),
             audit: false,
         };
         Self::create(assets, run, options, &Form::Namespaces(entered), 0).await
@@ -423,7 +423,9 @@ fn images() -> Result<BTreeMap<String, PathBuf>> {
         }
     }
     // For the example workload.
-    images.extend(python().map(|path| ("python:3-alpine".to_owned(), path)));
+    for name in ["python:3-alpine", "python:3.13-slim"] {
+        images.extend(python().map(|path| (name.to_owned(), path)));
+    }
     images.extend(valkey::images());
     images.extend(crate::routed::images());
     Ok(images)

@@ -6,9 +6,10 @@ use std::path::Path;
 use anyhow::Result;
 
 use crate::certificates::Certificates;
+use crate::network::Family;
 
 /// Services get addresses in this network; the first address is the API server's.
-const SERVICES: &str = "10.0.0.0/24";
+const SERVICES: [u8; 4] = [10, 0, 0, 0];
 const API_SERVICE: [u8; 4] = [10, 0, 0, 1];
 const LOCAL: [u8; 4] = [127, 0, 0, 1];
 
@@ -31,7 +32,8 @@ pub(super) fn api_server(
     address: IpAddr,
     port: &str,
 ) -> Result<Vec<String>> {
-    let mut names = vec![IpAddr::from(LOCAL), IpAddr::from(API_SERVICE)];
+    let family = Family::of(address);
+    let mut names = vec![IpAddr::from(LOCAL), family.address(API_SERVICE)];
     names.extend((!names.contains(&address)).then_some(address));
     let server = certificates.server(&names)?;
     let kubelet = certificates.issue_kubelet_client()?;
@@ -40,7 +42,10 @@ pub(super) fn api_server(
         format!("--secure-port={port}"),
         format!("--bind-address={address}"),
         format!("--advertise-address={address}"),
-        format!("--service-cluster-ip-range={SERVICES}"),
+        format!(
+            "--service-cluster-ip-range={}",
+            family.network(SERVICES, 24)
+        ),
         file("tls-cert-file", &server.certificate),
         file("tls-private-key-file", &server.key),
         file("client-ca-file", &certificates.ca()),

@@ -8,14 +8,14 @@ use std::sync::Arc;
 use anyhow::{Context, Result};
 use parking_lot::Mutex;
 
-use super::{Entered, Namespace, ip};
+use super::{Entered, Family, Namespace, ip, ip_of};
 
 /// In a cut, this name means the harness and the operators in its namespace.
 pub const OPERATORS: &str = "operators";
-const UPLINK: &str = "10.255.255.0/30";
+const UPLINK: [u8; 4] = [10, 255, 255, 0];
 /// Address of the harness for nodes in namespaces.
 pub const UPLINK_HARNESS: Ipv4Addr = Ipv4Addr::new(10, 255, 255, 1);
-const UPLINK_ROUTER: &str = "10.255.255.2";
+const UPLINK_ROUTER: [u8; 4] = [10, 255, 255, 2];
 /// Last octet of a node that routes for its pods.
 pub const ROUTING_NODE: u8 = 253;
 /// Preference of our first routing rule: after the kernel's rule for local addresses, and before
@@ -26,6 +26,7 @@ const FIRST_RULE: u32 = 100;
 #[derive(Debug)]
 pub struct Fabric {
     pub(super) router: Namespace,
+    pub family: Family,
     state: Mutex<State>,
 }
 
@@ -49,25 +50,33 @@ impl Fabric {
     ///
     /// # Errors
     /// When something cannot be made.
-    pub fn create(_: &Entered) -> Result<Arc<Self>> {
-        let router = Namespace::create()?;
+    pub fn create(entered: &Entered) -> Result<Arc<Self>> {
+        let (router, family) = (Namespace::create()?, entered.family());
+        let [forward, _] = family.switches();
+        skip_duplicate_detection(family)?;
+        router.within(|| skip_duplicate_detection(family))?;
         ip(&format!(
             "link add up0 type veth peer name host netns {}\n\
-             address add {UPLINK_HARNESS}/30 dev up0\n\
+             address add {} dev up0\n\
              link set up0 up\n",
-            router.path().display()
+            router.path().display(),
+            family.network(UPLINK_HARNESS, 30)
         ))?;
         router.within(|| {
+            let address = family.network(UPLINK_ROUTER, 30);
             ip(&format!(
-                "link set lo up\naddress add {UPLINK_ROUTER}/30 dev host\nlink set host up\n"
+                "link set lo up\naddress add {address} dev host\nlink set host up\n"
             ))?;
-            std::fs::write("/proc/sys/net/ipv4/ip_forward", "1")
-                .context("cannot switch routing on: /proc/sys is read-only here")
+            set(forward, "1")
         })?;
-        ip(&format!("route add 10.0.0.0/8 via {UPLINK_ROUTER}\n"))?;
+        let (all, via) = (
+            family.network([10, 0, 0, 0], 8),
+            family.address(UPLINK_ROUTER),
+        );
+        ip(&format!("route add {all} via {via}\n"))?;
         let operators = Link {
             interface: "host".into(),
-            networks: vec![UPLINK.into()],
+            networks: vec![family.network(UPLINK, 30)],
         };
         let state = State {
             links: BTreeMap::from([(OPERATORS.to_owned(), operators)]),
@@ -75,6 +84,7 @@ impl Fabric {
         };
         Ok(Arc::new(Self {
             router,
+            family,
             state: Mutex::new(state),
         }))
     }
@@ -120,25 +130,25 @@ impl Fabric {
     /// # Errors
     /// When it cannot be made.
     pub fn join_router(&self, node: &str, group: u8, number: u8) -> Result<Namespace> {
-        let subnet = format!("10.{group}.{number}");
+        let network = |last, bits| self.family.network([10, group, number, last], bits);
+        let via = self.family.address([10, group, number, ROUTING_NODE]);
         // `onlink`: the kernel must not check the way to the router, because packets on it may
         // still be dropped.
         let namespace = self.link_up(
             node,
             [group, number],
-            &format!("address add {subnet}.254/30 dev"),
+            &format!("address add {} dev", network(254, 30)),
             &format!(
-                "route add {subnet}.0/25 via {subnet}.{ROUTING_NODE} dev n{group}-{number} onlink\n"
+                "route add {} via {via} dev n{group}-{number} onlink\n",
+                network(0, 25)
             ),
-            &format!("address add {subnet}.{ROUTING_NODE}/30 dev eth0\nlink set eth0 up\n"),
+            &format!(
+                "address add {} dev eth0\nlink set eth0 up\n",
+                network(ROUTING_NODE, 30)
+            ),
         )?;
-        namespace.within(|| {
-            for switch in ["ipv4/ip_forward", "bridge/bridge-nf-call-iptables"] {
-                let path = format!("/proc/sys/net/{switch}");
-                std::fs::write(&path, "1").with_context(|| format!("cannot write {path}"))?;
-            }
-            Ok(())
-        })?;
+        let switches = self.family.switches();
+        namespace.within(|| switches.iter().try_for_each(|switch| set(switch, "1")))?;
         Ok(namespace)
     }
 
@@ -161,6 +171,7 @@ impl Fabric {
         at_node: &str,
     ) -> Result<Namespace> {
         let namespace = Namespace::create()?;
+        namespace.within(|| skip_duplicate_detection(self.family))?;
         let interface = format!("n{group}-{number}");
         self.router.within(|| {
             ip(&format!(
@@ -175,12 +186,13 @@ impl Fabric {
             ip(&format!(
                 "link set lo up\n\
                  {at_node}\
-                 route add default via 10.{group}.{number}.254\n"
+                 route add default via {}\n",
+                self.family.address([10, group, number, 254])
             ))
         })?;
         let link = Link {
             interface,
-            networks: vec![format!("10.{group}.{number}.0/24")],
+            networks: vec![self.family.network([10, group, number, 0], 24)],
         };
         self.state.lock().links.insert(node.to_owned(), link);
         Ok(namespace)
@@ -277,7 +289,7 @@ impl Fabric {
             state.drops.insert(preference, node.map(str::to_owned));
             let _ = writeln!(lines, "rule add pref {preference} {rule} type blackhole");
         }
-        self.router.within(|| ip(&lines))
+        self.router.within(|| ip_of(self.family, &lines))
     }
 
     fn undo(&self, node: Option<&str>) -> Result<()> {
@@ -290,7 +302,7 @@ impl Fabric {
             }
             !goes
         });
-        self.router.within(|| ip(&lines))
+        self.router.within(|| ip_of(self.family, &lines))
     }
 
     fn link(&self, party: &str) -> Result<Link> {
@@ -300,4 +312,17 @@ impl Fabric {
             format!("{party} is not in this network: only nodes in namespaces can be cut off")
         })
     }
+}
+
+/// Otherwise an IPv6 address cannot be used for its first second or two.
+fn skip_duplicate_detection(family: Family) -> Result<()> {
+    match family {
+        Family::Ipv4 => Ok(()),
+        Family::Ipv6 => set("ipv6/conf/default/accept_dad", "0"),
+    }
+}
+
+fn set(setting: &str, value: &str) -> Result<()> {
+    let path = format!("/proc/sys/net/{setting}");
+    std::fs::write(&path, value).with_context(|| format!("cannot write {path}"))
 }

@@ -1,7 +1,7 @@
-//! The cluster DNS of real nodes: the IPv4 addresses of Services and nothing else (RFC 1035,
-//! section 4.1). It runs in the harness, so it outlives any node.
+//! The cluster DNS of real nodes: the addresses of Services and nothing else (RFC 1035, section
+//! 4.1). It runs in the harness, so it outlives any node.
 
-use std::net::Ipv4Addr;
+use std::net::IpAddr;
 
 use anyhow::{Context, Result};
 use futures::StreamExt;
@@ -12,17 +12,18 @@ use kube::{Api, Client};
 use tokio::net::UdpSocket;
 use tokio::task::JoinSet;
 
-use crate::network::UPLINK_HARNESS;
+use crate::network::{Family, UPLINK_HARNESS};
 
 pub(super) const DOMAIN: &str = "cluster.local";
 const HEADER_BYTES: usize = 12;
-/// Type A of the class IN.
+/// The types A and AAAA of the class IN.
 const IPV4: [u8; 4] = [0, 1, 0, 1];
+const IPV6: [u8; 4] = [0, 28, 0, 1];
 const NO_SUCH_NAME: u8 = 3;
 
 /// Answers until the tasks are dropped.
-pub(super) async fn serve(client: Client) -> Result<JoinSet<()>> {
-    let socket = UdpSocket::bind((UPLINK_HARNESS, 53))
+pub(super) async fn serve(client: Client, family: Family) -> Result<JoinSet<()>> {
+    let socket = UdpSocket::bind((family.address(UPLINK_HARNESS), 53))
         .await
         .context("the port of the cluster DNS")?;
     let (services, writer) = reflector::store();
@@ -55,7 +56,11 @@ fn answer(query: &[u8], services: &Store<Service>) -> Option<Vec<u8>> {
     let question = query.get(HEADER_BYTES..=at + IPV4.len())?;
     let address = address_of(&labels.join("."), services);
     let code = if address.is_some() { 0 } else { NO_SUCH_NAME };
-    let address = address.filter(|_| question.ends_with(&IPV4));
+    let address = address.map(|address| match address {
+        IpAddr::V4(address) => (IPV4, 4, address.octets().to_vec()),
+        IpAddr::V6(address) => (IPV6, 16, address.octets().to_vec()),
+    });
+    let address = address.filter(|(kind, ..)| question.ends_with(kind));
     // The flags of an authoritative answer, then the number of entries in each of four sections.
     let header = [
         0x85,
@@ -70,15 +75,15 @@ fn answer(query: &[u8], services: &Store<Service>) -> Option<Vec<u8>> {
         0,
     ];
     let mut answer = [query.get(..2)?, &header, question].concat();
-    if let Some(address) = address {
-        let (name_of_question, seconds, length) = ([0xc0, 12], [0, 0, 0, 5], [0, 4]);
+    if let Some((kind, length, octets)) = address {
+        let (name_of_question, seconds) = ([0xc0, 12], [0, 0, 0, 5]);
         answer.extend(
             [
                 &name_of_question[..],
-                &IPV4,
+                &kind,
                 &seconds,
-                &length,
-                &address.octets(),
+                &[0, length],
+                &octets,
             ]
             .concat(),
         );
@@ -86,7 +91,7 @@ fn answer(query: &[u8], services: &Store<Service>) -> Option<Vec<u8>> {
     Some(answer)
 }
 
-fn address_of(name: &str, services: &Store<Service>) -> Option<Ipv4Addr> {
+fn address_of(name: &str, services: &Store<Service>) -> Option<IpAddr> {
     let (name, namespace) = name
         .strip_suffix(DOMAIN)?
         .strip_suffix(".svc.")?

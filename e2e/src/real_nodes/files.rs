@@ -11,7 +11,7 @@ use super::boot::{SOCKET, Service};
 use super::images::PAUSE;
 use super::{dns, needs};
 use crate::certificates::Pair;
-use crate::network::UPLINK_HARNESS;
+use crate::network::{Family, UPLINK_HARNESS};
 
 const KUBELET: &str = "kubelet";
 const PROXY: &str = "kube-proxy";
@@ -40,12 +40,13 @@ pub(super) fn write(folder: &Path, wanted: &Wanted<'_>) -> Result<Vec<Service>> 
     let plugins = needs::plugins().context("no CNI plugins")?;
     let network = folder.join("cni");
     fs::create_dir_all(&network)?;
+    let family = Family::of(wanted.address);
     let bridge = json!({
         "type": "bridge", "bridge": "cni0", "isGateway": true, "hairpinMode": true,
         "ipam": {
             "type": "host-local",
             "ranges": [[{"subnet": wanted.pods}]],
-            "routes": [{"dst": "0.0.0.0/0"}],
+            "routes": [{"dst": family.everything()}],
         },
     });
     let list = json!({"cniVersion": "1.0.0", "name": "pods", "plugins": [bridge]});
@@ -88,7 +89,7 @@ pub(super) fn write(folder: &Path, wanted: &Wanted<'_>) -> Result<Vec<Service>> 
         "failCgroupV1": false,
         "failSwapOn": false,
         "resolvConf": "",
-        "clusterDNS": [UPLINK_HARNESS],
+        "clusterDNS": [family.address(UPLINK_HARNESS)],
         "clusterDomain": dns::DOMAIN,
         "volumePluginDir": "/var/lib/kubelet/volume-plugins",
         // All nodes share the machine's disk and memory with everything else that runs there.

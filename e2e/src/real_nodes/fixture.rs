@@ -13,7 +13,7 @@ use crate::assets::{self, Assets};
 use crate::http;
 use crate::lookups::{LookUps, Tally};
 use crate::measure::{self, Spread};
-use crate::network::{self, Form};
+use crate::network::{self, Family, Form};
 use crate::run_folder::RunFolder;
 use crate::test_cluster::{Agent, CHART, NAMESPACE, OPERATOR_NAMESPACE, RELEASE, TestCluster};
 use crate::wait;
@@ -40,6 +40,18 @@ pub struct Fixture {
 /// # Errors
 /// When this machine cannot run real nodes, something does not start, or the run itself fails.
 pub async fn run<T>(count: u8, body: impl AsyncFnOnce(&mut Fixture) -> Result<T>) -> Result<T> {
+    run_with(Family::Ipv4, count, body).await
+}
+
+/// Like [`run`], with addresses of that family only.
+///
+/// # Errors
+/// As [`run`].
+pub async fn run_with<T>(
+    family: Family,
+    count: u8,
+    body: impl AsyncFnOnce(&mut Fixture) -> Result<T>,
+) -> Result<T> {
     if let Some(missing) = needs::missing() {
         bail!("{missing}");
     }
@@ -48,7 +60,7 @@ pub async fn run<T>(count: u8, body: impl AsyncFnOnce(&mut Fixture) -> Result<T>
     let programs = assets::build(&files::PROGRAMS, say).await?;
     let lock = needs::lock().await?;
     let entered = match network::enter() {
-        Form::Namespaces(entered) => entered,
+        Form::Namespaces(entered) => entered.with(family),
         Form::Loopback(why) => bail!("{why}"),
     };
     let run = Arc::new(RunFolder::create()?);

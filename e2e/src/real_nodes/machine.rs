@@ -60,11 +60,12 @@ impl Machine {
         std::fs::create_dir_all(&logs)?;
         let cgroup = run.register_cgroup(name)?;
         let [group, number] = place;
-        let address = [10, group, number, ROUTING_NODE].into();
+        let family = shared.fabric.family;
+        let address = family.address([10, group, number, ROUTING_NODE]);
         let wanted = files::Wanted {
             node: name,
             address,
-            pods: format!("10.{group}.{number}.0/25"),
+            pods: family.network([10, group, number, 0], 25),
             cgroup: &cgroup,
             ca: plane.certificates().ca(),
             server: plane.certificates().kubelet_server(name, address)?,

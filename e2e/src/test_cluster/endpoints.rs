@@ -1,7 +1,7 @@
 //! Agents and operators as scenarios use them: over HTTP, like any other client.
 
 use std::collections::BTreeMap;
-use std::net::IpAddr;
+use std::net::{IpAddr, SocketAddr};
 
 use anyhow::{Context, Result};
 use k8s_openapi::api::core::v1::Pod;
@@ -79,13 +79,13 @@ impl Agent {
     /// URL of its local API.
     #[must_use]
     pub fn api(&self, path: &str) -> String {
-        format!("http://{}:7402{path}", self.ip)
+        url(self.ip, 7402, path)
     }
 
     /// URL of its metrics.
     #[must_use]
     pub fn metrics_url(&self) -> String {
-        format!("http://{}:7403/metrics", self.ip)
+        url(self.ip, 7403, "/metrics")
     }
 
     /// One of its metrics.
@@ -170,7 +170,7 @@ impl Operator {
     /// # Errors
     /// When it does not answer.
     pub async fn is_ready(&self) -> Result<bool> {
-        let (status, _) = http::get(&format!("http://{}:8080/readyz", self.ip)).await?;
+        let (status, _) = http::get(&url(self.ip, 8080, "/readyz")).await?;
         Ok(status == 200)
     }
 
@@ -179,10 +179,14 @@ impl Operator {
     /// # Errors
     /// When it does not answer, or has no such metric.
     pub async fn metric(&self, name: &str) -> Result<f64> {
-        let metrics = http::metrics(&format!("http://{}:8080/metrics", self.ip)).await?;
+        let metrics = http::metrics(&url(self.ip, 8080, "/metrics")).await?;
         metrics
             .get(name)
             .copied()
             .with_context(|| format!("{} has no metric {name}", self.name))
     }
+}
+
+fn url(ip: IpAddr, port: u16, path: &str) -> String {
+    format!("http://{}{path}", SocketAddr::new(ip, port))
 }

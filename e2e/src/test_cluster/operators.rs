@@ -19,8 +19,9 @@ impl TestCluster {
     /// When the API does not answer.
     pub async fn operators(&self) -> Result<Vec<Operator>> {
         let pods: Api<Pod> = Api::namespaced(self.plane.client(), OPERATOR_NAMESPACE);
-        // Leaves out the pod of `helm test`, and pods that ended with their node.
+        // Leaves out pods that ended with their node.
         let running = ListParams::default().fields("status.phase=Running");
+        let running = running.labels("app.kubernetes.io/component=operator");
         let list = pods.list(&running).await?;
         Ok(list
             .items

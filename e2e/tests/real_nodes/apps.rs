@@ -6,6 +6,8 @@ use slotmesh_e2e::real_nodes::Fixture;
 use slotmesh_e2e::routed::{self, Workload};
 use slotmesh_e2e::test_cluster::NAMESPACE;
 
+pub const VISITS: Workload = Workload("visits");
+
 pub async fn apply(fixture: &Fixture, manifest: &str) -> Result<()> {
     let apply = ["apply", "-n", NAMESPACE, "-f", "-"];
     let plane = &fixture.test_cluster.plane;
@@ -42,6 +44,17 @@ pub async fn deploy(
     apply(fixture, &deployment.to_string()).await?;
     let spec = json!({"owners": {"selector": selector, "port": routed::PORT}, "router": router});
     fixture.test_cluster.apply_cluster(name, &spec).await
+}
+
+/// Applies `deploy/samples/sessions.yaml` with a pod on each of three nodes, and with pods that end
+/// at once.
+pub async fn deploy_visits(fixture: &Fixture) -> Result<()> {
+    let sample = include_str!("../../../deploy/samples/sessions.yaml");
+    let spread = "0\n      topologySpreadConstraints: [{maxSkew: 1, whenUnsatisfiable: DoNotSchedule, \
+        topologyKey: kubernetes.io/hostname, labelSelector: {matchLabels: {app: visits}}}]";
+    let sample = edited(sample, "Seconds: 900", &format!("Seconds: {spread}"))?;
+    apply(fixture, &edited(&sample, "replicas: 2", "replicas: 3")?).await?;
+    VISITS.serving(&fixture.test_cluster, 3).await
 }
 
 /// Replaces a text that must be in a manifest.

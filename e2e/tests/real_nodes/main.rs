@@ -8,12 +8,15 @@
     clippy::panic
 )]
 
+mod all_namespaces;
 mod apps;
 mod cells;
 mod deleted_node;
 mod failures;
+mod firewalls;
 mod first_day;
 mod ingress;
+mod ipv6;
 mod mcp;
 mod outages;
 mod rollout;
@@ -21,6 +24,7 @@ mod router;
 mod service_failover;
 mod streamlit;
 mod traefik;
+mod tutorial;
 mod valkey;
 mod valkey_disks;
 
@@ -32,6 +36,7 @@ use anyhow::{Context, Result, bail, ensure};
 use clap::Parser;
 use futures::FutureExt;
 use futures::future::LocalBoxFuture;
+use slotmesh_e2e::network::Family;
 use slotmesh_e2e::process::{self, until_signal};
 use slotmesh_e2e::real_nodes::stock_images::{NODE, PYTHON, StockImage, TRAEFIK};
 use slotmesh_e2e::real_nodes::{self, Fixture};
@@ -50,12 +55,24 @@ enum Form {
     Long,
     /// Long, and on enough nodes for two cells.
     Wide,
+    /// Long, and on nodes without IPv4.
+    Ipv6,
 }
-use Form::{Long, Short, Wide};
+use Form::{Ipv6, Long, Short, Wide};
+
+impl Form {
+    fn nodes(self) -> (Family, u8) {
+        match self {
+            Short | Long => (Family::Ipv4, NODES),
+            Wide => (Family::Ipv4, wide::NODES),
+            Ipv6 => (Family::Ipv6, NODES),
+        }
+    }
+}
 
 /// In the order in which they run. Each must leave a cluster in which every agent is a member.
 #[rustfmt::skip]
-const SCENARIOS: [Scenario; 27] = [
+const SCENARIOS: [Scenario; 33] = [
     ("look_ups", "pods and nodes look keys up by the Service's address", Short, |s| Box::pin(first_day::look_ups(s))),
     ("port_forward", "kubectl port-forward to an agent, the Service, an operator and a router", Short, |s| Box::pin(first_day::port_forward(s))),
     ("helm_test", "helm test --logs", Short, |s| Box::pin(first_day::helm_test(s))),
@@ -80,18 +97,27 @@ const SCENARIOS: [Scenario; 27] = [
         replaced", Long, |s| Box::pin(ingress::rollout(s))),
     ("ingress_power_cut", "the same, while nodes with pods and with routers lose their power", Long, |s| Box::pin(ingress::power_cut(s))),
     ("mcp", "the stock MCP client keeps its sessions with three pods", Short, |s| Box::pin(mcp::run(s))),
+    ("tutorial", "the commands of docs/tutorial.md print what it says", Long, |s| Box::pin(tutorial::run(s))),
+    ("firewall_udp", "UDP between nodes is dropped: a condition says so, and helm test fails", Long, |s| Box::pin(firewalls::udp(s))),
+    ("firewall_probes", "the same when probes are rejected; no slot moves", Long, |s| Box::pin(firewalls::probes(s))),
+    ("firewall_routers", "the same when routers cannot reach the owners", Long, |s| Box::pin(firewalls::routers(s))),
+    ("all_namespaces", "the chart's own cluster takes a dead node out of every namespace's Services", Long, |s| Box::pin(all_namespaces::run(s))),
     ("streamlit_uploads", "examples/streamlit takes an upload from each of two tabs of Chromium", Long, |s| Box::pin(streamlit::uploads(s))),
     ("streamlit_sessions", "its visitors keep their state through a scale-out, and a roll-out's \
         grace period", Long, |s| Box::pin(streamlit::sessions(s))),
     ("pods_leave_a_cell", "new pods land in one cell, and the other is drained", Wide, |s| Box::pin(cells::pods_leave(s))),
     ("nodes_leave_a_cell", "the nodes of one cell go, one at a time", Wide, |s| Box::pin(cells::nodes_leave(s))),
     ("four_of_nine", "power cut of four of nine nodes", Wide, |s| Box::pin(cells::four_of_nine(s))),
+    ("ipv6", "the router, mode Exclusive and Valkey through a power cut", Ipv6, |s| Box::pin(ipv6::run(s))),
 ];
 /// The images that scenarios need, by the beginning of their names.
-const IMAGES: [(&str, &[&StockImage]); 4] = [
+const IMAGES: [(&str, &[&StockImage]); 7] = [
     ("yjs", &[&NODE]),
     ("ingress", &[&TRAEFIK, &NODE]),
     ("mcp", &[&PYTHON]),
+    ("tutorial", &[&PYTHON]),
+    ("firewall_", &[&PYTHON]),
+    ("ipv6", &[&PYTHON]),
     ("streamlit", &[&TRAEFIK, &PYTHON]),
 ];
 const NODES: u8 = 3;
@@ -163,23 +189,26 @@ async fn run(arguments: &Arguments) -> Result<()> {
     let wanted = SCENARIOS
         .iter()
         .filter(|(name, _, form, _)| is_wanted(name, *form));
-    let (wide, narrow): (Vec<&Scenario>, Vec<_>) =
-        wanted.partition(|(_, _, form, _)| *form == Wide);
-    if narrow.is_empty() {
-        return run_on(wide::NODES, &wide).await;
+    let mut groups: Vec<Vec<&Scenario>> = Vec::new();
+    for scenario in wanted {
+        match groups
+            .iter_mut()
+            .find(|it| it[0].2.nodes() == scenario.2.nodes())
+        {
+            Some(group) => group.push(scenario),
+            None => groups.push(vec![scenario]),
+        }
     }
     // A process has one set of nodes, because it leaves the machine's network for them.
-    let mut other = tokio::process::Command::new(std::env::current_exe()?);
-    other
-        .args(wide.iter().map(|(name, ..)| name))
-        .kill_on_drop(true);
-    let passed = wide.is_empty() || other.status().await?.success();
-    run_on(NODES, &narrow).await?;
-    ensure!(
-        passed,
-        "scenarios on {} nodes failed, as printed above",
-        wide::NODES
-    );
+    let (own, others) = groups.split_first().context("no scenario")?;
+    let mut passed = true;
+    for group in others {
+        let mut other = tokio::process::Command::new(std::env::current_exe()?);
+        other.args(group.iter().map(|(name, ..)| name));
+        passed &= other.kill_on_drop(true).status().await?.success();
+    }
+    run_on(own[0].2.nodes(), own).await?;
+    ensure!(passed, "scenarios on other nodes failed, as printed above");
     Ok(())
 }
 
@@ -190,7 +219,7 @@ fn images_of(scenario: &str) -> &'static [&'static StockImage] {
 
 /// Downloads what a scenario needs, unless a tool for that is missing.
 async fn download(scenario: &str) -> Result<()> {
-    if scenario.starts_with("valkey") {
+    if scenario.starts_with("valkey") || scenario == "ipv6" {
         servers::prepare().await?;
     }
     for image in images_of(scenario)
@@ -216,7 +245,7 @@ async fn play((name, _, _, run): &Scenario, fixture: &mut Fixture) -> Result<()>
     run(fixture).await
 }
 
-async fn run_on(nodes: u8, wanted: &[&Scenario]) -> Result<()> {
+async fn run_on((family, nodes): (Family, u8), wanted: &[&Scenario]) -> Result<()> {
     // This needs the machine's network, which the nodes leave. A failure concerns one scenario
     // only.
     for (name, ..) in wanted {
@@ -224,7 +253,7 @@ async fn run_on(nodes: u8, wanted: &[&Scenario]) -> Result<()> {
             println!("a download for {name} has failed: {error:#}");
         }
     }
-    real_nodes::run(nodes, async |fixture| {
+    real_nodes::run_with(family, nodes, async |fixture| {
         let begun = Instant::now();
         fixture.install().await.context("install")?;
         println!(

@@ -1,7 +1,6 @@
 //! The pods of a dead node leave their Services at once. Nothing that happens to an agent alone
 //! marks a pod.
 
-use std::process::Command;
 use std::time::Duration;
 
 use anyhow::{Result, ensure};
@@ -14,6 +13,7 @@ use slotmesh_e2e::test_cluster::{Agent, NAMESPACE, OPERATOR_NAMESPACE};
 use slotmesh_e2e::wait;
 
 use crate::DEADLINE;
+use crate::firewalls::iptables;
 
 const MARKED: &str = "slotmesh_operator_pods_marked_not_ready_total";
 /// Time for the operator to make a wrong mark: it probes a suspect node twice in it.
@@ -142,12 +142,12 @@ async fn a_dead_agent_marks_nothing(fixture: &Fixture, node: &str) -> Result<()>
         ),
     ];
     for (node, packets, case) in rules {
-        drop_packets(fixture, node, "--insert", packets)?;
+        iptables(fixture, node, "--insert", &format!("{packets} --jump DROP"))?;
         found_dead(fixture, &agent).await?;
         nothing_is_marked(fixture, case).await?;
     }
     for (node, packets, _) in rules {
-        drop_packets(fixture, node, "--delete", packets)?;
+        iptables(fixture, node, "--delete", &format!("{packets} --jump DROP"))?;
         fixture.whole().await?;
     }
     fixture
@@ -181,18 +181,4 @@ async fn nothing_is_marked(fixture: &Fixture, case: &str) -> Result<()> {
     }
     println!("  {case}: no pod is marked");
     Ok(())
-}
-
-fn drop_packets(fixture: &Fixture, node: &str, verb: &str, packets: &str) -> Result<()> {
-    fixture.nodes.network(node)?.within(|| {
-        let rule = format!("--wait --table mangle {verb} FORWARD {packets} --jump DROP");
-        ensure!(
-            Command::new("iptables")
-                .args(rule.split(' '))
-                .status()?
-                .success(),
-            "iptables {rule}"
-        );
-        Ok(())
-    })
 }

@@ -23,6 +23,7 @@ mod dead_owners;
 mod drain;
 mod exclusive;
 mod expect;
+mod failover_installed;
 mod fixture;
 mod four_of_ten;
 mod freeze_and_wake;
@@ -149,6 +150,7 @@ const BUSY: &[Scenario] = &[
     ("across_cells", "slots follow the pods to another cell, and cells merge, while operators are killed", |s| Box::pin(across_cells::run(s))),
     ("nodes_lost", "Kubernetes loses four of nine nodes, then a whole cell, which comes back", |s| Box::pin(nodes_lost::run(s))),
     ("sessions_cells", "only when named: no session is reset across cells, by new agents, or by a silent router", |s| Box::pin(sessions_cells::run(s))),
+    ("failover_installed", "only when named: the chart brings and removes the cluster for all namespaces; memory with 50,000 pods", |s| Box::pin(failover_installed::run(s))),
     ("from_agents", "make test-upgrade: agents own the slots, in two cells", |s| Box::pin(from_commit::agents(s))),
     ("from_mixed", "make test-upgrade: agents of both commits in one cell die and join", |s| Box::pin(from_commit::mixed(s))),
     ("from_pods", "make test-upgrade: pods own the slots, under requests", |s| Box::pin(from_commit::pods(s))),
@@ -202,7 +204,7 @@ const QUIET: &[Scenario] = &[
     ("install_uninstall", "helm uninstall and install again; a deleted cluster leaves nothing", |s| Box::pin(install_uninstall::run(s))),
 ];
 /// Scenarios that take too long for every run: they run only when their whole name is given.
-const ONLY_BY_NAME: [&str; 2] = ["sessions_cells", "valkey_cut_replica"];
+const ONLY_BY_NAME: [&str; 3] = ["failover_installed", "sessions_cells", "valkey_cut_replica"];
 /// Scenarios that need nodes in network namespaces.
 const ISOLATED: [&str; 5] = [
     "valkey_cut_replica",

@@ -61,7 +61,8 @@ pub async fn run(test_cluster: &mut TestCluster) -> Result<()> {
             async || {
                 // Before the operator has created anything, only a status shows that it has seen
                 // the cluster.
-                let seen = test_cluster.cluster(CLUSTER).await?.status.is_some();
+                let status = test_cluster.cluster(CLUSTER).await?.status;
+                let seen = status.is_some_and(|it| it.observed_generation > Some(0));
                 Ok((seen && count(test_cluster).await? >= made).then_some(()))
             },
         )

@@ -39,7 +39,7 @@ pub async fn run(test_cluster: &mut TestCluster) -> Result<()> {
     let nodes = test_cluster.add_nodes(NAME, 3).await?;
     let test_cluster = &*test_cluster;
     let idle = format!("idleSeconds: {}", IDLE.as_secs());
-    apply_sample(test_cluster, &[("idleSeconds: 60", &idle)]).await?;
+    apply_sample(test_cluster, &[("idleSeconds: 600", &idle)]).await?;
     VISITS.serving(test_cluster, 2).await?;
     let service = Service::of(test_cluster, VISITS).await?;
 

@@ -27,7 +27,7 @@ pub async fn run(test_cluster: &mut TestCluster) -> Result<()> {
     let overrides = json!({"spec": {"containers": [container]}});
     let router = format!("  router:\n    podOverrides: {overrides}");
     let changes = [
-        ("idleSeconds: 60", &*idle),
+        ("idleSeconds: 600", &*idle),
         ("replicas: 2", "replicas: 1"),
         ("  router:", &router),
     ];

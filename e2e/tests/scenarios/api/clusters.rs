@@ -443,7 +443,7 @@ pub fn whole() -> Value {
                 "tls": {"caSecretRef": {"name": "cache-ca", "key": "ca.crt"}},
             },
         },
-        "serviceFailover": {"selector": {
+        "serviceFailover": {"allNamespaces": true, "selector": {
             "matchLabels": {"app": "shop"},
             "matchExpressions": [{"key": "app", "operator": "In", "values": ["shop"]}],
         }},

@@ -3,13 +3,21 @@
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result, ensure};
+use serde_json::json;
 use slotmesh_e2e::deploy::{DEPLOY, HELM_ARGUMENTS, install_yaml, monitoring};
-use slotmesh_e2e::test_cluster::{NAMESPACE, TestCluster};
+use slotmesh_e2e::test_cluster::TestCluster;
 
 use super::accepted;
 
 /// With fewer samples than this, some were lost from the folder.
 const SAMPLES_MIN: usize = 5;
+const EXAMPLES: [&str; 4] = [
+    "jobs/jobs.yaml",
+    "rooms/rooms.yaml",
+    "streamlit/streamlit.yaml",
+    "yjs/docs.yaml",
+];
+const RESTRICTED: &str = "restricted";
 
 pub async fn run(test_cluster: &TestCluster) -> Result<()> {
     let file = std::fs::read_to_string(Path::new(DEPLOY).join("install.yaml"))?;
@@ -48,10 +56,27 @@ pub async fn run(test_cluster: &TestCluster) -> Result<()> {
         "only {} samples",
         samples.len()
     );
-    for sample in samples {
+    // For a workload, Pod Security only warns that its pods would be refused.
+    let restricted = json!({"apiVersion": "v1", "kind": "Namespace", "metadata": {
+        "name": RESTRICTED, "labels": {"pod-security.kubernetes.io/warn": "restricted"},
+    }});
+    let plane = &test_cluster.plane;
+    plane
+        .kubectl_with_input(&["apply", "-f", "-"], &restricted.to_string())
+        .await?;
+    let examples = EXAMPLES.map(|it| Path::new(DEPLOY).join("../examples").join(it));
+    for sample in samples.into_iter().chain(examples) {
         let path = sample.display().to_string();
         let mut arguments = vec!["apply", "--dry-run=server", "--validate=strict"];
-        arguments.extend(["-n", NAMESPACE, "-o", "name", "-f", &path]);
+        arguments.extend([
+            "--warnings-as-errors",
+            "-n",
+            RESTRICTED,
+            "-o",
+            "name",
+            "-f",
+            &path,
+        ]);
         let taken = test_cluster.plane.kubectl(&arguments).await?;
         println!("  accepted: {} ({})", file_name(&sample), taken.trim());
     }
