@@ -114,6 +114,7 @@ pub async fn reconciled(client: &Client, namespace: &str) -> Result<usize> {
     let clusters: Api<GossipCluster> = Api::namespaced(client.clone(), namespace);
     let listed = clusters.list(&ListParams::default()).await?;
     let statuses = listed.into_iter().filter_map(|cluster| cluster.status);
+    let statuses = statuses.filter(|status| status.observed_generation > Some(0));
     let reconciled = statuses.filter(|status| {
         let mut conditions = status.conditions.iter();
         !conditions

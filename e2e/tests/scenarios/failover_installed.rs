@@ -44,11 +44,10 @@ pub async fn run(test_cluster: &mut TestCluster) -> Result<()> {
     test_cluster.hold_operators(&old).await?;
     let leader = wait::slowly_until("the next leader to list the pods", DEADLINE, async || {
         let leader = test_cluster.leader().await?.name;
-        let listed = format!("ready_pods={}", PODS / 100);
-        Ok(test_cluster
-            .log(&leader)?
-            .contains(&listed)
-            .then_some(leader))
+        let log = test_cluster.log(&leader)?;
+        let counts = log.split("ready_pods=").skip(1);
+        let mut counts = counts.filter_map(|it| it.split_whitespace().next()?.parse().ok());
+        Ok(counts.any(|count: usize| count >= PODS).then_some(leader))
     })
     .await?;
     print_memory(test_cluster, &leader, "after a listing")?;

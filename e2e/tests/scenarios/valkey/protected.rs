@@ -61,11 +61,8 @@ async fn protect(
          {SECRET}, key: password}}\n      tls:\n        caSecretRef: {{name: {SECRET}, key: \
          ca.crt}}"
     );
-    let volume = format!(
-        "volumes:\n        - name: tls\n          secret: {{secretName: {SECRET}}}\n      \
-         containers:"
-    );
-    let mount = "volumeMounts:\n            - {name: tls, mountPath: /tls}\n          resources:";
+    let volume = format!("volumes:\n        - {{name: tls, secret: {{secretName: {SECRET}}}}}");
+    let mount = "volumeMounts:\n            - {name: tls, mountPath: /tls}";
     let mut sample = sample.to_owned();
     for (old, new) in [
         ("port: 6379\n    valkey: {}", valkey.as_str()),
@@ -73,8 +70,8 @@ async fn protect(
             "- --cluster-enabled yes",
             &format!("- --cluster-enabled yes{arguments}"),
         ),
-        ("containers:", &volume),
-        ("resources:", mount),
+        ("volumes:", &volume),
+        ("volumeMounts:", mount),
     ] {
         let (before, after) = sample
             .split_once(old)

@@ -55,9 +55,7 @@ pub async fn replicas(test_cluster: &mut TestCluster) -> Result<()> {
     let groups = store.paired(4, 2).await?;
 
     let changes = async {
-        store
-            .kubectl(&["delete", "pod", &groups[0].primary.name])
-            .await?;
+        store.replace(&[&groups[0].primary.name]).await?;
         store.paired(4, 2).await?;
         store.set_owners(&json!({"primaries": 1})).await?;
         store.paired(4, 1).await?;
@@ -137,9 +135,7 @@ pub async fn disks(test_cluster: &mut TestCluster) -> Result<()> {
     ensure!(store.slots_by_name().await? == before, "slots have moved");
 
     let roll_out = async {
-        store
-            .kubectl(&["delete", "pod", "store-2", "store-1"])
-            .await?;
+        store.replace(&["store-2", "store-1"]).await?;
         store::serving(test_cluster, 3, 3).await.map(drop)
     };
     store
@@ -295,6 +291,23 @@ impl<'a> Store<'a> {
         };
         let slots = slotmesh_mesh::slot::SlotSet::full();
         Ok(slots.iter().step_by(16).map(name).collect())
+    }
+
+    /// Deletes pods, and waits until they are gone. kubectl's own wait can miss that, because the
+    /// next pod has the same name.
+    async fn replace(&self, names: &[&str]) -> Result<()> {
+        let mut old = store::pods(self.0).await?;
+        old.retain(|pod| names.contains(&pod.name.as_str()));
+        self.kubectl(&[&["delete", "pod", "--wait=false"], names].concat())
+            .await?;
+        wait::until("the pods to be gone", DEADLINE, async || {
+            let pods = store::pods(self.0).await?;
+            let is_left = pods
+                .iter()
+                .any(|pod| old.iter().any(|it| it.uid == pod.uid));
+            Ok((!is_left).then_some(()))
+        })
+        .await
     }
 
     async fn delete_pods(&self) -> Result<()> {
