@@ -18,8 +18,8 @@ use crate::{DEADLINE, NODES};
 
 const NAME: &str = VISITS.0;
 
-/// As the security group of terraform-aws-modules/eks does: first for all UDP of SlotMesh, then
-/// with only the port for joins open.
+/// Drops UDP between nodes, as the security group of terraform-aws-modules/eks does: first on both
+/// ports of SlotMesh, then only on that of the mesh.
 pub async fn udp(fixture: &mut Fixture) -> Result<()> {
     let upgrade = [
         "upgrade",
@@ -53,8 +53,8 @@ pub async fn udp(fixture: &mut Fixture) -> Result<()> {
     Ok(())
 }
 
-/// As a NetworkPolicy that forgets the agents does on k3s: first under running pods, then for new
-/// ones.
+/// Rejects probes, as k3s does under a NetworkPolicy that forgets the agents: first for running
+/// pods, then for a new one.
 pub async fn probes(fixture: &mut Fixture) -> Result<()> {
     deploy_visits(fixture).await?;
     let test_cluster = &fixture.test_cluster;
@@ -83,7 +83,7 @@ pub async fn probes(fixture: &mut Fixture) -> Result<()> {
     VISITS.delete(test_cluster).await
 }
 
-/// As that security group does with an `owners.port` below 1025.
+/// Drops TCP to the owners between nodes, as EKS's security group does for ports below 1025.
 pub async fn routers(fixture: &mut Fixture) -> Result<()> {
     deploy_visits(fixture).await?;
     let rule = format!("--in-interface eth0 -p tcp --dport {PORT} --jump DROP");
@@ -146,8 +146,8 @@ pub fn iptables(fixture: &Fixture, node: &str, verb: &str, rule: &str) -> Result
         Family::Ipv4 => "iptables",
         Family::Ipv6 => "ip6tables",
     };
-    // In the table filter, kube-proxy may put its rule for established connections before ours. But
-    // only that table can reject.
+    // Drops go into the table mangle, where no rule of kube-proxy comes first. Only the table
+    // filter can reject.
     let table = if rule.ends_with("REJECT") {
         "filter"
     } else {

@@ -21,7 +21,7 @@ const NAME: &str = "service-failover";
 const FIELD_MANAGER: &str = "slotmesh-chart";
 const PERIOD: Duration = Duration::from_secs(10);
 
-/// Keeps the cluster in step with the ConfigMap of that name, for ever.
+/// Creates the cluster from the ConfigMap of that name, and updates it when that changes.
 pub async fn maintain(context: Arc<Context>, name: String) {
     let config_maps: Api<ConfigMap> = Api::namespaced(context.client.clone(), &context.namespace);
     let mut applied = None;

@@ -82,13 +82,7 @@ impl SelectedView {
     /// The pods, once all are known.
     #[must_use]
     pub fn pods(&self) -> Option<Vec<Arc<Pod>>> {
-        self.is_listed().then(|| self.store.state())
-    }
-
-    /// Whether all pods are known.
-    #[must_use]
-    pub fn is_listed(&self) -> bool {
-        *self.listing.borrow() == Listing::Complete
+        (*self.listing.borrow() == Listing::Complete).then(|| self.store.state())
     }
 }
 
