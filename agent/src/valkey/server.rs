@@ -217,6 +217,7 @@ impl Server {
         let missing = wanted.slots.difference(&observed.seen.me.slots);
         let info = observed.info;
         let state = ServerState {
+            slots: observed.seen.me.slots.clone(),
             missing: missing.len(),
             problem: self.problem(&missing, &observed),
             // A replica turns its log off while it loads a sync.

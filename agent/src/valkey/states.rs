@@ -7,6 +7,7 @@ use slotmesh_mesh::identity::Uid;
 use slotmesh_mesh::load::ServerProblem;
 use slotmesh_mesh::map::Map;
 use slotmesh_mesh::owners::ProbeResult;
+use slotmesh_mesh::slot::SlotSet;
 
 /// The state of each server, by the UID of its pod.
 #[derive(Debug, Default)]
@@ -15,6 +16,8 @@ pub(crate) struct ServerStates(Mutex<BTreeMap<Uid, ServerState>>);
 /// The state of one server.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct ServerState {
+    /// Slots that it says are its own; none if it does not answer.
+    pub(super) slots: SlotSet,
     /// Slots that the map gives it and that it does not have.
     pub(super) missing: u16,
     pub(super) problem: Option<ServerProblem>,
@@ -31,6 +34,14 @@ impl ServerStates {
 
     pub(super) fn retain(&self, is_here: impl Fn(Uid) -> bool) {
         self.0.lock().retain(|owner, _| is_here(*owner));
+    }
+
+    /// The slots that each server says are its own.
+    #[expect(dead_code, reason = "a terminating agent will wait for them")]
+    pub(crate) fn slots(&self) -> BTreeMap<Uid, SlotSet> {
+        let all = self.0.lock();
+        let slots = all.iter().map(|(uid, state)| (*uid, state.slots.clone()));
+        slots.collect()
     }
 
     /// What keeps servers from following the map.
