@@ -103,7 +103,7 @@ impl LoadMeter {
                 .map(|(slot, load)| (slot.number(), *load))
                 .collect(),
             owners,
-            problems: Vec::new(),
+            ..LoadReport::default()
         }
     }
 

@@ -4,6 +4,7 @@
 #![allow(clippy::duplicated_attributes)] // the lint takes the columns' types for repetition
 
 mod disks;
+mod folders;
 mod moves;
 mod ownership;
 mod replicas;
@@ -14,6 +15,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 pub use disks::{CellDisk, CellDisks};
+pub use folders::{CellFolder, CellFolders};
 pub use moves::{CellMove, CellMoves, CellPreviousOwner};
 pub use ownership::{CellLeases, CellOwnerProbe, CellOwnership, CellToken, CellVoter};
 pub use replicas::{CellReplica, CellReplicas};
@@ -118,6 +120,11 @@ pub struct GossipCellSpec {
     /// none.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub disks: Option<CellDisks>,
+
+    /// The Valkey server of each pod; unset for other owners, and until all members speak wire
+    /// version 5.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub folders: Option<CellFolders>,
 
     /// HMAC-SHA256 over the canonical map without the parts that have a seal of their own, base64;
     /// its key is stored in the operator's namespace only.

@@ -17,7 +17,7 @@ use std::collections::BTreeMap;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
-use crate::map::{Leases, Map, MapError, disks, moves, replicas, transfers};
+use crate::map::{Leases, Map, MapError, disks, folders, moves, replicas, transfers};
 
 /// Distinguishes sections from leases, which begin with a duration that is never zero.
 const SECTIONS_MARK: u8 = 0;
@@ -37,7 +37,7 @@ macro_rules! sections {
             fn body(self, map: &Map) -> Option<Vec<u8>> {
                 match self {
                     $(Self::$name => {
-                        (!map.$field.is_empty()).then(|| encode(&$field::write(map)))
+                        (map.$field.iter().next()).map(|_| encode(&$field::write(map)))
                     })+
                 }
             }
@@ -62,6 +62,7 @@ sections! {
     2: Moves = moves;
     3: Replicas = replicas;
     4: Disks = disks;
+    5: Folders = folders;
 }
 
 /// Encoded sections by their tags.
@@ -180,11 +181,15 @@ pub(crate) fn encode_map(map: &Map, unknown: &Sections) -> Vec<u8> {
     Trailer::new(ownership, map, unknown).after(version_1(map, ownership.is_some()))
 }
 
-/// The bytes that distinguish two maps of one epoch: everything except the [`moves`].
+/// The bytes that distinguish two maps of one epoch: everything except the [`moves`] and the
+/// [`folders`]. An earlier operator drops these from a record and signs that epoch anew, and members
+/// must not take the result for a second map.
 pub(crate) fn encode_identity(map: &Map, unknown: &Sections) -> Vec<u8> {
     let ownership = map.ownership.as_ref();
     let mut trailer = Trailer::new(ownership, map, unknown);
-    trailer.sections.0.remove(&(Section::Moves as u8));
+    for section in [Section::Moves, Section::Folders] {
+        trailer.sections.0.remove(&(section as u8));
+    }
     trailer.after(version_1(map, ownership.is_some()))
 }
 

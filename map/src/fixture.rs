@@ -79,6 +79,7 @@ pub fn map(count: u16) -> Map {
         transfers: Vec::new(),
         replicas: Vec::new(),
         disks: Vec::new(),
+        folders: None,
         moves: Vec::new(),
         directory: Vec::new(),
         ownership: None,

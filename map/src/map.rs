@@ -2,6 +2,7 @@
 
 mod cells;
 pub(crate) mod disks;
+pub(crate) mod folders;
 mod leases;
 pub(crate) mod moves;
 mod ownership;
@@ -23,6 +24,7 @@ use crate::slot::{Claims, Slot, SlotSet};
 
 pub use cells::{Delegation, DirectoryEntry};
 pub use disks::Disk;
+pub use folders::{Folder, Folders, ServerId, ServerIdError, WIRE_VERSION_WITH_FOLDERS};
 pub use leases::Leases;
 pub use moves::{Move, MoveReason, PreviousOwner};
 pub use ownership::{
@@ -35,7 +37,7 @@ pub use transfers::{Transfer, WIRE_VERSION_WITH_TRANSFERS};
 /// routers, which run the same image, assign keys and report the slots in use. It changes no bytes.
 pub const WIRE_VERSION_WITH_SESSIONS: u16 = 4;
 /// The newest wire version that this release speaks.
-pub const WIRE_VERSION: u16 = WIRE_VERSION_WITH_SESSIONS;
+pub const WIRE_VERSION: u16 = WIRE_VERSION_WITH_FOLDERS;
 
 /// How the owner of a slot is decided.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -182,6 +184,10 @@ pub struct Map {
     /// The pods whose data outlives them, sorted by name.
     #[serde(skip)]
     pub disks: Vec<Disk>,
+    /// The Valkey server of each pod; `None` below wire version 5, for other owners, and if an
+    /// earlier operator or CRD has dropped it from the record.
+    #[serde(skip)]
+    pub folders: Option<Folders>,
 }
 
 /// Why bytes, or a map, are refused.
@@ -254,7 +260,7 @@ impl Map {
         Ok(map)
     }
 
-    /// SHA-256 of the canonical form without the moves.
+    /// SHA-256 of the canonical form without the moves and the folders.
     #[must_use]
     pub fn sha256(&self) -> [u8; 32] {
         Sha256::digest(codec::encode_identity(self, &Sections::default())).into()
@@ -353,6 +359,7 @@ impl Map {
         moves::validate(self)?;
         disks::validate(self)?;
         replicas::validate(self)?;
+        folders::validate(self)?;
         cells::validate(self)
     }
 

@@ -61,7 +61,7 @@ impl SignedMap {
 
     /// `signed` is the hash that the signature covers.
     fn new(map: Map, unknown: Sections, signed: [u8; 32], signature: Signature) -> Self {
-        let sha256 = match map.moves.is_empty() {
+        let sha256 = match map.moves.is_empty() && map.folders.is_none() {
             true => signed,
             false => Sha256::digest(codec::encode_identity(&map, &unknown)).into(),
         };
@@ -79,7 +79,7 @@ impl SignedMap {
         &self.map
     }
 
-    /// SHA-256 of the canonical map without its moves.
+    /// SHA-256 of the canonical map without its moves and folders.
     #[must_use]
     pub fn sha256(&self) -> &[u8; 32] {
         &self.sha256

@@ -1,11 +1,14 @@
-//! What members report when the operator polls them: the load of slots, and the Valkey servers that
-//! do not follow the map. These reports are not gossiped.
+//! What members report when the operator polls them: the load of slots, and the state of their
+//! Valkey servers. These reports are not gossiped.
 
 use serde::{Deserialize, Serialize};
 
 use crate::identity::Uid;
 use crate::limits;
-use crate::map::{WIRE_VERSION_WITH_REPLICAS, WIRE_VERSION_WITH_TRANSFERS};
+use crate::map::{
+    ServerId, WIRE_VERSION_WITH_FOLDERS, WIRE_VERSION_WITH_REPLICAS, WIRE_VERSION_WITH_TRANSFERS,
+};
+use crate::wire::Frame;
 
 /// The load per second that applications reported to an agent, in thousandths of the application's
 /// unit.
@@ -17,6 +20,44 @@ pub struct LoadReport {
     pub owners: Vec<(Uid, u64)>,
     /// Valkey servers on the member's node that cannot follow the map, with the reason.
     pub problems: Vec<(Uid, ServerProblem)>,
+    /// The Valkey servers on the member's node. They reach the operator from wire version 5, beside
+    /// the bytes of the other fields: see [`Frame::LoadAndServers`].
+    #[serde(skip)]
+    pub servers: Vec<(Uid, ServerReport)>,
+}
+
+/// What an agent saw of a Valkey server on its node.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct ServerReport {
+    /// Its ID.
+    pub id: ServerId,
+    /// At most [`limits::LOSSES_MAX`]. The agent repeats each for 10 minutes, because a poll can
+    /// fail, and the operator can change.
+    pub losses: Vec<Loss>,
+}
+
+/// A server took slots without all of their keys.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+pub struct Loss {
+    /// When it took them, by its agent's clock.
+    pub at_unix_seconds: u64,
+    /// Number of the slots.
+    pub slots: u16,
+    /// Why their keys were not waited for.
+    pub cause: LossCause,
+    /// A replica that was not in sync took over. Otherwise the slots started empty.
+    pub took_old_copy: bool,
+}
+
+/// Why keys were given up.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+pub enum LossCause {
+    /// The hold time ended, or is 0, while a disk is away.
+    HoldOver,
+    /// The pod returned with an empty or another volume.
+    FolderLost,
+    /// The server is gone or restarted empty, and had no disk and no replica in sync.
+    NoCopy,
 }
 
 /// What keeps a Valkey server from having the slots that the map gives it.
@@ -56,6 +97,28 @@ pub enum ServerProblem {
     /// It does not take its slots, because their keys are on a server that is away. The cause names
     /// that server.
     AwaitsKeys(Cause),
+    /// It does not take slots, because the servers' own records say that their keys are on the disk
+    /// of a server that is away. This variant and the following ones need wire version 5.
+    AwaitsDisk {
+        /// Name of that server's pod, if it is known.
+        pod: Option<Cause>,
+        /// That server, as in "server 3f9a1c2e, last at 10.0.1.7".
+        server: Cause,
+        /// Number of the slots.
+        slots: u16,
+        /// When the wait ends; `None` if it is without end.
+        until_unix_seconds: Option<u64>,
+    },
+    /// It does not take slots, because a server that may have their keys lives, and does not answer
+    /// this agent. The cause is that server's pod or address.
+    AwaitsAnswer(Cause),
+    /// The server at that address still serves slots that this one should have. No map lists it, so
+    /// no agent migrates them.
+    SourceWithoutAgent(Cause),
+    /// It and that pod belong to two clusters which both have some of the same slots. Joining them
+    /// would delete the keys of one side, so they stay apart until a person deletes the pods and
+    /// volumes of the side to give up.
+    ConflictingKeys(Cause),
 }
 
 impl ServerProblem {
@@ -64,6 +127,12 @@ impl ServerProblem {
     #[must_use]
     pub fn at_wire_version(self, version: u16) -> Self {
         match self {
+            _ if version >= WIRE_VERSION_WITH_FOLDERS => self,
+            Self::AwaitsDisk { pod, server, .. } => {
+                Self::AwaitsKeys(pod.unwrap_or(server)).at_wire_version(version)
+            }
+            Self::AwaitsAnswer(server) => Self::AwaitsKeys(server).at_wire_version(version),
+            Self::SourceWithoutAgent(_) | Self::ConflictingKeys(_) => Self::Differs,
             _ if version >= WIRE_VERSION_WITH_REPLICAS => self,
             Self::FailsOverItself
             | Self::TooOldForReplicas
@@ -103,6 +172,17 @@ impl std::fmt::Display for Cause {
 }
 
 impl LoadReport {
+    /// The frame that carries as much of the report as an operator of that wire version can decode.
+    pub(crate) fn frame(&self, version: u16) -> Frame {
+        let mut report = self.clone();
+        let servers = std::mem::take(&mut report.servers);
+        if version < WIRE_VERSION_WITH_FOLDERS || servers.is_empty() {
+            Frame::Load(report)
+        } else {
+            Frame::LoadAndServers(report, servers)
+        }
+    }
+
     pub(crate) fn is_within_limits(&self) -> bool {
         self.slots.len() <= limits::LOAD_SLOTS_MAX
             && self.owners.len() <= limits::LOAD_OWNERS_MAX

@@ -26,6 +26,7 @@ use crate::graph::Graph;
 use crate::identity::{Epoch, Keypair, MemberId, PublicKey, Uid};
 use crate::last_notice::LastNotice;
 use crate::limits;
+use crate::load::LoadReport;
 use crate::machine::{
     CloseReason, ConnectionId, Disconnect, Event, Input, Machine, Output, PeerIdentity,
 };
@@ -525,6 +526,9 @@ impl OperatorMachine {
             Ok(Frame::Wants { .. }) => self.refuse("WantsForTheOperator"),
             Ok(Frame::LoadRequest) => self.refuse("LoadNotAsked"),
             Ok(Frame::Load(report)) => self.on_load(uid, report),
+            Ok(Frame::LoadAndServers(report, servers)) => {
+                self.on_load(uid, LoadReport { servers, ..report })
+            }
             Ok(Frame::LeaseRequest(_) | Frame::LeaseAnswer { .. } | Frame::LeaseReturn { .. }) => {
                 self.refuse("LeaseForTheOperator")
             }

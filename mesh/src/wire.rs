@@ -19,12 +19,12 @@ use serde::{Deserialize, Serialize};
 use thiserror::Error;
 
 use crate::convergence::Counts;
-use crate::identity::{Epoch, MemberId};
+use crate::identity::{Epoch, MemberId, Uid};
 use crate::join_address::JoinAddress;
 use crate::lease::Request;
 use crate::lease::voter::Answer;
 use crate::limits;
-use crate::load::LoadReport;
+use crate::load::{LoadReport, ServerReport};
 use crate::slot::SlotSet;
 use crate::statement::{SignerTag, Statement, SummaryEntry};
 
@@ -283,6 +283,8 @@ pub enum Frame {
         /// The slots.
         slots: SlotSet,
     },
+    /// [`Frame::Load`] with [`LoadReport::servers`], from wire version 5.
+    LoadAndServers(LoadReport, Vec<(Uid, ServerReport)>),
 }
 
 impl Frame {
@@ -318,6 +320,11 @@ impl Frame {
                 entries.len() <= limits::SUMMARY_ENTRIES_MAX
             }
             Self::Load(report) => report.is_within_limits(),
+            Self::LoadAndServers(report, servers) => {
+                report.is_within_limits()
+                    && servers.len() <= limits::LOAD_OWNERS_MAX
+                    && (servers.iter()).all(|(_, server)| server.losses.len() <= limits::LOSSES_MAX)
+            }
             Self::Wants { signers, .. } => signers.len() <= limits::STATEMENTS_PER_FRAME_MAX,
             _ => true,
         };
@@ -329,7 +336,7 @@ impl Frame {
     }
 }
 
-const LAST_FRAME_KIND: u8 = 14;
+const LAST_FRAME_KIND: u8 = 15;
 const _: () = assert!(1 + 1 + 6 + 4 + 4 + 8 + 2 + 2 <= limits::BEAT_BYTES_MAX);
 const _: () = assert!(limits::EPOCH_MAX < 1 << 48, "an epoch travels in six bytes");
 

@@ -143,6 +143,7 @@ fn map(members: usize, owners: usize) -> Map {
         transfers: Vec::new(),
         replicas: Vec::new(),
         disks: Vec::new(),
+        folders: None,
         moves: Vec::new(),
         directory: Vec::new(),
         ownership: None,
@@ -175,6 +176,7 @@ fn samples() -> Vec<(Format, Vec<u8>)> {
         slots: vec![(7, 7000); 128],
         owners: vec![(uid(1), 7000); 64],
         problems: vec![(uid(1), ServerProblem::Differs); 64],
+        servers: Vec::new(),
     });
     vec![
         (Format::Datagram, Datagram::Probe { nonce: 1 }.encode()),

@@ -66,6 +66,7 @@ pub fn map(holders: u16, idle: u16, zones: u16, run: u16) -> Map {
         transfers: Vec::new(),
         replicas: Vec::new(),
         disks: Vec::new(),
+        folders: None,
         moves: Vec::new(),
         directory: Vec::new(),
         ownership: None,

@@ -106,6 +106,7 @@ pub fn first_maps(parent: &Map) -> Result<Vec<Map>, MapError> {
             transfers: Vec::new(),
             replicas: Vec::new(),
             disks: Vec::new(),
+            folders: parent.folders.clone(),
             moves: parent.moves_within(&part.slots),
             directory: Vec::new(),
             ownership: parent.ownership.as_ref().map(|ownership| Ownership {

@@ -452,6 +452,7 @@ fn first_draft(facts: &Facts<'_>) -> Option<Draft> {
             transfers: Vec::new(),
             replicas: Vec::new(),
             disks: Vec::new(),
+            folders: None,
             moves: Vec::new(),
         }))
     })

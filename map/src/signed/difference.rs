@@ -170,6 +170,7 @@ impl Difference {
             transfers: Vec::new(),
             replicas: Vec::new(),
             disks: Vec::new(),
+            folders: None,
             moves: Vec::new(),
         };
         let (ownership, unknown) = self.trailer.read_into(&mut map)?;

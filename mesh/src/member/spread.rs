@@ -91,11 +91,11 @@ impl MemberMachine {
             (Kind::Operator, Frame::Offer(_)) => self.refuse("OperatorsOffer"),
             (Kind::Operator, Frame::Wants { .. }) => self.refuse("OperatorsWants"),
             (Kind::Operator, Frame::LoadRequest) => {
-                let report = Frame::Load(self.load.clone());
+                let report = self.load.frame(self.map().protocol.wire_version);
                 self.send(connection, &report);
             }
-            (Kind::Operator, Frame::Load(_))
-            | (Kind::Member(_), Frame::Load(_) | Frame::LoadRequest) => {
+            (_, Frame::Load(_) | Frame::LoadAndServers(..))
+            | (Kind::Member(_), Frame::LoadRequest) => {
                 self.refuse("MembersLoad");
             }
             (Kind::Member(id), Frame::LeaseRequest(request)) => {

@@ -1,7 +1,8 @@
 use proptest::prelude::*;
 
 use super::*;
-use crate::load::ServerProblem;
+use crate::load::{Loss, LossCause, ServerProblem};
+use crate::map::ServerId;
 use slotmesh_map::fixture::{keypair, map};
 
 fn statement() -> Statement {
@@ -11,7 +12,7 @@ fn statement() -> Statement {
 }
 
 /// One frame of each kind.
-fn samples() -> [Frame; 15] {
+fn samples() -> [Frame; 16] {
     let held = statement();
     let entry = SummaryEntry::of(&held);
     [
@@ -47,6 +48,7 @@ fn samples() -> [Frame; 15] {
             slots: vec![(300, 1000)],
             owners: vec![(map(2).cluster, 5)],
             problems: vec![(map(2).cluster, ServerProblem::Replica)],
+            servers: Vec::new(),
         }),
         Frame::LeaseRequest(Request {
             round: 5,
@@ -61,7 +63,35 @@ fn samples() -> [Frame; 15] {
             token: 300,
             slots: map(2).members[0].slots(),
         },
+        servers(1, 1),
     ]
+}
+
+/// A report about so many servers, each with so many losses.
+fn servers(servers: usize, losses: usize) -> Frame {
+    let loss = Loss {
+        at_unix_seconds: 1_790_000_412,
+        slots: 5461,
+        cause: LossCause::FolderLost,
+        took_old_copy: true,
+    };
+    let server = ServerReport {
+        id: ServerId(7),
+        losses: vec![loss; losses],
+    };
+    Frame::LoadAndServers(
+        LoadReport::default(),
+        vec![(map(2).cluster, server); servers],
+    )
+}
+
+#[test]
+fn a_report_with_too_many_servers_or_losses_is_refused() {
+    let decode = |frame: Frame| Frame::decode(&frame.encode()).map(drop);
+    let (most, losses) = (limits::LOAD_OWNERS_MAX, limits::LOSSES_MAX);
+    assert_eq!(decode(servers(most, losses)), Ok(()));
+    assert_eq!(decode(servers(most + 1, 0)), Err(WireError::Length));
+    assert_eq!(decode(servers(1, losses + 1)), Err(WireError::Length));
 }
 
 fn join_address() -> JoinAddress {

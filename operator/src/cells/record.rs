@@ -4,6 +4,7 @@
 //! Whatever an editor changes in the object changes the map or makes it invalid.
 
 mod disks;
+mod folders;
 mod moves;
 mod ownership;
 mod replicas;
@@ -68,6 +69,7 @@ pub fn to_object(
         moves: moves::out(map, key),
         replicas: replicas::out(map, key),
         disks: disks::out(map, key)?,
+        folders: folders::out(map, key)?,
         seal: seal_out(map, Part::Core, key),
     };
     Ok(GossipCell {
@@ -154,6 +156,7 @@ fn seals(spec: &GossipCellSpec) -> impl Iterator<Item = (Part, &String)> {
         (spec.moves.as_ref()).map(|it| (moves::PART, &it.seal)),
         (spec.replicas.as_ref()).map(|it| (replicas::PART, &it.seal)),
         (spec.disks.as_ref()).map(|it| (disks::PART, &it.seal)),
+        (spec.folders.as_ref()).map(|folders| (folders::PART, &folders.seal)),
     ]
     .into_iter()
     .flatten()
@@ -197,6 +200,7 @@ fn parse(name: &str, spec: &GossipCellSpec) -> Result<Map, RecordFailure> {
         moves: moves::read(spec.moves.as_ref())?,
         replicas: replicas::read(spec.replicas.as_ref())?,
         disks: disks::read(spec.disks.as_ref())?,
+        folders: spec.folders.as_ref().map(folders::read).transpose()?,
     };
     map.validate()
         .map_err(|error| RecordFailure::Invalid(error.to_string()))?;

@@ -7,7 +7,9 @@ use std::time::{Duration, SystemTime};
 
 use slotmesh_mesh::identity::{MemberId, PublicKey, Uid};
 use slotmesh_mesh::machine::Event;
-use slotmesh_mesh::map::{Map, WIRE_VERSION_WITH_OWNERSHIP, WIRE_VERSION_WITH_TRANSFERS};
+use slotmesh_mesh::map::{
+    Map, WIRE_VERSION_WITH_OWNERSHIP, WIRE_VERSION_WITH_REPLICAS, WIRE_VERSION_WITH_TRANSFERS,
+};
 use slotmesh_mesh::signed::SignedMap;
 use slotmesh_mesh::time::Instant;
 use slotmesh_planner::{Candidate, Inventory, Joining, Planner, Policy, Write};
@@ -429,7 +431,9 @@ impl<K: Kubernetes> Task<K> {
 /// The wire version to try after the CRD has dropped a part of this map: the last one without the
 /// map's newest part.
 fn earlier_wire_version(map: &Map) -> u16 {
-    if !map.replicas.is_empty() || !map.disks.is_empty() {
+    if map.folders.is_some() {
+        WIRE_VERSION_WITH_REPLICAS
+    } else if !map.replicas.is_empty() || !map.disks.is_empty() {
         WIRE_VERSION_WITH_TRANSFERS
     } else if !map.transfers.is_empty() {
         WIRE_VERSION_WITH_OWNERSHIP

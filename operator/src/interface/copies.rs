@@ -22,7 +22,8 @@ pub struct Copies {
 pub struct Hold {
     pub pod: String,
     pub slots: u16,
-    pub until: Timestamp,
+    /// `None` if the hold is without end, or no pod could take the slots.
+    pub until: Option<Timestamp>,
 }
 
 impl Copies {
@@ -34,10 +35,10 @@ impl Copies {
         let held = report.held.iter().filter(|it| it.slots > 0).map(|it| Hold {
             pod: it.pod.clone(),
             slots: it.slots,
-            until: clock.second(it.until),
+            until: it.until.map(|until| clock.second(until)),
         });
         let mut held: Vec<Hold> = held.collect();
-        held.sort_by_key(|hold| hold.until);
+        held.sort_by_key(|hold| (hold.until.is_none(), hold.until));
         Self {
             replication: report.replication.clone(),
             handing_over: handing_over.collect(),

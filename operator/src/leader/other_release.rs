@@ -169,6 +169,7 @@ fn sample() -> GossipCell {
             moves: None,
             replicas: None,
             disks: None,
+            folders: None,
             directory: Vec::new(),
             ownership: None,
             seal: "0".repeat(44),

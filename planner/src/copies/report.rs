@@ -19,7 +19,7 @@ impl Copies {
                 Some(HeldSlots {
                     pod: disk.name.clone(),
                     slots: disk.slots.len(),
-                    until: disks::deadline(facts, map, disk)?,
+                    until: Some(disks::deadline(facts, map, disk)?),
                 })
             }));
         }

@@ -5,8 +5,8 @@ use std::collections::BTreeMap;
 use slotmesh_mesh::identity::Uid;
 use slotmesh_mesh::limits;
 use slotmesh_mesh::map::{
-    Member, Mode, Owner, OwnerSettings, Ownership, WIRE_VERSION, WIRE_VERSION_WITH_OWNERSHIP,
-    WIRE_VERSION_WITH_REPLICAS, WIRE_VERSION_WITH_TRANSFERS,
+    Member, Mode, Owner, OwnerSettings, Ownership, WIRE_VERSION, WIRE_VERSION_WITH_FOLDERS,
+    WIRE_VERSION_WITH_OWNERSHIP, WIRE_VERSION_WITH_REPLICAS, WIRE_VERSION_WITH_TRANSFERS,
 };
 
 use crate::Candidate;
@@ -132,6 +132,9 @@ pub(crate) fn set_protocol(facts: &Facts<'_>, draft: &mut Draft) {
     let version = wire_version(facts, draft);
     let map = &mut draft.map;
     map.protocol.wire_version = version;
+    if version < WIRE_VERSION_WITH_FOLDERS {
+        map.folders = None;
+    }
     map.protocol.heartbeat_interval_ms = facts.settings.heartbeat_interval_ms;
     map.protocol.mode = match facts.settings.lease_ms {
         Some(_) => Mode::Exclusive,

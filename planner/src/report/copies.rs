@@ -80,6 +80,7 @@ pub struct HeldSlots {
     /// Number of slots that have no owner meanwhile. It is 0 for a replica, and for a pod whose
     /// slots went to others: then only agents wait, if its keys had not left.
     pub slots: u16,
-    /// When the wait ends.
-    pub until: Instant,
+    /// When the wait ends. `None` if no end is in sight: the hold is without end, or its clock does
+    /// not run because no server could take the slots.
+    pub until: Option<Instant>,
 }

@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use slotmesh_api::Automation;
+use slotmesh_mesh::map::WIRE_VERSION_WITH_TRANSFERS;
 use slotmesh_mesh::owners::{OwnerHealth, OwnerState};
 use slotmesh_mesh::pace::at_pace;
 use slotmesh_mesh::time::Instant;
@@ -68,8 +69,10 @@ impl Report {
         }
         if cells.len() > 1 && !records.have_transfers() {
             report.isolation = Some(match records.wire_version_max {
-                Some(_) => Isolation::OutdatedDefinition,
-                None => Isolation::OutdatedAgents,
+                Some(version) if version < WIRE_VERSION_WITH_TRANSFERS => {
+                    Isolation::OutdatedDefinition
+                }
+                _ => Isolation::OutdatedAgents,
             });
         }
         for (map, cell) in records.current().zip(&cells) {

@@ -83,6 +83,7 @@ fn cell(count: u8) -> Cell {
         transfers: Vec::new(),
         replicas: Vec::new(),
         disks: Vec::new(),
+        folders: None,
         moves: Vec::new(),
         directory: Vec::new(),
         ownership: None,

@@ -86,6 +86,7 @@ impl Operator {
             transfers: Vec::new(),
             replicas: Vec::new(),
             disks: Vec::new(),
+            folders: None,
             moves: Vec::new(),
             directory: Vec::new(),
             ownership: None,

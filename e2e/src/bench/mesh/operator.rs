@@ -127,6 +127,7 @@ impl Operator {
                 transfers: Vec::new(),
                 replicas: Vec::new(),
                 disks: Vec::new(),
+                folders: None,
                 moves: Vec::new(),
                 directory: Vec::new(),
                 ownership: None,

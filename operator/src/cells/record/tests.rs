@@ -62,6 +62,7 @@ fn map() -> Map {
         transfers: Vec::new(),
         replicas: Vec::new(),
         disks: Vec::new(),
+        folders: None,
         moves: Vec::new(),
         directory: Vec::new(),
         ownership: None,

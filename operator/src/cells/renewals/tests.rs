@@ -36,6 +36,7 @@ fn map(members: &[u8]) -> Map {
         transfers: Vec::new(),
         replicas: Vec::new(),
         disks: Vec::new(),
+        folders: None,
         moves: Vec::new(),
         directory: Vec::new(),
         ownership: None,

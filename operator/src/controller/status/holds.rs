@@ -18,7 +18,7 @@ pub(super) fn held_slots(copies: &Copies) -> Option<HeldSlots> {
     let pods = pods.map(|hold| AwaitedPod {
         name: hold.pod.clone(),
         slots: hold.slots.into(),
-        until: Some(Time(hold.until)),
+        until: hold.until.map(Time),
     });
     (!copies.held.is_empty()).then(|| HeldSlots {
         slots: i32::try_from(copies.held_slots()).unwrap_or(i32::MAX),
@@ -45,7 +45,9 @@ pub(super) fn not_ready(cluster: &GossipCluster, cell: &CellStatus) -> Option<Pr
          longer, or set it to 0 to give the data up now; next: kubectl -n {} describe pod {}",
         some(&pods),
         first.pod,
-        first.until,
+        first
+            .until
+            .map_or("no set time".to_owned(), |until| until.to_string()),
         place(cluster).0,
         first.pod
     );

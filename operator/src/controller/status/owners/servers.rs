@@ -104,6 +104,10 @@ pub(in crate::controller::status) fn why(
              away; it waits for owners.holdSeconds, and 0 gives these keys up now; next: \
              kubectl -n {namespace} describe pod {cause}"
         ),
+        ServerProblem::AwaitsDisk { server: cause, .. }
+        | ServerProblem::AwaitsAnswer(cause)
+        | ServerProblem::SourceWithoutAgent(cause)
+        | ServerProblem::ConflictingKeys(cause) => format!("{pod} waits for {cause}"),
         ServerProblem::Differs => format!(
             "they have lacked slots for a while; look at one: kubectl -n {namespace} exec {pod} -- \
              valkey-cli cluster nodes"

@@ -137,7 +137,7 @@ fn held_slots_are_not_served_also_when_no_pod_is_left() {
         cell.copies.held = vec![Hold {
             pod: "db-1".to_owned(),
             slots: 5000,
-            until: Timestamp::from_second(600).unwrap(),
+            until: Timestamp::from_second(600).ok(),
         }];
         let status = status_of(Some(&cell), None, &Rollout::default());
         let ready = said(&status, "Ready");

@@ -1,0 +1,41 @@
+//! What a record says about the folders of Valkey servers, once all members speak wire version 5.
+
+use kube::KubeSchema;
+use serde::{Deserialize, Serialize};
+
+/// Which Valkey server each pod has. A server keeps its node ID in the folder that has its keys, so
+/// a pod that returns with another ID has lost them.
+#[derive(KubeSchema, Serialize, Deserialize, Clone, Debug, PartialEq, Eq)]
+#[serde(rename_all = "camelCase")]
+pub struct CellFolders {
+    /// How long keys on a disk are waited for: 0 is never, and 2147483647 is without end.
+    #[schemars(range(min = 0))]
+    pub hold_seconds: i32,
+    /// The cluster sets `owners.holdSeconds`, so a server's `appendonly` does not decide whether it
+    /// has a disk.
+    pub every_pod_has_disk: bool,
+    /// The pods whose servers are known, sorted by name.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    #[schemars(length(max = 4096))]
+    #[x_kube(merge_strategy = ListMerge::Atomic)]
+    pub known: Vec<CellFolder>,
+    /// HMAC-SHA256 over the other fields and the record's seal, base64.
+    #[schemars(length(min = 44, max = 44))]
+    pub seal: String,
+}
+
+/// The server of a pod.
+#[derive(KubeSchema, Serialize, Deserialize, Clone, Debug, PartialEq, Eq)]
+#[serde(rename_all = "camelCase")]
+pub struct CellFolder {
+    /// Name of the pod.
+    #[schemars(length(min = 1, max = 253))]
+    pub pod: String,
+    /// The first 16 digits of the node ID of its server, as `CLUSTER MYID` shows it.
+    #[schemars(length(min = 16, max = 16))]
+    pub server: String,
+    /// The server that the pod had before it returned with another; unset if there was none.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(length(min = 16, max = 16))]
+    pub lost: Option<String>,
+}

@@ -1,0 +1,118 @@
+//! Which Valkey server each pod has. A server keeps its node ID in the folder that has its keys, so
+//! a pod that returns with another ID has lost them. A pod's name does not tell that.
+
+use std::fmt;
+use std::str::FromStr;
+
+use serde::{Deserialize, Deserializer, Serialize};
+use thiserror::Error;
+
+use crate::{bounded, limits};
+
+use super::{Map, MapError, inconsistent, limit, text};
+
+/// The first wire version whose agents report their Valkey servers' IDs and losses, and follow
+/// [`Folders`].
+pub const WIRE_VERSION_WITH_FOLDERS: u16 = 5;
+
+const SERVER_ID_DIGITS: usize = 16;
+
+/// The first 64 bits of a Valkey server's node ID (its first 16 hex digits). It stands for the
+/// server's folder.
+#[derive(
+    Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize,
+)]
+pub struct ServerId(pub u64);
+
+impl ServerId {
+    /// The start of a node ID; `None` if that does not begin with 16 hex digits.
+    #[must_use]
+    pub fn of_node_id(node_id: &str) -> Option<Self> {
+        node_id.get(..SERVER_ID_DIGITS)?.parse().ok()
+    }
+}
+
+impl fmt::Display for ServerId {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{:0SERVER_ID_DIGITS$x}", self.0)
+    }
+}
+
+/// The text is no [`ServerId`].
+#[derive(Clone, Copy, Debug, Error, PartialEq, Eq)]
+#[error("a server's ID is 16 hex digits")]
+pub struct ServerIdError;
+
+impl FromStr for ServerId {
+    type Err = ServerIdError;
+
+    fn from_str(text: &str) -> Result<Self, Self::Err> {
+        // `from_str_radix` alone would accept a sign, and fewer digits.
+        if text.len() != SERVER_ID_DIGITS || !text.bytes().all(|byte| byte.is_ascii_hexdigit()) {
+            return Err(ServerIdError);
+        }
+        let number = u64::from_str_radix(text, 16).map_err(|_| ServerIdError)?;
+        Ok(Self(number))
+    }
+}
+
+/// What agents need in order to decide whether keys on a disk may still come back.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Folders {
+    /// How long keys on a disk are waited for: 0 is never, and [`Folders::HOLD_WITHOUT_END`] is
+    /// without end.
+    pub hold_seconds: u32,
+    /// The spec sets `holdSeconds`, so a server's `appendonly` does not decide whether it has a
+    /// disk.
+    pub every_pod_has_disk: bool,
+    /// The pods whose servers are known, sorted by name.
+    #[serde(deserialize_with = "bounded::list::<_, _, { limits::DISKS_MAX }>")]
+    pub known: Vec<Folder>,
+}
+
+impl Folders {
+    /// The hold time that never ends. It is the largest number that a spec can have.
+    pub const HOLD_WITHOUT_END: u32 = i32::MAX.unsigned_abs();
+}
+
+/// The server of a pod.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Folder {
+    /// Name of the pod.
+    pub pod: String,
+    /// The server that it has, or had last.
+    pub server: ServerId,
+    /// The pod had this server before, and returned with another.
+    pub lost: Option<ServerId>,
+}
+
+pub(crate) fn write(map: &Map) -> impl Serialize {
+    &map.folders
+}
+
+pub(crate) fn read<'de, D: Deserializer<'de>>(
+    from: D,
+    _: &Map,
+) -> Result<Option<Folders>, D::Error> {
+    Option::deserialize(from)
+}
+
+/// Checks limits and order.
+pub(super) fn validate(map: &Map) -> Result<(), MapError> {
+    let Some(folders) = &map.folders else {
+        return Ok(());
+    };
+    if map.protocol.wire_version < WIRE_VERSION_WITH_FOLDERS || map.ownership.is_none() {
+        let what = "folders need wire version 5, and tokens";
+        return Err(inconsistent(what, &map.cell));
+    }
+    let (seconds, longest) = (folders.hold_seconds, Folders::HOLD_WITHOUT_END);
+    limit("the hold time", seconds as usize, longest as usize)?;
+    limit("folders", folders.known.len(), limits::DISKS_MAX)?;
+    if !folders.known.is_sorted_by(|a, b| a.pod < b.pod) {
+        let what = "folders are not sorted by unique names";
+        return Err(inconsistent(what, &map.cell));
+    }
+    let mut known = folders.known.iter();
+    known.try_for_each(|folder| text("the name of a folder's pod", &folder.pod))
+}
