@@ -199,6 +199,62 @@ spec:
                 format: int32
                 minimum: 0.0
                 type: integer
+              folders:
+                description: |-
+                  The Valkey server of each pod; unset for other owners, and until all members speak wire
+                  version 5.
+                nullable: true
+                properties:
+                  everyPodHasDisk:
+                    description: |-
+                      The cluster sets `owners.holdSeconds`, so a server's `appendonly` does not decide whether it
+                      has a disk.
+                    type: boolean
+                  holdSeconds:
+                    description: "How long keys on a disk are waited for: 0 is never, and 2147483647 is without end."
+                    format: int32
+                    minimum: 0.0
+                    type: integer
+                  known:
+                    description: The pods whose servers are known, sorted by name.
+                    items:
+                      description: The server of a pod.
+                      properties:
+                        lost:
+                          description: >-
+                            The server that the pod had before it returned with another; unset if there was
+                            none.
+                          maxLength: 16
+                          minLength: 16
+                          nullable: true
+                          type: string
+                        pod:
+                          description: Name of the pod.
+                          maxLength: 253
+                          minLength: 1
+                          type: string
+                        server:
+                          description: The first 16 digits of the node ID of its server, as `CLUSTER MYID` shows it.
+                          maxLength: 16
+                          minLength: 16
+                          type: string
+                      required:
+                      - pod
+                      - server
+                      type: object
+                    maxItems: 4096
+                    type: array
+                    x-kubernetes-list-type: atomic
+                  seal:
+                    description: HMAC-SHA256 over the other fields and the record's seal, base64.
+                    maxLength: 44
+                    minLength: 44
+                    type: string
+                required:
+                - everyPodHasDisk
+                - holdSeconds
+                - seal
+                type: object
               members:
                 default: []
                 description: The members, sorted by name.

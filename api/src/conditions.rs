@@ -29,6 +29,7 @@ pub mod reasons {
     pub const WAITING_FOR_OLD_PODS: &str = "WaitingForOldPods";
     pub const SLOTS_UNSERVED: &str = "SlotsUnserved";
     pub const SLOTS_HELD: &str = "SlotsHeld";
+    pub const CONFLICTING_DATA: &str = "ConflictingData";
     pub const NO_OWNERS: &str = "NoOwners";
     pub const NO_ROUTER: &str = "NoRouter";
     // Reconciling

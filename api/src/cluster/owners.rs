@@ -61,12 +61,12 @@ pub struct OwnersSpec {
     pub primaries: Option<i32>,
 
     /// Time for which the slots of a failed pod without a ready replica wait for a pod of the same
-    /// name, which has their data on its disk, in seconds (0 to 86400). Nobody serves them
-    /// meanwhile. Unset, they wait 600 s for a StatefulSet's pod whose Valkey server has
-    /// `appendonly yes`, and for no other pod. Above 0, they wait for every selected pod. With 0
-    /// they never wait, and a wait that is running ends: its data is lost.
+    /// name, which has their data on its disk, in seconds. Nobody serves them meanwhile. Unset,
+    /// they wait 600 s for a StatefulSet's pod whose Valkey server has `appendonly yes`, and for no
+    /// other pod. Above 0, they wait for every selected pod, and with 2147483647 without end. With
+    /// 0 they never wait, and a wait that is running ends: its data is lost.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    #[schemars(range(min = 0, max = 86400))]
+    #[schemars(range(min = 0, max = 2147483647))]
     pub hold_seconds: Option<i32>,
 }
 

@@ -38,7 +38,8 @@ pub struct AwaitedPod {
     pub name: String,
     /// Number of its slots.
     pub slots: i32,
-    /// When the wait ends. Then other pods get the slots, without their data.
+    /// When the wait ends. Then other pods get the slots, without their data. Unset while no end is
+    /// in sight: `owners.holdSeconds` is 2147483647, or no pod could take the slots.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub until: Option<Time>,
 }

@@ -56,6 +56,9 @@ pub fn cell(change: impl FnOnce(&mut Value)) -> Value {
                 "heldSlots": "7", "replicaOf": uid,
             },
         ]},
+        "folders": {"holdSeconds": 600, "everyPodHasDisk": true, "seal": key, "known": [
+            {"pod": "p", "server": "3f9a1c2e00000002", "lost": "3f9a1c2e00000001"},
+        ]},
         "ownership": {
             "probe": {
                 "httpPath": "/healthz", "httpPort": 8081, "periodMilliseconds": 500,

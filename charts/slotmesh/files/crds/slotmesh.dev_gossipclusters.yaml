@@ -386,12 +386,12 @@ spec:
                   holdSeconds:
                     description: |-
                       Time for which the slots of a failed pod without a ready replica wait for a pod of the same
-                      name, which has their data on its disk, in seconds (0 to 86400). Nobody serves them
-                      meanwhile. Unset, they wait 600 s for a StatefulSet's pod whose Valkey server has
-                      `appendonly yes`, and for no other pod. Above 0, they wait for every selected pod. With 0
-                      they never wait, and a wait that is running ends: its data is lost.
+                      name, which has their data on its disk, in seconds. Nobody serves them meanwhile. Unset,
+                      they wait 600 s for a StatefulSet's pod whose Valkey server has `appendonly yes`, and for no
+                      other pod. Above 0, they wait for every selected pod, and with 2147483647 without end. With
+                      0 they never wait, and a wait that is running ends: its data is lost.
                     format: int32
-                    maximum: 86400.0
+                    maximum: 2147483647.0
                     minimum: 0.0
                     nullable: true
                     type: integer
@@ -1086,7 +1086,9 @@ spec:
                           format: int32
                           type: integer
                         until:
-                          description: When the wait ends. Then other pods get the slots, without their data.
+                          description: |-
+                            When the wait ends. Then other pods get the slots, without their data. Unset while no end is
+                            in sight: `owners.holdSeconds` is 2147483647, or no pod could take the slots.
                           format: date-time
                           nullable: true
                           type: string
