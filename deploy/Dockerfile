@@ -29,6 +29,7 @@ COPY clients/rust clients/rust
 COPY map map
 COPY mesh mesh
 COPY planner planner
+COPY valkey valkey
 COPY transport transport
 COPY watch watch
 COPY agent agent

@@ -243,6 +243,7 @@ impl Member {
             self.load_ticks = 0;
             let mut report = self.shared.loads.report(Instant::now(), map);
             report.problems = self.shared.servers.problems(map.protocol.wire_version);
+            report.servers = self.shared.servers.reports();
             // If the driver has ended, the next `publish` notices.
             let _ = self.driver.handle().input(Input::Load(report)).await;
         }

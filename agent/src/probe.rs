@@ -157,7 +157,9 @@ async fn run(
             next_round = Instant::now() + Duration::from_secs(1);
         }
         records.retain(&known);
-        records.note_frozen(&shared.leases.silent(clock::now()));
+        let mut frozen = shared.leases.silent(clock::now());
+        frozen.extend(shared.servers.frozen());
+        records.note_frozen(&frozen);
         let newcomers = all.iter().any(|it| it.waits && !records.answers(it.owner));
         let soon = Instant::now() + NEW_OWNER_PERIOD;
         next_check = if newcomers {

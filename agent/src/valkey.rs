@@ -3,11 +3,12 @@
 //!
 //! ```text
 //!   map ──▶ a task for each server of this node, once a second and for each new map:
-//!             poll its topology ──▶ its role: failover, switchover, attach, detach ──▶ commands
-//!                    ├──▶ its slots: steps ──▶ guard, with replicas or disks ──▶ commands
-//!                    ├──▶ is it a ready replica, has it a disk ──▶ mesh ──▶ operator ──▶ map
-//!                    └──▶ problems ──▶ mesh ──▶ operator ──▶ condition
+//!             ask it and its shard ──▶ Follower ──▶ permits ──▶ commands
+//!                                         ├──▶ readiness, disk, frozen ──▶ mesh ──▶ operator ──▶ map
+//!                                         └──▶ waits, losses ──▶ mesh ──▶ operator ──▶ conditions, events
 //! ```
+//!
+//! All rules are in the crate [`slotmesh_valkey`]. This module does the I/O.
 //!
 //! Clients talk to the servers themselves. Should an agent end, its servers go on with the slots
 //! that they have.
@@ -15,22 +16,13 @@
 mod attempts;
 mod commands;
 mod connection;
-mod disks;
-mod failover;
-#[cfg(test)]
-mod fixture;
-mod guard;
+mod desired;
 mod handover;
-mod info;
 mod load;
-mod readiness;
-mod roles;
+mod problems;
 mod server;
 mod states;
-mod steps;
 mod survey;
-mod topology;
-mod wanted;
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -97,10 +89,15 @@ async fn supervise(access: Arc<Access>, shared: Shared, metrics: Metrics) {
             shared
                 .servers
                 .retain(|owner| here.iter().any(|(uid, _)| *uid == owner));
-            for server in here {
-                servers.entry(server).or_insert_with(|| {
-                    let server =
-                        Server::new(server, access.clone(), shared.clone(), metrics.clone());
+            for (pod, address) in here {
+                servers.entry((pod, address)).or_insert_with(|| {
+                    let server = Server::new(
+                        pod,
+                        address,
+                        access.clone(),
+                        shared.clone(),
+                        metrics.clone(),
+                    );
                     AbortOnDropHandle::new(runtime.spawn(server.follow()))
                 });
             }

@@ -24,7 +24,9 @@ use crate::slot::{Claims, Slot, SlotSet};
 
 pub use cells::{Delegation, DirectoryEntry};
 pub use disks::Disk;
-pub use folders::{Folder, Folders, ServerId, ServerIdError, WIRE_VERSION_WITH_FOLDERS};
+pub use folders::{
+    Folder, Folders, HOLD_DEFAULT, ServerId, ServerIdError, WIRE_VERSION_WITH_FOLDERS,
+};
 pub use leases::Leases;
 pub use moves::{Move, MoveReason, PreviousOwner};
 pub use ownership::{

@@ -69,8 +69,8 @@ pub enum ProbeResult {
     Owner(OwnerState, Uid),
     /// Every owner on another member answers.
     AllAnswer(Uid),
-    /// Whether a Valkey server on this agent's node has a whole copy of its group's keys. It is
-    /// reported only while the map says otherwise.
+    /// Whether a Valkey server is in sync with its primary. Its own agent reports that while the
+    /// map says otherwise, and the agent of its primary for as long as it is not.
     Synced {
         /// The server's pod.
         replica: Uid,
@@ -88,6 +88,8 @@ pub enum ProbeResult {
     /// This member is the only subject of the agent that has missed a beat, and no owner on its
     /// node answers.
     OnlyFailure(Uid),
+    /// A Valkey server with a disk on this agent's node has keys that it cannot migrate.
+    CannotMigrate(Uid),
 }
 
 impl ProbeResult {
@@ -102,6 +104,7 @@ impl ProbeResult {
             Self::Owner(OwnerState::Unheard, uid) => (uid, 4),
             Self::Persistent(persistent, uid) => (uid, 5 + u64::from(persistent)),
             Self::OnlyFailure(uid) => (uid, 7),
+            Self::CannotMigrate(uid) => (uid, 8),
             Self::OutdatedToken(uid, token) => (uid, 256 + token % (1 << 32)),
             Self::Synced {
                 replica,
@@ -315,16 +318,11 @@ pub fn replace_dead_owners(map: &Map, dead: &BTreeSet<Uid>) -> Map {
     next
 }
 
-/// The first ready replica of a dead owner that lives; one that is not drained, if possible.
+/// The first successor of a dead owner that lives, beside an agent that does.
 fn successor(map: &Map, primary: &Owner, dead: &BTreeSet<Uid>) -> Option<Uid> {
-    let ready = map
-        .replicas_of(primary.uid)
-        .filter(|it| it.ready && !dead.contains(&it.uid));
-    let listed = ready.filter_map(|replica| {
-        let mut owners = map.active().flat_map(|member| &member.owners);
-        owners.find(|owner| owner.uid == replica.uid)
-    });
-    Some(listed.min_by_key(|it| it.capacity == 0)?.uid)
+    let mut successors = map.successors(primary.uid).into_iter();
+    let living = successors.find(|(member, owner)| !member.failed && !dead.contains(&owner.uid));
+    living.map(|(_, owner)| owner.uid)
 }
 
 /// Whether the data of a dead owner may still exist: on its disk, on that of a ready replica, or in

@@ -1,19 +1,17 @@
 //! Steps "replicas and disks": slots go where a copy of their data is, or wait for it.
 //!
-//! ```text
-//!   a primary fails ──┬─ a replica is ready ──▶ it gets all slots            (promotion)
-//!                     ├─ the pod has a disk ──▶ the slots wait for its name  (disks)
-//!                     └─ neither ─────────────▶ placement gives them to others
-//!   it terminates ────┬─ a replica is ready ──▶ it gets all slots
-//!   or is drained     ├─ one can become so ───▶ the primary keeps them for a while
-//!                     └─ neither ─────────────▶ placement gives them to others
-//! ```
+//! | when | table in |
+//! |---|---|
+//! | a primary fails | [`promotion`], and without a ready replica [`disks`] |
+//! | it terminates or is drained | [`handovers`] |
 //!
 //! Then [`primaries`] chooses the pods that take part in placement, and afterwards [`pairing`]
 //! makes replicas of those that have no slots. The planner never knows where the keys are at a
 //! given moment. Agents see to it that keys follow the map.
 
 mod disks;
+mod folders;
+mod handovers;
 mod pairing;
 mod pods;
 mod primaries;
@@ -21,10 +19,11 @@ mod promotion;
 mod report;
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::net::SocketAddr;
 use std::time::Duration;
 
 use slotmesh_mesh::identity::{MemberId, Uid};
-use slotmesh_mesh::map::{Owner, WIRE_VERSION_WITH_REPLICAS};
+use slotmesh_mesh::map::WIRE_VERSION_WITH_REPLICAS;
 use slotmesh_mesh::slot::SlotSet;
 use slotmesh_mesh::time::Instant;
 
@@ -34,9 +33,11 @@ use crate::owners::{JudgedCell, PROBE_WAIT, Role};
 use crate::placement::rollout::has_two_revisions;
 use crate::{KeyChange, KeyOutcome, ReplicationBlocked};
 
+use disks::HoldClock;
+pub(crate) use folders::ServerIds;
+use handovers::Handovers;
 pub(crate) use pods::Pods;
 use pods::State;
-use promotion::Handovers;
 
 /// How long all pods must have been healthy before a group loses its last ready replica to a change
 /// that was asked for.
@@ -48,6 +49,7 @@ const STABLE_AFTER_CHANGES: Duration = Duration::from_secs(90);
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Copies {
     handovers: Handovers,
+    hold_clock: HoldClock,
     /// Agents that were admitted a moment ago, and may not have reported on their pods yet.
     admitted: BTreeMap<MemberId, Instant>,
     /// The number of selected pods, and since when all of them are healthy.
@@ -65,11 +67,20 @@ pub(crate) struct Allowed {
     pub(crate) transfers: bool,
 }
 
+/// A pod with the slots that it had when the round began, or has got by a promotion since.
+#[derive(Clone, Debug)]
+pub(crate) struct SlotOwner {
+    name: String,
+    uid: Uid,
+    address: SocketAddr,
+    slots: SlotSet,
+}
+
 /// What the step before placement passes to the step after it.
 pub(crate) struct Round {
     pods: Pods,
     /// For each draft, the owners whose slots were neither promoted nor held.
-    holders: Vec<Vec<Owner>>,
+    owners: Vec<Vec<SlotOwner>>,
     /// For each draft, the number of slots that went from failed primaries to their replicas.
     failed_over: Vec<u16>,
     /// Pods whose slots went to a replica, or wait for them.
@@ -88,9 +99,14 @@ pub(crate) fn are_in_use(facts: &Facts<'_>) -> bool {
 
 /// The owners with slots in each draft. The step "members" drops those whose pod or agent is gone,
 /// so this is taken before it.
-pub(crate) fn holders(facts: &Facts<'_>, drafts: &[Draft]) -> Vec<Vec<Owner>> {
+pub(crate) fn slot_owners(facts: &Facts<'_>, drafts: &[Draft]) -> Vec<Vec<SlotOwner>> {
     let of_draft = |draft: &Draft| {
-        let listed = draft.map.owners().map(|(_, owner)| owner.clone());
+        let listed = draft.map.owners().map(|(_, owner)| SlotOwner {
+            name: owner.name.clone(),
+            uid: owner.uid,
+            address: owner.address,
+            slots: owner.slots.clone(),
+        });
         let all = listed.chain(disks::unlisted_takers(facts, draft));
         all.filter(|owner| !owner.slots.is_empty()).collect()
     };
@@ -190,31 +206,38 @@ impl Copies {
         &mut self,
         facts: &Facts<'_>,
         pods: Pods,
-        mut holders: Vec<Vec<Owner>>,
+        mut owners: Vec<Vec<SlotOwner>>,
         drafts: &mut [Draft],
         Allowed { drains, transfers }: Allowed,
     ) -> Round {
-        let mut protected: BTreeSet<Uid> = holders.iter().flatten().map(|it| it.uid).collect();
+        let mut protected: BTreeSet<Uid> = owners.iter().flatten().map(|it| it.uid).collect();
         let mut failed_over = Vec::new();
         let known = disks::names(drafts);
-        self.handovers.begin_round(facts, &pods, &holders, drains);
-        for (draft, holders) in drafts.iter_mut().zip(&mut holders) {
+        self.handovers.begin_round(facts, &pods, &owners, drains);
+        self.hold_clock.update(facts, &pods, drafts);
+        for (draft, owners) in drafts.iter_mut().zip(&mut owners) {
+            // 1. Replicas come first, because they serve at once. Only ready ones count.
             promotion::take_readiness(facts, &pods, &mut draft.map);
-            failed_over.push(promotion::fail_over(&pods, holders, draft));
-            self.handovers.hand_over(facts, &pods, holders, draft);
-            disks::hold(facts, &pods, holders, draft);
+            failed_over.push(promotion::fail_over(&pods, owners, draft));
+            // 2. After the fail-over, because a replica that has just been promoted may terminate.
+            self.handovers.hand_over(facts, &pods, owners, draft);
+            // 3. What no replica has taken waits for a disk. This needs the entries of replicas
+            //    that are gone, so only then are they removed.
+            disks::hold(facts, &pods, owners, draft);
             disks::follow_replicas(&pods, draft);
+            // 4. A pod that is back gets its slots, even in the round in which its time is over.
             disks::restore(&pods, transfers, draft);
             disks::list(facts, &pods, &known, &mut draft.map);
             disks::expire(facts, &pods, draft);
+            // 5. Last, because it depends on who the primaries are by now.
             promotion::clear_readiness(&pods, &mut draft.map);
         }
-        for stays in holders.iter().flatten() {
+        for stays in owners.iter().flatten() {
             protected.remove(&stays.uid);
         }
         Round {
             pods,
-            holders,
+            owners,
             failed_over,
             protected,
         }
@@ -259,11 +282,11 @@ impl Copies {
         round: Round,
         drafts: &mut [Draft],
     ) {
-        let per_draft = round.holders.iter().zip(round.failed_over);
-        for (draft, (holders, failed_over)) in drafts.iter_mut().zip(per_draft) {
+        let per_draft = round.owners.iter().zip(round.failed_over);
+        for (draft, (owners, failed_over)) in drafts.iter_mut().zip(per_draft) {
             let wanted = wanted_primaries(facts, draft.map.protocol.wire_version);
             draft.changes.failed_over += failed_over;
-            describe_moves(&round.pods, holders, wanted.is_some(), draft);
+            describe_moves(&round.pods, owners, wanted.is_some(), draft);
             let map = &mut draft.map;
             map.transfers
                 .sort_by(|a, b| (&a.cell, a.owner).cmp(&(&b.cell, b.owner)));
@@ -286,21 +309,21 @@ impl Copies {
 }
 
 /// Notes the slots that placement took from pods, with or without their keys.
-fn describe_moves(pods: &Pods, holders: &[Owner], is_replicated: bool, draft: &mut Draft) {
+fn describe_moves(pods: &Pods, owners: &[SlotOwner], is_replicated: bool, draft: &mut Draft) {
     let (map, outgoing) = (&draft.map, draft.map.outgoing());
     let listed: BTreeMap<Uid, &SlotSet> = map.owners().map(|(_, it)| (it.uid, &it.slots)).collect();
-    for holder in holders {
-        if !is_replicated && draft.before.disk(&holder.name).is_none() {
+    for owner in owners {
+        if !is_replicated && draft.before.disk(&owner.name).is_none() {
             continue;
         }
-        let kept = listed.get(&holder.uid).map(|it| it.difference(&outgoing));
-        let had = holder.slots.difference(&draft.before.outgoing());
+        let kept = listed.get(&owner.uid).map(|it| it.difference(&outgoing));
+        let had = owner.slots.difference(&draft.before.outgoing());
         let slots = had.difference(&kept.unwrap_or_default()).len();
         if slots > 0 {
             draft.changes.keys.push(KeyChange {
-                pod: holder.name.clone(),
+                pod: owner.name.clone(),
                 slots,
-                outcome: match pods.state(holder.uid) {
+                outcome: match pods.state(owner.uid) {
                     State::Failed => KeyOutcome::Lost,
                     _ => KeyOutcome::Moved,
                 },

@@ -294,10 +294,11 @@ impl Planner {
             return;
         };
         let facts = self.inputs.at(now);
-        if let Some(reports) = observation.loads.take()
-            && self.stages.observe_loads(&facts, cell, reports)
-        {
-            self.batch.begin(now);
+        if let Some(reports) = observation.loads.take() {
+            let has_other_servers = self.stages.server_ids.observe(cell, &reports);
+            if self.stages.observe_loads(&facts, cell, reports) || has_other_servers {
+                self.batch.begin(now);
+            }
         }
         if observation.version != map.version() {
             return;

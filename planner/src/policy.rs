@@ -4,9 +4,7 @@ use std::time::Duration;
 
 use slotmesh_api::{Automation, CELL_MEMBERS_MAX_DEFAULT, MAX_UNHEALTHY_PERCENT_DEFAULT};
 use slotmesh_mesh::identity::{Epoch, Uid};
-
-/// How long slots wait for a pod whose data is on its disk, unless the spec sets a time.
-pub const HOLD_DEFAULT: Duration = Duration::from_secs(600);
+pub use slotmesh_mesh::map::HOLD_DEFAULT;
 
 /// What stays the same during the life of a planner.
 #[derive(Clone, Debug)]

@@ -13,7 +13,7 @@
 //!   promotions, waits for disks
 //!   owner health
 //!   shares and placement
-//!   pairs of replicas
+//!   pairs of replicas, folders
 //!   voters                               voters       ┐
 //!   directories                          directories  ├ of the maps that change anyway
 //!   moves                                moves        ┘
@@ -33,14 +33,14 @@ use std::time::Duration;
 use slotmesh_api::Automation;
 use slotmesh_mesh::identity::Uid;
 use slotmesh_mesh::load::LoadReport;
-use slotmesh_mesh::map::{Map, Owner, Protocol, WIRE_VERSION_WITH_TRANSFERS};
+use slotmesh_mesh::map::{Map, Protocol, WIRE_VERSION_WITH_TRANSFERS};
 use slotmesh_mesh::owners::provisional_owners;
 use slotmesh_mesh::slot::SlotSet;
 use slotmesh_mesh::time::Instant;
 
 use crate::cells::directory::Directories;
 use crate::cells::{self, Sizing, transfers};
-use crate::copies::{self, Allowed, Copies, Round};
+use crate::copies::{self, Allowed, Copies, Round, ServerIds, SlotOwner};
 use crate::draft::Draft;
 use crate::facts::Facts;
 use crate::members::disposition::{Disposition, Dispositions};
@@ -73,6 +73,7 @@ pub(crate) struct Stages {
     pub(crate) history: History,
     pub(crate) quarantine: Quarantine,
     pub(crate) copies: Copies,
+    pub(crate) server_ids: ServerIds,
     rollout: Rollout,
     pub(crate) waits: Waits,
     pub(crate) load: LoadBalance,
@@ -107,14 +108,15 @@ impl Stages {
         let in_transit =
             facts.records.in_transit() || transfers::repair(facts.records, &mut drafts);
 
-        let holders = copies::are_in_use(facts).then(|| copies::holders(facts, &drafts));
+        let slot_owners = copies::are_in_use(facts).then(|| copies::slot_owners(facts, &drafts));
         let dispositions = self.update_members(facts, &mut drafts);
-        let round = self.follow_copies(facts, &dispositions, holders, &mut drafts, in_transit);
+        let round = self.follow_copies(facts, &dispositions, slot_owners, &mut drafts, in_transit);
         let placement = self.judge_owners(facts, &dispositions, &drafts, in_transit);
         self.place_slots(facts, placement, &mut drafts)?;
         if let Some(round) = round {
             self.copies.after_placement(facts, round, &mut drafts);
         }
+        self.server_ids.record(facts, &mut drafts);
         self.elect_voters(facts, drafts.iter_mut());
         self.directories.update_due(facts, &mut drafts);
         self.moves.record(facts, &mut drafts);
@@ -230,17 +232,17 @@ impl Stages {
         dispositions
     }
 
-    /// Promotes replicas, and begins and ends the waits for disks. `holders` is `None` for a
+    /// Promotes replicas, and begins and ends the waits for disks. `slot_owners` is `None` for a
     /// cluster that has neither.
     fn follow_copies(
         &mut self,
         facts: &Facts<'_>,
         dispositions: &Dispositions,
-        holders: Option<Vec<Vec<Owner>>>,
+        slot_owners: Option<Vec<Vec<SlotOwner>>>,
         drafts: &mut [Draft],
         in_transit: bool,
     ) -> Option<Round> {
-        let Some(holders) = holders else {
+        let Some(slot_owners) = slot_owners else {
             self.copies = Copies::default();
             return None;
         };
@@ -251,7 +253,7 @@ impl Stages {
             transfers: !in_transit && group_size(facts, &cells) > 1,
         };
         let pods = self.copies.read_pods(facts, &cells, drafts);
-        let round = (self.copies).before_placement(facts, pods, holders, drafts, allowed);
+        let round = (self.copies).before_placement(facts, pods, slot_owners, drafts, allowed);
         for uid in &round.protected {
             self.quarantine.release(*uid);
         }

@@ -49,6 +49,7 @@ use kubernetes::Kubernetes;
 pub use life::{Life, live};
 use operators::{Message, Operators, SlowWrite};
 use records::Records;
+use servers::Servers;
 use sessions::Sessions;
 pub use setup::{Flaw, Setup, Store};
 pub use trace::Counts;
@@ -74,6 +75,8 @@ enum Link {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Defect {
     Hangs,
+    /// It stands still, while its kernel accepts connections and so passes the agent's probe.
+    Frozen,
     /// It crashes some seconds after each start.
     Flaps,
     /// It answers its agent, and fails its readiness probe.
@@ -111,6 +114,7 @@ struct Cluster {
     requests: BTreeMap<Uid, Request>,
     operators: Operators,
     records: Records,
+    servers: Servers,
     sessions: Sessions,
     /// A key in this slot kills the pod that owns it.
     poison: Option<Slot>,
@@ -139,6 +143,7 @@ impl Cluster {
             requests: BTreeMap::new(),
             operators: Operators::default(),
             records: Records::default(),
+            servers: Servers::new(&setup),
             sessions: Sessions::new(&setup),
             poison: None,
             tick: SECOND,
@@ -211,8 +216,8 @@ impl Cluster {
                 self.agenda.push(self.now + self.tick, Due::Tick);
                 self.operators.send_all(&Message::Tick);
                 self.poison_owner();
-                if self.setup.store.is_some_and(|it| it.is_valkey) {
-                    self.run_servers();
+                if self.setup.has_servers() {
+                    self.run_servers()?;
                 }
                 self.check_recovery()?;
                 if self.setup.keeps_slots {

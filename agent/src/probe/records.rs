@@ -17,7 +17,8 @@ struct Record {
     missed: u8,
     /// The owner has reached the failure threshold.
     silent: bool,
-    /// The owner does not acknowledge its leases, although its kernel may answer probes.
+    /// The owner does not acknowledge its leases, or its Valkey server answers no command, although
+    /// its kernel may answer probes.
     frozen: bool,
 }
 

@@ -1,6 +1,5 @@
 //! The map of one cell as `/v1/map` writes it, and as agents of other cells read it.
 
-use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Instant;
@@ -55,6 +54,9 @@ pub(crate) struct CellMap {
     /// Whether slots can cross cells. Known only for this agent's cell.
     #[serde(skip)]
     pub(crate) allows_transfers: bool,
+    /// Known only for this agent's cell.
+    #[serde(skip)]
+    pub(crate) folders: Option<map::Folders>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -219,6 +221,7 @@ impl CellMap {
             replicas: map.replicas.iter().map(replica).collect(),
             disks: map.disks.iter().map(disk).collect(),
             allows_transfers: map.protocol.wire_version >= WIRE_VERSION_WITH_TRANSFERS,
+            folders: map.folders.clone(),
         }
     }
 
@@ -234,15 +237,6 @@ impl CellMap {
 
     pub(crate) fn owner(&self, uid: Uid) -> Option<&Owner> {
         self.owners.iter().map(Arc::as_ref).find(|it| it.uid == uid)
-    }
-
-    /// The owners that have lost slots lately, and were alive then.
-    pub(crate) fn previous_owners(&self) -> BTreeSet<Uid> {
-        let owners = self
-            .moves
-            .iter()
-            .filter_map(|it| it.previous_owner.as_ref());
-        owners.map(|owner| owner.uid).collect()
     }
 
     pub(crate) fn other(&self, cell: &str) -> Option<&OtherCell> {

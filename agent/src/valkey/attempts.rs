@@ -1,6 +1,8 @@
 //! When a change of a server that has failed is tried again. Pure.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
+
+use slotmesh_mesh::time::Instant;
 
 /// The wait after the first failure. It doubles with each further failure, at most
 /// [`DOUBLINGS_MAX`] times.
@@ -37,7 +39,7 @@ mod tests {
 
     #[test]
     fn each_failure_doubles_the_wait() {
-        let (mut attempts, start) = (Attempts::default(), Instant::now());
+        let (mut attempts, start) = (Attempts::default(), Instant::ZERO);
         let mut made = Vec::new();
         for second in 0..200 {
             let now = start + Duration::from_secs(second);

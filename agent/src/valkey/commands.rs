@@ -1,15 +1,14 @@
-//! The commands that agents send to servers, and what they read from the answers.
+//! The commands that read from servers, or change no keys. Those that can make a server drop keys
+//! are in `server/permitted.rs`.
 
 use std::collections::{BTreeMap, HashMap};
 use std::net::SocketAddr;
-use std::time::Duration;
 
-use redis::{Cmd, InfoDict, Pipeline, RedisResult, Value, cmd};
-use slotmesh_mesh::slot::{SLOT_COUNT, SlotSet};
+use redis::{Cmd, InfoDict, RedisResult, Value, cmd};
+use slotmesh_mesh::slot::SLOT_COUNT;
+use slotmesh_valkey::{Info, Link, Report, Topology};
 
 use super::connection::Connection;
-use super::info::{self, Info};
-use super::topology::Topology;
 
 /// States of a migration that is over.
 const OVER: [&str; 3] = ["success", "failed", "cancelled"];
@@ -32,76 +31,58 @@ pub(super) struct Memory {
     pub(super) used: u64,
     /// The part of `used` that an empty server needs too.
     pub(super) at_start: u64,
+    /// The number of its function libraries, which `INFO` has in the same section.
+    pub(super) libraries: u64,
 }
 
 impl Connection {
-    async fn ask<T: redis::FromRedisValue>(&mut self, command: &Cmd) -> RedisResult<T> {
+    pub(super) async fn ask<T: redis::FromRedisValue>(&mut self, command: &Cmd) -> RedisResult<T> {
         command.query_async(&mut self.commands).await
     }
 
-    /// Major version of Valkey; 0 for any other server.
-    pub(super) async fn version(&mut self) -> RedisResult<u32> {
-        let info: InfoDict = self.ask(cmd("INFO").arg("server")).await?;
-        let version: Option<String> = info.get("valkey_version");
-        Ok(version
-            .and_then(|it| it.split('.').next()?.parse().ok())
-            .unwrap_or(0))
+    /// What the server at that address says about itself; `None` if it is in no cluster.
+    pub(super) async fn report(&mut self, address: SocketAddr) -> RedisResult<Option<Report>> {
+        let Some(topology) = self.topology().await? else {
+            return Ok(None);
+        };
+        let info = self.info().await?;
+        let has_keys_of_primary = !topology.me.is_primary
+            && !info.is_empty()
+            // The user may lack the permission to count keys by slot.
+            && (info.link == Link::Up || self.has_keys_of_shard().await.unwrap_or(true));
+        Ok(Some(Report {
+            address,
+            topology,
+            info,
+            has_keys_of_primary,
+        }))
     }
 
     pub(super) async fn memory(&mut self) -> RedisResult<Memory> {
         let info: InfoDict = self.ask(cmd("INFO").arg("memory")).await?;
-        let bytes = |name| info.get(name).unwrap_or(0);
+        let number = |name| info.get(name).unwrap_or(0);
         Ok(Memory {
-            limit: bytes("maxmemory"),
-            used: bytes("used_memory"),
-            at_start: bytes("used_memory_startup"),
+            limit: number("maxmemory"),
+            used: number("used_memory"),
+            at_start: number("used_memory_startup"),
+            libraries: number("number_of_libraries"),
         })
     }
 
     pub(super) async fn info(&mut self) -> RedisResult<Info> {
-        Ok(Info::read(
-            &self.ask(cmd("INFO").arg(&info::SECTIONS)).await?,
-        ))
+        let text: String = self.ask(cmd("INFO").arg(&Info::SECTIONS)).await?;
+        Ok(Info::read(&text))
     }
 
     /// Whether any key is in a slot of the server or, if it is a replica, of its primary.
-    pub(super) async fn has_keys_of_shard(&mut self) -> RedisResult<bool> {
+    async fn has_keys_of_shard(&mut self) -> RedisResult<bool> {
         let mut stats = cluster("SLOT-STATS");
         stats.arg(&["ORDERBY", "key-count", "LIMIT", "1", "DESC"]);
         let fullest: Vec<(u16, HashMap<String, u64>)> = self.ask(&stats).await?;
-        let mut counts = fullest.iter().filter_map(|(_, it)| it.get("key-count"));
+        let mut counts = fullest
+            .iter()
+            .filter_map(|(_, stats)| stats.get("key-count"));
         Ok(counts.any(|count| *count > 0))
-    }
-
-    pub(super) async fn attach(&mut self, primary: &str) -> RedisResult<()> {
-        self.ask(cluster("REPLICATE").arg(primary)).await
-    }
-
-    /// Makes a replica an empty primary. Valkey 9.1 leaves the discarded keys in its log, and fails
-    /// at each start once it has imported one of their slots. So the log is written anew.
-    pub(super) async fn detach(&mut self, is_persistent: bool) -> RedisResult<()> {
-        let mut detach = redis::pipe();
-        detach.atomic();
-        detach.add_command(cluster("REPLICATE")).arg(&["NO", "ONE"]);
-        if is_persistent {
-            detach.cmd("BGREWRITEAOF");
-        }
-        detach.exec_async(&mut self.commands).await
-    }
-
-    /// Makes a replica the primary of its shard at once, without votes.
-    pub(super) async fn take_over(&mut self) -> RedisResult<()> {
-        self.ask(cluster("FAILOVER").arg("TAKEOVER")).await
-    }
-
-    pub(super) async fn pause_writes(&mut self, at_most: Duration) -> RedisResult<()> {
-        let milliseconds = at_most.as_millis().to_string();
-        self.ask(cmd("CLIENT").arg("PAUSE").arg(milliseconds).arg("WRITE"))
-            .await
-    }
-
-    pub(super) async fn unpause(&mut self) -> RedisResult<()> {
-        self.ask(cmd("CLIENT").arg("UNPAUSE")).await
     }
 
     pub(super) async fn topology(&mut self) -> RedisResult<Option<Topology>> {
@@ -137,101 +118,28 @@ impl Connection {
         let all: Vec<(u16, HashMap<String, u64>)> = self.ask(&stats).await?;
         Ok(all
             .iter()
-            .filter_map(|(slot, it)| Some((*slot, *it.get("key-count")?)))
+            .filter_map(|(slot, stats)| Some((*slot, *stats.get("key-count")?)))
             .collect())
     }
 
-    pub(super) async fn meet(&mut self, other: SocketAddr, bus_port: u16) -> RedisResult<()> {
-        self.ask(
-            cluster("MEET")
-                .arg(other.ip().to_string())
-                .arg(other.port())
-                .arg(bus_port),
-        )
-        .await
-    }
-
-    pub(super) async fn forget(&mut self, id: &str) -> RedisResult<()> {
-        self.ask(cluster("FORGET").arg(id)).await
-    }
-
-    pub(super) async fn migrate(&mut self, slots: &SlotSet, target: &str) -> RedisResult<()> {
-        let mut migrate = cluster("MIGRATESLOTS");
-        migrate
-            .arg("SLOTSRANGE")
-            .arg(runs(slots))
-            .arg("NODE")
-            .arg(target);
-        self.ask(&migrate).await
-    }
-
-    /// Takes slots over from any server. The other servers believe the claim with the highest
-    /// epoch. Their gossip would take seconds to spread it, but a server that ends an import
-    /// broadcasts its slots at once. So the last slot is "imported", from any server. A server
-    /// refuses that while it migrates keys.
-    pub(super) async fn claim_by_import(
-        &mut self,
-        (slots, taken): (&SlotSet, &SlotSet),
-        witness: &str,
-        me: &str,
-    ) -> RedisResult<()> {
-        let Some((_, last)) = slots.ranges().last() else {
-            return Ok(());
+    /// The code of each function library, by its name.
+    pub(super) async fn libraries(&mut self) -> RedisResult<BTreeMap<Vec<u8>, Vec<u8>>> {
+        let list = cmd("FUNCTION").arg(("LIST", "WITHCODE")).to_owned();
+        let all: Vec<HashMap<String, Value>> = self.ask(&list).await?;
+        let read = |mut fields: HashMap<String, Value>| {
+            let mut bytes = |name| redis::from_redis_value(fields.remove(name)?).ok();
+            Some((bytes("library_name")?, bytes("library_code")?))
         };
-        let mut claim = assign(
-            &slots.difference(&[(last, last)].into_iter().collect()),
-            taken,
-        );
-        for (word, node) in [("IMPORTING", witness), ("NODE", me)] {
-            claim
-                .add_command(cluster("SETSLOT"))
-                .arg(last)
-                .arg(word)
-                .arg(node);
-        }
-        claim.exec_async(&mut self.commands).await
+        Ok(all.into_iter().filter_map(read).collect())
     }
 
-    /// Takes slots over and raises the server's epoch. Returns what [`Self::bump_epoch`] does.
-    pub(super) async fn claim_by_epoch(
-        &mut self,
-        (slots, taken): (&SlotSet, &SlotSet),
-    ) -> RedisResult<bool> {
-        let mut claim = assign(slots, taken);
-        claim.add_command(cluster("BUMPEPOCH"));
-        let answers: Vec<String> = claim.query_async(&mut self.commands).await?;
-        Ok(answers.iter().any(|answer| answer.starts_with("BUMPED")))
-    }
-
-    /// Returns whether the epoch rose, which it does unless it is the highest. Only then does
-    /// Valkey 9 broadcast its slots.
-    pub(super) async fn bump_epoch(&mut self) -> RedisResult<bool> {
-        self.claim_by_epoch((&SlotSet::empty(), &SlotSet::empty()))
-            .await
+    pub(super) async fn load_library(&mut self, code: &[u8]) -> RedisResult<()> {
+        self.ask(cmd("FUNCTION").arg("LOAD").arg(code)).await
     }
 }
 
-fn cluster(subcommand: &str) -> Cmd {
+pub(super) fn cluster(subcommand: &str) -> Cmd {
     let mut command = cmd("CLUSTER");
     command.arg(subcommand);
     command
-}
-
-/// Begins a transaction that gives the server these slots, of which others own the `taken` ones.
-fn assign(slots: &SlotSet, taken: &SlotSet) -> Pipeline {
-    let mut pipeline = redis::pipe();
-    pipeline.atomic();
-    for (subcommand, slots) in [
-        ("DELSLOTSRANGE", &taken.intersection(slots)),
-        ("ADDSLOTSRANGE", slots),
-    ] {
-        if !slots.is_empty() {
-            pipeline.add_command(cluster(subcommand)).arg(runs(slots));
-        }
-    }
-    pipeline
-}
-
-fn runs(slots: &SlotSet) -> Vec<(u16, u16)> {
-    slots.ranges().collect()
 }

@@ -23,7 +23,7 @@ use tokio_util::task::AbortOnDropHandle;
 
 use crate::config::Config;
 
-const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
+pub(super) const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 /// Longest wait for an answer to a command.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
 /// More than any answer to `PING`, even an error.

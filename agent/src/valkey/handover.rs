@@ -106,6 +106,7 @@ mod tests {
             limit,
             used,
             at_start: 0,
+            libraries: 0,
         }
     }
 

@@ -1,38 +1,42 @@
-//! Keeps one server in line with the table: polls its topology, and sends commands for what
-//! differs.
+//! Keeps one server in line with the table: polls it, lets its [`Follower`] decide, and carries the
+//! permits out.
 
-mod replication;
+mod migration;
+mod permitted;
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::{Duration, SystemTime};
 
 use redis::RedisResult;
 use slotmesh_mesh::identity::Uid;
-use slotmesh_mesh::load::ServerProblem;
-use slotmesh_mesh::slot::SlotSet;
+use slotmesh_mesh::limits;
+use slotmesh_mesh::load::{Loss, ServerProblem};
+use slotmesh_mesh::map::ServerId;
+use slotmesh_mesh::time::Instant;
+use slotmesh_transport::clock;
+use slotmesh_valkey::{
+    Activity, Command, Decision, Desired, Follower, KeyLoss, Link, Next, Poll, Report,
+};
 use tokio::sync::watch;
 
 use super::attempts::Attempts;
-use super::commands::{Memory, Migration};
-use super::connection::{Access, Connection, problem_of};
-use super::disks::Disks;
-use super::handover::{Handover, Sizes};
-use super::info::{Info, Link};
+use super::commands::Migration;
+use super::connection::{Access, CONNECT_TIMEOUT, Connection, problem_of};
+use super::desired::desired;
+use super::handover::Handover;
 use super::load::SlotCosts;
-use super::readiness::Readiness;
-use super::states::ServerState;
-use super::steps::{Ability, Move, Step, StepPlanner};
-use super::topology::Topology;
-use super::wanted::Wanted;
+use super::problems;
+use super::states::{LOSS_REPEATED_FOR, ServerState};
+use super::survey::Surveyor;
 use crate::metrics::Metrics;
 use crate::shared::Shared;
 use crate::table::Table;
 
 /// Time between two polls of a server, and after a poll that led to commands.
 const PAUSE: Duration = Duration::from_secs(1);
-const PAUSE_AFTER_STEPS: Duration = Duration::from_millis(100);
+const SHORT_PAUSE: Duration = Duration::from_millis(100);
 /// For this long a replica that has lost its primary is polled often: a primary that restarts takes
 /// writes after two seconds.
 const ALERT_FOR: Duration = Duration::from_secs(10);
@@ -41,11 +45,8 @@ const LOAD_PAUSE: Duration = Duration::from_secs(10);
 /// A server that lacks slots for longer is reported as a problem. Most moves take less, and a
 /// running migration resets the time.
 const MISSING_SLOTS_TIMEOUT: Duration = Duration::from_secs(30);
-/// First version that hands slots over with their keys.
-const MOVES_KEYS_SINCE: u32 = 9;
-/// How often, and after which pause, a server is asked whether it has heard of another one's epoch.
-const BUMPS_MAX: usize = 10;
-const BUMP_PAUSE: Duration = Duration::from_millis(10);
+/// A replica whose sync has not begun after this time is reported.
+const SYNC_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// A server, and what is known about it.
 pub(super) struct Server {
@@ -54,71 +55,51 @@ pub(super) struct Server {
     access: Arc<Access>,
     shared: Shared,
     metrics: Metrics,
-    /// Major version of Valkey; 0 for any other server.
-    version: u32,
-    planner: StepPlanner,
+    follower: Follower,
+    surveyor: Surveyor,
     /// By the ID of the target.
     handovers: BTreeMap<String, Handover>,
-    lacks_since: Option<Instant>,
-    /// The pod that may have the keys of missing slots, and does not answer.
-    awaited: Option<String>,
-    disks: Disks,
-    readiness: Readiness,
     role_change: Attempts,
+    lacks_since: Option<Instant>,
     /// Since when it is a replica that gets nothing from its living primary.
     unlinked_since: Option<Instant>,
+    losses: Vec<Loss>,
+    /// The Unix time of [`Instant::ZERO`]. It is read once, so that a deadline does not jitter.
+    unix_offset: Duration,
     costs: SlotCosts,
     next_costs: Option<Instant>,
 }
 
-/// What one poll of the server found.
-struct Observation<'a> {
-    wanted: &'a Wanted,
-    seen: Topology,
-    info: Info,
-    ability: Ability,
+/// What the server itself says in one poll.
+struct Answer {
+    report: Report,
+    activity: Activity,
     migrations: Vec<Migration>,
-    /// Fetched when the first portion of a move needs them.
-    sizes: Option<Sizes>,
-}
-
-impl Observation<'_> {
-    async fn sizes(&mut self, server: &mut Connection, held: Memory) -> &Sizes {
-        match &mut self.sizes {
-            Some(sizes) => sizes,
-            none => {
-                // A user without the permission to count keys still moves them, as if they were
-                // spread evenly.
-                let even = self.seen.me.slots.iter().map(|slot| (slot.number(), 1));
-                let keys = server.key_counts().await.unwrap_or_else(|_| even.collect());
-                none.insert(Sizes::new(keys, held))
-            }
-        }
-    }
 }
 
 impl Server {
     pub(super) fn new(
-        (owner, address): (Uid, SocketAddr),
+        owner: Uid,
+        address: SocketAddr,
         access: Arc<Access>,
         shared: Shared,
         metrics: Metrics,
     ) -> Self {
+        let unix_time = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default();
         Self {
             owner,
             address,
             access,
             shared,
             metrics,
-            version: 0,
-            planner: StepPlanner::default(),
+            follower: Follower::default(),
+            surveyor: Surveyor::default(),
             handovers: BTreeMap::new(),
-            lacks_since: None,
-            awaited: None,
-            disks: Disks::default(),
-            readiness: Readiness::default(),
             role_change: Attempts::default(),
+            lacks_since: None,
             unlinked_since: None,
+            losses: Vec::new(),
+            unix_offset: unix_time.saturating_sub(clock::now().saturating_since(Instant::ZERO)),
             costs: SlotCosts::default(),
             next_costs: None,
         }
@@ -130,36 +111,14 @@ impl Server {
         let mut connection = None;
         loop {
             let table = tables.borrow_and_update().clone();
-            // From here on, a new table makes the steps of this poll outdated.
-            let newer = tables.clone();
-            let mut pause = PAUSE;
-            // An outdated map would take slots from their new owners.
-            if !table.own().stale {
-                let mut wanted = Wanted::of(&table, self.owner, self.address);
-                // The map hears of a replica's readiness later, and not at all without an operator.
-                if let Some(own) = wanted.servers.get_mut(&self.address) {
-                    own.is_ready = self.readiness.is_ready.unwrap_or(own.is_ready);
-                }
-                let state = match self.poll(&mut connection, &wanted, newer).await {
-                    Ok((state, is_busy)) => {
-                        if is_busy {
-                            pause = PAUSE_AFTER_STEPS;
-                        }
-                        let replicas = &table.own().replicas;
-                        let replica = replicas.iter().find(|it| it.uid == self.owner);
-                        let synced = replica.map(|it| it.primary).zip(self.readiness.is_ready);
-                        ServerState { synced, ..state }
-                    }
-                    Err(problem) => {
-                        if connection.take().is_some() {
-                            self.shared.probe_requests.add([self.owner]);
-                        }
-                        self.failed(&table, &wanted, problem)
-                    }
-                };
-                self.shared.servers.set(self.owner, state);
-                self.metrics.servers(self.shared.servers.sums());
-            }
+            let desired = desired(&table, self.owner, self.address);
+            // From here on, a new table makes this poll outdated.
+            let Some((state, pause)) = self.poll(&mut connection, &desired, tables.clone()).await
+            else {
+                continue;
+            };
+            self.shared.servers.set(self.owner, state);
+            self.metrics.servers(self.shared.servers.sums());
             // `self` holds the sender, so this ends with a new table or the timeout.
             let next = tokio::time::timeout(pause, tables.changed());
             tokio::pin!(next);
@@ -176,361 +135,286 @@ impl Server {
         }
     }
 
-    async fn connect(&mut self) -> Result<Connection, ServerProblem> {
-        let mut connection = self.access.connect(self.address).await?;
-        self.version = connection.version().await.map_err(|it| problem_of(&it))?;
-        self.costs = SlotCosts::default();
-        self.next_costs = Some(Instant::now());
-        Ok(connection)
-    }
-
-    /// Polls the server, and carries out the steps that are due. Returns its state, and whether
-    /// there were any steps.
+    /// Returns the server's state and the pause until the next poll; none if a newer table has come
+    /// before anything was decided.
     async fn poll(
         &mut self,
         connection: &mut Option<Connection>,
-        wanted: &Wanted,
-        newer: watch::Receiver<Arc<Table>>,
-    ) -> Result<(ServerState, bool), ServerProblem> {
-        let server = match connection {
-            Some(server) => server,
-            None => connection.insert(self.connect().await?),
+        desired: &Desired,
+        mut newer: watch::Receiver<Arc<Table>>,
+    ) -> Option<(ServerState, Duration)> {
+        let begun = clock::now();
+        let (mut server, answer) = match self.read(connection.take(), desired).await {
+            Ok(read) => read,
+            Err(problem) => {
+                let has_timed_out = clock::now() >= begun + CONNECT_TIMEOUT;
+                return Some((self.failed(desired, problem, has_timed_out), PAUSE));
+            }
         };
-        let observed = self
-            .read(server, wanted)
-            .await
-            .map_err(|it| problem_of(&it))?;
-        let mut observed = observed.ok_or(ServerProblem::NotInClusterMode)?;
-        let (now, link) = (Instant::now(), observed.info.link);
-        let steps = self
-            .planner
-            .steps(now, wanted, &observed.seen, observed.ability)?;
-        self.disks.update(now, wanted, &observed.seen);
-        self.readiness.update(now, wanted, &observed.seen, link);
-        self.awaited = None;
-        // After a change of role the steps are outdated.
-        let is_busy = self.replicate(server, &observed).await?
-            || self.take_steps(server, steps, &mut observed, newer).await?;
-        if observed.seen.me.is_primary && !observed.info.is_loading {
-            self.count_costs(server).await;
-        }
-        let missing = wanted.slots.difference(&observed.seen.me.slots);
-        let info = observed.info;
-        let state = ServerState {
-            slots: observed.seen.me.slots.clone(),
-            missing: missing.len(),
-            problem: self.problem(&missing, &observed),
-            // A replica turns its log off while it loads a sync.
-            is_persistent: (!info.is_loading && !info.is_syncing).then_some(info.is_persistent),
-            synced: None,
-        };
-        let is_alert = matches!(link, Link::Lost(down_for) if down_for < ALERT_FOR);
-        Ok((state, is_busy || is_alert))
+        let polled = self
+            .configure(&mut server, desired, answer, &mut newer)
+            .await;
+        *connection = Some(server);
+        polled
     }
 
-    /// Returns whether any step was taken.
-    async fn take_steps(
+    async fn configure(
         &mut self,
         server: &mut Connection,
-        steps: Vec<Step>,
-        observed: &mut Observation<'_>,
-        mut newer: watch::Receiver<Arc<Table>>,
-    ) -> Result<bool, ServerProblem> {
-        self.handovers.retain(|target, _| {
-            steps
-                .iter()
-                .any(|step| matches!(step, Step::Hand(it) if it.target == *target))
-        });
-        let mut is_busy = false;
-        for mut step in steps {
-            if matches!(&step, Step::Forget(id) if !self.disks.may_forget(&observed.seen, id)) {
-                continue;
-            }
-            if let Step::Claim { slots, .. } = &mut step
-                && observed.wanted.keeps_keys()
-            {
-                *slots = self.guard_claim(observed, slots).await?;
-                if slots.is_empty() {
-                    continue;
-                }
-            }
-            is_busy = true;
-            let taken = tokio::select! {
-                biased;
-                // Another server that does not answer must not delay the claim of a dead one's
-                // slots.
-                _ = newer.changed(), if !matches!(step, Step::Claim { .. }) => break,
-                taken = self.take(server, &step, observed) => taken,
-            };
-            if let Err(error) = taken {
-                match problem_of(&error) {
-                    // The topology has changed since the poll. The next poll shows how.
-                    ServerProblem::Unreachable if error.code().is_some() => {
-                        tracing::debug!(server = %self.address, ?step, %error, "step refused");
-                    }
-                    problem => return Err(problem),
-                }
-            }
+        desired: &Desired,
+        answer: Answer,
+        newer: &mut watch::Receiver<Arc<Table>>,
+    ) -> Option<(ServerState, Duration)> {
+        let Answer {
+            report,
+            activity,
+            migrations,
+        } = answer;
+        let mut poll = match self.follower.begin(clock::now(), desired, report, activity) {
+            Ok(poll) => poll,
+            Err(problem) => return Some((self.failed(desired, problem, false), PAUSE)),
+        };
+        let decision = tokio::select! {
+            biased;
+            decision = self.decide(desired, &mut poll) => decision,
+            // The new table may say that a server which does not answer is dead.
+            _ = newer.changed() => return None,
+        };
+        self.note_loss(decision.loss);
+        let done = self
+            .carry_out(server, &poll, &decision, &migrations, newer)
+            .await;
+        let own = &poll.survey.own;
+        if own.me().is_primary && !own.info.is_loading {
+            self.count_costs(server).await;
         }
-        Ok(is_busy)
+
+        let missing = desired.slots.difference(&own.me().slots).len();
+        let problem = self.problem(desired, own, &decision, activity.is_migrating, missing);
+        let is_alert = matches!(own.info.link, Link::Lost(down_for) if down_for < ALERT_FOR);
+        let is_busy = done == Ok(true) || decision.is_urgent || is_alert;
+        let state = ServerState {
+            id: ServerId::of_node_id(&own.me().id),
+            slots: own.me().slots.clone(),
+            missing,
+            problem: done.err().or(problem).filter(|_| !desired.is_stale),
+            findings: decision.findings,
+            losses: self.losses.clone(),
+        };
+        Some((state, if is_busy { SHORT_PAUSE } else { PAUSE }))
     }
 
-    fn problem(&mut self, missing: &SlotSet, observed: &Observation<'_>) -> Option<ServerProblem> {
-        let of_replication = self.replication_problem(observed);
-        // A sync before a switchover is progress, as a migration is.
-        let is_moving = observed.ability.is_moving || observed.info.is_syncing;
-        let late = self.is_late(missing, is_moving);
-        let mut handovers = self.handovers.values();
-        let failure = handovers.find_map(|it| it.attempts.failure.as_deref());
-        failure
-            .map(|it| ServerProblem::MoveFailed(it.into()))
-            .or_else(|| Some(ServerProblem::AwaitsKeys(self.awaited.as_ref()?.into())))
-            .or(of_replication)
-            .or(late.then_some(ServerProblem::Differs))
+    /// Asks the server, over that connection or a new one.
+    async fn read(
+        &mut self,
+        open: Option<Connection>,
+        desired: &Desired,
+    ) -> Result<(Connection, Answer), ServerProblem> {
+        let was_open = open.is_some();
+        let mut server = match open {
+            Some(server) => server,
+            None => {
+                (self.costs, self.next_costs) = (SlotCosts::default(), Some(clock::now()));
+                self.access.connect(self.address).await?
+            }
+        };
+        match self.answer(&mut server, desired).await {
+            Ok(Some(answer)) => Ok((server, answer)),
+            Ok(None) => Err(ServerProblem::NotInClusterMode),
+            Err(error) => {
+                if was_open {
+                    self.shared.probe_requests.add([self.owner]);
+                }
+                Err(problem_of(&error))
+            }
+        }
     }
 
     /// None if the server is in no cluster.
-    async fn read<'a>(
+    async fn answer(
         &self,
         server: &mut Connection,
-        wanted: &'a Wanted,
-    ) -> RedisResult<Option<Observation<'a>>> {
-        let Some(mut seen) = server.topology().await? else {
+        desired: &Desired,
+    ) -> RedisResult<Option<Answer>> {
+        let Some(mut report) = server.report(self.address).await? else {
             return Ok(None);
         };
-        let info = server.info().await?;
-        let moves_keys = self.version >= MOVES_KEYS_SINCE;
-        let differs = wanted.slots != seen.me.slots;
+        let (differs, info) = (desired.slots != report.me().slots, report.info);
         let mut migrations = Vec::new();
-        if differs && moves_keys && !info.is_loading {
+        if differs && info.migrates_keys && !info.is_loading {
             migrations = server.migrations().await?;
             // Slots of a migration that has just ended must not look as if they still had to move.
-            seen = server.topology().await?.unwrap_or(seen);
+            report = server.report(self.address).await?.unwrap_or(report);
         }
-        let ability = Ability {
-            moves_keys,
-            is_moving: migrations.iter().any(|it| it.is_running),
-            is_writable: !differs || moves_keys || server.is_writable().await?,
+        let activity = Activity {
+            is_migrating: migrations.iter().any(|migration| migration.is_running),
+            is_writable: !differs || info.migrates_keys || server.is_writable().await?,
+            may_change_role: self.role_change.is_due(clock::now()),
         };
-        Ok(Some(Observation {
-            wanted,
-            seen,
-            info,
-            ability,
+        Ok(Some(Answer {
+            report,
+            activity,
             migrations,
-            sizes: None,
         }))
     }
 
-    /// Carries out one step.
-    async fn take(
-        &mut self,
-        server: &mut Connection,
-        step: &Step,
-        observed: &mut Observation<'_>,
-    ) -> RedisResult<()> {
-        match step {
-            Step::Meet(address) => self.meet(server, *address, observed).await,
-            Step::Forget(id) => {
-                self.count("forget", id);
-                server.forget(id).await
-            }
-            Step::Claim {
-                slots,
-                taken,
-                witness,
-            } => {
-                self.count("claim", slots);
-                self.claim(server, (slots, taken), witness.as_deref(), observed)
-                    .await
-            }
-            Step::Hand(wanted) => self.hand(server, wanted, observed).await,
-        }
-    }
-
-    fn count(&self, command: &'static str, about: &dyn std::fmt::Debug) {
-        self.metrics.server_command(command);
-        tracing::debug!(server = %self.address, command, ?about, "command sent to a server");
-    }
-
-    /// First checks which server has the address, because `MEET` joins two clusters for good.
-    async fn meet(
-        &self,
-        server: &mut Connection,
-        address: SocketAddr,
-        observed: &Observation<'_>,
-    ) -> RedisResult<()> {
-        let theirs = async {
-            self.access
-                .connect(address)
-                .await
-                .ok()?
-                .topology()
-                .await
-                .ok()?
-        };
-        // If that server has a problem, its own agent reports it.
-        let Some(theirs) = theirs.await else {
-            return Ok(());
-        };
-        if !self
-            .planner
-            .may_meet(observed.wanted, &observed.seen, address, &theirs)
-        {
-            let server = self.address;
-            tracing::debug!(%server, %address, "no MEET: known already, or of another cluster");
-            return Ok(());
-        }
-        self.count("meet", &address);
-        server.meet(address, theirs.me.bus_port).await
-    }
-
-    async fn claim(
-        &self,
-        server: &mut Connection,
-        slots: (&SlotSet, &SlotSet),
-        witness: Option<&str>,
-        observed: &Observation<'_>,
-    ) -> RedisResult<()> {
-        if let Some(witness) = witness.filter(|_| !observed.ability.is_moving) {
-            return server
-                .claim_by_import(slots, witness, &observed.seen.me.id)
-                .await;
-        }
-        if server.claim_by_epoch(slots).await? {
-            return Ok(());
-        }
-        // The server already had the highest epoch, as after each import, so it has broadcast
-        // nothing. It broadcasts when it bumps its epoch past another server's, so another server
-        // bumps first. That server must hold none of the slots, or it would win them back.
-        let others = observed.seen.others.iter();
-        let others = others.filter(|it| it.is_up && it.is_primary && !it.has_any_of(slots.0));
-        let mut others = others.filter_map(|node| node.address);
-        if let Some(other) = others.find(|it| observed.wanted.peers.contains_key(it))
-            && let Ok(mut other) = self.access.connect(other).await
-            && other.bump_epoch().await.is_ok()
-        {
-            for _ in 0..BUMPS_MAX {
-                tokio::time::sleep(BUMP_PAUSE).await;
-                if server.bump_epoch().await? {
-                    break;
+    /// Asks the servers that the follower has to hear, until it has decided.
+    async fn decide(&mut self, desired: &Desired, poll: &mut Poll) -> Decision {
+        self.surveyor.begin_poll();
+        loop {
+            match self.follower.advance(clock::now(), desired, poll) {
+                Next::Done(decision) => return decision,
+                Next::Ask(addresses) => {
+                    let answers = self.surveyor.ask(&self.access, desired, &addresses).await;
+                    poll.survey.add(addresses, answers);
                 }
             }
         }
-        Ok(())
     }
 
-    /// Starts the next portion of a move, once the last one is over.
-    async fn hand(
+    /// Returns whether any command was due.
+    async fn carry_out(
         &mut self,
         server: &mut Connection,
-        wanted: &Move,
-        observed: &mut Observation<'_>,
-    ) -> RedisResult<()> {
-        let Move {
+        poll: &Poll,
+        decision: &Decision,
+        migrations: &[Migration],
+        newer: &watch::Receiver<Arc<Table>>,
+    ) -> Result<bool, ServerProblem> {
+        let permitted = decision.permits.iter().map(|permit| permit.command());
+        let due = permitted.chain(decision.waits.iter().map(|(command, _)| command));
+        self.handovers.retain(|target, _| {
+            let mut due = due.clone();
+            due.any(|command| matches!(command, Command::Migrate(moved) if moved.target == *target))
+        });
+        if !decision.changes_role {
+            self.role_change.succeeded();
+        }
+        for (number, permit) in decision.permits.iter().enumerate() {
+            // The next table may have slots of a dead server to claim, which is more urgent.
+            if number > 0 && newer.has_changed().unwrap_or(false) {
+                break;
+            }
+            let error = match self.execute(server, poll, permit, migrations).await {
+                Ok(is_done) => {
+                    self.note_loss(poll.loss_by(permit).filter(|_| is_done));
+                    continue;
+                }
+                Err(error) => error,
+            };
+            let (address, command) = (self.address, permit.command());
+            match (problem_of(&error), command) {
+                (
+                    ServerProblem::Unreachable,
+                    Command::Attach(_) | Command::Detach | Command::SwitchOver { .. },
+                ) => {
+                    tracing::warn!(server = %address, ?command, %error, "the role was not changed");
+                    self.role_change.failed(clock::now(), error.to_string());
+                }
+                // The topology has changed since the poll. The next poll shows how.
+                (ServerProblem::Unreachable, _) => {
+                    tracing::debug!(server = %address, ?command, %error, "command refused");
+                }
+                (problem, _) => return Err(problem),
+            }
+        }
+        Ok(!decision.permits.is_empty())
+    }
+
+    fn unix_seconds(&self, at: Instant) -> u64 {
+        (self.unix_offset + at.saturating_since(Instant::ZERO)).as_secs()
+    }
+
+    /// Adds a loss to those that are reported, and drops the old ones.
+    fn note_loss(&mut self, loss: Option<KeyLoss>) {
+        let now = self.unix_seconds(clock::now());
+        if let Some(KeyLoss {
             slots,
-            target,
-            address,
-            sources,
-        } = wanted;
-        let handover = self.handovers.entry(target.clone()).or_default();
-        let mut running = observed.migrations.iter().filter(|it| it.is_running);
-        if running.any(|it| [target, &observed.seen.me.id].contains(&&it.target))
-            || !handover.attempts.is_due(Instant::now())
+            cause,
+            took_old_copy,
+        }) = loss
         {
-            return Ok(());
+            tracing::warn!(server = %self.address, slots, ?cause, took_old_copy, "keys are lost");
+            self.losses.push(Loss {
+                at_unix_seconds: now,
+                slots,
+                cause,
+                took_old_copy,
+            });
         }
-        let fail = |handover: &mut Handover, cause: &str| {
-            let server = self.address;
-            tracing::warn!(%server, target = %address, cause, "keys cannot be moved");
-            handover
-                .attempts
-                .failed(Instant::now(), format!("to {address}: {cause}"));
-            Ok(())
-        };
-        let asked = async {
-            let mut other = self.access.connect(*address).await.ok()?;
-            Some((other.memory().await.ok()?, other))
-        };
-        let Some((memory, mut other)) = asked.await else {
-            return fail(
-                handover,
-                "this node's agent cannot read how much memory it has",
-            );
-        };
-        // A target that was a replica a moment ago still has its old keys in its log.
-        let info = other.info().await;
-        if info.is_ok_and(|it| it.is_empty() && it.is_rewriting) {
-            return Ok(());
-        }
-        if std::mem::take(&mut handover.is_started) {
-            let last = observed.migrations.iter().find(|it| it.target == *target);
-            if let Some(Migration {
-                name,
-                failure: Some(here),
-                ..
-            }) = last
-            {
-                // One of the two servers knows the cause, and the other only that the connection
-                // was lost.
-                let mut there = other.migrations().await.unwrap_or_default().into_iter();
-                let there = there.find(|it| it.name == *name).and_then(|it| it.failure);
-                let there = there.filter(|_| here.contains("on the target node"));
-                handover.shrink();
-                return fail(handover, there.as_ref().unwrap_or(here));
-            }
-            handover.attempts.succeeded();
-        }
-        let held = server.memory().await?;
-        let portion = match handover.fits_all(held, memory, *sources) {
-            true => slots.clone(),
-            false => handover.portion(slots, observed.sizes(server, held).await, memory, *sources),
-        };
-        if portion.is_empty() {
-            let (used, limit, count) = (memory.used, memory.limit, slots.len());
-            return fail(
-                handover,
-                &format!(
-                    "no room for the keys of {count} slots (used_memory {used}, maxmemory {limit})"
-                ),
-            );
-        }
-        match server.migrate(&portion, target).await {
-            Ok(()) => handover.is_started = true,
-            Err(error) if error.code() == Some("ERR") => {
-                return fail(handover, error.detail().unwrap_or_default());
-            }
-            Err(error) => return Err(error),
-        }
-        self.count("migrate", &(portion, address));
-        Ok(())
+        let is_recent = |loss: &Loss| now < loss.at_unix_seconds + LOSS_REPEATED_FOR.as_secs();
+        self.losses.retain(is_recent);
+        let surplus = self.losses.len().saturating_sub(limits::LOSSES_MAX);
+        self.losses.drain(..surplus);
     }
 
-    /// Whether slots have been missing for too long.
-    fn is_late(&mut self, missing: &SlotSet, is_moving: bool) -> bool {
-        if missing.is_empty() || is_moving {
-            self.lacks_since = None;
-            return false;
+    /// The gravest of what keeps the server from following the map.
+    fn problem(
+        &mut self,
+        desired: &Desired,
+        own: &Report,
+        decision: &Decision,
+        is_migrating: bool,
+        missing: u16,
+    ) -> Option<ServerProblem> {
+        let (now, info) = (clock::now(), &own.info);
+        let lasts = |since: &mut Option<Instant>, holds: bool, time| {
+            *since = holds.then(|| since.unwrap_or(now));
+            since.is_some_and(|since| now >= since + time)
+        };
+        // A sync before a switchover is progress, as a migration is.
+        let lacks = missing > 0 && !is_migrating && !info.is_syncing && !desired.is_stale;
+        let is_late = lasts(&mut self.lacks_since, lacks, MISSING_SLOTS_TIMEOUT);
+        let is_linked = info.link == Link::Up || info.is_syncing || info.is_loading;
+        let is_unlinked = own.topology.primary().is_some_and(|primary| primary.is_up) && !is_linked;
+        let never_syncs = lasts(&mut self.unlinked_since, is_unlinked, SYNC_TIMEOUT);
+
+        let waits = problems::of_waits(desired, &decision.waits, missing, |at| {
+            self.unix_seconds(at)
+        });
+        let mut handovers = self.handovers.values();
+        if waits.is_some() {
+            waits
+        } else if let Some(failure) =
+            handovers.find_map(|handover| handover.attempts.failure.as_ref())
+        {
+            Some(ServerProblem::MoveFailed(failure.into()))
+        } else if let Some(failure) = &self.role_change.failure {
+            Some(ServerProblem::ReplicationFailed(failure.into()))
+        } else if never_syncs {
+            let cause = "its sync has not begun for a minute; check primaryuser, primaryauth and \
+                         that user's commands";
+            Some(ServerProblem::ReplicationFailed(cause.into()))
+        } else if desired.is_replicated() && own.me().may_fail_over {
+            Some(ServerProblem::FailsOverItself)
+        } else {
+            is_late.then_some(ServerProblem::Differs)
         }
-        self.lacks_since.get_or_insert_with(Instant::now).elapsed() >= MISSING_SLOTS_TIMEOUT
     }
 
-    fn failed(&self, table: &Table, wanted: &Wanted, problem: ServerProblem) -> ServerState {
+    fn failed(
+        &mut self,
+        desired: &Desired,
+        problem: ServerProblem,
+        has_timed_out: bool,
+    ) -> ServerState {
         // A dead server is reported by the probes, not as a problem here.
-        let mut owners = table.own().owners.iter();
-        let is_dead = owners.any(|owner| owner.uid == self.owner && owner.unhealthy);
+        let is_alive = desired.is_healthy(Some(self.address));
         ServerState {
-            missing: wanted.slots.len(),
-            problem: (!is_dead).then_some(problem),
+            missing: desired.slots.len(),
+            problem: is_alive.then_some(problem),
+            findings: self
+                .follower
+                .note_failure(clock::now(), desired, has_timed_out),
             ..ServerState::default()
         }
     }
 
     async fn count_costs(&mut self, server: &mut Connection) {
-        if self.next_costs.is_none_or(|next| next > Instant::now()) {
+        if self.next_costs.is_none_or(|next| next > clock::now()) {
             return;
         }
-        self.next_costs = Some(Instant::now() + LOAD_PAUSE);
+        self.next_costs = Some(clock::now() + LOAD_PAUSE);
         match self.costs.since_last(&mut server.commands).await {
             Ok(costs) => self.shared.loads.add(costs),
             // The server has slot statistics turned off, or is too old to have them.

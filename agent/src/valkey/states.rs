@@ -1,13 +1,18 @@
 //! How well the servers of this node follow the map, for metrics and for the mesh.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
 use parking_lot::Mutex;
 use slotmesh_mesh::identity::Uid;
-use slotmesh_mesh::load::ServerProblem;
-use slotmesh_mesh::map::Map;
+use slotmesh_mesh::load::{Loss, ServerProblem, ServerReport};
+use slotmesh_mesh::map::{Map, ServerId};
 use slotmesh_mesh::owners::ProbeResult;
 use slotmesh_mesh::slot::SlotSet;
+use slotmesh_valkey::Findings;
+
+/// For this long a loss is reported, because a poll can fail and the operator can change.
+pub(super) const LOSS_REPEATED_FOR: Duration = Duration::from_secs(600);
 
 /// The state of each server, by the UID of its pod.
 #[derive(Debug, Default)]
@@ -16,15 +21,15 @@ pub(crate) struct ServerStates(Mutex<BTreeMap<Uid, ServerState>>);
 /// The state of one server.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct ServerState {
+    /// None if it does not answer.
+    pub(super) id: Option<ServerId>,
     /// Slots that it says are its own; none if it does not answer.
     pub(super) slots: SlotSet,
     /// Slots that the map gives it and that it does not have.
     pub(super) missing: u16,
     pub(super) problem: Option<ServerProblem>,
-    /// Whether it logs every write to its disk, if it has answered.
-    pub(super) is_persistent: Option<bool>,
-    /// The pod of which it should be a replica, and whether it could take over from that one.
-    pub(super) synced: Option<(Uid, bool)>,
+    pub(super) findings: Findings,
+    pub(super) losses: Vec<Loss>,
 }
 
 impl ServerStates {
@@ -47,36 +52,44 @@ impl ServerStates {
     /// What keeps servers from following the map.
     pub(crate) fn problems(&self, wire_version: u16) -> Vec<(Uid, ServerProblem)> {
         let all = self.0.lock();
-        let problems = all.iter().filter_map(|(uid, it)| {
-            Some((*uid, it.problem.clone()?.at_wire_version(wire_version)))
+        let problems = all.iter().filter_map(|(uid, state)| {
+            Some((*uid, state.problem.clone()?.at_wire_version(wire_version)))
         });
         problems.collect()
     }
 
-    /// What the map says otherwise about the servers' replication and disks, the urgent first.
+    /// The ID of each server that answers, and the keys that it has lost.
+    pub(crate) fn reports(&self) -> Vec<(Uid, ServerReport)> {
+        let all = self.0.lock();
+        let reports = all.iter().filter_map(|(uid, state)| {
+            let (id, losses) = (state.id?, state.losses.clone());
+            Some((*uid, ServerReport { id, losses }))
+        });
+        reports.collect()
+    }
+
+    /// The servers that do not answer, although their kernel passes the probe.
+    pub(crate) fn frozen(&self) -> BTreeSet<Uid> {
+        let all = self.0.lock();
+        let frozen = all.iter().filter(|(_, state)| state.findings.is_frozen);
+        frozen.map(|(uid, _)| *uid).collect()
+    }
+
+    /// What the operator has to know about the servers' replication and disks, the urgent first.
     pub(crate) fn findings(&self, map: &Map) -> Vec<ProbeResult> {
         let all = self.0.lock();
-        let synced = map.replicas.iter().filter_map(|listed| {
-            let (primary, ready) = all.get(&listed.uid)?.synced?;
-            (primary == listed.primary && ready != listed.ready).then_some(ProbeResult::Synced {
-                replica: listed.uid,
-                primary,
-                ready,
-            })
-        });
-        let persistent = map.owners().filter_map(|(_, owner)| {
-            let is_persistent = all.get(&owner.uid)?.is_persistent?;
-            let has_disk = map.disks.iter().any(|disk| disk.name == owner.name);
-            (is_persistent != has_disk).then_some(ProbeResult::Persistent(is_persistent, owner.uid))
-        });
-        synced.chain(persistent).collect()
+        let results = all.iter();
+        let results = results.flat_map(|(uid, state)| state.findings.results(map, *uid));
+        let mut results: Vec<ProbeResult> = results.collect();
+        results.sort_unstable();
+        results
     }
 
     /// Number of missing slots, and of servers with a problem.
     pub(super) fn sums(&self) -> (i64, i64) {
         let all = self.0.lock();
-        let missing = all.values().map(|it| i64::from(it.missing)).sum();
-        let with_problems = all.values().filter(|it| it.problem.is_some()).count();
+        let missing = all.values().map(|state| i64::from(state.missing)).sum();
+        let with_problems = all.values().filter(|state| state.problem.is_some()).count();
         (missing, i64::try_from(with_problems).unwrap_or(i64::MAX))
     }
 }

@@ -3,6 +3,7 @@
 
 use std::fmt;
 use std::str::FromStr;
+use std::time::Duration;
 
 use serde::{Deserialize, Deserializer, Serialize};
 use thiserror::Error;
@@ -14,6 +15,9 @@ use super::{Map, MapError, inconsistent, limit, text};
 /// The first wire version whose agents report their Valkey servers' IDs and losses, and follow
 /// [`Folders`].
 pub const WIRE_VERSION_WITH_FOLDERS: u16 = 5;
+
+/// How long slots wait for a pod whose data is on its disk, unless the spec sets a time.
+pub const HOLD_DEFAULT: Duration = Duration::from_secs(600);
 
 const SERVER_ID_DIGITS: usize = 16;
 
@@ -73,6 +77,13 @@ pub struct Folders {
 impl Folders {
     /// The hold time that never ends. It is the largest number that a spec can have.
     pub const HOLD_WITHOUT_END: u32 = i32::MAX.unsigned_abs();
+
+    /// How long keys on a disk are waited for; `None` for without end.
+    #[must_use]
+    pub fn hold_time(&self) -> Option<Duration> {
+        let ends = self.hold_seconds < Self::HOLD_WITHOUT_END;
+        ends.then(|| Duration::from_secs(self.hold_seconds.into()))
+    }
 }
 
 /// The server of a pod.

@@ -9,7 +9,7 @@ use crate::identity::Uid;
 use crate::slot::SlotSet;
 use crate::{bounded, limits};
 
-use super::{Map, MapError, Owner, inconsistent, limit};
+use super::{Map, MapError, Member, Owner, inconsistent, limit};
 
 /// The first wire version whose agents follow replicas and disks. Earlier agents would give the
 /// slots of a dead owner to others, without its data.
@@ -35,9 +35,20 @@ impl Map {
         self.replicas.get(place.ok()?)
     }
 
-    /// The replicas of a primary, in the order in which they take over.
+    /// The replicas of a primary.
     pub fn replicas_of(&self, primary: Uid) -> impl Iterator<Item = &Replica> {
         self.replicas.iter().filter(move |it| it.primary == primary)
+    }
+
+    /// The ready replicas of a primary, in the order in which they take over: those that are
+    /// drained or terminate come last. The operator and the agents without one both go by it.
+    #[must_use]
+    pub fn successors(&self, primary: Uid) -> Vec<(&Member, &Owner)> {
+        let ready = self.replicas_of(primary).filter(|replica| replica.ready);
+        let listed = |replica: &Replica| self.owners().find(|(_, owner)| owner.uid == replica.uid);
+        let mut successors: Vec<_> = ready.filter_map(listed).collect();
+        successors.sort_by_key(|(_, owner)| owner.capacity == 0);
+        successors
     }
 
     /// Whether an owner has slots or is a ready replica. Such an owner is known to have worked, so

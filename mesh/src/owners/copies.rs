@@ -3,52 +3,75 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::identity::{MemberId, Uid};
-use crate::map::{Map, Replica};
+use crate::map::{Map, Member};
 use crate::statement::StatementStore;
 
 use super::{ProbeResult, speakers};
 
-/// Where agents disagree with a map about replicas and disks.
+/// What agents say about replicas and disks. Where they say nothing, the map is right.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct CopyReports {
-    /// Entries of replicas, with the readiness that their agents find.
-    pub replicas: BTreeSet<Replica>,
+    /// Whether replicas are ready, by the UIDs of replica and primary.
+    pub ready: BTreeMap<(Uid, Uid), bool>,
     /// Whether servers write their keys to disk, by the UIDs of their pods.
     pub persistent: BTreeMap<Uid, bool>,
+    /// Servers with a disk that have keys which they cannot migrate.
+    pub cannot_migrate: BTreeSet<Uid>,
 }
 
 impl CopyReports {
-    /// Reads the statements. Only the living agent on an owner's node counts.
+    /// Reads the statements of the living members.
     #[must_use]
     pub fn of(map: &Map, statements: &StatementStore, gone: &BTreeSet<MemberId>) -> Self {
         let speakers: BTreeMap<Uid, _> = speakers(statements).into_iter().collect();
+        if speakers.is_empty() {
+            return Self::default();
+        }
+        Self::from_results(map, |member, result| {
+            let tags = speakers.get(&member.uid);
+            tags.is_some_and(|tags| !gone.contains(&member.id()) && result.is_in(tags))
+        })
+    }
+
+    /// A statement has only hashes of its results, so `says` is asked about each that could matter.
+    /// Only the agent on a server's node speaks for it.
+    #[must_use]
+    pub fn from_results(map: &Map, says: impl Fn(&Member, ProbeResult) -> bool) -> Self {
         let mut reports = Self::default();
-        for member in map.active().filter(|it| !gone.contains(&it.id())) {
-            let Some(tags) = speakers.get(&member.uid) else {
-                continue;
-            };
+        let mut behind = Vec::new();
+        for member in map.active() {
             for owner in &member.owners {
-                let persistent = map.disk(&owner.name).is_none();
-                if ProbeResult::Persistent(persistent, owner.uid).is_in(tags) {
-                    reports.persistent.insert(owner.uid, persistent);
+                for value in [false, true] {
+                    if says(member, ProbeResult::Persistent(value, owner.uid)) {
+                        reports.persistent.insert(owner.uid, value);
+                    }
+                    let pair = map
+                        .replica(owner.uid)
+                        .map(|entry| (entry.uid, entry.primary));
+                    let pair = pair.filter(|pair| says(member, synced(*pair, value)));
+                    reports.ready.extend(pair.map(|pair| (pair, value)));
                 }
-                let found = map.replica(owner.uid).map(|listed| Replica {
-                    ready: !listed.ready,
-                    ..*listed
-                });
-                (reports.replicas).extend(found.filter(|it| ProbeResult::from(*it).is_in(tags)));
+                if says(member, ProbeResult::CannotMigrate(owner.uid)) {
+                    reports.cannot_migrate.insert(owner.uid);
+                }
+                let pairs = map
+                    .replicas_of(owner.uid)
+                    .map(|entry| (entry.uid, entry.primary));
+                behind.extend(pairs.filter(|pair| says(member, synced(*pair, false))));
             }
         }
+        // A replica that is cut off from its primary cannot know what it has missed.
+        reports
+            .ready
+            .extend(behind.into_iter().map(|pair| (pair, false)));
         reports
     }
 }
 
-impl From<Replica> for ProbeResult {
-    fn from(replica: Replica) -> Self {
-        Self::Synced {
-            replica: replica.uid,
-            primary: replica.primary,
-            ready: replica.ready,
-        }
+fn synced((replica, primary): (Uid, Uid), ready: bool) -> ProbeResult {
+    ProbeResult::Synced {
+        replica,
+        primary,
+        ready,
     }
 }

@@ -190,11 +190,16 @@ fn with_replica(ready: bool) -> (Map, Replica) {
 #[test]
 fn only_its_own_agent_says_that_a_server_has_synced_with_its_primary() {
     let (map, listed) = with_replica(false);
-    let synced = Replica {
-        ready: true,
-        ..listed
+    let pair = (listed.uid, listed.primary);
+    let synced = |primary, ready| ProbeResult::Synced {
+        replica: listed.uid,
+        primary,
+        ready,
     };
-    let said = [synced.into(), ProbeResult::Persistent(true, listed.uid)];
+    let said = [
+        synced(listed.primary, true),
+        ProbeResult::Persistent(true, listed.uid),
+    ];
     let read = |signer, said: &[ProbeResult], gone: &[MemberId]| {
         CopyReports::of(
             &map,
@@ -203,21 +208,21 @@ fn only_its_own_agent_says_that_a_server_has_synced_with_its_primary() {
         )
     };
     let reports = read(1, &said, &[]);
-    assert_eq!(reports.replicas, [synced].into());
+    assert_eq!(reports.ready, [(pair, true)].into());
     assert_eq!(reports.persistent, [(listed.uid, true)].into());
     assert_eq!(read(2, &said, &[]), CopyReports::default());
     assert_eq!(
         read(1, &said, &[map.members[1].id()]),
         CopyReports::default()
     );
-    let of_earlier_pair = Replica {
-        primary: pod_of(2, 0),
-        ..synced
-    };
-    assert_eq!(
-        read(1, &[of_earlier_pair.into()], &[]),
-        CopyReports::default()
-    );
+    let of_earlier_pair = synced(pod_of(2, 0), true);
+    assert_eq!(read(1, &[of_earlier_pair], &[]), CopyReports::default());
+
+    // The agent of the primary can only deny it, and that wins.
+    assert_eq!(read(0, &said, &[]), CopyReports::default());
+    let both = store(&map, &[(0, &[synced(listed.primary, false)]), (1, &said)]);
+    let reports = CopyReports::of(&map, &both, &BTreeSet::new());
+    assert_eq!(reports.ready, [(pair, false)].into());
 }
 
 #[test]

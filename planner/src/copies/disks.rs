@@ -5,13 +5,20 @@
 //!      ▲                                            │ fails or vanishes                    │
 //!      └───────── the hold time is over ───────── away ────────────────────────────────────┘
 //! ```
+//!
+//! | | the entry of a pod that is away | ends |
+//! |---|---|---|
+//! | 1 | the hold time is 0 | at once |
+//! | 2 | has no slots | after the hold time, or [`HOLD_DEFAULT`] if that is without end |
+//! | 3 | has slots, and no healthy pod could take them | not: the hold time begins anew with the first such pod |
+//! | 4 | has slots | after the hold time, if that has an end |
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use slotmesh_mesh::identity::Uid;
 use slotmesh_mesh::limits;
-use slotmesh_mesh::map::{Disk, Map, Owner, Replica, Transfer, WIRE_VERSION_WITH_REPLICAS};
+use slotmesh_mesh::map::{Disk, Folders, Map, Replica, Transfer, WIRE_VERSION_WITH_REPLICAS};
 use slotmesh_mesh::slot::SlotSet;
 use slotmesh_mesh::time::Instant;
 
@@ -20,9 +27,9 @@ use crate::facts::Facts;
 use crate::owners::PROBE_WAIT;
 use crate::{HOLD_DEFAULT, KeyOutcome, SelectedPod};
 
-use super::note;
 use super::pods::{Pod, Pods, State};
 use super::promotion::promote;
+use super::{SlotOwner, note};
 
 /// Whether a pod that replaces this one has the same name and volumes.
 pub(super) fn keeps_name(pod: &SelectedPod) -> bool {
@@ -39,11 +46,39 @@ fn hold_time(facts: &Facts<'_>, map: &Map) -> Option<Duration> {
     })
 }
 
-/// When the wait for a pod ends; `None` while it lives.
-pub(super) fn deadline(facts: &Facts<'_>, map: &Map, disk: &Disk) -> Option<Instant> {
+/// When the wait for a pod ends, by rows 2 to 4; `None` while it lives, or no end is in sight.
+pub(super) fn deadline(facts: &Facts<'_>, pods: &Pods, map: &Map, disk: &Disk) -> Option<Instant> {
     let since = Duration::from_secs(disk.away_since?);
     let time = hold_time(facts, map).unwrap_or_default();
-    Some(facts.clock.instant(since.saturating_add(time)))
+    let is_endless = time.as_secs() >= Folders::HOLD_WITHOUT_END.into();
+    let time = if disk.slots.is_empty() {
+        Some(if is_endless { HOLD_DEFAULT } else { time })
+    } else {
+        (!is_endless && has_taker(pods)).then_some(time)
+    };
+    Some(facts.clock.instant(since.saturating_add(time?)))
+}
+
+fn has_taker(pods: &Pods) -> bool {
+    pods.all().any(|pod| pod.state == State::Healthy)
+}
+
+/// Whether a pod could take held slots in the last round; `None` before the first.
+#[derive(Clone, Debug, Default)]
+pub(super) struct HoldClock(Option<bool>);
+
+impl HoldClock {
+    /// Row 3. A night at zero replicas must not use up the time that the pods have to return.
+    pub(super) fn update(&mut self, facts: &Facts<'_>, pods: &Pods, drafts: &mut [Draft]) {
+        let has_taker = has_taker(pods);
+        if self.0.replace(has_taker) == Some(false) && has_taker {
+            let now = facts.clock.unix_seconds(facts.now);
+            let disks = drafts.iter_mut().flat_map(|draft| &mut draft.map.disks);
+            for disk in disks.filter(|disk| !disk.slots.is_empty()) {
+                disk.away_since = Some(now);
+            }
+        }
+    }
 }
 
 /// The names of the pods with an entry in any cell.
@@ -54,7 +89,7 @@ pub(super) fn names(drafts: &[Draft]) -> BTreeSet<String> {
 
 /// Pods with a disk for which a draft has taken slots from another cell, and which it no longer
 /// lists.
-pub(super) fn unlisted_takers(facts: &Facts<'_>, draft: &Draft) -> Vec<Owner> {
+pub(super) fn unlisted_takers(facts: &Facts<'_>, draft: &Draft) -> Vec<SlotOwner> {
     let map = &draft.map;
     let gained = map.slots.difference(&draft.before.slots);
     let ownerless = gained.difference(&map.owned()).difference(&map.held());
@@ -63,11 +98,10 @@ pub(super) fn unlisted_takers(facts: &Facts<'_>, draft: &Draft) -> Vec<Owner> {
         .filter(|it| it.cell == map.cell)
         .filter_map(|transfer| {
             let disk = map.disks.iter().find(|disk| disk.uid == transfer.owner)?;
-            Some(Owner {
+            Some(SlotOwner {
                 name: disk.name.clone(),
                 uid: disk.uid,
                 address: disk.address,
-                capacity: 0,
                 slots: transfer.slots.intersection(&ownerless),
             })
         });
@@ -75,23 +109,23 @@ pub(super) fn unlisted_takers(facts: &Facts<'_>, draft: &Draft) -> Vec<Owner> {
 }
 
 /// Makes the slots of owners that do not work wait for them, if their data is on a disk.
-pub(super) fn hold(facts: &Facts<'_>, pods: &Pods, holders: &mut Vec<Owner>, draft: &mut Draft) {
+pub(super) fn hold(facts: &Facts<'_>, pods: &Pods, owners: &mut Vec<SlotOwner>, draft: &mut Draft) {
     if hold_time(facts, &draft.map).is_none() {
         return;
     }
     let now = facts.clock.unix_seconds(facts.now);
-    holders.retain(|holder| {
-        let slots = holder.slots.difference(&draft.map.outgoing());
-        if !pods.is_out(holder.uid, &draft.map.cell) || slots.is_empty() {
+    owners.retain(|owner| {
+        let slots = owner.slots.difference(&draft.map.outgoing());
+        if !pods.is_out(owner.uid, &draft.map.cell) || slots.is_empty() {
             return true;
         }
-        let Some(name) = pod_to_wait_for(&mut draft.map, holder) else {
+        let Some(name) = pod_to_wait_for(&mut draft.map, owner) else {
             return true;
         };
         draft.vacate(&slots);
         if let Some(disk) = draft.map.disks.iter_mut().find(|it| it.name == name) {
-            if name == holder.name {
-                (disk.uid, disk.address) = (holder.uid, holder.address);
+            if name == owner.name {
+                (disk.uid, disk.address) = (owner.uid, owner.address);
             }
             if disk.slots.is_empty() {
                 disk.away_since = Some(now);
@@ -100,8 +134,8 @@ pub(super) fn hold(facts: &Facts<'_>, pods: &Pods, holders: &mut Vec<Owner>, dra
             disk.replica_of = None;
         }
         let changes = &mut draft.changes;
-        changes.owners_failed.retain(|it| *it != holder.name);
-        changes.owners_ended.retain(|it| *it != holder.name);
+        changes.owners_failed.retain(|it| *it != owner.name);
+        changes.owners_ended.retain(|it| *it != owner.name);
         note(draft, &name, &slots, KeyOutcome::Held);
         false
     });
@@ -117,7 +151,7 @@ pub(super) fn hold(facts: &Facts<'_>, pods: &Pods, holders: &mut Vec<Owner>, dra
 
 /// The name of the pod on whose disk the data of an owner is: the owner itself, or else a ready
 /// replica, which becomes the primary.
-fn pod_to_wait_for(map: &mut Map, owner: &Owner) -> Option<String> {
+fn pod_to_wait_for(map: &mut Map, owner: &SlotOwner) -> Option<String> {
     if map.disk(&owner.name).is_some() {
         return Some(owner.name.clone());
     }
@@ -254,7 +288,7 @@ pub(super) fn expire(facts: &Facts<'_>, pods: &Pods, draft: &mut Draft) {
         };
         is_off
             || disk.slots.intersection(&outgoing).is_empty()
-                && deadline(facts, map, disk).is_some_and(is_due)
+                && deadline(facts, pods, map, disk).is_some_and(is_due)
     };
     let over: Vec<Disk> = map.disks.iter().filter(is_over).cloned().collect();
     for disk in &over {

@@ -1,7 +1,7 @@
 //! Adds the groups and the waits for disks to the report.
 
 use slotmesh_mesh::identity::Uid;
-use slotmesh_mesh::map::{Map, WIRE_VERSION_WITH_REPLICAS};
+use slotmesh_mesh::map::{Disk, Map, WIRE_VERSION_WITH_REPLICAS};
 use slotmesh_mesh::slot::SlotSet;
 
 use crate::facts::Facts;
@@ -14,14 +14,22 @@ use super::{Copies, blocked_by, disks};
 impl Copies {
     /// `cells` are the recorded maps.
     pub(crate) fn report(&self, facts: &Facts<'_>, cells: &[JudgedCell<'_>], report: &mut Report) {
+        let is_away = |disk: &&Disk| disk.away_since.is_some();
+        let has_waits = cells
+            .iter()
+            .any(|cell| cell.map.disks.iter().any(|disk| is_away(&disk)));
+        if !has_waits && facts.policy.primaries.is_none() {
+            return;
+        }
+        let pods = Pods::of(facts, cells, |_| false);
         for JudgedCell { map, .. } in cells {
-            report.held.extend(map.disks.iter().filter_map(|disk| {
-                Some(HeldSlots {
+            report
+                .held
+                .extend(map.disks.iter().filter(is_away).map(|disk| HeldSlots {
                     pod: disk.name.clone(),
                     slots: disk.slots.len(),
-                    until: Some(disks::deadline(facts, map, disk)?),
-                })
-            }));
+                    until: disks::deadline(facts, &pods, map, disk),
+                }));
         }
         report.held.sort_by(|a, b| a.pod.cmp(&b.pod));
         let Some(wanted) = facts.policy.primaries else {
@@ -33,7 +41,6 @@ impl Copies {
         let refused = candidates.filter(|it| {
             it.wire_version < WIRE_VERSION_WITH_REPLICAS && facts.records.have_replicas()
         });
-        let pods = Pods::of(facts, cells, |_| false);
         let replicated = cells.iter().filter(|_| blocked.is_none());
         let mut groups: Vec<_> = replicated
             .flat_map(|it| self.groups(&pods, it.map))

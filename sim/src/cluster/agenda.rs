@@ -27,6 +27,10 @@ impl<T> Agenda<T> {
         self.items.insert((at, self.added), item);
     }
 
+    pub(super) fn retain(&mut self, stays: impl Fn(&T) -> bool) {
+        self.items.retain(|_, item| stays(item));
+    }
+
     pub(super) fn next_deadline(&self) -> Option<Instant> {
         self.items.first_key_value().map(|((at, _), _)| *at)
     }

@@ -10,7 +10,7 @@ use slotmesh_mesh::slot::Slot;
 use super::calls::SlowCalls;
 use super::operators::Handover;
 use super::sessions::RouterIncident;
-use super::{Cluster, Defect, Link};
+use super::{Cluster, Defect, Due, Link};
 
 /// Nodes by their numbers.
 pub(super) type Nodes = BTreeSet<usize>;
@@ -39,6 +39,16 @@ pub(super) enum Incident {
     /// These pods get the capacity 0, or have it no longer.
     Drain(Vec<String>, bool),
     SetPrimaries(Option<u16>),
+    /// The GossipCluster is deleted and applied again, with or without the StatefulSet. Volumes
+    /// stay.
+    Reinstall {
+        with_pods: bool,
+    },
+    /// These pods are deleted with their volumes.
+    DeleteVolumes(Vec<String>),
+    /// From now on just these pods do not start.
+    LateVolumes(Vec<String>),
+    LateAgents(Nodes),
     Routers(RouterIncident),
     Handover {
         after_writes: u32,
@@ -126,6 +136,16 @@ impl Cluster {
                 self.setup.primaries = primaries;
                 self.operators.set_policy(now, self.setup.policy());
             }
+            Incident::Reinstall { with_pods } => self.reinstall(with_pods),
+            Incident::DeleteVolumes(pods) => {
+                for uid in named(pods.clone()) {
+                    kubernetes.end_process(now, uid);
+                    kubernetes.delete_pod(uid);
+                }
+                pods.iter().for_each(|pod| self.servers.delete_volume(pod));
+            }
+            Incident::LateVolumes(pods) => kubernetes.late_volumes = pods,
+            Incident::LateAgents(nodes) => kubernetes.late_agents = nodes,
             Incident::Routers(incident) => self.sessions.disturb(now, incident),
             Incident::Poison(slot) => self.poison = slot,
             Incident::Handover { after_writes, how } => {
@@ -151,6 +171,21 @@ impl Cluster {
         self.mesh.disturb(now);
         self.signal_agents();
         self.note_hindrances();
+    }
+
+    fn reinstall(&mut self, with_pods: bool) {
+        let pods = self.kubernetes.pods.iter();
+        let deleted = pods.filter(|(_, pod)| pod.is_agent || with_pods);
+        for uid in deleted.map(|(uid, _)| *uid).collect::<Vec<_>>() {
+            self.kubernetes.end_process(self.now, uid);
+            self.kubernetes.delete_pod(uid);
+        }
+        self.signal_agents();
+        self.agenda
+            .retain(|due| !matches!(due, Due::Write(_) | Due::Inventory(_)));
+        (self.records, self.ledger) = Default::default();
+        (self.ledger.hindered_at, self.ledger.written_at) = (self.now, self.now);
+        self.restart_planners();
     }
 
     /// A client sends the poisonous key to its owner.

@@ -14,9 +14,11 @@ use std::time::Duration;
 use rand::{RngExt, SeedableRng};
 use rand_pcg::Pcg64Mcg;
 use slotmesh_mesh::identity::{Epoch, Uid};
+use slotmesh_mesh::map::ServerId;
 use slotmesh_mesh::owners::OwnerState;
 use slotmesh_mesh::time::Instant;
 use slotmesh_planner::{CAPACITY_DEFAULT, Readiness};
+use slotmesh_valkey::Findings;
 
 use super::{Defect, Link, Setup, Store};
 
@@ -69,8 +71,11 @@ pub(super) struct Pod {
     pub(super) running_since: Option<Instant>,
     pub(super) terminating: bool,
     pub(super) drained: bool,
-    /// The primary of whose keys its Valkey server has a whole copy.
-    pub(super) copy_of: Option<Uid>,
+    /// What the agent on its node has found out about its Valkey server.
+    pub(super) findings: Findings,
+    pub(super) server_id: Option<ServerId>,
+    /// That server is a replica with a whole copy.
+    pub(super) has_synced: bool,
     /// Where slots in use stay, and in a store: when it first terminated or was drained, and when
     /// its grace period ends.
     pub(super) leaving_since: Option<Instant>,
@@ -100,6 +105,7 @@ impl Pod {
         match (self.running_since, self.defect) {
             (None, _) => OwnerState::Refuses,
             (_, Some(Defect::Hangs)) => OwnerState::Silent,
+            _ if self.findings.is_frozen => OwnerState::Silent,
             _ => OwnerState::Answers,
         }
     }
@@ -144,6 +150,10 @@ pub(super) struct Kubernetes {
     pub(super) wire_version: u16,
     /// Agents that a person has declared ended, each with its incarnation at that time.
     pub(super) declared_ended: BTreeMap<Uid, Epoch>,
+    /// Pods of the application whose volume is not attached yet, and nodes whose agent's image is
+    /// still being pulled.
+    pub(super) late_volumes: Vec<String>,
+    pub(super) late_agents: BTreeSet<usize>,
     pub(super) signals: Vec<(Uid, Signal)>,
     /// Counts changes of any kind.
     pub(super) version: u64,
@@ -166,6 +176,8 @@ impl Kubernetes {
             agent_revision: 0,
             wire_version: setup.wire_version,
             declared_ended: BTreeMap::new(),
+            late_volumes: Vec::new(),
+            late_agents: BTreeSet::new(),
             signals: Vec::new(),
             version: 0,
             ended: BTreeSet::new(),
@@ -283,7 +295,8 @@ impl Kubernetes {
             return;
         };
         if pod.running_since.take().is_some() {
-            (pod.member_since, pod.copy_of) = (None, None);
+            (pod.member_since, pod.has_synced) = (None, false);
+            (pod.findings, pod.server_id) = Default::default();
             pod.starts_at = now + millis(&mut self.rng, 500..10_000);
             self.signals
                 .extend(pod.is_agent.then_some((uid, Signal::Kill)));

@@ -14,6 +14,7 @@ use super::incidents::{Incident, Nodes};
 use super::kubernetes::{ZONES, millis};
 use super::operators::Handover;
 use super::sessions::RouterIncident;
+use super::setup::SERVERS_MAX;
 use super::{Cluster, Counts, Defect, Due, Link, Setup, Violation};
 
 const INCIDENTS_MAX: usize = 10;
@@ -63,8 +64,11 @@ impl Cluster {
             };
             let of_sessions = self.setup.keeps_slots.then(|| self.disturb_sessions());
             let of_store = self.setup.store.and_then(|_| self.disturb_store());
-            let faults = [hindrance, Some(fault), of_sessions, of_store];
-            for (incident, end) in faults.into_iter().flatten() {
+            let of_servers = self.setup.has_servers().then(|| self.disturb_servers());
+            let faults = [hindrance, Some(fault), of_sessions, of_store]
+                .into_iter()
+                .flatten();
+            for (incident, end) in faults.chain(of_servers.into_iter().flatten()) {
                 self.inflict(incident);
                 if let Some(end) = end {
                     let at = self.now + self.some_time(17);
@@ -87,6 +91,9 @@ impl Cluster {
         if report.frozen.contains_key(&FrozenCause::RecordTampered) && !self.records.lost.is_empty()
         {
             self.inflict(Incident::RestoreRecords);
+            return true;
+        }
+        if self.decide_between_rivals() {
             return true;
         }
         let mut lost = report.leases.lost;
@@ -175,6 +182,9 @@ impl Cluster {
             2 | 3 => Incident::Kill(agents),
             4 | 5 => Incident::Kill(pods),
             6 => Incident::DeletePods(pods),
+            7 | 8 if self.setup.has_servers() => {
+                Incident::Scale(self.rng.random_range(0..=SERVERS_MAX))
+            }
             7 | 8 => Incident::Scale(self.rng.random_range(0..=2 * self.setup.nodes)),
             9 => Incident::RollPods { partition: 0 },
             10 => Incident::RollPods {
@@ -253,6 +263,45 @@ impl Cluster {
             }
             _ => return None,
         })
+    }
+
+    /// What people do to Valkey servers. Each incident has the one that ends it.
+    fn disturb_servers(&mut self) -> Vec<(Incident, Option<Incident>)> {
+        let nodes = self.some_nodes();
+        let pods = self.pods_on(&nodes, false);
+        let one: Vec<String> = pods.choose(&mut self.rng).into_iter().cloned().collect();
+        let late_volumes = (
+            Incident::LateVolumes(pods),
+            Some(Incident::LateVolumes(Vec::new())),
+        );
+        let late_agents = (
+            Incident::LateAgents(nodes.clone()),
+            Some(Incident::LateAgents(Nodes::new())),
+        );
+        let late = if self.rng.random() {
+            late_volumes
+        } else {
+            late_agents
+        };
+        match self.rng.random_range(0..12) {
+            0 | 1 => {
+                let frozen = Incident::SetDefect(one.clone(), Some(Defect::Frozen));
+                vec![(frozen, Some(Incident::SetDefect(one, None)))]
+            }
+            2 => vec![late, (Incident::Reinstall { with_pods: true }, None)],
+            3 => vec![late, (Incident::Reinstall { with_pods: false }, None)],
+            4 => {
+                let back = Incident::Scale(self.kubernetes.replicas.unwrap_or(0));
+                vec![late, (Incident::Scale(0), Some(back))]
+            }
+            5 | 6 => vec![(Incident::DeleteVolumes(one), None)],
+            // An autoscaler evicts the agents together with the servers.
+            7 => {
+                let agents = Incident::DeletePods(self.pods_on(&nodes, true));
+                vec![(Incident::RemoveNodes(nodes), None), (agents, None)]
+            }
+            _ => Vec::new(),
+        }
     }
 
     pub(super) fn ended_voters(&self) -> Vec<MemberId> {

@@ -410,7 +410,7 @@ impl Gossip for Modelled {
         }
         let heard = (watch.map.active()).filter(|it| !watch.silent_since.contains_key(&it.id()));
         Some(MeshObservation {
-            copies: servers::reports(&watch.map, heard, kubernetes),
+            copies: servers::copy_reports(&watch.map, heard, kubernetes),
             version: watch.map.version(),
             failed: watch.announced.failed().clone(),
             verdict_is_complete: watch.silent_since.len() <= 1

@@ -23,7 +23,7 @@ use super::calls::SlowCalls;
 use super::gossip::OperatorId;
 use super::kubernetes::millis;
 use super::records::{Records, Versions};
-use super::{CLUSTER, Cluster, Due, Flaw, Rule, Violation};
+use super::{CLUSTER, Cluster, Due, Flaw, Rule, Violation, load, servers};
 
 const LEASE_MS: u32 = 3000;
 
@@ -202,7 +202,7 @@ impl Cluster {
         }
     }
 
-    pub(super) fn start_operator(&mut self) {
+    fn new_planner(&self) -> Planner {
         let mut planner = Planner::new(Settings {
             cluster: CLUSTER,
             namespace: "default".to_owned(),
@@ -216,6 +216,26 @@ impl Cluster {
         }
         planner.set_policy(self.now, self.setup.policy());
         planner.set_inventory(self.now, self.inventory());
+        planner
+    }
+
+    /// The GossipCluster is a new one, so each operator starts a new task for it.
+    pub(super) fn restart_planners(&mut self) {
+        for (id, mut operator) in std::mem::take(&mut self.operators.running) {
+            self.mesh.publish(self.now, id, &[]);
+            (operator.planner, operator.must_list) = (self.new_planner(), true);
+            (
+                operator.known,
+                operator.round,
+                operator.responses,
+                operator.inbox,
+            ) = Default::default();
+            self.operators.running.insert(id, operator);
+        }
+    }
+
+    pub(super) fn start_operator(&mut self) {
+        let planner = self.new_planner();
         self.operators.started += 1;
         let id = self.operators.started;
         self.operators.holder = id;
@@ -542,6 +562,18 @@ impl Cluster {
         {
             if self.setup.flaw == Some(Flaw::IgnoresCopies) {
                 observation.copies = CopyReports::default();
+            }
+            if self.setup.has_servers()
+                && let Some(map) = self.records.maps.get(cell)
+            {
+                // Without balancing by load, the operator polls for the servers alone.
+                let second = self.now.saturating_since(Instant::ZERO).as_secs();
+                if !self.setup.by_load && second.is_multiple_of(load::ROUND.as_secs()) {
+                    observation.loads = Some(BTreeMap::new());
+                }
+                if let Some(answers) = &mut observation.loads {
+                    servers::add_server_ids(map, &self.kubernetes, answers);
+                }
             }
             operator.planner.observe(self.now, cell, observation);
         }

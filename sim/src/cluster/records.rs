@@ -15,7 +15,7 @@ pub(super) struct Records {
     pub(super) versions: Versions,
     /// Records that somebody deleted, and that no operator has written again.
     pub(super) lost: BTreeMap<String, Arc<Map>>,
-    revision: u64,
+    pub(super) revision: u64,
 }
 
 impl Records {

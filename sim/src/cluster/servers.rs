@@ -1,76 +1,206 @@
-//! A model of Valkey servers: replicas need some seconds to sync, and forget their copy when their
-//! process ends. Their agents report where the map says otherwise.
+//! Valkey servers with keys, offsets and folders, under the agents' real rules.
+//!
+//! ```text
+//!   pods ─▶ processes ─▶ valkey: gossip, replication ◀─ commands ─ agents: the real Follower
+//!                             ▲                │                      │ findings
+//!                   clients ──┘                └─▶ keys: the rule     └─▶ mesh ─▶ planner
+//! ```
 
-use rand::RngExt;
-use slotmesh_mesh::map::{Map, Member, Replica};
-use slotmesh_mesh::owners::{CopyReports, OwnerState, ProbeResult};
+mod agents;
+mod commands;
+mod gossip;
+mod keys;
+mod valkey;
+
+use std::collections::BTreeMap;
+use std::net::SocketAddr;
+use std::time::Duration;
+
+use rand::{RngExt, SeedableRng};
+use rand_pcg::Pcg64Mcg;
+use slotmesh_mesh::identity::Uid;
+use slotmesh_mesh::time::Instant;
 
 use super::kubernetes::Kubernetes;
-use super::{Cluster, Link};
+use super::trace::Trace;
+use super::{Cluster, Defect, Link, Setup, Violation};
+use agents::Agents;
+pub(super) use agents::{add_server_ids, copy_reports, probe_results};
+use keys::Keys;
+use valkey::{Process, Server};
 
-/// A sync ends in one of so many ticks.
-const SYNC_TICKS: u32 = 4;
+const PORT: u16 = 8080;
+/// Clients write for this long after each change, when it matters.
+const BUSY_FOR: Duration = Duration::from_secs(40);
+/// After that, the servers run only once in this time. It is below every time-out of the rules.
+const IDLE_TICK: Duration = Duration::from_secs(4);
 
-impl Cluster {
-    /// Lets the servers follow the records for one tick.
-    pub(super) fn run_servers(&mut self) {
-        let kubernetes = &mut self.kubernetes;
-        let answers = |uid| kubernetes.probe(Link::Up, uid) == OwnerState::Answers;
-        let mut copies = Vec::new();
-        for map in self.records.maps.values() {
-            for (_, owner) in map.owners().filter(|(_, it)| answers(it.uid)) {
-                let had = kubernetes.pods.get(&owner.uid).and_then(|pod| pod.copy_of);
-                // A ready replica goes on with the successor of its primary.
-                let replica = map.replica(owner.uid).filter(|it| {
-                    had.is_some() && (it.ready || had == Some(it.primary))
-                        || answers(it.primary) && self.rng.random_ratio(1, SYNC_TICKS)
-                });
-                copies.push((owner.uid, replica.map(|it| it.primary)));
+/// A folder, by its number. It is the ID of the server that runs in it.
+type Folder = usize;
+
+#[derive(Debug)]
+pub(super) struct Servers {
+    now: Instant,
+    has_disks: bool,
+    hold_time: Duration,
+    /// The folders that exist.
+    all: BTreeMap<Folder, Server>,
+    /// With disks by the name of the pod, otherwise by its UID.
+    volumes: BTreeMap<String, Folder>,
+    folders_made: Folder,
+    agents: Agents,
+    keys: Keys,
+    changed_at: Instant,
+    /// The versions of Kubernetes and of the records at the last tick.
+    versions: (u64, u64),
+    rng: Pcg64Mcg,
+}
+
+impl Servers {
+    pub(super) fn new(setup: &Setup) -> Self {
+        Self {
+            now: Instant::ZERO,
+            has_disks: setup.store.is_some_and(|store| store.has_disks),
+            hold_time: setup
+                .store
+                .map(|store| store.hold_time())
+                .unwrap_or_default(),
+            all: BTreeMap::new(),
+            volumes: BTreeMap::new(),
+            folders_made: 0,
+            agents: Agents::default(),
+            keys: Keys::default(),
+            changed_at: Instant::ZERO,
+            versions: (0, 0),
+            rng: Pcg64Mcg::seed_from_u64(setup.seed.rotate_left(48)),
+        }
+    }
+
+    fn running(&self) -> impl Iterator<Item = (Folder, &Server, &Process)> {
+        let all = self.all.iter();
+        all.filter_map(|(folder, server)| Some((*folder, server, server.process.as_ref()?)))
+    }
+
+    /// The server that answers at that address to a node with that link.
+    fn reach(&self, from: Link, address: Option<SocketAddr>) -> Option<Folder> {
+        let mut running = self.running();
+        let found = running.find(|(.., process)| {
+            Some(process.address) == address && process.link == from && !process.is_frozen
+        });
+        found.map(|(folder, ..)| folder)
+    }
+
+    fn in_pod(&self, pod: Uid) -> Option<Folder> {
+        let mut running = self.running();
+        running.find_map(|(folder, _, process)| (process.pod == pod).then_some(folder))
+    }
+
+    /// Starts and ends servers with the processes of their pods.
+    fn follow_pods(&mut self, kubernetes: &Kubernetes, trace: &mut Trace) {
+        let mut ended = Vec::new();
+        for (folder, server) in &mut self.all {
+            let Some(process) = &mut server.process else {
+                continue;
+            };
+            let pod = kubernetes.pods.get(&process.pod);
+            match pod.filter(|pod| pod.running_since == Some(process.started_at)) {
+                Some(pod) => {
+                    process.link = kubernetes.link(pod.node);
+                    process.is_frozen = matches!(pod.defect, Some(Defect::Hangs | Defect::Frozen));
+                }
+                None => ended.push(*folder),
             }
         }
-        for (uid, copy_of) in copies {
-            (kubernetes.pods.entry(uid)).and_modify(|pod| pod.copy_of = copy_of);
+        for folder in ended {
+            self.end_process(folder);
+        }
+        for (uid, pod) in kubernetes.owners() {
+            // A pod that the API server has dropped loses its volume to its successor.
+            let Some(started_at) = pod.running_since.filter(|_| pod.listed) else {
+                continue;
+            };
+            if self.in_pod(uid).is_some() {
+                continue;
+            }
+            let volume = if self.has_disks {
+                pod.name.clone()
+            } else {
+                uid.to_string()
+            };
+            let folder = *self.volumes.entry(volume).or_insert_with(|| {
+                self.folders_made += 1;
+                self.folders_made
+            });
+            self.end_process(folder);
+            let (address, link) = (pod.address(PORT), kubernetes.link(pod.node));
+            let process = Process::new(uid, address, link, started_at, self.rng.random());
+            let new = || Server::new(folder, self.rng.random());
+            self.all
+                .entry(folder)
+                .or_insert_with(new)
+                .start(process, self.now);
+            trace.note(self.now, || {
+                format!("server {folder} starts in {} at {address}", pod.name)
+            });
+        }
+        if !self.has_disks {
+            // An emptyDir ends with its pod.
+            let pods: Vec<String> = kubernetes
+                .owners()
+                .map(|(uid, _)| uid.to_string())
+                .collect();
+            for (_, folder) in self.volumes.extract_if(.., |pod, _| !pods.contains(pod)) {
+                self.all.remove(&folder);
+            }
+        }
+    }
+
+    fn end_process(&mut self, folder: Folder) {
+        if let Some(server) = self.all.get_mut(&folder)
+            && server.process.take().is_some()
+            && !self.has_disks
+        {
+            server.keys.clear();
+            self.write_off_destroyed_keys();
+        }
+    }
+
+    /// A person deletes the volume of that pod.
+    pub(super) fn delete_volume(&mut self, pod: &str) {
+        if let Some(folder) = self.volumes.remove(pod) {
+            self.all.remove(&folder);
+            self.write_off_destroyed_keys();
         }
     }
 }
 
-/// What the agents on these members report about their servers.
-pub(super) fn reports<'a>(
-    map: &Map,
-    members: impl Iterator<Item = &'a Member>,
-    kubernetes: &Kubernetes,
-) -> CopyReports {
-    let mut reports = CopyReports::default();
-    let Some(store) = kubernetes.store().filter(|it| it.is_valkey) else {
-        return reports;
-    };
-    for owner in members.flat_map(|member| &member.owners) {
-        let pod = kubernetes.pods.get(&owner.uid);
-        let Some(pod) = pod.filter(|it| it.state() == OwnerState::Answers) else {
-            continue;
-        };
-        if map.disk(&owner.name).is_some() != store.has_disks {
-            reports.persistent.insert(owner.uid, store.has_disks);
+impl Cluster {
+    /// Lets servers, clients and the agents' rules run for one tick.
+    pub(super) fn run_servers(&mut self) -> Result<(), Violation> {
+        let servers = &mut self.servers;
+        let versions = (self.kubernetes.version, self.records.revision);
+        if std::mem::replace(&mut servers.versions, versions) != versions {
+            servers.changed_at = self.now;
         }
-        let wrong = map.replica(owner.uid).filter(|it| match it.ready {
-            true => pod.copy_of.is_none(),
-            false => pod.copy_of == Some(it.primary),
-        });
-        reports.replicas.extend(wrong.map(|it| Replica {
-            ready: !it.ready,
-            ..*it
-        }));
+        let is_busy = self.now < servers.changed_at + BUSY_FOR;
+        if !is_busy && self.now < servers.now + IDLE_TICK {
+            return Ok(());
+        }
+        let elapsed = self
+            .now
+            .saturating_since(std::mem::replace(&mut servers.now, self.now));
+        servers.follow_pods(&self.kubernetes, &mut self.trace);
+        servers.count_absences(elapsed);
+        servers.replicate();
+        servers.gossip();
+        self.run_followers()?;
+        let servers = &mut self.servers;
+        // Agents before wire version 5 make no promise.
+        let mut maps = self.records.maps.values();
+        servers.keys.are_promised |= maps.len() > 0 && maps.all(|map| map.folders.is_some());
+        if is_busy {
+            servers.write_key();
+        }
+        servers.check_keys_exist()
     }
-    reports
-}
-
-/// The reports as an agent puts them into its statement.
-pub(super) fn probe_results(reports: CopyReports) -> impl Iterator<Item = ProbeResult> {
-    let persistent = reports.persistent.into_iter();
-    let persistent = persistent.map(|(uid, it)| ProbeResult::Persistent(it, uid));
-    reports
-        .replicas
-        .into_iter()
-        .map(Into::into)
-        .chain(persistent)
 }

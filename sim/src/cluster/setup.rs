@@ -26,17 +26,22 @@ pub(super) const USE_POLICY: UsePolicy = UsePolicy {
 /// How long slots wait for a disk, where the spec sets a time.
 pub(super) const HOLD: Duration = Duration::from_secs(45);
 
+/// Each Valkey server gossips with each other one, so more would cost much time and show no more.
+pub(super) const SERVERS_MAX: usize = 9;
+
 /// An application that runs as a StatefulSet and has data worth keeping.
 #[derive(Clone, Copy, Debug)]
 pub struct Store {
-    /// Agents report on its replicas and disks. Otherwise the spec asks for the holds.
+    /// Agents make its servers follow the map, and report on replicas and disks.
     pub is_valkey: bool,
     pub has_disks: bool,
+    /// The spec has a hold time. Only Valkey's disks are waited for without one.
+    pub sets_hold: bool,
 }
 
 impl Store {
     pub(super) fn hold_time(self) -> Duration {
-        if self.is_valkey { HOLD_DEFAULT } else { HOLD }
+        if self.sets_hold { HOLD } else { HOLD_DEFAULT }
     }
 }
 
@@ -68,11 +73,11 @@ pub struct Setup {
     pub wire_version: u16,
     /// Time after which the application's pods are evicted from a lost node; `None` for never.
     pub toleration: Option<Duration>,
-    /// A fault that is put into the operator, to show that the invariants find it.
+    /// A fault that is put in, to show that the invariants find it.
     pub flaw: Option<Flaw>,
 }
 
-/// An input that the operator withholds from its planner, or gets wrong.
+/// An input that the operator withholds from its planner or gets wrong, or a rule that agents lack.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Flaw {
     /// It never says that a node is lost.
@@ -89,6 +94,8 @@ pub enum Flaw {
     IgnoresClock,
     /// It does not pass on what agents report about replicas and disks.
     IgnoresCopies,
+    /// Agents also send the commands that their gate has refused.
+    NoGate,
 }
 
 impl Setup {
@@ -152,15 +159,25 @@ impl Setup {
         let may_keep = !exclusive && !setup.by_load && setup.wire_version == WIRE_VERSION;
         let keeps_slots = routed && may_keep && rng.random_ratio(4, 5);
         let has_store = pods.is_some() && !keeps_slots && rng.random_ratio(2, 3);
+        let is_valkey = has_store && !routed && !exclusive && rng.random_ratio(9, 10);
         let store = has_store.then(|| Store {
-            is_valkey: !routed && !exclusive && rng.random_ratio(4, 5),
+            is_valkey,
             has_disks: rng.random_ratio(2, 3),
+            sets_hold: !is_valkey || rng.random(),
+        });
+        let pods = pods.map(|pods| {
+            if is_valkey {
+                pods.min(SERVERS_MAX)
+            } else {
+                pods
+            }
         });
         let has_replicas = has_store && !exclusive && rng.random_ratio(2, 3);
         let primaries = pods
             .filter(|_| has_replicas)
             .map(|pods| u16::try_from(rng.random_range(1..=pods.div_ceil(2))).unwrap_or(1));
         Self {
+            pods,
             routed,
             keeps_slots,
             store,
@@ -169,12 +186,16 @@ impl Setup {
         }
     }
 
+    pub(super) fn has_servers(&self) -> bool {
+        self.store.is_some_and(|store| store.is_valkey)
+    }
+
     pub(super) fn policy(&self) -> Policy {
         let mut policy = Policy {
             routed: self.routed && self.flaw != Some(Flaw::IgnoresReadiness),
             servers_follow: self.store.is_some_and(|it| it.is_valkey),
             primaries: self.primaries,
-            hold: (self.store).and_then(|it| (it.has_disks && !it.is_valkey).then_some(HOLD)),
+            hold: (self.store).and_then(|it| (it.has_disks && it.sets_hold).then_some(HOLD)),
             ..Policy::default()
         };
         let keeps_slots = self.keeps_slots && self.flaw != Some(Flaw::IgnoresUse);

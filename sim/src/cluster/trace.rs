@@ -42,6 +42,14 @@ pub struct Counts {
     pub returns: u64,
     /// Waits for a pod that ended without it.
     pub expiries: u64,
+    /// Valkey replicas that took over because they were in sync.
+    pub takeovers: u64,
+    /// Commands by which agents gave keys up.
+    pub losses: u64,
+    /// A person had to choose between two clusters of Valkey servers.
+    pub decisions: u64,
+    /// Acknowledged keys that could be read at the end.
+    pub kept_keys: u64,
 }
 
 impl std::iter::Sum for Counts {
@@ -62,6 +70,10 @@ impl std::iter::Sum for Counts {
             handovers: a.handovers + b.handovers,
             returns: a.returns + b.returns,
             expiries: a.expiries + b.expiries,
+            takeovers: a.takeovers + b.takeovers,
+            losses: a.losses + b.losses,
+            decisions: a.decisions + b.decisions,
+            kept_keys: a.kept_keys + b.kept_keys,
         })
     }
 }

@@ -3,7 +3,6 @@
 mod disks;
 mod replicas;
 
-use slotmesh_mesh::map::Replica;
 use slotmesh_mesh::owners::CopyReports;
 
 use super::*;
@@ -18,6 +17,8 @@ struct Store {
     down: BTreeSet<Uid>,
     /// Whether replicas finish their first sync.
     syncs: bool,
+    /// Whether the servers can take their keys along.
+    migrates: bool,
 }
 
 fn server(n: u8, node: u8) -> SelectedPod {
@@ -61,6 +62,7 @@ impl Store {
             has_disks,
             down: BTreeSet::new(),
             syncs: true,
+            migrates: true,
         };
         store.change_policy(|it| {
             (it.servers_follow, it.primaries) = (true, primaries);
@@ -105,7 +107,11 @@ impl Store {
                     copies.persistent.insert(owner.uid, self.has_disks);
                 }
                 let syncing = map.replica(owner.uid).filter(|it| !it.ready && self.syncs);
-                (copies.replicas).extend(syncing.map(|it| Replica { ready: true, ..*it }));
+                let pair = syncing.map(|replica| (replica.uid, replica.primary));
+                copies.ready.extend(pair.map(|pair| (pair, true)));
+                copies
+                    .cannot_migrate
+                    .extend((!self.migrates).then_some(owner.uid));
             }
             self.cell.states = states;
             self.cell

@@ -71,7 +71,7 @@ impl Cluster {
         let pods = ready.filter_map(|it| Some((it.uid, self.kubernetes.pods.get(&it.uid)?)));
         let is_valkey = self.setup.store.is_some_and(|it| it.is_valkey);
         let is_known = |pod: &Pod| {
-            self.has_long_been_well(pod) && !pod.terminating && pod.copy_of.is_some() == is_valkey
+            self.has_long_been_well(pod) && !pod.terminating && pod.has_synced == is_valkey
         };
         pods.filter(|(_, pod)| is_known(pod)).collect()
     }
@@ -136,8 +136,9 @@ impl Cluster {
             let is_right = match earlier {
                 // A merge adds the slots that another cell holds.
                 _ if map.slots != before.slots => true,
-                Some(earlier) => earlier.away_since == disk.away_since,
-                None => (now..=now + SECOND).contains(&since),
+                Some(earlier) if earlier.away_since == disk.away_since => true,
+                // The wait begins anew with the first pod that could take the slots.
+                _ => (now..=now + SECOND).contains(&since),
             };
             rule.demands(is_right, || {
                 format!("the wait for {} has a wrong start", disk.name)

@@ -99,6 +99,20 @@ impl Ledger {
         !self.cells.contains_key(name)
     }
 
+    /// Each listed owner with its map, and the slots about which that decides.
+    pub(in crate::cluster) fn listed_owners(
+        &self,
+    ) -> impl Iterator<Item = (&Map, &Owner, &SlotSet)> {
+        let cells = self.cells.values();
+        let in_force =
+            cells.filter(|cell| cell.map.delegation.is_empty() || !cell.decides.is_empty());
+        in_force.flat_map(|cell| {
+            cell.map
+                .owners()
+                .map(|(_, owner)| (&*cell.map, owner, &cell.decides))
+        })
+    }
+
     /// Each listed owner, with the slots about which its record decides.
     pub(super) fn owners(&self) -> impl Iterator<Item = (&Member, &Owner, &SlotSet)> {
         self.cells.values().flat_map(|cell| {

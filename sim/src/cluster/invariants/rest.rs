@@ -44,6 +44,7 @@ impl Cluster {
                 outcome = self
                     .check_shares()
                     .and_then(|()| self.check_groups())
+                    .and_then(|()| self.check_servers())
                     .and_then(|()| self.check_cells())
                     .and_then(|()| self.check_previous_owners());
             }
@@ -53,13 +54,13 @@ impl Cluster {
         }
     }
 
-    /// A store takes longer: slots wait for disks, and a rollout replaces one pod at a time.
+    /// A store takes longer: operator and agents each wait for disks, and a rollout replaces one pod at a time.
     fn settling_max(&self) -> Duration {
         let pods = u32::try_from(self.kubernetes.replicas.unwrap_or(0)).unwrap_or(u32::MAX);
         let more = self
             .setup
             .store
-            .map(|it| it.hold_time() + REPLACEMENT * pods);
+            .map(|it| 2 * it.hold_time() + REPLACEMENT * pods);
         SETTLING_MAX + more.unwrap_or_default()
     }
 

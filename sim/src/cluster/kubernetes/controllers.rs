@@ -7,6 +7,7 @@ use rand::RngExt;
 use slotmesh_mesh::identity::Uid;
 use slotmesh_mesh::time::Instant;
 use slotmesh_planner::Readiness;
+use slotmesh_valkey::Findings;
 
 use super::{Kubernetes, Pod, millis};
 use crate::cluster::Link;
@@ -213,7 +214,9 @@ impl Kubernetes {
             running_since: None,
             terminating: false,
             drained: false,
-            copy_of: None,
+            findings: Findings::default(),
+            server_id: None,
+            has_synced: false,
             leaving_since: None,
             ends_at: None,
             listed: true,

@@ -34,6 +34,8 @@ impl Kubernetes {
                     removed.push(*uid);
                 }
                 None if must_end || node.link == Link::Off => {}
+                None if self.late_volumes.contains(&pod.name) => {}
+                None if pod.is_agent && self.late_agents.contains(&pod.node) => {}
                 None => {
                     if self.alarm.has_come(now, pod.starts_at) {
                         pod.running_since = Some(now);
@@ -71,7 +73,7 @@ impl Kubernetes {
             pod.has_address |= reports && pod.running_since.is_some();
             let is_ready = match (pod.running_since, pod.defect) {
                 _ if !reports => node.lost_since.is_none() && pod.readiness == Readiness::Ready,
-                (None, _) | (_, Some(Defect::Hangs | Defect::NeverReady)) => false,
+                (None, _) | (_, Some(Defect::Hangs | Defect::Frozen | Defect::NeverReady)) => false,
                 _ if pod.is_agent => pod.member_since.is_some() && !must_end,
                 (Some(since), _) if self.setup.routed => {
                     self.alarm.has_come(now, since + LOADED_AFTER)

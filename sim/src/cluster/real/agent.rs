@@ -83,8 +83,9 @@ impl Agent {
                 );
             }
         }
-        let copies = servers::reports(map, map.member(me).into_iter(), kubernetes);
-        results.extend(servers::probe_results(copies));
+        if let Some(member) = map.member(me) {
+            results.extend(servers::probe_results(map, member, kubernetes));
+        }
         results
     }
 }

@@ -13,6 +13,7 @@ fn valkey(primaries: Option<u16>, nodes: usize) -> Setup {
         store: Some(Store {
             is_valkey: true,
             has_disks: true,
+            sets_hold: false,
         }),
         primaries,
         max_members: 8,

@@ -1,3 +1,6 @@
+use slotmesh_mesh::load::{LoadReport, ServerReport};
+use slotmesh_mesh::map::{Folders, ServerId};
+
 use super::*;
 
 fn three() -> Store {
@@ -172,4 +175,97 @@ fn a_server_that_is_ready_only_with_slots_does_not_hold_up_a_rollout() {
     (pod.revision, pod.readiness) = ("b".into(), Readiness::NotYet);
     store.run(5);
     assert_eq!(store.slots().len(), 3);
+}
+
+#[test]
+fn the_hold_time_begins_when_the_first_pod_is_back() {
+    let mut store = three();
+    let before = store.slots();
+    (100..103).for_each(|number| store.delete(number));
+    store.run(700);
+    assert_eq!(store.map().held(), SlotSet::full());
+    assert!(
+        store
+            .cell
+            .report()
+            .held
+            .iter()
+            .all(|held| held.until.is_none())
+    );
+    store.add(200, 1);
+    store.run(5);
+    store.take_over();
+    assert_eq!(outcomes(&store.run(590)), []);
+    store.add(201, 2);
+    store.run(20);
+    let after = store.slots();
+    assert!(before["store-1"].difference(&after["store-1"]).is_empty());
+    assert!(store.map().held().is_empty(), "the time of store-2 is over");
+}
+
+#[test]
+fn a_hold_without_end_keeps_slots_and_no_entry_of_a_pod_that_has_none() {
+    let mut store = three();
+    let endless = Duration::from_secs(Folders::HOLD_WITHOUT_END.into());
+    store.change_policy(|policy| policy.hold = Some(endless));
+    store.cell.pod(102).ending = true;
+    store.run(3);
+    store.delete(102);
+    store.delete(101);
+    store.run(700);
+    let held = store.cell.report().held;
+    assert!(matches!(&held[..], [held] if held.pod == "store-1" && held.until.is_none()));
+    assert_eq!(store.map().folders.as_ref().unwrap().hold_time(), None);
+}
+
+#[test]
+fn servers_that_cannot_migrate_keep_their_slots_through_a_rollout() {
+    let mut store = three();
+    store.migrates = false;
+    store.run(1);
+    let before = store.slots();
+    store.cell.pod(101).ending = true;
+    store.run(20);
+    assert_eq!(store.slots(), before);
+    store.delete(101);
+    store.add(201, 2);
+    store.run(5);
+    assert_eq!(store.slots(), before);
+}
+
+#[test]
+fn the_map_says_when_a_pod_has_returned_with_another_server() {
+    let mut store = three();
+    let report = |store: &mut Store, pod: u8, server: u64| {
+        let server = ServerReport {
+            id: ServerId(server),
+            losses: Vec::new(),
+        };
+        let answer = LoadReport {
+            servers: vec![(uid(pod), server)],
+            ..LoadReport::default()
+        };
+        let now = at(store.cell.now);
+        store
+            .cell
+            .planner
+            .show(now, |seen| seen.loads = Some([(uid(1), answer)].into()));
+        store.run(2);
+        let known = &store.map().folders.as_ref().unwrap().known;
+        let folders = known
+            .iter()
+            .map(|folder| (folder.server.0, folder.lost.map(|id| id.0)));
+        Vec::from_iter(folders)
+    };
+    assert_eq!(report(&mut store, 100, 7), [(7, None)]);
+    assert_eq!(report(&mut store, 101, 8), [(7, None), (8, None)]);
+    assert_eq!(
+        report(&mut store, 100, 8),
+        [(7, None), (8, None)],
+        "an address was used again"
+    );
+    store.delete(100);
+    store.add(200, 1);
+    store.run(5);
+    assert_eq!(report(&mut store, 200, 9), [(9, Some(7)), (8, None)]);
 }

@@ -2,50 +2,53 @@
 
 use std::net::{IpAddr, SocketAddr};
 
-use slotmesh_mesh::slot::{SLOT_COUNT, SlotSet};
+use slotmesh_map::slot::{SLOT_COUNT, SlotSet};
 
 /// The cluster as one server sees it.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct Topology {
-    pub(super) me: Node,
-    pub(super) others: Vec<Node>,
+pub struct Topology {
+    pub me: Node,
+    pub others: Vec<Node>,
 }
 
 /// One line of `CLUSTER NODES`: the asked server itself, or another one as it sees it.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct Node {
+pub struct Node {
     /// Its name in the cluster of servers.
-    pub(super) id: String,
+    pub id: String,
     /// Where clients find it. A server that nobody has contacted yet does not know its own address.
-    pub(super) address: Option<SocketAddr>,
+    pub address: Option<SocketAddr>,
     /// The port on which servers talk to each other.
-    pub(super) bus_port: u16,
+    pub bus_port: u16,
     /// It owns slots itself, and is no replica.
-    pub(super) is_primary: bool,
+    pub is_primary: bool,
     /// The ID of its primary, if it is a replica.
-    pub(super) replica_of: Option<String>,
+    pub replica_of: Option<String>,
     /// It lacks `cluster-replica-no-failover yes`, and so could take over by itself.
-    pub(super) may_fail_over: bool,
+    pub may_fail_over: bool,
     /// It was contacted, and has not answered yet.
-    pub(super) is_new: bool,
+    pub is_new: bool,
     /// There is a connection to it, and it is not flagged as failing.
-    pub(super) is_up: bool,
+    pub is_up: bool,
     /// When it last answered, in milliseconds by the clock of the server that says so.
-    pub(super) heard_at: u64,
+    pub heard_at: u64,
     /// Of two servers that claim a slot, the one with the higher epoch has it.
-    pub(super) epoch: u64,
-    pub(super) slots: SlotSet,
+    pub epoch: u64,
+    pub slots: SlotSet,
 }
 
 impl Node {
-    pub(super) fn has_any_of(&self, slots: &SlotSet) -> bool {
-        !self.slots.intersection(slots).is_empty()
+    #[must_use]
+    pub fn has_any_of(&self, slots: &SlotSet) -> bool {
+        let mut runs = self.slots.ranges();
+        runs.any(|(first, last)| slots.overlaps_range(first, last))
     }
 }
 
 impl Topology {
     /// Reads the answer; `None` if it is not one.
-    pub(super) fn read(text: &str) -> Option<Self> {
+    #[must_use]
+    pub fn read(text: &str) -> Option<Self> {
         let mut me = None;
         let mut others = Vec::new();
         for line in text.lines().filter(|line| !line.trim().is_empty()) {
@@ -65,31 +68,45 @@ impl Topology {
         others.find(|node| node.address == Some(address))
     }
 
-    pub(super) fn nodes(&self) -> impl Iterator<Item = &Node> {
+    pub fn nodes(&self) -> impl Iterator<Item = &Node> {
         std::iter::once(&self.me).chain(&self.others)
     }
 
-    pub(super) fn node(&self, id: &str) -> Option<&Node> {
+    #[must_use]
+    pub fn node(&self, id: &str) -> Option<&Node> {
         self.nodes().find(|node| node.id == id)
     }
 
     /// The primary of this server, if it is a replica.
-    pub(super) fn primary(&self) -> Option<&Node> {
+    #[must_use]
+    pub fn primary(&self) -> Option<&Node> {
         self.node(self.me.replica_of.as_ref()?)
     }
 
     /// The servers that replicate that one, or did until they failed.
-    pub(super) fn replicas_of(&self, primary: &Node) -> impl Iterator<Item = &Node> {
+    pub fn replicas_of(&self, primary: &Node) -> impl Iterator<Item = &Node> {
         let nodes = self.nodes();
         nodes.filter(|node| node.replica_of.as_ref() == Some(&primary.id))
     }
 
-    pub(super) fn has_replica(&self) -> bool {
+    #[must_use]
+    pub fn has_replica(&self) -> bool {
         self.replicas_of(&self.me).next().is_some()
     }
 
+    /// The slots for which this server knows an owner.
+    pub(crate) fn recorded_slots(&self) -> SlotSet {
+        self.nodes().map(|node| &node.slots).collect()
+    }
+
+    /// Whether the two servers remember a common one, and so have been in one cluster.
+    pub(crate) fn is_related_to(&self, other: &Self) -> bool {
+        self.nodes().any(|node| other.node(&node.id).is_some())
+    }
+
     /// The slots that this server thinks others own.
-    pub(super) fn held_by_others(&self) -> SlotSet {
+    #[must_use]
+    pub fn held_by_others(&self) -> SlotSet {
         let others = self.others.iter();
         others.fold(SlotSet::empty(), |all, node| all.union(&node.slots))
     }

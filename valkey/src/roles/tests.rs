@@ -1,15 +1,14 @@
-use super::super::fixture::{Servers, id, node};
 use super::*;
-use crate::table::tests::address;
+use crate::fixture::{Servers, address, id, node};
 
-fn changes(servers: &Servers) -> Vec<(u8, Change)> {
-    let of = |me| Some((me, change(&servers.wanted(me), &servers.seen(me), true)?));
+fn changes(servers: &Servers) -> Vec<(u8, Command)> {
+    let of = |me| Some((me, propose(&servers.desired(me), &servers.observed(me))?));
     (1..=4).filter_map(of).collect()
 }
 
-fn switchover() -> Change {
-    Change::Switchover {
-        id: id(1),
+fn switchover() -> Command {
+    Command::SwitchOver {
+        primary: id(1),
         address: address(1),
     }
 }
@@ -19,7 +18,7 @@ fn an_empty_server_attaches_to_a_primary_that_lives_and_has_slots() {
     let mut servers = Servers::new();
     assert_eq!(changes(&servers), []);
     servers.empty(2);
-    assert_eq!(changes(&servers), [(2, Change::Attach(id(1)))]);
+    assert_eq!(changes(&servers), [(2, Command::Attach(id(1)))]);
     servers.at(1).node = node(1, "");
     assert_eq!(changes(&servers), []);
 }
@@ -27,14 +26,15 @@ fn an_empty_server_attaches_to_a_primary_that_lives_and_has_slots() {
 #[test]
 fn the_replica_that_the_map_names_gets_a_switchover_and_no_migration() {
     let mut servers = Servers::new();
-    let awaits = |it: &Servers, to| awaits_switchover(&it.wanted(1), &it.seen(1), &to);
+    let awaits =
+        |servers: &Servers, to| awaits_switchover(&servers.desired(1), &servers.observed(1), &to);
     assert!(!awaits(&servers, node(4, "9000")));
     servers.promote(2);
     assert_eq!(changes(&servers), [(2, switchover())]);
     assert!(awaits(&servers, node(4, "9000")));
     // If it has restarted empty, it first copies the server that has the keys.
     servers.empty(2);
-    assert_eq!(changes(&servers), [(2, Change::Attach(id(1)))]);
+    assert_eq!(changes(&servers), [(2, Command::Attach(id(1)))]);
     assert!(awaits(&servers, node(2, "")));
     // With slots of its own it cannot.
     servers.at(2).node = node(2, "16000");
@@ -52,16 +52,12 @@ fn of_two_replicas_that_get_slots_only_one_switches_over() {
 }
 
 #[test]
-fn a_replica_that_is_to_be_a_further_primary_detaches_while_its_primary_lives() {
+fn a_replica_that_is_to_be_a_further_primary_detaches() {
     let mut servers = Servers::new();
     servers.listed(1).slots = "0-3999".parse().unwrap();
     servers.listed(2).slots = "4000-7999".parse().unwrap();
     servers.listed(2).replica_of = None;
-    assert_eq!(changes(&servers), [(2, Change::Detach)]);
-    servers.kill(1);
-    assert_eq!(changes(&servers), []);
-    let without_copy = change(&servers.wanted(2), &servers.seen(2), false);
-    assert_eq!(without_copy, Some(Change::Detach));
+    assert_eq!(changes(&servers), [(2, Command::Detach)]);
 }
 
 #[test]
@@ -70,6 +66,6 @@ fn replicas_stay_with_a_primary_until_its_keys_have_left() {
     servers.dissolve();
     assert_eq!(changes(&servers), []);
     servers.at(1).node = node(1, "");
-    let attach = Change::Attach(id(4));
+    let attach = Command::Attach(id(4));
     assert_eq!(changes(&servers), [(2, attach.clone()), (3, attach)]);
 }

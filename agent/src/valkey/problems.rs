@@ -1,0 +1,67 @@
+//! Puts what a server waits for into the words that the operator shows.
+
+use std::net::SocketAddr;
+
+use slotmesh_mesh::load::{Cause, ServerProblem};
+use slotmesh_mesh::time::Instant;
+use slotmesh_valkey::{Command, Desired, Wait};
+
+/// Digits of a server's ID that a person needs to find it in `CLUSTER NODES`.
+const ID_DIGITS: usize = 8;
+
+/// The gravest of the waits that a person should know of. `missing` is the number of slots that the
+/// server lacks.
+pub(super) fn of_waits(
+    desired: &Desired,
+    waits: &[(Command, Wait)],
+    missing: u16,
+    unix_seconds: impl Fn(Instant) -> u64,
+) -> Option<ServerProblem> {
+    let name = |address: &SocketAddr| match desired.servers.get(address) {
+        Some(pod) => Cause::from(&pod.name),
+        None => Cause::from(address.to_string()),
+    };
+    let problems = waits
+        .iter()
+        .filter_map(|(command, wait)| match (command, wait) {
+            (_, Wait::Decision(rival)) => Some((0, ServerProblem::ConflictingKeys(name(rival)))),
+            (Command::Migrate(moved), Wait::Migration(cause)) => {
+                let cause = format!("to {}: {cause}", name(&moved.address));
+                Some((1, ServerProblem::MoveFailed(cause.into())))
+            }
+            // A replica that waits for its primary's disk lacks no slots. Their owner reports that.
+            _ if missing == 0 => None,
+            (_, Wait::Disk { pod, server, until }) => {
+                let slots = match command {
+                    Command::Claim(claim) => claim.slots.len(),
+                    _ => missing,
+                };
+                let problem = ServerProblem::AwaitsDisk {
+                    pod: pod.as_ref().map(Cause::from),
+                    server: describe(server.as_ref()).into(),
+                    slots,
+                    until_unix_seconds: until.map(&unix_seconds),
+                };
+                Some((2, problem))
+            }
+            (Command::Claim(_) | Command::TakeOver { .. }, Wait::Answer(address)) => {
+                Some((3, ServerProblem::AwaitsAnswer(name(address))))
+            }
+            (_, Wait::Agent(address)) => {
+                Some((4, ServerProblem::SourceWithoutAgent(name(address))))
+            }
+            _ => None,
+        });
+    problems.min().map(|(_, problem)| problem)
+}
+
+fn describe(server: Option<&(String, Option<SocketAddr>)>) -> String {
+    let Some((id, address)) = server else {
+        return "a server that no other one remembers".to_owned();
+    };
+    let id = id.get(..ID_DIGITS).unwrap_or(id);
+    match address {
+        Some(address) => format!("server {id}, last at {}", address.ip()),
+        None => format!("server {id}"),
+    }
+}

@@ -1,0 +1,168 @@
+//! Prepares the next portion of a move: the last one must be over, and the target must have room
+//! and the source's functions.
+
+use redis::RedisResult;
+use slotmesh_mesh::slot::SlotSet;
+use slotmesh_transport::clock;
+use slotmesh_valkey::{Move, Report};
+
+use super::super::commands::{Memory, Migration};
+use super::super::connection::Connection;
+use super::super::handover::Sizes;
+use super::Server;
+
+impl Server {
+    /// The slots to migrate now, if there are any.
+    pub(super) async fn prepare_migration(
+        &mut self,
+        server: &mut Connection,
+        own: &Report,
+        moved: &Move,
+        migrations: &[Migration],
+        is_cache: bool,
+    ) -> RedisResult<Option<SlotSet>> {
+        let handover = self.handovers.entry(moved.target.clone()).or_default();
+        let mut running = migrations.iter().filter(|migration| migration.is_running);
+        let is_busy =
+            running.any(|migration| [&moved.target, &own.me().id].contains(&&migration.target));
+        if is_busy || !handover.attempts.is_due(clock::now()) {
+            return Ok(None);
+        }
+        let asked = async {
+            let mut target = self.access.connect(moved.address).await.ok()?;
+            Some((target.memory().await.ok()?, target))
+        };
+        let Some((room, mut target)) = asked.await else {
+            return self.cannot_move(
+                moved,
+                "this node's agent cannot read how much memory it has",
+            );
+        };
+        // A target that was a replica a moment ago still has its old keys in its log.
+        let info = target.info().await;
+        if info.is_ok_and(|info| info.is_empty() && info.is_rewriting) {
+            return Ok(None);
+        }
+        if std::mem::take(&mut handover.is_started) {
+            let last = migrations
+                .iter()
+                .find(|migration| migration.target == moved.target);
+            if let Some(cause) = failure(last, &mut target).await {
+                handover.shrink();
+                return self.cannot_move(moved, &cause);
+            }
+            handover.attempts.succeeded();
+        }
+
+        let held = server.memory().await?;
+        if let Err(cause) = copy_libraries(server, held, &mut target, room).await {
+            // A cache would lose its keys by waiting, and still lack the functions.
+            if !is_cache {
+                return self.cannot_move(moved, &cause);
+            }
+            tracing::warn!(server = %self.address, target = %moved.address, cause, "functions stay behind");
+        }
+        let portion = if handover.fits_all(held, room, moved.sources) {
+            moved.slots.clone()
+        } else {
+            // A user without the permission to count keys still moves them, as if they were spread
+            // evenly.
+            let even = own.me().slots.iter().map(|slot| (slot.number(), 1));
+            let keys = server.key_counts().await.unwrap_or_else(|_| even.collect());
+            handover.portion(&moved.slots, &Sizes::new(keys, held), room, moved.sources)
+        };
+        if portion.is_empty() {
+            let (used, limit, count) = (room.used, room.limit, moved.slots.len());
+            let cause = format!(
+                "no room for the keys of {count} slots (used_memory {used}, maxmemory {limit})"
+            );
+            return self.cannot_move(moved, &cause);
+        }
+        Ok(Some(portion))
+    }
+
+    /// Takes the answer to `MIGRATESLOTS`. Returns whether the migration has begun.
+    pub(super) fn note_start(
+        &mut self,
+        moved: &Move,
+        answer: RedisResult<()>,
+    ) -> RedisResult<bool> {
+        match answer {
+            Ok(()) => {
+                self.handovers
+                    .entry(moved.target.clone())
+                    .or_default()
+                    .is_started = true;
+                Ok(true)
+            }
+            // For example, a module forbids migrations.
+            Err(error) if error.code() == Some("ERR") => {
+                self.cannot_move(moved, error.detail().unwrap_or_default())?;
+                Ok(false)
+            }
+            Err(error) => Err(error),
+        }
+    }
+
+    fn cannot_move(&mut self, moved: &Move, cause: &str) -> RedisResult<Option<SlotSet>> {
+        let (server, target) = (self.address, moved.address);
+        tracing::warn!(%server, %target, cause, "keys cannot be moved");
+        let handover = self.handovers.entry(moved.target.clone()).or_default();
+        handover
+            .attempts
+            .failed(clock::now(), format!("to {target}: {cause}"));
+        Ok(None)
+    }
+}
+
+/// Why a migration has failed, if it has.
+async fn failure(migration: Option<&Migration>, target: &mut Connection) -> Option<String> {
+    let migration = migration?;
+    let here = migration.failure.clone()?;
+    if !here.contains("on the target node") {
+        return Some(here);
+    }
+    // One of the two servers knows the cause, and the other only that the connection was lost.
+    let mut there = target.migrations().await.unwrap_or_default().into_iter();
+    let there = there.find(|other| other.name == migration.name);
+    there.and_then(|other| other.failure).or(Some(here))
+}
+
+/// Loads into the target the function libraries that it lacks. They belong to a server and not to
+/// slots, so no migration carries them. A library that it has already stays as it is.
+async fn copy_libraries(
+    source: &mut Connection,
+    of_source: Memory,
+    target: &mut Connection,
+    of_target: Memory,
+) -> Result<(), String> {
+    if of_source.libraries == 0 {
+        return Ok(());
+    }
+    let copied = async {
+        let present = target.libraries().await?;
+        for (name, code) in source.libraries().await? {
+            if !present.contains_key(&name) {
+                target.load_library(&code).await?;
+            }
+        }
+        RedisResult::Ok(())
+    };
+    match copied.await {
+        Ok(()) => Ok(()),
+        // The agents' user of 0.3.0 can only count libraries.
+        Err(error) if error.code() == Some("NOPERM") => {
+            if of_target.libraries >= of_source.libraries {
+                return Ok(());
+            }
+            Err(
+                "it lacks function libraries; load them there, or give the agents' user \
+                 +function|list +function|load"
+                    .to_owned(),
+            )
+        }
+        Err(error) => Err(format!(
+            "its function libraries cannot be loaded there: {error}"
+        )),
+    }
+}

@@ -1,0 +1,335 @@
+//! The commands that can make a server drop keys. They are private to this file, and the only way
+//! in is [`Server::execute`], which needs a permit of the gate.
+
+use std::net::SocketAddr;
+use std::time::Duration;
+
+use redis::{Pipeline, RedisResult, cmd};
+use slotmesh_mesh::slot::SlotSet;
+use slotmesh_valkey::{Claim, Command, Link, Permit, Poll, Proof, Topology};
+use tokio::time::{Instant, sleep, timeout_at};
+
+use super::super::commands::{Migration, cluster};
+use super::super::connection::Connection;
+use super::Server;
+
+/// Time for which a server holds writes back if the agent does not end that. It is far above
+/// [`CATCH_UP_TIMEOUT`], so that no write is accepted again before a delayed takeover.
+const WRITE_PAUSE: Duration = Duration::from_secs(5);
+/// Time in which the replica must have all writes, or the switchover is tried again later.
+const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(1);
+const POLL_PAUSE: Duration = Duration::from_millis(2);
+/// How often, and after which pause, a server is asked whether it has heard of another one's epoch.
+const BUMPS_MAX: usize = 10;
+const BUMP_PAUSE: Duration = Duration::from_millis(10);
+
+impl Server {
+    /// Carries out a permit. Returns false if the servers have changed since the poll, or it is too
+    /// early.
+    pub(super) async fn execute(
+        &mut self,
+        server: &mut Connection,
+        poll: &Poll,
+        permit: &Permit,
+        migrations: &[Migration],
+    ) -> RedisResult<bool> {
+        let own = &poll.survey.own;
+        let (name, is_done) = match (permit.command(), permit.proof()) {
+            (Command::Meet(address), _) => {
+                let Some(other) = poll.survey.at(Some(*address)) else {
+                    return Ok(false);
+                };
+                let mut meet = cluster("MEET");
+                meet.arg((
+                    address.ip().to_string(),
+                    address.port(),
+                    other.me().bus_port,
+                ));
+                server.ask::<()>(&meet).await?;
+                ("meet", true)
+            }
+            (Command::Forget(id), _) => {
+                server.ask::<()>(cluster("FORGET").arg(id)).await?;
+                ("forget", true)
+            }
+            (Command::Claim(claim), Proof::EmptyOwner(owner)) => (
+                "claim",
+                self.claim_from_empty(server, claim, &own.me().id, owner)
+                    .await?,
+            ),
+            (Command::Claim(claim), _) => {
+                self.claim(server, claim, &own.me().id).await?;
+                ("claim", true)
+            }
+            (Command::Migrate(moved), proof) => {
+                let is_cache = proof == Proof::Cache;
+                let prepared = self.prepare_migration(server, own, moved, migrations, is_cache);
+                let Some(portion) = prepared.await? else {
+                    return Ok(false);
+                };
+                let mut migrate = cluster("MIGRATESLOTS");
+                migrate.arg(("SLOTSRANGE", runs(&portion), "NODE", &moved.target));
+                let outcome = server.ask(&migrate).await;
+                ("migrate", self.note_start(moved, outcome)?)
+            }
+            (Command::Attach(primary), _) => {
+                server.ask::<()>(cluster("REPLICATE").arg(primary)).await?;
+                ("replicate", true)
+            }
+            (Command::Detach, _) => {
+                detach(server, own.info.is_persistent).await?;
+                ("replicate", true)
+            }
+            (
+                Command::TakeOver {
+                    replica,
+                    primary,
+                    offset,
+                },
+                _,
+            ) => (
+                "failover",
+                self.take_over(*replica, primary, *offset).await?,
+            ),
+            (Command::SwitchOver { primary, address }, _) => (
+                "switchover",
+                self.switch_over(server, primary, *address).await?,
+            ),
+        };
+        if is_done {
+            self.metrics.server_command(name);
+            let (server, command, proof) = (self.address, permit.command(), permit.proof());
+            if matches!(command, Command::Meet(_) | Command::Forget(_)) {
+                tracing::debug!(%server, ?command, ?proof, "command sent to a server");
+            } else {
+                tracing::info!(%server, ?command, ?proof, "command sent to a server");
+            }
+        }
+        Ok(is_done)
+    }
+
+    async fn connect_to(&self, address: SocketAddr) -> RedisResult<Connection> {
+        let connected = self.access.connect(address).await;
+        connected.map_err(|_| timed_out("this node's agent cannot reach the other server"))
+    }
+
+    /// The other servers believe the claim with the highest epoch. Their gossip would take seconds
+    /// to spread it, so the server is made to broadcast it.
+    async fn claim(&self, server: &mut Connection, claim: &Claim, me: &str) -> RedisResult<()> {
+        // A server that ends an import broadcasts. So the last slot is "imported", from any server.
+        if let Some((source, (_, last))) = claim
+            .import_from
+            .as_deref()
+            .zip(claim.slots.ranges().last())
+        {
+            let others = claim
+                .slots
+                .difference(&[(last, last)].into_iter().collect());
+            let mut import = assign(&others, &claim.taken);
+            for (word, node) in [("IMPORTING", source), ("NODE", me)] {
+                import
+                    .add_command(cluster("SETSLOT"))
+                    .arg((last, word, node));
+            }
+            return import.exec_async(&mut server.commands).await;
+        }
+        // Valkey 9 also broadcasts when its epoch rises, which the highest one does not.
+        if bump_epoch(server, assign(&claim.slots, &claim.taken)).await? {
+            return Ok(());
+        }
+        if let Some(other) = claim.bump_first
+            && let Ok(mut other) = self.access.connect(other).await
+            && bump_epoch(&mut other, redis::pipe()).await.is_ok()
+        {
+            for _ in 0..BUMPS_MAX {
+                sleep(BUMP_PAUSE).await;
+                if bump_epoch(server, redis::pipe()).await? {
+                    break;
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// The owner holds writes back until it has heard of the claim, so that it stays empty.
+    async fn claim_from_empty(
+        &self,
+        server: &mut Connection,
+        claim: &Claim,
+        me: &str,
+        owner: SocketAddr,
+    ) -> RedisResult<bool> {
+        let mut owner = self.connect_to(owner).await?;
+        let paused_at = pause_writes(&mut owner).await?;
+        if !owner.info().await?.is_empty() || paused_at.elapsed() > CATCH_UP_TIMEOUT {
+            resume_writes(&mut owner).await?;
+            return Ok(false);
+        }
+        self.claim(server, claim, me).await?;
+        let has_heard = |topology: &Topology| !topology.me.has_any_of(&claim.slots);
+        resume_writes_when(&mut owner, paused_at, has_heard).await?;
+        Ok(true)
+    }
+
+    /// Makes a replica the primary of its shard at once, without votes.
+    async fn take_over(
+        &self,
+        replica: SocketAddr,
+        primary: &str,
+        offset: u64,
+    ) -> RedisResult<bool> {
+        let mut server = self.connect_to(replica).await?;
+        // Another agent may have acted since the survey, and a sibling may lead by now.
+        let topology = server.topology().await?;
+        let follows =
+            topology.is_some_and(|topology| topology.me.replica_of.as_deref() == Some(primary));
+        // A takeover drops the writes that the replica has received and not applied.
+        if !follows || server.info().await?.offset != offset {
+            return Ok(false);
+        }
+        server
+            .ask::<()>(cluster("FAILOVER").arg("TAKEOVER"))
+            .await?;
+        Ok(true)
+    }
+
+    /// Takes over from a living primary, which holds writes back meanwhile and then redirects them.
+    /// Valkey's own switchover needs the votes of most primaries.
+    async fn switch_over(
+        &self,
+        server: &mut Connection,
+        id: &str,
+        address: SocketAddr,
+    ) -> RedisResult<bool> {
+        let mut old = self.connect_to(address).await?;
+        if is_migrating(&mut old).await? {
+            return Ok(false);
+        }
+        let paused_at = pause_writes(&mut old).await?;
+        let caught_up =
+            timeout_at(paused_at + CATCH_UP_TIMEOUT, catch_up(server, &mut old, id)).await;
+        let caught_up =
+            caught_up.unwrap_or_else(|_| Err(timed_out("the replica does not catch up")));
+        if !matches!(caught_up, Ok(true)) || paused_at.elapsed() > 2 * CATCH_UP_TIMEOUT {
+            resume_writes(&mut old).await?;
+            return caught_up.map(|_| false);
+        }
+        server
+            .ask::<()>(cluster("FAILOVER").arg("TAKEOVER"))
+            .await?;
+        resume_writes_when(&mut old, paused_at, |topology| !topology.me.is_primary).await?;
+        let (server, paused) = (self.address, paused_at.elapsed());
+        tracing::info!(%server, old = %address, ?paused, "switchover completed");
+        Ok(true)
+    }
+}
+
+/// Begins a transaction that gives the server these slots, of which others own the `taken` ones.
+fn assign(slots: &SlotSet, taken: &SlotSet) -> Pipeline {
+    let mut pipeline = redis::pipe();
+    pipeline.atomic();
+    for (subcommand, slots) in [
+        ("DELSLOTSRANGE", &taken.intersection(slots)),
+        ("ADDSLOTSRANGE", slots),
+    ] {
+        if !slots.is_empty() {
+            pipeline.add_command(cluster(subcommand)).arg(runs(slots));
+        }
+    }
+    pipeline
+}
+
+fn runs(slots: &SlotSet) -> Vec<(u16, u16)> {
+    slots.ranges().collect()
+}
+
+/// Sends `BUMPEPOCH` after these commands. Returns whether the epoch rose.
+async fn bump_epoch(server: &mut Connection, mut commands: Pipeline) -> RedisResult<bool> {
+    commands.add_command(cluster("BUMPEPOCH"));
+    let answers: Vec<String> = commands.query_async(&mut server.commands).await?;
+    Ok(answers.iter().any(|answer| answer.starts_with("BUMPED")))
+}
+
+/// Makes a replica an empty primary. Valkey 9.1 leaves the discarded keys in its log, and fails at
+/// each start once it has imported one of their slots. So the log is written anew.
+async fn detach(server: &mut Connection, is_persistent: bool) -> RedisResult<()> {
+    let mut detach = redis::pipe();
+    detach.atomic();
+    detach.add_command(cluster("REPLICATE")).arg(&["NO", "ONE"]);
+    if is_persistent {
+        detach.cmd("BGREWRITEAOF");
+    }
+    detach.exec_async(&mut server.commands).await
+}
+
+/// Returns when the pause began at the earliest.
+async fn pause_writes(server: &mut Connection) -> RedisResult<Instant> {
+    let (begun, milliseconds) = (Instant::now(), WRITE_PAUSE.as_millis().to_string());
+    server
+        .ask::<()>(cmd("CLIENT").arg(("PAUSE", milliseconds, "WRITE")))
+        .await?;
+    Ok(begun)
+}
+
+async fn resume_writes(server: &mut Connection) -> RedisResult<()> {
+    server.ask(cmd("CLIENT").arg("UNPAUSE")).await
+}
+
+/// Writes that a server accepts before it has heard that its slots are gone would be lost.
+async fn resume_writes_when(
+    server: &mut Connection,
+    paused_at: Instant,
+    has_heard: impl Fn(&Topology) -> bool,
+) -> RedisResult<()> {
+    let resumed = async {
+        while server
+            .topology()
+            .await?
+            .is_some_and(|topology| !has_heard(&topology))
+        {
+            sleep(POLL_PAUSE).await;
+        }
+        resume_writes(server).await
+    };
+    let resumed = timeout_at(paused_at + WRITE_PAUSE, resumed).await;
+    resumed.map_err(|_| timed_out("the former owner has not heard of the change"))?
+}
+
+async fn is_migrating(server: &mut Connection) -> RedisResult<bool> {
+    let migrations = server.migrations().await?;
+    Ok(migrations.iter().any(|migration| migration.is_running))
+}
+
+/// Waits until the replica has all writes of its paused primary, and knows its slots and epoch: it
+/// would otherwise take slots that have just left, or not outrank the primary. Returns false if
+/// the switchover must not go on.
+async fn catch_up(replica: &mut Connection, old: &mut Connection, id: &str) -> RedisResult<bool> {
+    let is_migrating = is_migrating(old).await?;
+    let old_self = old.topology().await?.map(|topology| topology.me);
+    let Some(old_self) = old_self.filter(|me| me.id == id && me.is_primary && !is_migrating) else {
+        return Ok(false);
+    };
+    let written = old.info().await?;
+    loop {
+        let (info, observed) = (replica.info().await?, replica.topology().await?);
+        let known = observed.as_ref().and_then(Topology::primary);
+        let Some(known) = known.filter(|primary| primary.id == id && info.link == Link::Up) else {
+            return Ok(false);
+        };
+        if (known.epoch, &known.slots) != (old_self.epoch, &old_self.slots) {
+            return Ok(false);
+        }
+        // After a network cut the link can look up although it leads to an earlier process.
+        if info.replication_id != written.replication_id {
+            return Ok(false);
+        }
+        if info.offset >= written.offset {
+            return Ok(true);
+        }
+        sleep(POLL_PAUSE).await;
+    }
+}
+
+fn timed_out(cause: &'static str) -> redis::RedisError {
+    std::io::Error::new(std::io::ErrorKind::TimedOut, cause).into()
+}

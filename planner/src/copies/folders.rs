@@ -1,0 +1,75 @@
+//! Tells agents how long keys on a disk are waited for, and which Valkey server each pod has.
+//!
+//! A server keeps its ID in the folder that has its keys. So a pod that returns with another ID has
+//! lost them, and agents need not wait for the former server any longer.
+
+use std::collections::BTreeMap;
+
+use slotmesh_mesh::identity::Uid;
+use slotmesh_mesh::load::LoadReport;
+use slotmesh_mesh::map::{Folder, Folders, HOLD_DEFAULT, ServerId, WIRE_VERSION_WITH_FOLDERS};
+
+use crate::draft::Draft;
+use crate::facts::Facts;
+
+use super::disks::keeps_name;
+
+/// The server in each pod as its agent last saw it, by cell.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct ServerIds(BTreeMap<String, BTreeMap<Uid, ServerId>>);
+
+impl ServerIds {
+    /// Takes the answers of one poll of a cell. Returns whether they differ from the last.
+    pub(crate) fn observe(&mut self, cell: &str, reports: &BTreeMap<Uid, LoadReport>) -> bool {
+        let servers = reports.values().flat_map(|report| &report.servers);
+        let ids: BTreeMap<_, _> = servers.map(|(pod, server)| (*pod, server.id)).collect();
+        self.0
+            .insert(cell.to_owned(), ids.clone())
+            .unwrap_or_default()
+            != ids
+    }
+
+    /// Writes the folders of the pods with a disk into each draft.
+    pub(crate) fn record(&mut self, facts: &Facts<'_>, drafts: &mut [Draft]) {
+        self.0
+            .retain(|cell, _| facts.records.current().any(|map| map.cell == *cell));
+        let Some(selected) = facts
+            .inventory
+            .selected
+            .as_ref()
+            .filter(|_| facts.policy.servers_follow)
+        else {
+            return drafts.iter_mut().for_each(|draft| draft.map.folders = None);
+        };
+        // A pod may return in another cell.
+        let recorded = facts.records.current().flat_map(|map| &map.folders);
+        let recorded = recorded.flat_map(|folders| &folders.known);
+        let mut known: BTreeMap<String, Folder> = recorded
+            .map(|folder| (folder.pod.clone(), folder.clone()))
+            .collect();
+        for (uid, server) in self.0.values().flatten() {
+            // The address of a pod that ends may already lead to the server of another.
+            let Some(pod) = selected.pods.get(uid).filter(|pod| !pod.ending) else {
+                continue;
+            };
+            let before = known.get(&pod.name).map(|folder| folder.server);
+            if before != Some(*server) && known.values().all(|folder| folder.server != *server) {
+                let (pod, server, lost) = (pod.name.clone(), *server, before);
+                known.insert(pod.clone(), Folder { pod, server, lost });
+            }
+        }
+        let names_return = selected.pods.values().any(keeps_name);
+        for Draft { map, .. } in drafts {
+            let default = (names_return || !map.disks.is_empty()).then_some(HOLD_DEFAULT);
+            let hold = facts.policy.hold.or(default).unwrap_or_default();
+            let known = map.disks.iter().filter_map(|disk| known.get(&disk.name));
+            let folders = Folders {
+                hold_seconds: u32::try_from(hold.as_secs()).unwrap_or(Folders::HOLD_WITHOUT_END),
+                every_pod_has_disk: facts.policy.hold.is_some(),
+                known: known.cloned().collect(),
+            };
+            let is_understood = map.protocol.wire_version >= WIRE_VERSION_WITH_FOLDERS;
+            map.folders = is_understood.then_some(folders);
+        }
+    }
+}

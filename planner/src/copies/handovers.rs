@@ -1,0 +1,206 @@
+//! What becomes of the slots of a living pod that terminates or is drained.
+//!
+//! | | the pod | its slots |
+//! |---|---|---|
+//! | 1 | has a disk, and no agent vouches for it: after a power cut, pods only seem to live | wait for its disk |
+//! | 2 | has a healthy ready replica that will outlast it | go to that one |
+//! | 3 | may still get one in time | wait for that |
+//! | 4 | has a disk, and has just vanished from the selection | wait for its disk |
+//! | 5 | has a disk, will return under its name, and cannot take its keys along | wait for its disk |
+//! | 6 | any other | go to other primaries |
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use slotmesh_mesh::identity::Uid;
+use slotmesh_mesh::map::Map;
+use slotmesh_mesh::time::Instant;
+
+use crate::KeyOutcome;
+use crate::draft::Draft;
+use crate::facts::Facts;
+use crate::owners::{PROBE_WAIT, Role};
+
+use super::pods::{Pod, Pods, State};
+use super::promotion::{promote, successors};
+use super::{SlotOwner, disks, note, wanted_primaries};
+
+/// How long a drained primary waits for a replica to become ready.
+const DRAIN_WAIT: Duration = Duration::from_secs(600);
+/// The grace period of a pod that does not say when it ends: the default of Kubernetes.
+const GRACE_DEFAULT: Duration = Duration::from_secs(30);
+/// A pod that vanishes from the selection was deleted by force, or only has other labels. Probes
+/// show within this time whether it still runs.
+const VANISHED_WAIT: Duration = Duration::from_secs(5);
+
+/// A pod with slots that terminates or is drained.
+#[derive(Clone, Copy, Debug)]
+struct Departure {
+    since: Instant,
+    terminates: bool,
+}
+
+enum Handover<'a> {
+    Promote(&'a Pod),
+    WaitForReplica {
+        until: Instant,
+    },
+    /// The pod keeps its slots until it has ended, and then they wait for it.
+    WaitForDisk,
+    /// Placement gives the slots to other primaries.
+    Release,
+}
+
+#[derive(Clone, Debug, Default)]
+pub(super) struct Handovers {
+    departures: BTreeMap<Uid, Departure>,
+    /// The pods that wait for a replica, each with the time at which it stops to.
+    pub(super) waiting: BTreeMap<Uid, Instant>,
+    /// The pods whose slots will wait for them once they have ended.
+    returning: BTreeSet<Uid>,
+}
+
+impl Handovers {
+    pub(super) fn keeps_slots(&self, uid: Uid) -> bool {
+        self.waiting.contains_key(&uid) || self.returning.contains(&uid)
+    }
+
+    /// `drains` says whether drained pods give their slots away.
+    pub(super) fn begin_round(
+        &mut self,
+        facts: &Facts<'_>,
+        pods: &Pods,
+        owners: &[Vec<SlotOwner>],
+        drains: bool,
+    ) {
+        let before = std::mem::take(self).departures;
+        for pod in owners
+            .iter()
+            .flatten()
+            .filter_map(|owner| pods.get(owner.uid))
+        {
+            let terminates = pod.role == Role::Ends;
+            let is_drained = pod.is_drained && matches!(pod.role, Role::Takes | Role::StandsBy);
+            if (terminates || drains && is_drained) && !pods.is_out(pod.uid, &pod.cell) {
+                let known = before.get(&pod.uid);
+                let known = known.filter(|known| known.terminates == terminates);
+                let since = known.map_or(facts.now, |known| known.since);
+                self.departures
+                    .insert(pod.uid, Departure { since, terminates });
+            }
+        }
+    }
+
+    /// Carries the table out. Owners whose slots go to a replica are taken from `owners`.
+    pub(super) fn hand_over(
+        &mut self,
+        facts: &Facts<'_>,
+        pods: &Pods,
+        owners: &mut Vec<SlotOwner>,
+        draft: &mut Draft,
+    ) {
+        for owner in std::mem::take(owners) {
+            let departure = self.departures.get(&owner.uid);
+            let departure = departure.filter(|_| !pods.is_out(owner.uid, &draft.map.cell));
+            match departure.map(|departure| decide(facts, pods, &draft.map, &owner, *departure)) {
+                Some(Handover::Promote(successor)) => {
+                    let slots = promote(draft, successor.uid, &owner.slots);
+                    let outcome = KeyOutcome::HandedOver(successor.name.clone());
+                    note(draft, &owner.name, &slots, outcome);
+                    continue;
+                }
+                Some(Handover::WaitForReplica { until }) => {
+                    self.waiting.insert(owner.uid, until);
+                }
+                Some(Handover::WaitForDisk) => {
+                    self.returning.insert(owner.uid);
+                }
+                Some(Handover::Release) | None => {}
+            }
+            owners.push(owner);
+        }
+    }
+}
+
+fn decide<'a>(
+    facts: &Facts<'_>,
+    pods: &'a Pods,
+    map: &Map,
+    owner: &SlotOwner,
+    Departure { since, terminates }: Departure,
+) -> Handover<'a> {
+    let observed = facts.observations.of(&map.cell);
+    let has_disk = map.disk(&owner.name).is_some();
+
+    // Row 1.
+    let is_watched = pods.get(owner.uid).is_some_and(|pod| pod.is_watched);
+    if has_disk && !(is_watched && facts.has_passed(observed.began + PROBE_WAIT)) {
+        return Handover::WaitForDisk;
+    }
+
+    // Row 2. A drained replica outlasts a primary that terminates.
+    let successor = successors(pods, map, owner.uid)
+        .into_iter()
+        .find(|replica| {
+            replica.state == State::Healthy
+                && replica.is_watched
+                && (terminates || !replica.is_drained)
+        });
+    if let Some(successor) = successor {
+        return Handover::Promote(successor);
+    }
+
+    // Row 3.
+    let selected = facts.inventory.selected_pod(owner.uid);
+    let until = match selected {
+        None => since + VANISHED_WAIT,
+        // The other half is left for moving the keys to other primaries.
+        Some(pod) if terminates => {
+            let grace = pod.ends_at.map(|at| at.saturating_since(since));
+            since + grace.unwrap_or(GRACE_DEFAULT) / 2
+        }
+        Some(_) => since + DRAIN_WAIT,
+    };
+    let is_replicated = wanted_primaries(facts, map.protocol.wire_version).is_some();
+    if is_replicated && expects_replica(pods, map, owner.uid) && !facts.has_passed(until) {
+        return Handover::WaitForReplica { until };
+    }
+
+    // Row 4.
+    if has_disk && selected.is_none() && !facts.has_passed(until) {
+        return Handover::WaitForDisk;
+    }
+
+    // Row 5. Only Valkey's keys can go along with the slots.
+    let will_return = selected.is_some_and(|pod| pod.capacity > 0 && disks::keeps_name(pod));
+    let can_migrate =
+        facts.policy.servers_follow && !observed.copies.cannot_migrate.contains(&owner.uid);
+    if has_disk && will_return && !can_migrate {
+        return Handover::WaitForDisk;
+    }
+
+    Handover::Release // Row 6.
+}
+
+/// Whether a primary has a replica that may become ready, or is about to get one.
+fn expects_replica(pods: &Pods, map: &Map, primary: Uid) -> bool {
+    let slotless = map.owners().filter(|(_, owner)| owner.slots.is_empty());
+    let usable = slotless
+        .filter_map(|(_, owner)| pods.get(owner.uid))
+        .filter(|pod| {
+            let disk = map.disk(&pod.name);
+            let is_awaited = disk.is_some_and(|disk| !disk.slots.is_empty());
+            !is_awaited && (pod.lasts() || pod.state == State::Starting && !pod.is_drained)
+        });
+    // The number of replicas of each other primary. One that has two can spare one.
+    let mut replicas: BTreeMap<Uid, usize> = BTreeMap::new();
+    for pod in usable {
+        match map.replica(pod.uid) {
+            Some(replica) if replica.primary != primary => {
+                *replicas.entry(replica.primary).or_default() += 1;
+            }
+            _ => return true,
+        }
+    }
+    replicas.values().any(|count| *count > 1)
+}

@@ -1,0 +1,244 @@
+//! Clients' keys, and the rule that none is dropped while a copy is still to come. It knows what
+//! really is in each folder, and uses none of the agents' code.
+//!
+//! A key that the new owner of its slot lacks is written off only in these cases:
+//!
+//! | | case |
+//! |---|---|
+//! | 1 | No folder and no memory has it any more: a crash or a person has destroyed it |
+//! | 2 | A replica takes over, and the key reached the primary within [`CRASH_WINDOW`] before that last worked |
+//! | 3 | All servers that have it have been away for the hold time, which without disks is zero |
+//! | 4 | The servers are a cache |
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use rand::RngExt;
+use rand::seq::IteratorRandom;
+use slotmesh_mesh::slot::{Slot, SlotSet};
+use slotmesh_mesh::time::Instant;
+
+use super::valkey::{Key, Server};
+use super::{Folder, IDLE_TICK, Servers};
+use crate::cluster::{Rule, Violation};
+
+/// A replica counts as in sync for 10 s after it last had what its primary had at the poll before.
+const CRASH_WINDOW: Duration = Duration::from_secs(25);
+/// Enough to have some in every move.
+const KEYS_MAX: u32 = 400;
+
+/// How a server has got slots.
+pub(super) enum Change {
+    Role,
+    Claim(SlotSet),
+    Migration(SlotSet),
+    Takeover(SlotSet),
+    Switchover(SlotSet),
+}
+
+/// The acknowledged keys that must be kept.
+#[derive(Debug, Default)]
+pub(super) struct Keys {
+    /// The server that is to serve each, and when the key reached it.
+    homes: BTreeMap<Key, (Folder, Instant)>,
+    written: u32,
+    pub(super) are_promised: bool,
+    /// The map has replicas.
+    pub(super) are_replicated: bool,
+}
+
+impl Servers {
+    /// A client writes to some primary that answers, also on the wrong side of a cut.
+    pub(super) fn write_key(&mut self) -> Option<()> {
+        if !self.keys.are_promised || self.keys.written >= KEYS_MAX {
+            return None;
+        }
+        let serves = |server: &Server| {
+            !server.me().slots.is_empty()
+                && server
+                    .process
+                    .as_ref()
+                    .is_some_and(|process| !process.is_frozen)
+        };
+        let (folder, server) = self
+            .all
+            .iter_mut()
+            .filter(|(_, server)| serves(server))
+            .choose(&mut self.rng)?;
+        let (first, last) = server.me().slots.ranges().choose(&mut self.rng)?;
+        self.keys.written += 1;
+        let key = (
+            Slot::new(self.rng.random_range(first..=last))?,
+            self.keys.written,
+        );
+        server.keys.insert(key);
+        server.note_write();
+        // The manual promises nothing for a server that was replaced and does not know it yet.
+        if !server.superseded.contains(key.0) {
+            self.keys.homes.insert(key, (*folder, self.now));
+        }
+        Some(())
+    }
+
+    pub(super) fn count_absences(&mut self, elapsed: Duration) {
+        let anybody_works = self.running().any(|(.., process)| process.works());
+        for server in self.all.values_mut() {
+            if server
+                .process
+                .as_ref()
+                .is_some_and(|process| process.works())
+            {
+                (server.worked_at, server.away_for) = (self.now, Duration::ZERO);
+            } else if anybody_works {
+                server.away_for += elapsed;
+            }
+        }
+    }
+
+    /// Case 1. The copy of a replica counts, and what a former owner has not deleted yet does not.
+    pub(super) fn write_off_destroyed_keys(&mut self) {
+        self.keys.homes.retain(|key, (home, _)| {
+            let home_id = format!("{home:04}");
+            self.all.iter().any(|(folder, server)| {
+                let primary = server.me().replica_of.as_ref();
+                let is_copy = folder == home || primary.is_some_and(|id| id.starts_with(&home_id));
+                is_copy && server.keys.contains(key)
+            })
+        });
+    }
+
+    /// Checks the keys of the slots that a server has just got.
+    pub(super) fn judge(&mut self, folder: Folder, change: &Change) -> Result<(), Violation> {
+        let (Change::Claim(slots)
+        | Change::Migration(slots)
+        | Change::Takeover(slots)
+        | Change::Switchover(slots)) = change
+        else {
+            return Ok(());
+        };
+        let Some(owner) = self.all.get(&folder) else {
+            return Ok(());
+        };
+        // Servers that have never been in one cluster take nothing from each other until they meet.
+        let is_related = |other: &Server| {
+            owner
+                .topology
+                .nodes()
+                .any(|node| other.topology.node(&node.id).is_some())
+        };
+        let related: Vec<Folder> = self
+            .all
+            .iter()
+            .filter(|(_, other)| is_related(other))
+            .map(|(folder, _)| *folder)
+            .collect();
+        let mut homes = std::mem::take(&mut self.keys.homes);
+        let mut written_off = Vec::new();
+        for (key, (home, arrived_at)) in homes.iter_mut().filter(|(key, _)| slots.contains(key.0)) {
+            if owner.keys.contains(key) {
+                *home = folder;
+                if matches!(change, Change::Migration(_)) {
+                    *arrived_at = self.now;
+                }
+            } else if related.contains(home) || !self.all.contains_key(home) {
+                Rule::KeysAreKept.demands(
+                    self.may_lose(*key, *home, *arrived_at, change),
+                    || {
+                        format!(
+                            "server {folder} has got slot {} without key {} of server {home}",
+                            key.0.number(),
+                            key.1
+                        )
+                    },
+                )?;
+                written_off.push(*key);
+            }
+        }
+        homes.retain(|key, _| !written_off.contains(key));
+        self.keys.homes = homes;
+        for (other, server) in self
+            .all
+            .iter_mut()
+            .filter(|(other, _)| related.contains(other))
+        {
+            server.superseded = if *other == folder {
+                server.superseded.difference(slots)
+            } else {
+                server.superseded.union(slots)
+            };
+        }
+        Ok(())
+    }
+
+    fn may_lose(&self, key: Key, home: Folder, arrived_at: Instant, change: &Change) -> bool {
+        let worked_at = self.all.get(&home).map(|home| home.worked_at);
+        let is_recent = worked_at.is_some_and(|worked_at| arrived_at + CRASH_WINDOW >= worked_at);
+        // A former owner may still have the key, and is about to delete it.
+        let copies = self.all.iter().filter(|(folder, server)| {
+            let primary = server.topology.primary();
+            let is_copy = **folder == home
+                || primary.is_some_and(|primary| primary.id.starts_with(&format!("{home:04}")));
+            is_copy && server.keys.contains(&key)
+        });
+        let is_given_up = |server: &Server| match self.has_disks {
+            true => server.away_for + 2 * IDLE_TICK >= self.hold_time,
+            false => {
+                server
+                    .process
+                    .as_ref()
+                    .is_none_or(|process| !process.works())
+                    || server.worked_at < self.now
+            }
+        };
+        let is_cache = !self.has_disks && !self.keys.are_replicated;
+        matches!(change, Change::Takeover(_)) && is_recent
+            || copies.map(|(_, server)| server).all(is_given_up)
+            || is_cache
+    }
+
+    /// Finds what servers delete by themselves, as after a meeting.
+    pub(super) fn check_keys_exist(&mut self) -> Result<(), Violation> {
+        if !self.has_disks && !self.keys.are_replicated {
+            self.keys.homes.clear();
+        }
+        self.keys.homes.iter().try_for_each(|(key, (home, _))| {
+            let exists = self
+                .all
+                .get(home)
+                .into_iter()
+                .chain(self.all.values())
+                .any(|server| server.keys.contains(key));
+            Rule::KeysAreKept.demands(exists, || {
+                format!(
+                    "key {} in slot {} of server {home} is in no folder",
+                    key.1,
+                    key.0.number()
+                )
+            })
+        })
+    }
+
+    /// At rest, while servers work: clients can read every key of theirs. Returns how many.
+    pub(super) fn check_keys_are_served(&self) -> Result<usize, Violation> {
+        let working = || self.running().filter(|(.., process)| process.works());
+        let mut served = 0;
+        for (key, (home, _)) in &self.keys.homes {
+            if working().any(|(folder, ..)| folder == *home) {
+                let mut owners =
+                    working().filter(|(_, server, _)| server.me().slots.contains(key.0));
+                Rule::KeysAreKept.demands(
+                    owners.any(|(_, server, _)| server.keys.contains(key)),
+                    || {
+                        format!(
+                            "nobody serves key {} in slot {} of server {home}",
+                            key.1,
+                            key.0.number()
+                        )
+                    },
+                )?;
+                served += 1;
+            }
+        }
+        Ok(served)
+    }
+}

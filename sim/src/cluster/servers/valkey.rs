@@ -1,0 +1,300 @@
+//! One Valkey server: its folder, and its process if it runs. The model follows Valkey 9.1 with the
+//! settings of the samples.
+
+use std::collections::BTreeSet;
+use std::net::SocketAddr;
+use std::time::Duration;
+
+use rand::RngExt;
+use slotmesh_mesh::identity::Uid;
+use slotmesh_mesh::slot::{Slot, SlotSet};
+use slotmesh_mesh::time::Instant;
+use slotmesh_valkey::{Info, Link, Node, Report, Topology};
+
+use super::{Folder, Servers};
+use crate::cluster;
+
+/// A link through a broken network looks up for this long.
+const REPL_TIMEOUT: Duration = Duration::from_secs(60);
+/// From a replica's request until its full sync.
+const SYNC_DELAY: Duration = Duration::from_secs(4);
+
+/// A slot, and a number that no other key has.
+pub(super) type Key = (Slot, u32);
+
+#[derive(Debug)]
+pub(super) struct Server {
+    /// Its `nodes.conf`.
+    pub(super) topology: Topology,
+    pub(super) current_epoch: u64,
+    pub(super) shard: u64,
+    /// Slots whose recorded owner has stopped claiming them. Any epoch wins those.
+    pub(super) unclaimed: SlotSet,
+    pub(super) keys: BTreeSet<Key>,
+    pub(super) process: Option<Process>,
+    /// What only the simulation knows: slots that it has lost without having heard of it, when it
+    /// last worked, and for how long it has been away while another server could take its slots.
+    pub(super) superseded: SlotSet,
+    pub(super) worked_at: Instant,
+    pub(super) away_for: Duration,
+}
+
+#[derive(Debug)]
+pub(super) struct Process {
+    pub(super) pod: Uid,
+    pub(super) address: SocketAddr,
+    pub(super) link: cluster::Link,
+    pub(super) is_frozen: bool,
+    pub(super) started_at: Instant,
+    pub(super) history: u64,
+    pub(super) offset: u64,
+    pub(super) continued: Option<(u64, u64)>,
+    pub(super) replication: Replication,
+    full_sync_at: Option<Instant>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Replication {
+    NeverSynced,
+    Up { heard_at: Instant },
+    Lost { since: Instant },
+}
+
+impl Process {
+    pub(super) fn new(
+        pod: Uid,
+        address: SocketAddr,
+        link: cluster::Link,
+        started_at: Instant,
+        history: u64,
+    ) -> Self {
+        Self {
+            pod,
+            address,
+            link,
+            is_frozen: false,
+            started_at,
+            history,
+            offset: 0,
+            continued: None,
+            replication: Replication::NeverSynced,
+            full_sync_at: None,
+        }
+    }
+
+    /// Whether clients and the operator's side of the network get answers.
+    pub(super) fn works(&self) -> bool {
+        self.link == cluster::Link::Up && !self.is_frozen
+    }
+}
+
+pub(super) fn blank_node(id: String, address: Option<SocketAddr>) -> Node {
+    Node {
+        id,
+        address,
+        bus_port: 0,
+        is_primary: true,
+        replica_of: None,
+        may_fail_over: false,
+        is_new: false,
+        is_up: false,
+        heard_at: 0,
+        epoch: 0,
+        slots: SlotSet::empty(),
+    }
+}
+
+impl Server {
+    /// The ID begins with the folder's number, for traces. The rest decides collisions of epochs.
+    pub(super) fn new(folder: Folder, shard: u64) -> Self {
+        let me = blank_node(format!("{folder:04}{:012x}", shard >> 16), None);
+        Self {
+            topology: Topology {
+                me: Node { is_up: true, ..me },
+                others: Vec::new(),
+            },
+            current_epoch: 0,
+            shard,
+            unclaimed: SlotSet::empty(),
+            keys: BTreeSet::new(),
+            process: None,
+            superseded: SlotSet::empty(),
+            worked_at: Instant::ZERO,
+            away_for: Duration::ZERO,
+        }
+    }
+
+    pub(super) fn me(&self) -> &Node {
+        &self.topology.me
+    }
+
+    pub(super) fn start(&mut self, process: Process, now: Instant) {
+        self.process = Some(process);
+        self.unclaimed = SlotSet::empty();
+        for node in &mut self.topology.others {
+            (node.is_up, node.heard_at) = (false, now.as_micros());
+        }
+    }
+
+    pub(super) fn record_mut(&mut self, id: &str) -> Option<&mut Node> {
+        self.topology.others.iter_mut().find(|node| node.id == id)
+    }
+
+    pub(super) fn info(&self, now: Instant, has_disk: bool) -> Option<Info> {
+        let process = self.process.as_ref()?;
+        Some(Info {
+            uptime: now.saturating_since(process.started_at),
+            migrates_keys: true,
+            is_persistent: has_disk,
+            keys: self.keys.len() as u64,
+            offset: process.offset,
+            replication_id: process.history,
+            continued: process.continued,
+            link: match process.replication {
+                Replication::NeverSynced => Link::None,
+                Replication::Up { .. } => Link::Up,
+                Replication::Lost { since } => Link::Lost(now.saturating_since(since)),
+            },
+            ..Info::default()
+        })
+    }
+
+    pub(super) fn report(&self, now: Instant, has_disk: bool) -> Option<Report> {
+        let has_keys_in = |primary: &Node| {
+            self.keys
+                .iter()
+                .any(|(slot, _)| primary.slots.contains(*slot))
+        };
+        Some(Report {
+            address: self.process.as_ref()?.address,
+            topology: self.topology.clone(),
+            info: self.info(now, has_disk)?,
+            has_keys_of_primary: self.topology.primary().is_some_and(has_keys_in),
+        })
+    }
+
+    /// Its replicas have something to copy.
+    pub(super) fn note_write(&mut self) {
+        if let Some(process) = &mut self.process {
+            process.offset += 1;
+        }
+    }
+
+    pub(super) fn delete_keys(&mut self, slots: &SlotSet) {
+        self.keys.retain(|(slot, _)| !slots.contains(*slot));
+        self.note_write();
+    }
+
+    pub(super) fn bump_epoch(&mut self) {
+        let known = self.topology.nodes().map(|node| node.epoch).max();
+        let highest = known.unwrap_or(0).max(self.current_epoch);
+        self.current_epoch = highest;
+        if self.me().epoch == 0 || self.me().epoch != highest {
+            self.new_epoch();
+        }
+    }
+
+    pub(super) fn new_epoch(&mut self) {
+        self.current_epoch += 1;
+        self.topology.me.epoch = self.current_epoch;
+    }
+
+    /// Gives slots to a server in the records.
+    pub(super) fn assign(&mut self, id: &str, slots: &SlotSet) {
+        let Topology { me, others } = &mut self.topology;
+        for node in others.iter_mut().chain([me]) {
+            if node.id == id {
+                node.slots = node.slots.union(slots);
+            } else if node.has_any_of(slots) {
+                node.slots.remove(slots);
+            }
+        }
+        self.unclaimed.remove(slots);
+    }
+
+    /// The keys stay until the sync. Within its shard the server may get by with a partial one.
+    pub(super) fn follow(&mut self, primary: &str, shard: u64, now: Instant) {
+        let me = &mut self.topology.me;
+        let was_primary = std::mem::replace(&mut me.is_primary, false);
+        me.replica_of = Some(primary.to_owned());
+        let is_same_shard = std::mem::replace(&mut self.shard, shard) == shard;
+        if let Some(process) = &mut self.process {
+            process.full_sync_at = None;
+            process.replication = match process.replication {
+                _ if was_primary || !is_same_shard => Replication::NeverSynced,
+                Replication::Up { .. } => Replication::Lost { since: now },
+                unlinked => unlinked,
+            };
+            if !is_same_shard {
+                process.history = !process.history;
+            }
+        }
+    }
+
+    /// Ends the replication, and begins a history of its own.
+    pub(super) fn become_primary(&mut self, history: u64) {
+        (self.topology.me.is_primary, self.topology.me.replica_of) = (true, None);
+        if let Some(process) = &mut self.process {
+            let before = std::mem::replace(&mut process.history, history);
+            process.continued = Some((before, process.offset + 1));
+            (process.replication, process.full_sync_at) = (Replication::NeverSynced, None);
+        }
+    }
+}
+
+impl Servers {
+    /// Lets each replica get what its primary has.
+    pub(super) fn replicate(&mut self) {
+        let replicas = self
+            .running()
+            .filter(|(_, server, process)| !server.me().is_primary && !process.is_frozen);
+        for folder in replicas.map(|(folder, ..)| folder).collect::<Vec<_>>() {
+            self.replicate_one(folder);
+        }
+    }
+
+    fn replicate_one(&mut self, folder: Folder) -> Option<()> {
+        let (now, replica) = (self.now, self.all.get(&folder)?);
+        let process = replica.process.as_ref()?;
+        let recorded = replica.topology.primary()?;
+        let primary = self
+            .reach(process.link, recorded.address)
+            .and_then(|folder| self.all.get(&folder));
+        let primary =
+            primary.filter(|primary| primary.me().id == recorded.id && primary.me().is_primary);
+        let Some((primary, source)) =
+            primary.and_then(|primary| Some((primary, primary.info(now, false)?)))
+        else {
+            let is_silent = self
+                .running()
+                .any(|(.., other)| Some(other.address) == recorded.address)
+                || self.rng.random_ratio(1, 3);
+            let process = self.all.get_mut(&folder)?.process.as_mut()?;
+            process.full_sync_at = None;
+            if let Replication::Up { heard_at } = process.replication
+                && (!is_silent || now >= heard_at + REPL_TIMEOUT)
+            {
+                process.replication = Replication::Lost { since: now };
+            }
+            return None;
+        };
+        let is_partial = source.continues(&replica.info(now, false)?);
+        let keys = (process.offset != source.offset || !is_partial).then(|| primary.keys.clone());
+        let replica = self.all.get_mut(&folder)?;
+        let process = replica.process.as_mut()?;
+        if !is_partial && now < *process.full_sync_at.get_or_insert(now + SYNC_DELAY) {
+            if matches!(process.replication, Replication::Up { .. }) {
+                process.replication = Replication::Lost { since: now };
+            }
+            return None;
+        }
+        (process.history, process.offset) = (source.replication_id, source.offset);
+        (process.replication, process.full_sync_at) = (Replication::Up { heard_at: now }, None);
+        replica.keys = keys?;
+        if !self.has_disks {
+            // The primary may have restarted, and no agent was in time. Valkey alone does the same.
+            self.write_off_destroyed_keys();
+        }
+        Some(())
+    }
+}

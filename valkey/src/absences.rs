@@ -1,0 +1,33 @@
+//! Since when servers are away. The hold time of their keys counts from then.
+//!
+//! The operator has its own clock for the slots that the map holds. This one is for keys of which
+//! only the servers' records know: after a reinstall, or when a migration was not completed.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use slotmesh_mesh::time::Instant;
+
+use crate::desired::Desired;
+use crate::survey::Survey;
+
+/// By the ID of a server, or by the name of a pod with a disk.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Absences(BTreeMap<String, Instant>);
+
+impl Absences {
+    /// Takes the complete survey of a poll.
+    pub(crate) fn update(&mut self, now: Instant, desired: &Desired, survey: &Survey) {
+        let observed = &survey.own.topology;
+        let servers = survey.silent().map(|node| &node.id);
+        let servers = servers.filter(|id| !observed.node(id).is_some_and(|node| node.is_up));
+        let healthy = desired.servers.values().filter(|pod| pod.is_healthy);
+        let healthy: BTreeSet<&String> = healthy.map(|pod| &pod.name).collect();
+        let pods = desired.disks.iter().filter(|name| !healthy.contains(name));
+        let since = |name: &String| (name.clone(), self.since(name).unwrap_or(now));
+        self.0 = servers.chain(pods).map(since).collect();
+    }
+
+    pub(crate) fn since(&self, name: &str) -> Option<Instant> {
+        self.0.get(name).copied()
+    }
+}

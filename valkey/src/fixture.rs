@@ -1,0 +1,303 @@
+//! Servers and a map for tests. Server `n` has the ID, the pod name and the address of that number.
+
+use std::collections::BTreeMap;
+use std::net::SocketAddr;
+use std::time::Duration;
+
+use slotmesh_map::identity::Uid;
+use slotmesh_map::map::{Folder, Folders, ServerId};
+use slotmesh_map::slot::SlotSet;
+use slotmesh_mesh::time::Instant;
+
+use crate::{
+    Activity, Decision, Desired, Follower, Info, Link, Listed, Next, Node, Report, Topology,
+};
+
+pub(crate) const FIRST: &str = "0-7999";
+pub(crate) const SECOND: &str = "8000-16383";
+pub(crate) const HOLD_SECONDS: u32 = 600;
+pub(crate) const IDLE: Activity = Activity {
+    is_migrating: false,
+    is_writable: true,
+    may_change_role: true,
+};
+
+pub(crate) fn id(number: u8) -> String {
+    ServerId(number.into()).to_string()
+}
+
+pub(crate) fn name(number: u8) -> String {
+    format!("store-{number}")
+}
+
+pub(crate) fn uid(number: u8) -> Uid {
+    Uid::from_bytes([number; 16])
+}
+
+pub(crate) fn address(number: u8) -> SocketAddr {
+    SocketAddr::from(([10, 0, 0, number], 6379))
+}
+
+pub(crate) fn at(second: u64) -> Instant {
+    Instant::ZERO + Duration::from_secs(second)
+}
+
+pub(crate) fn lost(seconds: u64) -> Link {
+    Link::Lost(Duration::from_secs(seconds))
+}
+
+pub(crate) fn node(number: u8, slots: &str) -> Node {
+    Node {
+        id: id(number),
+        address: Some(address(number)),
+        bus_port: 16379,
+        is_primary: true,
+        replica_of: None,
+        may_fail_over: false,
+        is_new: false,
+        is_up: true,
+        heard_at: 1,
+        epoch: 1,
+        slots: slots.parse().unwrap(),
+    }
+}
+
+pub(crate) struct Server {
+    pub(crate) node: Node,
+    pub(crate) info: Info,
+    pub(crate) answers: bool,
+    /// None if the map does not list it.
+    pub(crate) listed: Option<Listed>,
+    /// The servers that it knows, if not all.
+    pub(crate) knows: Option<Vec<u8>>,
+}
+
+/// Servers that agree about their topology, and their agents.
+pub(crate) struct Servers {
+    all: BTreeMap<u8, Server>,
+    /// Servers that only the records of the others still name.
+    pub(crate) remembered: Vec<Node>,
+    /// Whether the map has heard of the disks.
+    pub(crate) map_has_disks: bool,
+    pub(crate) folders: Folders,
+    pub(crate) followers: BTreeMap<u8, Follower>,
+    pub(crate) second: u64,
+}
+
+impl Servers {
+    /// 1 has the first slots, and the replicas 2 and 3. 4 has the other slots. So says the map too.
+    pub(crate) fn new() -> Self {
+        let server = |(number, slots, primary): (u8, &str, Option<u8>)| {
+            let server = Server {
+                node: Node {
+                    is_primary: primary.is_none(),
+                    replica_of: primary.map(id),
+                    ..node(number, slots)
+                },
+                info: Info {
+                    uptime: Duration::from_secs(1000),
+                    migrates_keys: true,
+                    offset: 500,
+                    keys: 100,
+                    link: primary.map_or(Link::None, |_| Link::Up),
+                    ..Info::default()
+                },
+                answers: true,
+                listed: Some(Listed {
+                    uid: uid(number),
+                    name: name(number),
+                    is_healthy: true,
+                    slots: slots.parse().unwrap(),
+                    replica_of: primary.map(address),
+                    is_ready: primary.is_some(),
+                }),
+                knows: None,
+            };
+            (number, server)
+        };
+        let all = [
+            (1, FIRST, None),
+            (2, "", Some(1)),
+            (3, "", Some(1)),
+            (4, SECOND, None),
+        ];
+        Self {
+            all: all.map(server).into(),
+            remembered: Vec::new(),
+            map_has_disks: false,
+            folders: Folders {
+                hold_seconds: HOLD_SECONDS,
+                ..Folders::default()
+            },
+            followers: BTreeMap::new(),
+            second: 0,
+        }
+    }
+
+    /// Only the primaries 1 and 4.
+    pub(crate) fn without_replicas(mut self) -> Self {
+        self.all.retain(|_, server| server.node.is_primary);
+        self
+    }
+
+    pub(crate) fn with_disks(mut self) -> Self {
+        self.map_has_disks = true;
+        for (number, server) in &mut self.all {
+            server.info.is_persistent = true;
+            let (pod, server) = (name(*number), ServerId((*number).into()));
+            self.folders.known.push(Folder {
+                pod,
+                server,
+                lost: None,
+            });
+        }
+        self
+    }
+
+    /// The agents have seen all servers work.
+    pub(crate) fn watched(mut self) -> Self {
+        for number in Vec::from_iter(self.all.keys().copied()) {
+            self.run(number, 2);
+        }
+        self
+    }
+
+    pub(crate) fn at(&mut self, number: u8) -> &mut Server {
+        self.all.get_mut(&number).unwrap()
+    }
+
+    pub(crate) fn listed(&mut self, number: u8) -> &mut Listed {
+        self.at(number).listed.as_mut().unwrap()
+    }
+
+    /// The process ends, and its agent says so.
+    pub(crate) fn kill(&mut self, number: u8) {
+        self.listed(number).is_healthy = false;
+        let server = self.at(number);
+        (server.answers, server.node.is_up) = (false, false);
+        self.break_links_to(number);
+    }
+
+    fn break_links_to(&mut self, number: u8) {
+        let all = self.all.values_mut();
+        for replica in all.filter(|server| server.node.replica_of == Some(id(number))) {
+            replica.info.link = lost(0);
+        }
+    }
+
+    /// A primary starts again with its folder, before the map has noticed.
+    pub(crate) fn restart(&mut self, number: u8) {
+        let info = &mut self.at(number).info;
+        (info.uptime, info.offset) = (Duration::from_secs(1), 0);
+        info.replication_id += 1;
+        self.break_links_to(number);
+    }
+
+    /// The map makes a replica of 1 the primary of the shard.
+    pub(crate) fn promote(&mut self, number: u8) {
+        for member in 1..=3 {
+            self.listed(member).replica_of = Some(address(number));
+        }
+        self.listed(1).slots = SlotSet::empty();
+        let promoted = self.listed(number);
+        (promoted.slots, promoted.replica_of) = (FIRST.parse().unwrap(), None);
+        promoted.is_ready = false;
+    }
+
+    /// The map gives the slots of 1 to 4, and makes the replicas those of 4.
+    pub(crate) fn dissolve(&mut self) {
+        self.listed(1).slots = SlotSet::empty();
+        self.listed(4).slots = SlotSet::full();
+        let listed = self
+            .all
+            .values_mut()
+            .filter_map(|server| server.listed.as_mut());
+        for replica in listed.filter(|listed| listed.replica_of.is_some()) {
+            (replica.replica_of, replica.is_ready) = (Some(address(4)), false);
+        }
+    }
+
+    /// The server is an empty primary.
+    pub(crate) fn empty(&mut self, number: u8) {
+        let server = self.at(number);
+        server.node = node(number, "");
+        (server.info.link, server.info.keys) = (Link::None, 0);
+    }
+
+    pub(crate) fn desired(&self, me: u8) -> Desired {
+        let all = self.all.iter();
+        let servers =
+            all.filter_map(|(number, server)| Some((address(*number), server.listed.clone()?)));
+        let servers = BTreeMap::from_iter(servers);
+        let peers = servers
+            .iter()
+            .filter(|(other, pod)| **other != address(me) && pod.is_healthy);
+        let disks = self.folders.known.iter().filter(|_| self.map_has_disks);
+        Desired {
+            address: address(me),
+            slots: servers[&address(me)].slots.clone(),
+            in_transit: SlotSet::empty(),
+            peers: peers
+                .map(|(address, pod)| (*address, pod.slots.clone()))
+                .collect(),
+            is_stale: false,
+            awaits_maps: false,
+            disks: disks.map(|folder| folder.pod.clone()).collect(),
+            folders: Some(self.folders.clone()),
+            servers,
+        }
+    }
+
+    pub(crate) fn observed(&self, me: u8) -> Topology {
+        let knows = self.all[&me].knows.as_ref();
+        let others = self.all.iter().filter(|(number, _)| {
+            **number != me && knows.is_none_or(|known| known.contains(number))
+        });
+        let others = others.map(|(_, server)| Node {
+            heard_at: self.second,
+            ..server.node.clone()
+        });
+        let remembered = self.remembered.iter().filter(|_| knows.is_none());
+        Topology {
+            me: self.all[&me].node.clone(),
+            others: others.chain(remembered.cloned()).collect(),
+        }
+    }
+
+    fn report(&self, number: u8) -> Report {
+        let Server { node, info, .. } = &self.all[&number];
+        Report {
+            address: address(number),
+            topology: self.observed(number),
+            info: *info,
+            has_keys_of_primary: !node.is_primary && !info.is_empty(),
+        }
+    }
+
+    /// The last decision of an agent that polls its server for so many seconds.
+    pub(crate) fn run(&mut self, me: u8, seconds: u64) -> Decision {
+        let mut follower = self.followers.remove(&me).unwrap_or_default();
+        let mut last = Decision::default();
+        for _ in 0..seconds {
+            self.second += 1;
+            let (now, desired) = (at(self.second), self.desired(me));
+            let mut poll = follower
+                .begin(now, &desired, self.report(me), IDLE)
+                .unwrap();
+            last = loop {
+                match follower.advance(now, &desired, &mut poll) {
+                    Next::Done(decision) => break decision,
+                    Next::Ask(addresses) => {
+                        let answering = self.all.iter().filter(|(number, server)| {
+                            server.answers && addresses.contains(&address(**number))
+                        });
+                        let answers = answering.map(|(number, _)| self.report(*number)).collect();
+                        poll.survey.add(addresses, answers);
+                    }
+                }
+            };
+        }
+        self.followers.insert(me, follower);
+        last
+    }
+}

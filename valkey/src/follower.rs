@@ -1,0 +1,338 @@
+//! Makes one server follow the map, poll by poll.
+//!
+//! ```text
+//!   its own answer ─▶ begin ─▶ advance ─▶ Ask: the caller adds these servers' answers ─┐
+//!                                 │ ▲──────────────────────────────────────────────────┘
+//!                                 └─▶ Done: permits to carry out, findings to report
+//! ```
+//!
+//! A poll first asks the server's own shard, and turns to its role. Only if that needs no command
+//! does it turn to slots and peers, so that no other server delays a failover.
+
+use std::collections::BTreeSet;
+use std::net::SocketAddr;
+use std::time::Duration;
+
+use slotmesh_map::slot::SlotSet;
+use slotmesh_mesh::load::{LossCause, ServerProblem};
+use slotmesh_mesh::time::Instant;
+
+use crate::absences::Absences;
+use crate::command::Command;
+use crate::desired::Desired;
+use crate::findings::Findings;
+use crate::gate::{Gate, Permit, Proof, Wait};
+use crate::steps::{Activity, StepPlanner};
+use crate::survey::{Report, Survey};
+use crate::sync::{LAG_MAX, Replicas};
+use crate::{failover, roles};
+
+/// A server that lets polls time out for this long is frozen. It is the `cluster-node-timeout` of
+/// the samples, after which Valkey's own fail-over would begin.
+const FROZEN_AFTER: Duration = Duration::from_secs(5);
+
+/// What an agent remembers about one server.
+#[derive(Clone, Debug, Default)]
+pub struct Follower {
+    steps: StepPlanner,
+    replicas: Replicas,
+    absences: Absences,
+    answered_at: Option<Instant>,
+    /// Polls in a row that have timed out.
+    timeouts: u32,
+    is_frozen: bool,
+    /// The slots whose claim the gate allowed in the last poll.
+    claimable: SlotSet,
+    /// The server's replication ID when it last had slots and keys.
+    had_keys_under: Option<u64>,
+}
+
+/// A poll that is under way.
+#[derive(Debug)]
+pub struct Poll {
+    pub survey: Survey,
+    steps: Vec<Command>,
+    may_change_role: bool,
+    has_compared_offsets: bool,
+}
+
+#[derive(Debug)]
+pub enum Next {
+    /// Ask these servers, add their answers to the survey, and advance again.
+    Ask(BTreeSet<SocketAddr>),
+    Done(Decision),
+}
+
+#[derive(Debug, Default)]
+pub struct Decision {
+    /// The commands to carry out, the most urgent first.
+    pub permits: Vec<Permit>,
+    /// The commands that are due and must wait.
+    pub waits: Vec<(Command, Wait)>,
+    /// The server does not have the role yet that the map gives it.
+    pub changes_role: bool,
+    /// The next poll is likely to have commands, so it should come soon.
+    pub is_urgent: bool,
+    /// Keys that the server has lost by a restart.
+    pub loss: Option<KeyLoss>,
+    pub findings: Findings,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct KeyLoss {
+    pub slots: u16,
+    pub cause: LossCause,
+    /// A replica that was not in sync has taken over. Otherwise the slots have started empty.
+    pub took_old_copy: bool,
+}
+
+impl Poll {
+    /// The keys that are lost once that permit is carried out.
+    #[must_use]
+    pub fn loss_by(&self, permit: &Permit) -> Option<KeyLoss> {
+        let Proof::GivenUp(cause) = permit.proof() else {
+            return None;
+        };
+        let (slots, took_old_copy) = match permit.command() {
+            Command::Claim(claim) => (&claim.slots, false),
+            Command::TakeOver { replica, .. } => {
+                let replica = self.survey.at(Some(*replica))?;
+                (&replica.topology.primary()?.slots, true)
+            }
+            _ => return None,
+        };
+        Some(KeyLoss {
+            slots: slots.len(),
+            cause,
+            took_old_copy,
+        })
+    }
+}
+
+impl Follower {
+    /// The server has not answered. `has_timed_out` is false if it refused, or gave an error.
+    pub fn note_failure(
+        &mut self,
+        now: Instant,
+        desired: &Desired,
+        has_timed_out: bool,
+    ) -> Findings {
+        self.timeouts = if has_timed_out {
+            self.timeouts.saturating_add(1)
+        } else {
+            0
+        };
+        // A single time-out may be a pause of the agent itself.
+        let is_silent =
+            self.timeouts > 1 && self.answered_at.is_some_and(|at| now >= at + FROZEN_AFTER);
+        let own = desired.servers.get(&desired.address);
+        // Keys that only this server has in its memory are worth waiting for.
+        let has_other_copy = desired.primary().is_some()
+            || desired.replicas().any(|(_, replica)| replica.is_ready)
+            || own.is_some_and(|own| desired.disks.contains(&own.name));
+        self.is_frozen = is_silent && (self.is_frozen || has_other_copy);
+        Findings {
+            is_frozen: self.is_frozen,
+            ..Findings::default()
+        }
+    }
+
+    /// Begins a poll with the answer of the agent's own server.
+    ///
+    /// # Errors
+    /// When the agent must leave the server alone.
+    pub fn begin(
+        &mut self,
+        now: Instant,
+        desired: &Desired,
+        own: Report,
+        activity: Activity,
+    ) -> Result<Poll, ServerProblem> {
+        let before = self.answered_at.replace(now);
+        if before.is_some_and(|at| now >= at + LAG_MAX) {
+            // The hold time runs only while this server could take the slots.
+            self.absences = Absences::default();
+        }
+        (self.timeouts, self.is_frozen) = (0, false);
+        let mut steps = Vec::new();
+        if !desired.is_stale {
+            steps = self.steps.steps(now, desired, &own, activity)?;
+            if !own.info.migrates_keys && desired.is_replicated() {
+                return Err(ServerProblem::TooOldForReplicas);
+            }
+            if !own.info.migrates_keys && !own.me().is_primary {
+                return Err(ServerProblem::Replica);
+            }
+        }
+        Ok(Poll {
+            survey: Survey::new(own),
+            steps,
+            may_change_role: activity.may_change_role,
+            has_compared_offsets: false,
+        })
+    }
+
+    pub fn advance(&mut self, now: Instant, desired: &Desired, poll: &mut Poll) -> Next {
+        let survey = &poll.survey;
+        let unasked = survey.unasked(Replicas::shard(desired, &survey.own.topology));
+        if !unasked.is_empty() {
+            return Next::Ask(unasked);
+        }
+        if !std::mem::replace(&mut poll.has_compared_offsets, true) {
+            self.replicas.update(now, desired, survey);
+        }
+        let gate = Gate {
+            now,
+            desired,
+            survey,
+            replicas: &self.replicas,
+            absences: &self.absences,
+            once_listed: self.steps.once_listed(),
+        };
+        let mut decision = Decision::default();
+        if !desired.is_stale
+            && let Err(unasked) = self.decide(&gate, poll, &mut decision)
+        {
+            return Next::Ask(unasked);
+        }
+        let is_cache = gate.is_cache();
+        if !is_cache {
+            self.confirm_claims(&mut decision);
+        }
+        self.absences.update(now, desired, survey);
+        decision.loss = self
+            .loss_by_restart(survey, &decision)
+            .filter(|_| !is_cache);
+        decision.findings = Findings::of(desired, &survey.own, &self.replicas);
+        Next::Done(decision)
+    }
+
+    /// Passes the commands that are due through the gate. Returns the servers that it has to hear
+    /// first, if there are any.
+    fn decide(
+        &self,
+        gate: &Gate<'_>,
+        poll: &Poll,
+        decision: &mut Decision,
+    ) -> Result<(), BTreeSet<SocketAddr>> {
+        let Gate {
+            desired, survey, ..
+        } = gate;
+        let observed = &survey.own.topology;
+        let take_over = |primary| failover::propose(desired, survey, &self.replicas, primary);
+
+        let shard = observed.primary().unwrap_or(&observed.me);
+        decision.submit(gate, take_over(shard))?;
+        let change = roles::propose(desired, observed);
+        decision.changes_role = change.is_some();
+        if decision.permits.is_empty() && poll.may_change_role {
+            decision.submit(
+                gate,
+                change.filter(|change| roles::can_begin(change, &survey.own.info)),
+            )?;
+        }
+        if !decision.permits.is_empty() {
+            // The steps are outdated by a change of role.
+            return Ok(());
+        }
+
+        for step in &poll.steps {
+            match step {
+                Command::Claim(claim) => {
+                    for part in claim.by_owner(observed) {
+                        decision.submit(gate, Some(Command::Claim(part)))?;
+                    }
+                    // A replica of another shard may have the keys, and no agent.
+                    let primaries = survey
+                        .reports()
+                        .filter_map(|report| report.topology.primary());
+                    let mut proposed = BTreeSet::from([&shard.id]);
+                    for primary in primaries.filter(|primary| primary.has_any_of(&claim.slots)) {
+                        if proposed.insert(&primary.id) {
+                            decision.submit(gate, take_over(primary))?;
+                        }
+                    }
+                    if !decision.permits.is_empty() && gate.is_cache() {
+                        // No server that is slow to answer may delay the claim of a dead one's slots.
+                        return Ok(());
+                    }
+                }
+                Command::Meet(address) => {
+                    let theirs = survey.at(Some(*address));
+                    if theirs.is_none_or(|theirs| self.steps.should_meet(desired, observed, theirs))
+                    {
+                        decision.submit(gate, Some(step.clone()))?;
+                    }
+                }
+                // The new owner claims the slots of a server that cannot migrate, where it may.
+                Command::Migrate(_)
+                    if !survey.own.info.migrates_keys
+                        && (gate.is_cache() || survey.own.info.is_empty()) => {}
+                _ => decision.submit(gate, Some(step.clone()))?,
+            }
+        }
+        Ok(())
+    }
+
+    /// Servers answer one after the other. Slots that migrate meanwhile may be missing from all
+    /// answers, so a claim needs its proof in two polls in a row.
+    fn confirm_claims(&mut self, decision: &mut Decision) {
+        let before = std::mem::take(&mut self.claimable);
+        decision.permits.retain(|permit| {
+            let Command::Claim(claim) = permit.command() else {
+                return true;
+            };
+            self.claimable = self.claimable.union(&claim.slots);
+            claim.slots.difference(&before).is_empty()
+        });
+        decision.is_urgent = !self.claimable.is_empty();
+    }
+
+    /// A primary that has restarted without its keys goes on with its slots, and needs no command.
+    fn loss_by_restart(&mut self, survey: &Survey, decision: &Decision) -> Option<KeyLoss> {
+        let (me, info) = (survey.own.me(), &survey.own.info);
+        let is_reported = |permit: &Permit| matches!(permit.proof(), Proof::GivenUp(_));
+        if !me.is_primary || decision.permits.iter().any(is_reported) {
+            self.had_keys_under = None;
+        }
+        if me.slots.is_empty() || info.is_loading {
+            self.had_keys_under
+                .take_if(|history| *history == info.replication_id);
+            return None;
+        }
+        if !info.is_empty() {
+            self.had_keys_under = Some(info.replication_id);
+            return None;
+        }
+        if survey
+            .replicas_of(me)
+            .any(|replica| replica.has_keys_of_primary)
+        {
+            return None;
+        }
+        let history = self.had_keys_under.take()?;
+        (history != info.replication_id).then_some(KeyLoss {
+            slots: me.slots.len(),
+            cause: LossCause::NoCopy,
+            took_old_copy: false,
+        })
+    }
+}
+
+impl Decision {
+    fn submit(
+        &mut self,
+        gate: &Gate<'_>,
+        command: Option<Command>,
+    ) -> Result<(), BTreeSet<SocketAddr>> {
+        let Some(command) = command else {
+            return Ok(());
+        };
+        match gate.permit(command.clone()) {
+            Ok(permit) => self.permits.push(permit),
+            Err(Wait::Ask(addresses)) => return Err(addresses),
+            Err(wait) => self.waits.push((command, wait)),
+        }
+        Ok(())
+    }
+}

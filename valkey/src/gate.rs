@@ -1,0 +1,224 @@
+//! The one gate for every command that can make a server drop keys. Waiting is the default: a
+//! command passes only with a [`Proof`]. Silence is no proof, and neither is missing from the map.
+//!
+//! The gate asks for the answers that it needs ([`Wait::Ask`]), so it never judges by too few. Each
+//! kind of command has a numbered table, and the code checks the rows in that order:
+//!
+//! | command | table in |
+//! |---|---|
+//! | claim, migrate | `gate/slots.rs` |
+//! | take over, switch over, attach, detach | `gate/replicas.rs` |
+//! | meet, forget | `gate/members.rs` |
+//! | for all: when the keys of a server that does not answer are given up | `gate/silent.rs` |
+//!
+//! Servers without replicas and disks are a cache. There a server that has died is not waited for.
+
+mod members;
+mod replicas;
+mod silent;
+mod slots;
+
+use std::collections::BTreeSet;
+use std::net::SocketAddr;
+use std::time::Duration;
+
+use slotmesh_mesh::load::LossCause;
+use slotmesh_mesh::time::Instant;
+
+use crate::absences::Absences;
+use crate::command::Command;
+use crate::desired::Desired;
+use crate::survey::{Report, Survey};
+use crate::sync::Replicas;
+use crate::topology::Node;
+
+/// Why a command drops no key that must be kept.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Proof {
+    /// The servers are a cache.
+    Cache,
+    /// It concerns no keys.
+    NoKeys,
+    /// No server and no record of one has ever had the slots.
+    NeverOwned,
+    /// The server at that address has the slots and no keys. It must hold writes back meanwhile.
+    EmptyOwner(SocketAddr),
+    /// The keys go along, or have left already.
+    Migrated,
+    /// The copy that stays is at least as new.
+    NewerCopyStays,
+    /// The copy that stays was in sync until its primary failed.
+    InSync,
+    /// The keys no longer exist, or were given up by a person or by the hold time.
+    GivenUp(LossCause),
+}
+
+/// A command that may be sent. Only the gate makes one.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Permit {
+    command: Command,
+    proof: Proof,
+}
+
+impl Permit {
+    #[must_use]
+    pub fn command(&self) -> &Command {
+        &self.command
+    }
+
+    #[must_use]
+    pub fn proof(&self) -> Proof {
+        self.proof
+    }
+}
+
+/// What a command waits for.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Wait {
+    /// These servers have to be asked first.
+    Ask(BTreeSet<SocketAddr>),
+    /// The servers are about to settle it: by gossip, a migration, a sync or a takeover.
+    Servers,
+    /// The server at that address lives, may have the keys, and does not answer this agent.
+    Answer(SocketAddr),
+    /// The keys are on the disk of a server that is away.
+    Disk {
+        pod: Option<String>,
+        /// Its ID and last address, if a server remembers it.
+        server: Option<(String, Option<SocketAddr>)>,
+        /// None if no end is in sight.
+        until: Option<Instant>,
+    },
+    /// The server at that address serves the slots. No map lists it, so no agent migrates them.
+    Agent(SocketAddr),
+    /// The server at that address is of another cluster with some of the same slots. A person has
+    /// to give one of the two up.
+    Decision(SocketAddr),
+    /// The agent's own server cannot take all keys along, for that cause.
+    Migration(&'static str),
+}
+
+/// All that the gate judges by.
+pub(crate) struct Gate<'a> {
+    pub(crate) now: Instant,
+    pub(crate) desired: &'a Desired,
+    pub(crate) survey: &'a Survey,
+    pub(crate) replicas: &'a Replicas,
+    pub(crate) absences: &'a Absences,
+    /// The IDs of servers that a map lists or has listed.
+    pub(crate) once_listed: &'a BTreeSet<String>,
+}
+
+impl Gate<'_> {
+    pub(crate) fn permit(&self, command: Command) -> Result<Permit, Wait> {
+        let proof = match &command {
+            Command::Claim(claim) => self.claim(claim),
+            Command::Migrate(moved) => self.migrate(moved),
+            Command::TakeOver { replica, .. } => self.take_over(*replica),
+            Command::SwitchOver { primary, .. } => self.switch_over(primary),
+            Command::Attach(_) | Command::Detach => self.drop_copy(),
+            Command::Meet(address) => self.meet(*address),
+            Command::Forget(id) => self.forget(id),
+        }?;
+        Ok(Permit { command, proof })
+    }
+
+    /// Whether keys outlive their server. The servers' own word counts, because a new map knows of
+    /// no disk yet.
+    fn has_disks(&self) -> bool {
+        let folders = self.desired.folders.as_ref();
+        // A server turns its log off while it loads.
+        let may_write_log = |report: &Report| report.info.is_persistent || report.info.is_loading;
+        self.desired.hold_time() != Some(Duration::ZERO)
+            && (!self.desired.disks.is_empty()
+                || folders.is_some_and(|folders| folders.every_pod_has_disk)
+                || self.survey.reports().any(may_write_log))
+    }
+
+    pub(crate) fn is_cache(&self) -> bool {
+        let observed = &self.survey.own.topology;
+        let is_our_replica = |node: &Node| !node.is_primary && self.once_listed.contains(&node.id);
+        let mut pods = self.desired.servers.values();
+        let has_replicas = pods.any(|pod| pod.replica_of.is_some())
+            || !observed.me.is_primary
+            || observed.others.iter().any(is_our_replica);
+        !has_replicas && !self.has_disks()
+    }
+
+    fn ask(&self, addresses: impl IntoIterator<Item = SocketAddr>) -> Result<(), Wait> {
+        let unasked = self.survey.unasked(addresses);
+        if unasked.is_empty() {
+            Ok(())
+        } else {
+            Err(Wait::Ask(unasked))
+        }
+    }
+
+    /// Hears every listed server that is healthy.
+    fn hear_all(&self) -> Result<(), Wait> {
+        self.ask(self.desired.servers.keys().copied())?;
+        let mut addresses = self.desired.servers.keys().map(|address| Some(*address));
+        let silent = addresses.find(|address| {
+            self.desired.is_healthy(*address) && self.survey.at(*address).is_none()
+        });
+        silent
+            .flatten()
+            .map_or(Ok(()), |address| Err(Wait::Answer(address)))
+    }
+
+    /// Asks the listed servers that this one does not hear. They may know of changes that it has
+    /// missed. Those that it hears would have told it, and must not delay a failover.
+    fn ask_those_unknown_to(&self, server: &Report) -> Result<(), Wait> {
+        let heard = server.topology.others.iter();
+        let heard = heard.filter(|node| node.is_up && !node.is_new);
+        let heard: BTreeSet<_> = heard.filter_map(|node| node.address).collect();
+        let listed = self.desired.servers.keys().copied();
+        self.ask(listed.filter(|address| !heard.contains(address)))
+    }
+
+    /// If a healthy server answers neither this agent nor its server, these two may be the ones that
+    /// are cut off, and others may have their slots by now.
+    fn is_not_cut_off(&self) -> Result<(), Wait> {
+        let own = &self.survey.own;
+        self.ask_those_unknown_to(own)?;
+        let mut peers = self.desired.peers.keys().map(|address| Some(*address));
+        let is_heard = |address| {
+            own.topology
+                .others
+                .iter()
+                .any(|node| node.is_up && node.address == address)
+        };
+        let silent =
+            peers.find(|address| !is_heard(*address) && self.survey.at(*address).is_none());
+        silent
+            .flatten()
+            .map_or(Ok(()), |address| Err(Wait::Answer(address)))
+    }
+
+    /// A server's next epoch is above those of all others only if it hears them.
+    fn is_joined_with_all(&self, server: &Report) -> Result<(), Wait> {
+        let reports = self.survey.reports();
+        let mut listed = reports.filter(|report| self.desired.lists(Some(report.address)));
+        require(listed.all(|report| {
+            let known = server.topology.node(&report.me().id);
+            known.is_some_and(|node| node.is_up)
+        }))
+    }
+
+    /// A server that raises its epoch wins every slot that it believes to have. So it must not have
+    /// missed the loss of one.
+    fn may_raise_epoch(&self, server: &Node) -> Result<(), Wait> {
+        require(self.survey.later_owners(server).is_empty())
+    }
+}
+
+fn require(is_settled: bool) -> Result<(), Wait> {
+    if is_settled {
+        Ok(())
+    } else {
+        Err(Wait::Servers)
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,97 @@
+//! When servers may be joined, and forgotten.
+//!
+//! **A meeting** joins two clusters for good. Where both have a slot, the lower epoch loses its keys.
+//!
+//! | | the two servers | outcome |
+//! |---|---|---|
+//! | 1 | are the same: it learns its address | `NoKeys` |
+//! | 2 | are a cache | `Cache` |
+//! | 3 | remember a common server. Each claim among them has passed this gate, so epochs say which is newer | `NewerCopyStays` |
+//! | 4 | do not, and any two listed servers are of clusters that share slots and have keys | wait for a person |
+//! | 5 | any other | `NoKeys` |
+//!
+//! Row 4 looks at all servers, because a blank one that met both sides would join them.
+//!
+//! **To forget** a server erases the record of what it had, and the others refuse its ID for a minute.
+//!
+//! | | the server | outcome |
+//! |---|---|---|
+//! | 1 | has slots, or is the replica of a silent server with slots | wait |
+//! | 2 | has no disk, or its pod has returned with another folder | `NoKeys` |
+//! | 3 | has been gone longer than [`REMEMBERED_MAX`] others | `NoKeys` |
+//! | 4 | any other | wait: it may return |
+
+use std::net::SocketAddr;
+
+use super::{Gate, Proof, Wait, require};
+use crate::survey::Report;
+
+/// Servers that are gone, and are remembered because their folders may return.
+const REMEMBERED_MAX: usize = 32;
+
+impl Gate<'_> {
+    pub(super) fn meet(&self, address: SocketAddr) -> Result<Proof, Wait> {
+        let own = &self.survey.own;
+        if address == own.address {
+            return Ok(Proof::NoKeys); // Row 1.
+        }
+        self.ask([address])?;
+        let other = self.survey.at(Some(address)).ok_or(Wait::Servers)?;
+        if self.is_cache() {
+            return Ok(Proof::Cache); // Row 2.
+        }
+        if own.topology.is_related_to(&other.topology) {
+            return Ok(Proof::NewerCopyStays); // Row 3.
+        }
+
+        // Row 4.
+        self.ask(self.desired.peers.keys().copied())?;
+        let reports = || self.survey.reports();
+        if let Some(rival) = reports().find(|report| self.are_rivals(own, report)) {
+            return Err(Wait::Decision(rival.address));
+        }
+        require(!reports().any(|first| reports().any(|second| self.are_rivals(first, second))))?;
+        // Until a meeting is complete, nobody sees which cluster the server is joining.
+        let is_meeting = |report: &Report| {
+            let has_records = !report.topology.recorded_slots().is_empty();
+            !has_records && report.topology.others.iter().any(|node| node.is_new)
+        };
+        let has_slots = reports().any(|report| !report.topology.recorded_slots().is_empty());
+        require(!has_slots || !is_meeting(own) && !is_meeting(other))?;
+        Ok(Proof::NoKeys) // Row 5.
+    }
+
+    fn are_rivals(&self, first: &Report, second: &Report) -> bool {
+        let may_have_keys = |side: &Report| {
+            let mut owners = side.topology.nodes().filter(|node| !node.slots.is_empty());
+            owners.any(|owner| {
+                let answer = self.survey.of(&owner.id);
+                answer.is_none_or(|answer| !answer.info.is_empty() || answer.info.is_loading)
+            })
+        };
+        let shares_slots = || {
+            let slots = first.topology.recorded_slots();
+            !slots
+                .intersection(&second.topology.recorded_slots())
+                .is_empty()
+        };
+        !first.topology.is_related_to(&second.topology)
+            && shares_slots()
+            && (may_have_keys(first) || may_have_keys(second))
+    }
+
+    pub(super) fn forget(&self, id: &str) -> Result<Proof, Wait> {
+        let observed = &self.survey.own.topology;
+        let server = observed.node(id).ok_or(Wait::Servers)?;
+        let primary = server.replica_of.as_ref().and_then(|id| observed.node(id));
+        let is_needed = primary.is_some_and(|primary| !primary.is_up && !primary.slots.is_empty());
+        require(server.slots.is_empty() && !is_needed)?; // Row 1.
+        if !self.has_disks() || self.desired.is_folder_lost(id) {
+            return Ok(Proof::NoKeys); // Row 2.
+        }
+        let gone = observed.others.iter().filter(|node| !node.is_up);
+        let gone_later = gone.filter(|node| node.heard_at >= server.heard_at);
+        require(gone_later.count() > REMEMBERED_MAX)?; // Row 4.
+        Ok(Proof::NoKeys) // Row 3.
+    }
+}

@@ -1,0 +1,130 @@
+//! When a replica may replace its primary's keys with its own, or drop its own.
+//!
+//! **A takeover** makes the old primary and the other replicas drop their keys.
+//!
+//! | | what the survey shows | outcome |
+//! |---|---|---|
+//! | 1 | a later owner of the slots answers, or its replica does | wait: this replica has missed a move |
+//! | 2 | the primary has restarted without any key | `NewerCopyStays` |
+//! | 3 | it has restarted, and the agent saw the replica catch up within [`LAG_MAX`] | `InSync` |
+//! | 4 | it has restarted without `appendonly`, and the replica is in sync | `InSync` |
+//! | 5 | it answers otherwise | wait: the replica syncs from it |
+//! | 6 | it does not answer and lives, or another replica does that may have more | wait |
+//! | 7 | it has ended, no later owner is known, and the replica is in sync, or as new as one that is | `InSync` |
+//! | 8 | it has ended | as [`super::silent`] says of it, the other replicas and later owners |
+//!
+//! **A switchover** needs a primary that answers and has missed no move, and a link to it. The agent
+//! then holds writes back until the replica has them all: `NewerCopyStays`.
+//!
+//! **To attach or detach** drops the server's own keys.
+//!
+//! | | the server | outcome |
+//! |---|---|---|
+//! | 1 | is a primary, which Valkey attaches only if it is empty; or it has no copy | `NoKeys` |
+//! | 2 | has a primary whose slots have left | `Migrated` |
+//! | 3 | has a primary that answers, and has not restarted behind it | `NewerCopyStays` |
+//! | 4 | any other | wait |
+//!
+//! [`LAG_MAX`]: crate::sync::LAG_MAX
+
+use std::net::SocketAddr;
+
+use super::{Gate, Proof, Wait, require};
+use crate::failover::has_restarted_behind;
+use crate::info::Link;
+use crate::survey::Report;
+
+impl Gate<'_> {
+    pub(super) fn take_over(&self, replica: SocketAddr) -> Result<Proof, Wait> {
+        let replica = self.survey.at(Some(replica)).ok_or(Wait::Servers)?;
+        let primary = replica.topology.primary().ok_or(Wait::Servers)?;
+        self.ask(primary.address)?;
+        self.ask_those_unknown_to(replica)?;
+
+        // Row 1.
+        let mut later = self.survey.later_owners(primary);
+        self.ask(later.iter().filter_map(|owner| owner.address))?;
+        require(later.iter().all(|owner| {
+            let mut copies = self.survey.replicas_of(owner);
+            self.survey.of(&owner.id).is_none() && !copies.any(Report::may_have_copy)
+        }))?;
+
+        if let Some(answer) = self.survey.of(&primary.id) {
+            let has_same_slots = answer.me().slots == primary.slots;
+            require(later.is_empty() && has_same_slots && has_restarted_behind(answer, replica))?;
+            return self.replace_restarted(answer, replica); // Rows 2 to 5.
+        }
+
+        // Row 6.
+        self.has_ended(primary)?;
+        let siblings = replica.topology.replicas_of(primary);
+        for sibling in siblings.filter(|node| self.desired.is_healthy(node.address)) {
+            if self.survey.of(&sibling.id).is_none() {
+                self.has_ended(sibling)?;
+            }
+        }
+
+        // Row 7.
+        let is_as_new = |other: &Report| {
+            let (ours, theirs) = (&replica.info, &other.info);
+            ours.replication_id == theirs.replication_id && ours.offset >= theirs.offset
+        };
+        let mut shard = self.survey.replicas_of(primary);
+        let is_in_sync =
+            shard.any(|other| self.replicas.is_in_sync(self.desired, other) && is_as_new(other));
+        if later.is_empty() && is_in_sync {
+            return Ok(Proof::InSync);
+        }
+
+        // Row 8.
+        self.hear_all()?;
+        let mut siblings = self.survey.replicas_of(primary);
+        require(!siblings.any(|sibling| sibling.info.is_loading))?;
+        self.is_joined_with_all(replica)?;
+        later.insert(0, primary);
+        self.give_up_shards(&later).map(Proof::GivenUp)
+    }
+
+    /// After a restart the offsets of the two cannot be compared. The primary's file may lack its
+    /// last second, and the replica all that was written since it last caught up.
+    fn replace_restarted(&self, primary: &Report, replica: &Report) -> Result<Proof, Wait> {
+        let info = &primary.info;
+        if info.is_empty() && !info.is_loading {
+            return Ok(Proof::NewerCopyStays); // Row 2.
+        }
+        if self
+            .replicas
+            .has_just_caught_up(self.now, replica.me(), primary.me())
+        {
+            return Ok(Proof::InSync); // Row 3.
+        }
+        let has_log = info.is_persistent || info.is_loading;
+        if !has_log && self.replicas.is_in_sync(self.desired, replica) {
+            return Ok(Proof::InSync); // Row 4.
+        }
+        Err(Wait::Servers) // Row 5.
+    }
+
+    pub(super) fn switch_over(&self, primary: &str) -> Result<Proof, Wait> {
+        let own = &self.survey.own;
+        self.is_not_cut_off()?;
+        let primary = self.survey.of(primary).ok_or(Wait::Servers)?;
+        self.may_raise_epoch(primary.me())?;
+        require(own.info.link == Link::Up && primary.info.continues(&own.info))?;
+        Ok(Proof::NewerCopyStays)
+    }
+
+    pub(super) fn drop_copy(&self) -> Result<Proof, Wait> {
+        let own = &self.survey.own;
+        if own.me().is_primary || !own.may_have_copy() {
+            return Ok(Proof::NoKeys); // Row 1.
+        }
+        let primary = own.topology.primary();
+        let Some(primary) = primary.filter(|primary| !primary.slots.is_empty()) else {
+            return Ok(Proof::Migrated); // Row 2.
+        };
+        let answer = self.survey.of(&primary.id).ok_or(Wait::Servers)?;
+        require(answer.me().is_primary && !has_restarted_behind(answer, own))?; // Row 4.
+        Ok(Proof::NewerCopyStays) // Row 3.
+    }
+}

@@ -1,0 +1,74 @@
+//! When the keys of a server that does not answer are given up.
+//!
+//! | | the server | its keys |
+//! |---|---|---|
+//! | 1 | lives: the map calls its pod healthy, or has never listed it while other servers hear it | are waited for |
+//! | 2 | has no disk | are gone |
+//! | 3 | had a pod that has returned with another folder | are gone |
+//! | 4 | has been away for the hold time, while this server could have taken its slots | are given up |
+//! | 5 | any other | are waited for |
+
+use std::net::SocketAddr;
+
+use slotmesh_mesh::load::LossCause;
+
+use super::{Gate, Wait};
+use crate::topology::Node;
+
+impl Gate<'_> {
+    /// Row 1.
+    pub(super) fn has_ended(&self, server: &Node) -> Result<(), Wait> {
+        self.ask(server.address)?;
+        let is_replaced = self.survey.at(server.address).is_some();
+        let lives = match self.desired.server(server.address) {
+            Some(pod) => pod.is_healthy,
+            None => server.is_up && !self.once_listed.contains(&server.id),
+        };
+        match server.address {
+            Some(address) if lives && !is_replaced => Err(Wait::Answer(address)),
+            _ => Ok(()),
+        }
+    }
+
+    /// Gives up the keys of silent primaries, and those of their silent replicas.
+    pub(super) fn give_up_shards(&self, primaries: &[&Node]) -> Result<LossCause, Wait> {
+        let is_replica = |node: &&Node| {
+            let mut ids = primaries.iter().map(|primary| &primary.id);
+            ids.any(|id| node.replica_of.as_ref() == Some(id))
+        };
+        let replicas = self.survey.silent().filter(is_replica);
+        let servers: Vec<&Node> = primaries.iter().copied().chain(replicas).collect();
+        self.ask(servers.iter().filter_map(|server| server.address))?;
+        let causes = servers.into_iter().map(|server| self.give_up(server));
+        let causes = causes.collect::<Result<Vec<_>, _>>()?;
+        Ok(causes.first().copied().unwrap_or(LossCause::NoCopy))
+    }
+
+    fn give_up(&self, server: &Node) -> Result<LossCause, Wait> {
+        self.has_ended(server)?; // Row 1.
+        if !self.has_disks() {
+            return Ok(LossCause::NoCopy); // Row 2.
+        }
+        if self.desired.is_folder_lost(&server.id) {
+            return Ok(LossCause::FolderLost); // Row 3.
+        }
+        let pod = self.desired.folder_of(&server.id).map(|folder| &folder.pod);
+        self.outwait(&server.id, pod, Some((server.id.clone(), server.address)))
+    }
+
+    /// Rows 4 and 5, for the ID of a server or the name of a pod.
+    pub(super) fn outwait(
+        &self,
+        name: &str,
+        pod: Option<&String>,
+        server: Option<(String, Option<SocketAddr>)>,
+    ) -> Result<LossCause, Wait> {
+        let since = self.absences.since(name).unwrap_or(self.now);
+        let until = self.desired.hold_time().map(|time| since + time);
+        if until.is_some_and(|until| self.now >= until) {
+            return Ok(LossCause::HoldOver);
+        }
+        let pod = pod.cloned();
+        Err(Wait::Disk { pod, server, until })
+    }
+}

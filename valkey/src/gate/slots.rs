@@ -1,0 +1,165 @@
+//! When a server may get slots.
+//!
+//! **A claim** starts slots empty, and makes their former owner delete its keys, on disk too.
+//!
+//! | | what the survey shows | outcome |
+//! |---|---|---|
+//! | 1 | a cache, whose slots an answering server has that no map ever listed | wait for its agent |
+//! | 2 | any other cache | `Cache` |
+//! | 3 | a healthy server does not answer, still loads, or is not joined with this one yet | wait |
+//! | 4 | an answering server has the slots, has no keys, and cannot migrate | `EmptyOwner` |
+//! | 5 | any other answering server has them | wait: it migrates them |
+//! | 6 | an answering replica has a copy of them | wait: it takes over |
+//! | 7 | no record names an owner, and the map has a disk of which no server knows | as [`super::silent`] says of that disk |
+//! | 8 | no record names an owner | `NeverOwned` |
+//! | 9 | the newest record names a silent server | as [`super::silent`] says of it and its replicas |
+//!
+//! **A migration** takes the keys along.
+//!
+//! | | the source | outcome |
+//! |---|---|---|
+//! | 1 | is older than Valkey 9 | wait |
+//! | 2 | has keys outside of database 0 | wait: Valkey 9.1 would put concurrent writes into the wrong database |
+//! | 3 | is a cache | `Cache` |
+//! | 4 | may be cut off, or it or its target has missed the loss of a slot | wait |
+//! | 5 | any other | `Migrated` |
+
+use slotmesh_map::map::ServerId;
+use slotmesh_map::slot::SlotSet;
+use slotmesh_mesh::load::LossCause;
+
+use super::{Gate, Proof, Wait, require};
+use crate::command::{Claim, Move};
+use crate::survey::Report;
+use crate::topology::Node;
+
+impl Gate<'_> {
+    pub(super) fn claim(&self, claim: &Claim) -> Result<Proof, Wait> {
+        let (own, slots) = (&self.survey.own, &claim.slots);
+        if self.is_cache() {
+            return self.claim_in_cache(slots); // Rows 1 and 2.
+        }
+
+        // Row 3.
+        self.hear_all()?;
+        let owners = self.survey.owners_of(slots);
+        self.ask(owners.iter().filter_map(|owner| owner.address))?;
+        self.is_joined_with_all(own)?;
+        require(!self.survey.reports().any(loads_own_keys))?;
+        self.may_raise_epoch(own.me())?;
+        if let Some(helper) = self.survey.at(claim.bump_first) {
+            self.may_raise_epoch(helper.me())?;
+        }
+
+        // Rows 4 and 5.
+        let mut answering = owners.iter().filter_map(|owner| self.survey.of(&owner.id));
+        if let Some(owner) = answering.next() {
+            let is_empty = owner.info.is_empty() && !owner.info.migrates_keys;
+            let has_all = slots.difference(&owner.me().slots).is_empty();
+            return if is_empty && has_all && owners.len() == 1 {
+                Ok(Proof::EmptyOwner(owner.address))
+            } else if self.desired.lists(Some(owner.address)) {
+                Err(Wait::Servers)
+            } else {
+                Err(Wait::Agent(owner.address))
+            };
+        }
+
+        // Row 6.
+        let mut copies = self
+            .survey
+            .reports()
+            .filter(|report| report.may_have_copy());
+        require(!copies.any(|replica| {
+            let primary = replica.topology.primary();
+            primary.is_some_and(|primary| primary.has_any_of(slots))
+        }))?;
+
+        let recorded: SlotSet = owners.iter().map(|owner| &owner.slots).collect();
+        let unknown_disks = if slots.difference(&recorded).is_empty() {
+            None
+        } else {
+            self.give_up_unknown_disks()? // Row 7.
+        };
+        if owners.is_empty() {
+            return Ok(unknown_disks.map_or(Proof::NeverOwned, Proof::GivenUp)); // Row 8.
+        }
+        self.give_up_shards(&newest(&owners, slots))
+            .map(Proof::GivenUp) // Row 9.
+    }
+
+    fn claim_in_cache(&self, slots: &SlotSet) -> Result<Proof, Wait> {
+        let others = self.survey.own.topology.others.iter();
+        let unlisted = others.filter(|node| {
+            node.is_up && node.has_any_of(slots) && !self.once_listed.contains(&node.id)
+        });
+        for owner in unlisted {
+            self.ask(owner.address)?;
+            let answer = self.survey.of(&owner.id);
+            if let Some(answer) = answer.filter(|answer| answer.me().has_any_of(slots)) {
+                return Err(Wait::Agent(answer.address));
+            }
+        }
+        Ok(Proof::Cache)
+    }
+
+    /// A blank server does not know who has slots while their owners are away. Returns the cause if
+    /// the map knows that keys are lost.
+    fn give_up_unknown_disks(&self) -> Result<Option<LossCause>, Wait> {
+        let mut cause = None;
+        for pod in self.desired.disks.iter().filter(|_| self.has_disks()) {
+            let folder = self
+                .desired
+                .known_folders()
+                .find(|folder| folder.pod == *pod);
+            let is_known = self.survey.reports().any(|report| match folder {
+                Some(folder) => {
+                    let mut nodes = report.topology.nodes();
+                    nodes.any(|node| ServerId::of_node_id(&node.id) == Some(folder.server))
+                }
+                None => {
+                    let listed = self.desired.servers.get(&report.address);
+                    listed.is_some_and(|listed| listed.name == *pod)
+                }
+            });
+            if !is_known {
+                cause = Some(self.outwait(pod, Some(pod), None)?);
+            } else if folder.is_some_and(|folder| folder.lost.is_some()) {
+                cause = Some(LossCause::FolderLost);
+            }
+        }
+        Ok(cause)
+    }
+
+    pub(super) fn migrate(&self, moved: &Move) -> Result<Proof, Wait> {
+        let own = &self.survey.own;
+        if let Some(cause) = own.info.cannot_migrate() {
+            return Err(Wait::Migration(cause)); // Rows 1 and 2.
+        }
+        if self.is_cache() {
+            return Ok(Proof::Cache); // Row 3.
+        }
+        // Row 4: the target raises its epoch at the end.
+        self.is_not_cut_off()?;
+        self.ask([moved.address])?;
+        let target = self.survey.of(&moved.target).ok_or(Wait::Servers)?;
+        self.may_raise_epoch(own.me())?;
+        self.may_raise_epoch(target.me())?;
+        Ok(Proof::Migrated) // Row 5.
+    }
+}
+
+/// A primary that loads takes the slots of all keys that it finds and nobody owns.
+fn loads_own_keys(report: &Report) -> bool {
+    report.info.is_loading && report.me().is_primary
+}
+
+/// The owners that were the last to get any of these slots.
+fn newest<'a>(owners: &[&'a Node], slots: &SlotSet) -> Vec<&'a Node> {
+    let is_last = |owner: &&Node| {
+        let later = owners.iter().filter(|other| other.epoch > owner.epoch);
+        let lost: SlotSet = later.map(|other| &other.slots).collect();
+        owner.has_any_of(&slots.difference(&lost))
+    };
+    owners.iter().copied().filter(is_last).collect()
+}

@@ -1,0 +1,453 @@
+//! Stories, each as the agent of one server lives it.
+
+use slotmesh_map::map::{Folders, ServerId};
+use slotmesh_map::slot::SlotSet;
+
+use super::*;
+use crate::fixture::{FIRST, HOLD_SECONDS, Servers, address, at, id, name, node, uid};
+use crate::{Decision, KeyLoss, Link};
+
+/// Longer than a server waits for slots from a living one before it wants to claim them.
+const A_WHILE: u64 = 25;
+
+fn outcome(decision: &Decision, is_meant: fn(&Command) -> bool) -> Option<Result<Proof, Wait>> {
+    let permitted = decision
+        .permits
+        .iter()
+        .find(|permit| is_meant(permit.command()));
+    let refused = decision.waits.iter().find(|(command, _)| is_meant(command));
+    let permitted = permitted.map(|permit| Ok(permit.proof()));
+    permitted.or(refused.map(|(_, wait)| Err(wait.clone())))
+}
+
+fn claim(servers: &mut Servers, me: u8, seconds: u64) -> Result<Proof, Wait> {
+    let decision = servers.run(me, seconds);
+    outcome(&decision, |command| matches!(command, Command::Claim(_))).unwrap()
+}
+
+/// Who takes over as the agent of `me` decides, and by which proof.
+fn takeover(servers: &mut Servers, me: u8, seconds: u64) -> Option<(SocketAddr, Proof)> {
+    let permits = servers.run(me, seconds).permits;
+    permits.iter().find_map(|permit| match permit.command() {
+        Command::TakeOver { replica, .. } => Some((*replica, permit.proof())),
+        _ => None,
+    })
+}
+
+fn meeting(servers: &mut Servers, me: u8) -> Result<Proof, Wait> {
+    outcome(&servers.run(me, 1), |command| {
+        matches!(command, Command::Meet(_))
+    })
+    .unwrap()
+}
+
+fn is_wait_for_disk(outcome: &Result<Proof, Wait>) -> bool {
+    matches!(outcome, Err(Wait::Disk { .. }))
+}
+
+/// Two primaries with disks, of which the map gives all slots to 4.
+fn shrinking() -> Servers {
+    let mut servers = Servers::new().without_replicas().with_disks().watched();
+    servers.dissolve();
+    servers
+}
+
+/// The same under a new GossipCluster, whose map has never listed 1 and knows of no disk.
+fn reinstalled() -> Servers {
+    let mut servers = shrinking();
+    (servers.map_has_disks, servers.at(1).listed) = (false, None);
+    servers.folders.known.clear();
+    servers.followers.clear();
+    servers
+}
+
+/// 1 has died, and the map has promoted 2.
+fn failed_over(mut servers: Servers) -> Servers {
+    servers.kill(1);
+    servers.promote(2);
+    servers
+}
+
+#[test]
+fn a_living_server_keeps_its_slots_until_it_has_migrated_them() {
+    let mut servers = shrinking();
+    assert_eq!(claim(&mut servers, 4, 5000), Err(Wait::Servers));
+    servers.at(1).answers = false;
+    assert_eq!(claim(&mut servers, 4, 5000), Err(Wait::Answer(address(1))));
+}
+
+#[test]
+fn a_server_that_cannot_migrate_gives_slots_away_only_while_it_is_empty() {
+    let mut servers = shrinking();
+    for number in [1, 4] {
+        servers.at(number).info.migrates_keys = false;
+    }
+    assert_eq!(claim(&mut servers, 4, A_WHILE), Err(Wait::Servers));
+    let decision = servers.run(1, 1);
+    assert!(decision.findings.cannot_migrate);
+    assert!(matches!(decision.waits[..], [(_, Wait::Migration(_))]));
+    servers.at(1).info.keys = 0;
+    assert_eq!(claim(&mut servers, 4, 2), Ok(Proof::EmptyOwner(address(1))));
+}
+
+#[test]
+fn keys_in_a_second_database_keep_a_move_from_beginning() {
+    let mut servers = shrinking();
+    let migration = |servers: &mut Servers| {
+        outcome(&servers.run(1, 1), |command| {
+            matches!(command, Command::Migrate(_))
+        })
+    };
+    assert_eq!(migration(&mut servers), Some(Ok(Proof::Migrated)));
+    servers.at(1).info.uses_other_databases = true;
+    assert!(matches!(
+        migration(&mut servers),
+        Some(Err(Wait::Migration(_)))
+    ));
+}
+
+#[test]
+fn after_a_reinstall_the_servers_own_records_make_slots_wait_for_the_hold_time() {
+    let mut servers = reinstalled();
+    (servers.at(1).answers, servers.at(1).node.is_up) = (false, false);
+    let until = Some(at(servers.second + 1 + u64::from(HOLD_SECONDS)));
+    let server = Some((id(1), Some(address(1))));
+    let waits = Err(Wait::Disk {
+        pod: None,
+        server,
+        until,
+    });
+    assert_eq!(claim(&mut servers, 4, HOLD_SECONDS.into()), waits);
+    assert_eq!(
+        claim(&mut servers, 4, 2),
+        Ok(Proof::GivenUp(LossCause::HoldOver))
+    );
+}
+
+#[test]
+fn a_hold_without_end_is_ended_by_a_person() {
+    let mut servers = shrinking();
+    servers.folders.hold_seconds = Folders::HOLD_WITHOUT_END;
+    servers.kill(1);
+    let waits = claim(&mut servers, 4, 5000);
+    assert!(matches!(waits, Err(Wait::Disk { pod: Some(pod), until: None, .. }) if pod == name(1)));
+    (servers.folders.hold_seconds, servers.map_has_disks) = (0, false);
+    assert_eq!(claim(&mut servers, 4, 1), Ok(Proof::Cache));
+}
+
+#[test]
+fn the_hold_time_begins_anew_after_the_server_that_would_take_the_slots_was_away() {
+    let mut servers = shrinking();
+    servers.kill(1);
+    assert!(is_wait_for_disk(&claim(&mut servers, 4, 500)));
+    servers.second += 10_000;
+    assert!(is_wait_for_disk(&claim(&mut servers, 4, 500)));
+    assert!(claim(&mut servers, 4, 110).is_ok());
+}
+
+#[test]
+fn an_adopted_server_whose_agent_is_late_keeps_its_slots_in_a_cache_too() {
+    for is_persistent in [true, false] {
+        let mut servers = Servers::new();
+        for number in [2, 3] {
+            servers.empty(number);
+            (
+                servers.listed(number).replica_of,
+                servers.listed(number).is_ready,
+            ) = (None, false);
+        }
+        servers.dissolve();
+        servers.at(4).info.is_persistent = is_persistent;
+        servers.at(1).listed = None;
+        assert_eq!(claim(&mut servers, 4, 5000), Err(Wait::Agent(address(1))));
+    }
+}
+
+#[test]
+fn a_cache_takes_the_slots_of_a_dead_server_in_its_first_poll() {
+    let mut servers = Servers::new().without_replicas().watched();
+    servers.dissolve();
+    // The other servers have not noticed yet.
+    (servers.at(1).answers, servers.at(1).listed) = (false, None);
+    assert_eq!(claim(&mut servers, 4, 1), Ok(Proof::Cache));
+}
+
+#[test]
+fn a_pod_that_returns_with_another_folder_ends_the_wait_once_the_map_says_so() {
+    let mut servers = Servers::new().without_replicas().with_disks();
+    servers.remembered.push(Node {
+        is_up: false,
+        ..node(1, FIRST)
+    });
+    servers.empty(1);
+    servers.at(1).node.id = id(9);
+    assert!(is_wait_for_disk(&claim(&mut servers, 1, A_WHILE)));
+    let folder = &mut servers.folders.known[0];
+    (folder.server, folder.lost) = (ServerId(9), Some(ServerId(1)));
+    assert_eq!(
+        claim(&mut servers, 1, 2),
+        Ok(Proof::GivenUp(LossCause::FolderLost))
+    );
+}
+
+#[test]
+fn blank_servers_form_a_cluster_unless_the_map_knows_a_disk_that_is_away() {
+    let mut servers = Servers::new().without_replicas().with_disks();
+    servers.empty(1);
+    servers.empty(4);
+    assert_eq!(claim(&mut servers, 4, 3), Ok(Proof::NeverOwned));
+    servers.kill(1);
+    servers.at(4).knows = Some(Vec::new());
+    assert!(is_wait_for_disk(&claim(&mut servers, 4, 3)));
+    servers.map_has_disks = false;
+    assert_eq!(claim(&mut servers, 4, 2), Ok(Proof::NeverOwned));
+}
+
+#[test]
+fn a_server_that_has_missed_the_loss_of_slots_does_not_raise_its_epoch() {
+    let mut servers = shrinking();
+    servers.kill(1);
+    servers.remembered.push(Node {
+        epoch: 2,
+        is_up: false,
+        ..node(9, "9000")
+    });
+    assert_eq!(claim(&mut servers, 4, 5000), Err(Wait::Servers));
+}
+
+#[test]
+fn the_slots_of_a_dead_server_go_to_its_replica_also_if_the_map_passes_it_over() {
+    let mut servers = Servers::new().watched();
+    servers.dissolve();
+    servers.kill(1);
+    servers.kill(3);
+    assert_eq!(claim(&mut servers, 4, 2), Err(Wait::Servers));
+    assert_eq!(takeover(&mut servers, 4, 1).unwrap().0, address(2));
+    servers.at(2).answers = false;
+    assert_eq!(claim(&mut servers, 4, 2), Err(Wait::Answer(address(2))));
+    // In its first sync it has nothing to lose.
+    let replica = servers.at(2);
+    (replica.answers, replica.info.keys, replica.info.link) = (true, 0, Link::None);
+    assert_eq!(
+        claim(&mut servers, 4, 2),
+        Ok(Proof::GivenUp(LossCause::NoCopy))
+    );
+}
+
+#[test]
+fn the_freshest_replica_takes_over_and_among_equals_that_of_the_map() {
+    let mut servers = failed_over(Servers::new().with_disks().watched());
+    assert_eq!(
+        takeover(&mut servers, 2, 1),
+        Some((address(2), Proof::InSync))
+    );
+    servers.at(3).info.offset += 1;
+    assert_eq!(
+        takeover(&mut servers, 2, 1),
+        Some((address(3), Proof::InSync))
+    );
+    servers.at(3).answers = false;
+    assert_eq!(takeover(&mut servers, 2, 1), None, "it may be the freshest");
+    servers.kill(3);
+    assert_eq!(
+        takeover(&mut servers, 2, 1),
+        Some((address(2), Proof::InSync))
+    );
+}
+
+#[test]
+fn nobody_takes_over_before_the_map_has_moved_the_slots_or_while_the_primary_lives() {
+    let mut servers = Servers::new().watched();
+    servers.kill(1);
+    assert_eq!(takeover(&mut servers, 2, 1), None);
+    servers.promote(2);
+    servers.listed(1).is_healthy = true;
+    assert_eq!(
+        takeover(&mut servers, 2, 1),
+        None,
+        "it is only cut off from here"
+    );
+    servers.listed(1).is_healthy = false;
+    assert!(takeover(&mut servers, 2, 1).is_some());
+}
+
+#[test]
+fn a_replica_that_has_restarted_takes_over_only_when_its_primarys_disk_is_given_up() {
+    let mut servers = failed_over(Servers::new().with_disks().watched());
+    servers.kill(3);
+    servers.at(2).info.link = Link::None;
+    assert_eq!(takeover(&mut servers, 2, 590), None);
+    let given_up = Proof::GivenUp(LossCause::HoldOver);
+    assert_eq!(takeover(&mut servers, 2, 20), Some((address(2), given_up)));
+}
+
+#[test]
+fn a_replica_with_old_records_takes_nothing_from_a_later_owner() {
+    let mut servers = failed_over(Servers::new().watched());
+    let later = &mut servers.at(4).node;
+    (later.epoch, later.slots, later.is_up) = (2, "0".parse().unwrap(), false);
+    assert_eq!(takeover(&mut servers, 2, 1), None);
+}
+
+#[test]
+fn a_primary_that_has_restarted_unnoticed_does_not_wipe_a_replica_that_was_in_sync() {
+    let mut servers = Servers::new().with_disks().watched();
+    servers.at(2).info.link = crate::fixture::lost(2);
+    assert_eq!(
+        takeover(&mut servers, 2, 1),
+        None,
+        "only the link has broken"
+    );
+    servers.restart(1);
+    assert_eq!(takeover(&mut servers, 2, 1).unwrap().1, Proof::InSync);
+}
+
+/// The map still calls the replica ready, as it does while no operator runs.
+#[test]
+fn a_replica_that_has_hung_replaces_a_restarted_primary_only_if_that_is_empty() {
+    let mut servers = Servers::new().with_disks().watched();
+    servers.kill(3);
+    servers.second += 30;
+    servers.restart(1);
+    assert_eq!(takeover(&mut servers, 2, 1), None);
+    assert_eq!(servers.run(2, 1).findings.is_ready, Some((uid(1), false)));
+    servers.at(1).info.keys = 0;
+    assert_eq!(
+        takeover(&mut servers, 2, 1),
+        Some((address(2), Proof::NewerCopyStays))
+    );
+}
+
+#[test]
+fn a_replica_stays_ready_when_its_primary_dies_and_not_when_it_falls_behind() {
+    let mut servers = Servers::new();
+    let is_ready =
+        |servers: &mut Servers, seconds| servers.run(2, seconds).findings.is_ready.unwrap().1;
+    assert!(is_ready(&mut servers, 2));
+    servers.at(1).answers = false;
+    assert!(is_ready(&mut servers, 600));
+    (servers.at(1).answers, servers.at(1).info.offset) = (true, 900);
+    assert!(is_ready(&mut servers, 9));
+    assert!(!is_ready(&mut servers, 3));
+    servers.at(2).info.offset = 900;
+    assert!(is_ready(&mut servers, 1));
+}
+
+#[test]
+fn the_agent_of_a_primary_reports_a_replica_that_does_not_answer() {
+    let mut servers = Servers::new();
+    servers.at(2).answers = false;
+    assert_eq!(servers.run(1, 9).findings.replicas_behind, []);
+    assert_eq!(servers.run(1, 2).findings.replicas_behind, [uid(2)]);
+}
+
+#[test]
+fn a_replica_that_the_map_has_stopped_calling_ready_does_not_replace_a_disk() {
+    let mut servers = Servers::new().with_disks().watched();
+    servers.kill(1);
+    servers.kill(3);
+    servers.listed(2).is_ready = false;
+    servers.run(2, 1);
+    servers.promote(2);
+    assert_eq!(takeover(&mut servers, 2, 1), None);
+}
+
+#[test]
+fn a_replica_drops_its_copy_only_while_its_primary_answers() {
+    let mut servers = Servers::new().watched();
+    servers.listed(1).slots = "0-3999".parse().unwrap();
+    servers.listed(2).slots = "4000-7999".parse().unwrap();
+    servers.listed(2).replica_of = None;
+    let detach =
+        |servers: &mut Servers| outcome(&servers.run(2, 1), |command| *command == Command::Detach);
+    assert_eq!(detach(&mut servers), Some(Ok(Proof::NewerCopyStays)));
+    servers.at(1).answers = false;
+    assert_eq!(detach(&mut servers), Some(Err(Wait::Servers)));
+    (servers.at(2).info.keys, servers.at(2).info.link) = (0, Link::None);
+    assert_eq!(detach(&mut servers), Some(Ok(Proof::NoKeys)));
+}
+
+#[test]
+fn two_clusters_with_the_same_slots_and_keys_are_not_joined_even_by_a_blank_server() {
+    let mut servers = Servers::new().with_disks();
+    for number in 1..=4 {
+        servers.at(number).knows = Some(Vec::new());
+    }
+    servers.empty(2);
+    servers.empty(3);
+    assert_eq!(meeting(&mut servers, 1), Ok(Proof::NoKeys));
+    servers.at(4).node.slots = "7000-9000".parse().unwrap();
+    assert_eq!(meeting(&mut servers, 1), Err(Wait::Decision(address(4))));
+    assert_eq!(meeting(&mut servers, 2), Err(Wait::Servers));
+    // The one has taken slots from the other, through this gate.
+    servers.at(4).knows = Some(vec![1]);
+    servers.at(1).knows = Some(Vec::new());
+    let permits = servers.run(1, 1).permits;
+    assert!(
+        permits
+            .iter()
+            .any(|permit| *permit.command() == Command::Meet(address(4)))
+    );
+}
+
+#[test]
+fn a_server_with_a_disk_is_forgotten_only_when_its_pod_has_another_one() {
+    let mut servers = Servers::new().with_disks();
+    servers.remembered.push(Node {
+        is_up: false,
+        ..node(9, "")
+    });
+    let forget = |servers: &mut Servers| {
+        outcome(&servers.run(1, A_WHILE), |command| {
+            matches!(command, Command::Forget(_))
+        })
+    };
+    assert_eq!(forget(&mut servers), Some(Err(Wait::Servers)));
+    servers.folders.known[1].lost = Some(ServerId(9));
+    assert_eq!(forget(&mut servers), Some(Ok(Proof::NoKeys)));
+}
+
+#[test]
+fn a_primary_that_restarts_empty_without_any_other_copy_reports_the_loss() {
+    let mut servers = Servers::new().watched();
+    servers.at(4).info.keys = 0;
+    assert_eq!(
+        servers.run(4, 1).loss,
+        None,
+        "clients have deleted the keys"
+    );
+    servers.at(4).info.keys = 5;
+    servers.run(4, 1);
+    servers.restart(4);
+    servers.at(4).info.keys = 0;
+    let slots = SlotSet::full().len() - 8000;
+    let loss = KeyLoss {
+        slots,
+        cause: LossCause::NoCopy,
+        took_old_copy: false,
+    };
+    assert_eq!(servers.run(4, 1).loss, Some(loss));
+    assert_eq!(servers.run(4, 1).loss, None);
+}
+
+#[test]
+fn a_server_whose_polls_time_out_is_frozen_if_another_copy_of_its_keys_exists() {
+    for (number, has_timed_out, expected) in [
+        (1, true, true),
+        (2, true, true),
+        (4, true, false),
+        (1, false, false),
+    ] {
+        let mut servers = Servers::new();
+        servers.run(number, 1);
+        let desired = servers.desired(number);
+        let follower = servers.followers.get_mut(&number).unwrap();
+        let mut is_frozen = |second| {
+            follower
+                .note_failure(at(second), &desired, has_timed_out)
+                .is_frozen
+        };
+        assert!(!is_frozen(60), "the agent itself may have stood still");
+        assert_eq!(is_frozen(63), expected, "{number}");
+    }
+}

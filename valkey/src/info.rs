@@ -1,0 +1,218 @@
+//! What a server says about itself: the answer to `INFO`.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+/// The first major version of Valkey that moves slots with their keys.
+const MIGRATES_KEYS_SINCE: u32 = 9;
+/// The replication offset that a replica shows while it shares no history with its primary.
+const NO_HISTORY: u64 = 1;
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[expect(
+    clippy::struct_excessive_bools,
+    reason = "the server reports them independently"
+)]
+pub struct Info {
+    pub uptime: Duration,
+    /// It has the command that moves slots with their keys.
+    pub migrates_keys: bool,
+    /// It logs every write to its disk.
+    pub is_persistent: bool,
+    /// It writes that log anew. After a sync, its disk has the keys only when that is over.
+    pub is_rewriting: bool,
+    /// It reads its keys from a file, or from its primary.
+    pub is_loading: bool,
+    /// It receives a snapshot from its primary.
+    pub is_syncing: bool,
+    /// The number of its keys.
+    pub keys: u64,
+    /// Some of them are not in database 0.
+    pub uses_other_databases: bool,
+    /// The bytes of the replication stream that it has written or, as a replica, applied.
+    pub offset: u64,
+    /// The beginning of the replication ID. Offsets can be compared only where this is equal.
+    pub replication_id: u64,
+    /// The replication ID of the history that it has taken over, from a primary or from a
+    /// snapshot, and the first offset after that.
+    pub continued: Option<(u64, u64)>,
+    pub link: Link,
+}
+
+/// The state of a replica's connection to its primary.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum Link {
+    /// It is a primary, or this process has not completed a sync with its primary's shard.
+    #[default]
+    None,
+    Up,
+    /// It was up until that long ago. The replica has all that it got until then.
+    Lost(Duration),
+}
+
+impl Info {
+    /// The sections of `INFO` that it is read from.
+    pub const SECTIONS: [&str; 4] = ["server", "persistence", "replication", "keyspace"];
+
+    #[must_use]
+    pub fn read(text: &str) -> Self {
+        let fields = text.lines().filter_map(|line| line.split_once(':'));
+        let fields: BTreeMap<&str, &str> = fields.collect();
+        let is = |name: &str, value: &str| fields.get(name) == Some(&value);
+        let number = |name: &str| fields.get(name)?.parse::<u64>().ok();
+        let seconds = |name: &str| number(name).map(Duration::from_secs);
+        let history = |name: &str| u64::from_str_radix(fields.get(name)?.get(..16)?, 16).ok();
+        let offset = number("slave_repl_offset").or_else(|| number("master_repl_offset"));
+        let offset = offset.unwrap_or(0);
+        let is_loading = is("loading", "1") || is("async_loading", "1");
+        // A link that never was up has been down for -1 seconds, which is no duration.
+        let link = match seconds("master_link_down_since_seconds") {
+            _ if is("master_link_status", "up") => Link::Up,
+            Some(down_for) if offset != NO_HISTORY && !is_loading => Link::Lost(down_for),
+            _ => Link::None,
+        };
+        let version = fields.get("valkey_version");
+        let major = version.and_then(|version| version.split('.').next()?.parse().ok());
+        let databases = || fields.iter().filter(|(name, _)| is_database(name));
+        Self {
+            uptime: seconds("uptime_in_seconds").unwrap_or_default(),
+            migrates_keys: major >= Some(MIGRATES_KEYS_SINCE),
+            is_persistent: is("aof_enabled", "1"),
+            is_rewriting: is("aof_rewrite_in_progress", "1") || is("aof_rewrite_scheduled", "1"),
+            is_loading,
+            is_syncing: is("master_sync_in_progress", "1"),
+            keys: databases().filter_map(|(_, counts)| keys_of(counts)).sum(),
+            uses_other_databases: databases().any(|(name, _)| *name != "db0"),
+            offset,
+            replication_id: history("master_replid").unwrap_or(0),
+            continued: history("master_replid2").zip(number("second_repl_offset")),
+            link,
+        }
+    }
+
+    #[must_use]
+    pub fn is_empty(&self) -> bool {
+        self.keys == 0
+    }
+
+    /// Whether this primary has every write that the replica has. Valkey allows a partial sync by
+    /// the same rule.
+    #[must_use]
+    pub fn continues(&self, replica: &Self) -> bool {
+        let has_inherited = |(history, next_offset)| {
+            history == replica.replication_id && replica.offset < next_offset
+        };
+        self.replication_id == replica.replication_id || self.continued.is_some_and(has_inherited)
+    }
+
+    /// Why a migration would not take all keys along.
+    pub(crate) fn cannot_migrate(&self) -> Option<&'static str> {
+        if !self.migrates_keys {
+            Some("it is no Valkey 9 or later")
+        } else if self.uses_other_databases {
+            Some(
+                "it has keys outside of database 0, and Valkey would put writes into the wrong database",
+            )
+        } else {
+            None
+        }
+    }
+}
+
+/// Reads `keys=24,expires=0`.
+fn keys_of(database: &str) -> Option<u64> {
+    database
+        .strip_prefix("keys=")?
+        .split(',')
+        .next()?
+        .parse()
+        .ok()
+}
+
+/// The section `keyspace` has a line such as `db0:keys=24` for each database that is not empty.
+fn is_database(name: &str) -> bool {
+    let number = name.strip_prefix("db");
+    number.is_some_and(|number| number.parse::<u32>().is_ok())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn read(fields: &str) -> Info {
+        Info::read(&fields.replace(' ', "\r\n"))
+    }
+
+    /// The values are those of Valkey 9.1.
+    #[test]
+    fn only_a_replica_that_was_in_sync_has_a_link() {
+        let lost = Link::Lost(Duration::from_secs(3));
+        for (case, status, offset, down_for, link) in [
+            ("first sync", "down", 1, -1, Link::None),
+            ("in sync", "up", 75, 0, Link::Up),
+            ("given another primary", "down", 1, 0, Link::None),
+            ("primary killed", "down", 89, 3, lost),
+            ("restarted", "down", 0, -1, Link::None),
+        ] {
+            let info = read(&format!(
+                "master_link_status:{status} slave_repl_offset:{offset} \
+                 master_link_down_since_seconds:{down_for} master_repl_offset:7"
+            ));
+            assert_eq!((info.link, info.offset), (link, offset), "{case}");
+        }
+    }
+
+    #[test]
+    fn a_primary_continues_its_own_history_and_an_inherited_one_up_to_where_it_took_over() {
+        let id = |digit: &str| digit.repeat(40);
+        let primary = read(&format!(
+            "master_replid:{} master_replid2:{} second_repl_offset:101",
+            id("a"),
+            id("b")
+        ));
+        for (history, offset, expected) in [
+            ("a", 500, true),
+            ("b", 100, true),
+            ("b", 101, false),
+            ("c", 5, false),
+        ] {
+            let replica = read(&format!(
+                "master_replid:{} slave_repl_offset:{offset}",
+                id(history)
+            ));
+            assert_eq!(primary.continues(&replica), expected, "{history} {offset}");
+        }
+    }
+
+    #[test]
+    fn only_valkey_9_with_one_database_can_migrate() {
+        for (fields, can) in [
+            ("valkey_version:9.1.0 db0:keys=1", true),
+            ("valkey_version:10.0.0", true),
+            ("valkey_version:9.1.0 db0:keys=1 db1:keys=1", false),
+            ("valkey_version:8.1.3", false),
+            ("redis_version:8.8.0", false),
+        ] {
+            assert_eq!(read(fields).cannot_migrate().is_none(), can, "{fields}");
+        }
+    }
+
+    #[test]
+    fn a_primary_is_read() {
+        let info = read(
+            "uptime_in_seconds:9 aof_enabled:1 master_repl_offset:7 db3:keys=12,expires=0 db4:keys=1",
+        );
+        let expected = Info {
+            uptime: Duration::from_secs(9),
+            is_persistent: true,
+            offset: 7,
+            keys: 13,
+            uses_other_databases: true,
+            ..Info::default()
+        };
+        assert_eq!(info, expected);
+        let id = read("master_replid:1538327020977e65ba6b072f9eb217d490486329").replication_id;
+        assert_eq!(id, 0x1538_3270_2097_7e65);
+        assert!(read("aof_enabled:0 dbfilename:dump.rdb").is_empty());
+    }
+}

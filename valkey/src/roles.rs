@@ -1,0 +1,107 @@
+//! The next change that makes a server the primary or the replica that the map wants.
+//!
+//! ```text
+//!   empty primary ── attach ──▶ replica ── switchover, or failover ──▶ primary with the keys
+//!        ▲                       │   ▲                                      │
+//!        └─────── detach ────────┘   └──── Valkey demotes it by itself ─────┘
+//! ```
+//!
+//! | | the server | it should |
+//! |---|---|---|
+//! | 1 | is a primary with slots | stay: its slots leave first |
+//! | 2 | is a replica, and the map gives its living primary's slots to one of the replicas | switch over if it is that one, else stay |
+//! | 3 | is a replica without slots to get, and its primary is giving all slots away | stay until they have left |
+//! | 4 | has a living server to copy | attach to it |
+//! | 5 | is a replica, and is to own slots | detach |
+
+use crate::command::Command;
+use crate::desired::Desired;
+use crate::info::{Info, Link};
+use crate::topology::{Node, Topology};
+
+pub(crate) fn propose(desired: &Desired, observed: &Topology) -> Option<Command> {
+    let me = &observed.me;
+    if !me.slots.is_empty() {
+        return None; // Row 1.
+    }
+    let primary = observed.primary();
+    if let Some(primary) = primary.filter(|primary| primary.is_up && !primary.slots.is_empty()) {
+        if let Some(next) = next_primary(desired, observed, primary) {
+            // Row 2.
+            let (primary, address) = (primary.id.clone(), primary.address?);
+            return (next.id == me.id).then_some(Command::SwitchOver { primary, address });
+        }
+        let listed = desired.server(primary.address);
+        let is_emptied = listed.is_none_or(|listed| listed.slots.is_empty());
+        if is_emptied && desired.slots.is_empty() {
+            return None; // Row 3.
+        }
+    }
+    match source(desired, observed) {
+        Some(source) if me.replica_of.as_ref() == Some(&source.id) => None,
+        Some(source) => Some(Command::Attach(source.id.clone())), // Row 4.
+        None => (!me.is_primary && !desired.slots.is_empty()).then_some(Command::Detach), // Row 5.
+    }
+}
+
+/// Whether the server is not too busy for that change.
+pub(crate) fn can_begin(change: &Command, info: &Info) -> bool {
+    let is_busy = match change {
+        // A server writes one new log at a time, and has the log off during a sync.
+        Command::Detach => info.is_rewriting || info.is_syncing,
+        Command::SwitchOver { .. } => info.is_rewriting || info.link != Link::Up,
+        _ => false,
+    };
+    !is_busy && !info.is_loading
+}
+
+/// The living server that this one should copy: the one that leads its shard in fact. That is the
+/// map's primary, or another member of the shard until the switchover.
+fn source<'a>(desired: &Desired, observed: &'a Topology) -> Option<&'a Node> {
+    let primary = desired.primary().unwrap_or(desired.address);
+    let slots = &desired.servers.get(&primary)?.slots;
+    let living = || {
+        observed
+            .others
+            .iter()
+            .filter(|node| node.is_up && !node.is_new)
+    };
+    let is_member_with_keys = |node: &&Node| {
+        let listed = desired.server(node.address);
+        listed.is_some_and(|listed| listed.replica_of == Some(primary)) && node.has_any_of(slots)
+    };
+    match living().find(|node| node.address == Some(primary)) {
+        Some(node) if !node.slots.is_empty() => Some(node),
+        _ => living().find(is_member_with_keys),
+    }
+}
+
+/// The replica that gets all slots of a primary by a switchover, if the map wants that: the primary
+/// is to own nothing, and the replica some of its slots. Of several, only one may try.
+fn next_primary<'a>(desired: &Desired, observed: &'a Topology, primary: &Node) -> Option<&'a Node> {
+    let listed = |node: &Node| {
+        let is_me = node.id == observed.me.id;
+        desired.server(if is_me {
+            Some(desired.address)
+        } else {
+            node.address
+        })
+    };
+    if listed(primary).is_some_and(|pod| !pod.slots.is_empty()) {
+        return None;
+    }
+    let replicas = observed.replicas_of(primary).filter(|replica| {
+        let pod = listed(replica).filter(|_| replica.is_up);
+        pod.is_some_and(|pod| pod.is_healthy && primary.has_any_of(&pod.slots))
+    });
+    replicas.min_by_key(|replica| &replica.id)
+}
+
+/// Whether the server must not migrate slots to `target`, because they go there by a switchover.
+pub(crate) fn awaits_switchover(desired: &Desired, observed: &Topology, target: &Node) -> bool {
+    let will_attach = target.slots.is_empty() && target.address == desired.primary();
+    will_attach || next_primary(desired, observed, &observed.me).is_some()
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,119 @@
+//! What several servers say about themselves in one poll.
+//!
+//! One server's records can be outdated, by days if it has just read them from its disk. So before
+//! a command that can discard keys, the agent asks the others directly.
+
+use std::collections::BTreeSet;
+use std::net::SocketAddr;
+
+use slotmesh_map::slot::SlotSet;
+
+use crate::info::{Info, Link};
+use crate::topology::{Node, Topology};
+
+/// The answer of one server.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Report {
+    pub address: SocketAddr,
+    pub topology: Topology,
+    pub info: Info,
+    /// It is a replica, and has keys in the slots of its primary.
+    pub has_keys_of_primary: bool,
+}
+
+impl Report {
+    #[must_use]
+    pub fn me(&self) -> &Node {
+        &self.topology.me
+    }
+
+    /// Whether it is a replica with a complete, though perhaps old, copy of its primary. A replica
+    /// in its first sync has no keys, or those of its former primary.
+    pub(crate) fn has_copy(&self) -> bool {
+        let copies_nothing = self.info.is_empty() && self.info.link != Link::None;
+        !self.info.is_loading && (self.has_keys_of_primary || copies_nothing)
+    }
+
+    /// While a server loads, nobody knows what it will have.
+    pub(crate) fn may_have_copy(&self) -> bool {
+        self.has_copy() || self.info.is_loading
+    }
+}
+
+/// The answers of the agent's own server and of others.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Survey {
+    pub own: Report,
+    others: Vec<Report>,
+    /// Those of them without a report have not answered.
+    asked: BTreeSet<SocketAddr>,
+}
+
+impl Survey {
+    pub(crate) fn new(own: Report) -> Self {
+        Self {
+            asked: [own.address].into(),
+            others: Vec::new(),
+            own,
+        }
+    }
+
+    /// Adds the answers of those among the `asked` servers that have answered.
+    pub fn add(&mut self, asked: BTreeSet<SocketAddr>, answers: Vec<Report>) {
+        self.asked.extend(asked);
+        self.others.extend(answers);
+    }
+
+    pub(crate) fn unasked(
+        &self,
+        addresses: impl IntoIterator<Item = SocketAddr>,
+    ) -> BTreeSet<SocketAddr> {
+        let addresses = addresses.into_iter();
+        addresses
+            .filter(|address| !self.asked.contains(address))
+            .collect()
+    }
+
+    pub(crate) fn reports(&self) -> impl Iterator<Item = &Report> + Clone {
+        std::iter::once(&self.own).chain(&self.others)
+    }
+
+    /// The answer of the server with that ID, at whichever address it is by now.
+    pub(crate) fn of(&self, id: &str) -> Option<&Report> {
+        self.reports().find(|report| report.me().id == id)
+    }
+
+    #[must_use]
+    pub fn at(&self, address: Option<SocketAddr>) -> Option<&Report> {
+        self.reports()
+            .find(|report| Some(report.address) == address)
+    }
+
+    pub(crate) fn replicas_of(&self, primary: &Node) -> impl Iterator<Item = &Report> + Clone {
+        self.reports()
+            .filter(|report| report.me().replica_of.as_ref() == Some(&primary.id))
+    }
+
+    /// What the servers that have answered remember of those that have not. A server appears once
+    /// for each that remembers it.
+    pub(crate) fn silent(&self) -> impl Iterator<Item = &Node> {
+        let records = self.reports().flat_map(|report| &report.topology.others);
+        records.filter(|node| !node.is_new && self.of(&node.id).is_none())
+    }
+
+    /// All servers that claim any of these slots: by their own word, or else by that of others.
+    pub(crate) fn owners_of<'a>(&'a self, slots: &SlotSet) -> Vec<&'a Node> {
+        let records = self.reports().flat_map(|report| &report.topology.others);
+        let silent = records.filter(|node| node.has_any_of(slots) && self.of(&node.id).is_none());
+        let answering = self.reports().map(Report::me);
+        let answering = answering.filter(|node| node.has_any_of(slots));
+        answering.chain(silent).collect()
+    }
+
+    /// The servers that have got some of this one's slots after it, which it may not know.
+    pub(crate) fn later_owners<'a>(&'a self, owner: &Node) -> Vec<&'a Node> {
+        let mut owners = self.owners_of(&owner.slots);
+        owners.retain(|node| node.id != owner.id && node.epoch > owner.epoch);
+        owners
+    }
+}

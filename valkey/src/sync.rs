@@ -1,0 +1,167 @@
+//! Which replicas of a shard are in sync. The agents of all its servers find that out, each by
+//! comparing offsets once a poll. A replica's own word is not enough: after a hang or a network
+//! cut, its link looks up although the primary has long gone on without it.
+//!
+//! | | what the agent finds | the replica |
+//! |---|---|---|
+//! | 1 | it has all that its primary had a poll ago | is in sync |
+//! | 2 | it has restarted, or has not completed its first sync | is not |
+//! | 3 | its primary answers, and row 1 has not held for [`LAG_MAX`] of such polls | is not |
+//! | 4 | the map has just stopped calling it ready | is not |
+//! | 5 | its primary does not answer | stays as it was: that is what it is there for |
+//! | 6 | the agent has not watched it yet | is in sync if the map calls it ready |
+
+use std::collections::BTreeMap;
+use std::net::SocketAddr;
+use std::time::Duration;
+
+use slotmesh_mesh::time::Instant;
+
+use crate::desired::Desired;
+use crate::info::{Info, Link};
+use crate::survey::{Report, Survey};
+use crate::topology::{Node, Topology};
+
+/// How far a replica may be behind. A crash can lose the writes of that time.
+pub const LAG_MAX: Duration = Duration::from_secs(10);
+
+#[derive(Clone, Debug)]
+struct Progress {
+    /// For how long it has been behind a primary that answers.
+    lag: Duration,
+    /// When row 1 last held, and with which primary.
+    caught_up: Option<(Instant, String)>,
+    /// The replication ID and offset of the primary that it has to reach next.
+    goal: Option<(u64, u64)>,
+    is_ready_in_map: bool,
+}
+
+impl Progress {
+    fn compare(
+        &mut self,
+        now: Instant,
+        elapsed: Duration,
+        primary: &Report,
+        replica: Option<&Info>,
+    ) {
+        let (history, offset) = (primary.info.replication_id, primary.info.offset);
+        let goal = self.goal.filter(|(of, _)| *of == history);
+        let goal = goal.unwrap_or((history, offset));
+        let has_caught_up = replica.is_some_and(|replica| {
+            replica.link == Link::Up
+                && replica.replication_id == history
+                && replica.offset >= goal.1
+        });
+        if has_caught_up {
+            self.lag = Duration::ZERO;
+            self.caught_up = Some((now, primary.me().id.clone()));
+            self.goal = Some((history, offset));
+        } else {
+            self.lag = self.lag.saturating_add(elapsed);
+            self.goal = Some(goal);
+        }
+    }
+}
+
+/// The replicas of the shard of the agent's own server, by their IDs.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Replicas {
+    progress: BTreeMap<String, Progress>,
+    polled_at: Option<Instant>,
+}
+
+impl Replicas {
+    /// The servers to ask in each poll.
+    pub(crate) fn shard(desired: &Desired, observed: &Topology) -> Vec<SocketAddr> {
+        let primary = observed.primary().unwrap_or(&observed.me);
+        let replicas = observed.replicas_of(primary);
+        let replicas = replicas.filter(|replica| desired.is_healthy(replica.address));
+        let others = replicas.chain([primary]);
+        let others = others.filter(|node| node.id != observed.me.id);
+        others.filter_map(|node| node.address).collect()
+    }
+
+    pub(crate) fn update(&mut self, now: Instant, desired: &Desired, survey: &Survey) {
+        let elapsed = now.saturating_since(self.polled_at.replace(now).unwrap_or(now));
+        let observed = &survey.own.topology;
+        let primary = observed.primary().unwrap_or(&observed.me);
+        // A primary takes no writes while it loads.
+        let primary_report = survey.of(&primary.id);
+        let primary_report = primary_report.filter(|report| !report.info.is_loading);
+        let mut before = std::mem::take(&mut self.progress);
+        for replica in observed.replicas_of(primary) {
+            let report = survey.of(&replica.id);
+            let listed = desired.server(report.map(|report| report.address).or(replica.address));
+            let is_ready_in_map = listed.is_some_and(|listed| listed.is_ready);
+            let mut progress = before.remove(&replica.id).unwrap_or(Progress {
+                lag: if is_ready_in_map {
+                    Duration::ZERO
+                } else {
+                    LAG_MAX
+                }, // Row 6.
+                caught_up: None,
+                goal: None,
+                is_ready_in_map,
+            });
+            let is_withdrawn = std::mem::replace(&mut progress.is_ready_in_map, is_ready_in_map)
+                && !is_ready_in_map
+                && listed.is_some_and(|listed| listed.replica_of.is_some());
+            let has_no_sync = report.is_some_and(|report| report.info.link == Link::None);
+            // Nobody knows what the primary has written while agent or server stood still.
+            let was_unwatched = elapsed >= LAG_MAX;
+            if has_no_sync || is_withdrawn || was_unwatched {
+                (progress.lag, progress.caught_up, progress.goal) = (LAG_MAX, None, None); // Rows 2, 4.
+            }
+            if let Some(primary) = primary_report {
+                progress.compare(now, elapsed, primary, report.map(|report| &report.info)); // Rows 1, 3.
+            }
+            self.progress.insert(replica.id.clone(), progress);
+        }
+    }
+
+    pub(crate) fn is_in_sync(&self, desired: &Desired, replica: &Report) -> bool {
+        let is_ready_in_map = || {
+            let listed = desired.servers.get(&replica.address);
+            listed.is_some_and(|listed| listed.is_ready)
+        };
+        replica.info.link != Link::None
+            && match self.progress.get(&replica.me().id) {
+                Some(progress) => progress.lag < LAG_MAX,
+                None => is_ready_in_map(),
+            }
+    }
+
+    /// Whether this agent has seen the replica catch up with that primary within [`LAG_MAX`].
+    pub(crate) fn has_just_caught_up(&self, now: Instant, replica: &Node, primary: &Node) -> bool {
+        let progress = self.progress.get(&replica.id);
+        let caught_up = progress.and_then(|progress| progress.caught_up.as_ref());
+        caught_up.is_some_and(|(at, with)| *with == primary.id && now < *at + LAG_MAX)
+    }
+
+    pub(crate) fn is_behind(&self, replica: &Node) -> bool {
+        let progress = self.progress.get(&replica.id);
+        progress.is_some_and(|progress| progress.lag >= LAG_MAX)
+    }
+
+    /// Whether the agent's own server could take over the slots of its primary in the map. None if
+    /// the map lists it as no replica.
+    pub(crate) fn is_ready(&self, desired: &Desired, own: &Report) -> Option<bool> {
+        let (primary, observed) = (desired.primary()?, &own.topology);
+        let slots = &desired.servers.get(&primary)?.slots;
+        let mut living = observed.others.iter().filter(|node| node.is_up);
+        let primary_serves =
+            living.any(|node| node.address == Some(primary) && !node.slots.is_empty());
+        // Until a switchover or a failover, another server than the map's has the shard's keys.
+        let has_the_keys = |node: &Node| {
+            if node.address == Some(primary) {
+                !node.slots.is_empty()
+            } else {
+                !primary_serves && node.has_any_of(slots)
+            }
+        };
+        if observed.me.is_primary {
+            return Some(has_the_keys(&observed.me));
+        }
+        Some(observed.primary().is_some_and(has_the_keys) && self.is_in_sync(desired, own))
+    }
+}
