@@ -120,6 +120,11 @@ pub struct Config {
     )]
     pub valkey_secrets_dir: PathBuf,
 
+    /// Longest time for which a terminating agent stays a member, so that the servers of a node
+    /// that is being removed or shut down can hand over their slots. 0: it leaves at once.
+    #[arg(long, env = "SLOTMESH_VALKEY_HANDOVER_SECONDS", default_value_t = 0)]
+    pub valkey_handover_seconds: u64,
+
     /// Form of the log.
     #[arg(long, env = "SLOTMESH_LOG_FORMAT", default_value = "text")]
     pub log_format: LogFormat,

@@ -1,6 +1,5 @@
-//! The last seconds of a terminating agent. It begins to leave the mesh at once, but the kube-proxy
-//! of each node learns this a moment later and sends look-ups to this agent until then. The agent
-//! answers them.
+//! The last seconds of a terminating agent. It is unready at once, but the kube-proxy of each node
+//! learns this a moment later and sends look-ups to this agent until then. The agent answers them.
 
 use std::net::IpAddr;
 use std::time::Duration;

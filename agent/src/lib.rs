@@ -28,6 +28,7 @@ mod run;
 mod shared;
 mod snapshot;
 mod state_folder;
+mod stay;
 mod table;
 mod trust;
 mod validity;

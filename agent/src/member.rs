@@ -278,11 +278,11 @@ impl Member {
     }
 
     /// Announces to the others that this member leaves, and waits for a map that no longer lists
-    /// it.
-    pub(crate) async fn leave(mut self) {
+    /// it. The timeout counts from `begun`, so an agent that has waited for a map already does not
+    /// wait twice for an operator that is gone.
+    pub(crate) async fn leave(mut self, begun: Instant) {
         tracing::info!("leaving the mesh");
         if self.driver.handle().input(Input::Leave).await.is_ok() {
-            let begun = Instant::now();
             while tokio::time::timeout(TICK, self.wait_until_removed())
                 .await
                 .is_err()

@@ -3,6 +3,7 @@
 use std::net::SocketAddr;
 use std::pin::Pin;
 use std::sync::Arc;
+use std::time::{Duration, Instant};
 
 use crate::config::Config;
 use crate::drain::Drain;
@@ -15,10 +16,10 @@ use crate::mesh_port::MeshPort;
 use crate::metrics::Metrics;
 use crate::reset_secret::bind_mesh_port;
 use crate::shared::Shared;
-use crate::valkey;
+use crate::{stay, valkey};
 
-/// Runs until `shutdown` completes, then leaves the mesh, and answers until no Service leads
-/// clients here any more.
+/// Runs until `shutdown` completes, then leaves the mesh as soon as no Valkey server needs this
+/// agent, and answers until no Service leads clients here any more.
 ///
 /// # Errors
 /// When a port is in use, or when an error occurs that no retry can fix.
@@ -52,12 +53,14 @@ pub(crate) async fn run_with(
     let shutdown = async {
         shutdown.await;
         shared.leave();
+        let limit = Duration::from_secs(config.valkey_handover_seconds);
+        stay::until_handed_over(&shared, limit).await
     };
     tokio::pin!(shutdown);
     let mut joined = tokio::select! {
         joined = join(&config, &mesh_port, &metrics) => joined,
         // The agent was never ready, so no Service leads to it.
-        () = &mut shutdown => return Ok(()),
+        _ = &mut shutdown => return Ok(()),
     };
     // Runs while the agent leaves the mesh: neither waits for the other.
     let drained = tokio::spawn(drain.run(shared.clone()));
@@ -123,7 +126,7 @@ async fn next_membership<J: Future<Output = Joined>, C: Future<Output = Option<J
     join: impl Fn() -> J,
     check_in: impl Fn() -> C,
     keys_replaced: impl Future<Output = ()>,
-    mut shutdown: Pin<&mut impl Future<Output = ()>>,
+    mut shutdown: Pin<&mut impl Future<Output = Instant>>,
 ) -> Option<Joined> {
     let mut joining: Option<Pin<Box<J>>> = None;
     let mut checking_in: Option<Pin<Box<C>>> = None;
@@ -175,10 +178,10 @@ async fn next_membership<J: Future<Output = Joined>, C: Future<Output = Option<J
                 tracing::info!("checked in: the operator still lists this agent");
                 member.checked_in().await;
             }
-            () = &mut shutdown => {
+            needed_at = &mut shutdown => {
                 // Dropping the request makes the operator forget it.
                 drop((joining, checking_in));
-                member.leave().await;
+                member.leave(needed_at).await;
                 return None;
             }
         }
@@ -200,7 +203,7 @@ async fn next_membership<J: Future<Output = Joined>, C: Future<Output = Option<J
     };
     tokio::select! {
         (joined, ()) = async { tokio::join!(joining, member.stop()) } => Some(joined),
-        () = &mut shutdown => None,
+        _ = &mut shutdown => None,
     }
 }
 

@@ -1,6 +1,7 @@
 //! Finds out which pods a cluster has: pure functions of cached pods, nodes and its DaemonSet.
 
 pub mod ended;
+pub mod ending_nodes;
 pub mod owners;
 pub mod routers;
 
@@ -36,13 +37,17 @@ const TAINTS_OF_HEALTH: [&str; 2] = [
     "node.kubernetes.io/unreachable",
 ];
 
-/// Taints by which cluster-autoscaler and Karpenter mark a node for removal.
-const TAINTS_OF_REMOVAL: [&str; 4] = [
-    "DeletionCandidateOfClusterAutoscaler",
+/// Taints by which cluster-autoscaler and Karpenter mark a node that they are removing.
+const TAINTS_OF_REMOVAL: [&str; 3] = [
     "ToBeDeletedByClusterAutoscaler",
     "karpenter.sh/disrupted",
     "karpenter.sh/disruption",
 ];
+/// Taint by which cluster-autoscaler marks a node that it may remove later.
+const TAINT_OF_CANDIDATE: &str = "DeletionCandidateOfClusterAutoscaler";
+/// Part of the message of a node's condition Ready during a graceful shutdown. The reason is
+/// `KubeletNotReady`, as for any other fault, so only the message tells.
+const SHUTTING_DOWN: &str = "node is shutting down";
 
 /// The facts about a node that matter here.
 #[derive(Clone, Debug, PartialEq)]
@@ -57,7 +62,12 @@ pub struct NodeFacts {
     pub evicting: Vec<Taint>,
     /// False when its condition Ready is False or Unknown.
     pub ready: bool,
+    /// An autoscaler is removing it, or may do so later.
     pub marked_for_removal: bool,
+    /// An autoscaler is removing it.
+    pub being_removed: bool,
+    /// Its kubelet is ending its pods, because the machine shuts down.
+    pub shuts_down: bool,
     /// A person says that it is shut down.
     pub out_of_service: bool,
     /// Changes with each boot; empty if unknown.
@@ -74,6 +84,8 @@ impl Default for NodeFacts {
             evicting: Vec::new(),
             ready: true,
             marked_for_removal: false,
+            being_removed: false,
+            shuts_down: false,
             out_of_service: false,
             boot_id: String::new(),
         }
@@ -95,6 +107,10 @@ impl NodeFacts {
         };
         let has_taint = |is: fn(&Taint) -> bool| taints.into_iter().flatten().any(is);
         let info = node.status.as_ref().and_then(|it| it.node_info.as_ref());
+        let being_removed = has_taint(|taint| TAINTS_OF_REMOVAL.contains(&taint.key.as_str()));
+        let mut conditions =
+            (node.status.iter()).flat_map(|status| status.conditions.iter().flatten());
+        let ready = conditions.find(|condition| condition.type_ == "Ready");
         let said = annotation(metadata, ANNOTATION_CAPACITY);
         let (weight, is_clear) = said.map_or((CAPACITY_DEFAULT, true), capacity_of);
         Self {
@@ -110,17 +126,17 @@ impl NodeFacts {
                 .filter(evicts)
                 .cloned()
                 .collect(),
-            marked_for_removal: has_taint(|it| TAINTS_OF_REMOVAL.contains(&it.key.as_str())),
+            marked_for_removal: being_removed || has_taint(|taint| taint.key == TAINT_OF_CANDIDATE),
+            being_removed,
+            shuts_down: ready.is_some_and(|ready| {
+                let message = ready.message.as_deref().unwrap_or_default();
+                ready.status == "False" && message.contains(SHUTTING_DOWN)
+            }),
             out_of_service: has_taint(|it| {
                 it.key == OUT_OF_SERVICE && it.effect != "PreferNoSchedule"
             }),
             boot_id: info.map(|it| it.boot_id.clone()).unwrap_or_default(),
-            ready: node
-                .status
-                .as_ref()
-                .and_then(|status| status.conditions.as_ref())
-                .and_then(|all| all.iter().find(|condition| condition.type_ == "Ready"))
-                .is_none_or(|condition| condition.status == "True"),
+            ready: ready.is_none_or(|ready| ready.status == "True"),
         }
     }
 

@@ -31,7 +31,8 @@ pub struct PodFacts {
     pub finished: bool,
     /// The pod's condition Ready is True, and its node is not known to be unready.
     pub ready: bool,
-    /// Kubernetes has lost the pod's node: it is not Ready, or deleted.
+    /// Kubernetes has lost the pod's node: it is not Ready, or deleted. Beside Valkey servers, a
+    /// node that shuts down is lost only when this pod has finished.
     pub node_lost: bool,
     /// The node is cordoned, or an autoscaler has marked it for removal.
     pub node_draining: bool,
@@ -65,9 +66,10 @@ pub struct SelectedPod {
     /// Readiness probes decide whether it is ready. Otherwise that means only that its containers
     /// run.
     pub readiness_is_probed: bool,
-    /// The pod is terminating.
+    /// The pod is terminating, or is a Valkey server that is about to end with its node.
     pub ending: bool,
-    /// When the grace period of a terminating pod ends: its deletionTimestamp.
+    /// When the grace period of a terminating pod ends: its deletionTimestamp. For a Valkey server
+    /// on a node that is being removed, that of its agent if it is earlier.
     pub ends_at: Option<Instant>,
     /// What controls the pod, such as a Deployment; empty if nothing does.
     pub workload: String,

@@ -93,7 +93,7 @@ async fn a_leaving_agent_goes_on_answering_from_the_newest_map() {
         .await;
     };
     tokio::select! {
-        () = member.leave() => panic!("it left with the map it had"),
+        () = member.leave(Instant::now()) => panic!("it left with the map it had"),
         () = reading => {}
     }
 }

@@ -42,7 +42,6 @@ impl ServerStates {
     }
 
     /// The slots that each server says are its own.
-    #[expect(dead_code, reason = "a terminating agent will wait for them")]
     pub(crate) fn slots(&self) -> BTreeMap<Uid, SlotSet> {
         let all = self.0.lock();
         let slots = all.iter().map(|(uid, state)| (*uid, state.slots.clone()));

@@ -135,6 +135,7 @@ const BUSY: &[Scenario] = &[
     ("valkey_disks", "Valkey servers come back to their disks: all at once, and after their slots were given up", |s| Box::pin(valkey::store::disks(s))),
     ("valkey_cut_replica", "a Valkey primary restarts while its replica is cut off: its later writes are kept", |s| Box::pin(valkey::store::cut_replica(s))),
     ("valkey_cells", "Valkey servers keep their keys through a split, transfers between the cells, and a merge", |s| Box::pin(valkey::cells::run(s))),
+    ("valkey_node_removed", "nodes are removed and shut down with their agents: the servers of a cache hand over their keys first", |s| Box::pin(valkey::node_removed::run(s))),
     ("exclusive", "at most one pod acts for a slot: frozen, killed, drained, rolled, nobody decides", |s| Box::pin(exclusive::run(s))),
     ("leases_behind_router", "a pod crashes in mode Exclusive: its requests wait in the next owner for the lease", |s| Box::pin(pods_wait::for_leases(s))),
     ("page", "the page of an agent in a browser: it shows who owns what, and follows a death", |s| Box::pin(page::run(s))),

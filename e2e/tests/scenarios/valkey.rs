@@ -4,6 +4,7 @@
 mod by_hand;
 pub mod cells;
 pub mod moves;
+pub mod node_removed;
 mod protected;
 pub mod store;
 

@@ -44,6 +44,9 @@ pub fn agents(parent: &Parent<'_>) -> Result<Child, PodOverridesError> {
     if let Some(overrides) = &parent.agent.pod_overrides {
         template = overrides::merge(template, overrides)?;
     }
+    if stays_for_servers(parent) {
+        valkey::add_handover_time(&mut template);
+    }
     platforms::add_agent_defaults(&mut template);
     // There is no minReadySeconds: with it, the DaemonSet controller of Kubernetes 1.35 forgets a
     // roll-out that begins while the pods are younger than that, until something else happens to
@@ -81,13 +84,23 @@ pub(super) fn grace_seconds(lease_seconds: Option<i32>) -> u64 {
     GRACE_SECONDS + lease_seconds.map_or(0, voters)
 }
 
+/// Whether a terminating agent stays until its Valkey servers have handed over. In mode Exclusive
+/// it needs its grace period to be replaced as a voter.
+fn stays_for_servers(parent: &Parent<'_>) -> bool {
+    parent.valkey.is_some() && parent.lease_seconds.is_none()
+}
+
 fn pod(parent: &Parent<'_>) -> Value {
     let agent = parent.agent;
+    let grace_seconds = match stays_for_servers(parent) {
+        true => valkey::GRACE_SECONDS,
+        false => grace_seconds(parent.lease_seconds),
+    };
     let mut pod = json!({
         "serviceAccountName": names::agent(parent.name),
         "automountServiceAccountToken": false,
         "enableServiceLinks": false,
-        "terminationGracePeriodSeconds": grace_seconds(parent.lease_seconds),
+        "terminationGracePeriodSeconds": grace_seconds,
         "securityContext": pod_security(),
         "containers": [container(parent)],
         "volumes": [

@@ -248,6 +248,35 @@ fn a_voter_has_time_to_be_replaced() {
     assert_eq!(daemonset::grace_seconds(Some(3)), 65);
 }
 
+#[test]
+fn an_agent_may_stay_for_valkey_servers_until_shortly_before_its_grace_period_ends() {
+    let valkey = serde_json::from_value(json!({})).unwrap();
+    let with_grace = |seconds: u64| {
+        let sidecar = json!({"name": "a-sidecar", "image": "sidecar:1"});
+        let spec = json!({"terminationGracePeriodSeconds": seconds, "containers": [sidecar]});
+        json!({"podOverrides": {"spec": spec}})
+    };
+    for (agent, lease_seconds, grace, handover) in [
+        (json!({}), None, 60, Some("55")),
+        (with_grace(600), None, 600, Some("595")),
+        (with_grace(2), None, 2, Some("0")),
+        (json!({}), Some(3), 65, None),
+    ] {
+        let agent: AgentSpec = serde_json::from_value(agent).unwrap();
+        let parent = Parent {
+            valkey: Some(&valkey),
+            lease_seconds,
+            ..parent(&agent)
+        };
+        let pod = &agents(&parent).unwrap().object["spec"]["template"]["spec"];
+        assert_eq!(pod["terminationGracePeriodSeconds"], grace);
+        assert_eq!(pod["containers"][0]["name"], "agent");
+        let mut env = pod["containers"][0]["env"].as_array().unwrap().iter();
+        let found = env.find(|variable| variable["name"] == "SLOTMESH_VALKEY_HANDOVER_SECONDS");
+        assert_eq!(found.and_then(|found| found["value"].as_str()), handover);
+    }
+}
+
 /// The rules for overrides must protect everything in the real template that the mesh depends on.
 #[test]
 fn overrides_cannot_change_what_the_template_sets() {

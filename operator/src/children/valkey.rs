@@ -7,6 +7,10 @@ const SECRETS_DIR: &str = "/etc/slotmesh/valkey";
 /// Names of the files there, which the agent knows.
 const PASSWORD: &str = "password";
 const CA: &str = "ca.crt";
+/// The grace period of an agent that stays for its servers: twice what their pods have by default.
+pub(super) const GRACE_SECONDS: u64 = 60;
+/// The end of the grace period, which the agent keeps for leaving the mesh.
+const LEAVE_SECONDS: u64 = 5;
 
 /// Adds the settings and the Secrets to the agents' pod template.
 pub(super) fn add(template: &mut Value, valkey: &ValkeySpec) {
@@ -35,6 +39,16 @@ pub(super) fn add(template: &mut Value, valkey: &ValkeySpec) {
     append(template, "/spec/volumes", vec![volume]);
     let mount = json!({"name": "valkey", "mountPath": SECRETS_DIR, "readOnly": true});
     append(template, "/spec/containers/0/volumeMounts", vec![mount]);
+}
+
+/// Tells agents how much of their grace period they may stay for their servers. A process cannot
+/// read that period, and `podOverrides` may have changed it, so this comes after them.
+pub(super) fn add_handover_time(template: &mut Value) {
+    let grace = template.pointer("/spec/terminationGracePeriodSeconds");
+    let seconds = grace.and_then(Value::as_u64).unwrap_or_default();
+    let seconds = seconds.saturating_sub(LEAVE_SECONDS).to_string();
+    let env = vec![variable("SLOTMESH_VALKEY_HANDOVER_SECONDS", &seconds)];
+    append(template, "/spec/containers/0/env", env);
 }
 
 /// The Secret is optional, so that a mistake in its name does not keep agents from starting. They

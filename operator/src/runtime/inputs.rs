@@ -8,7 +8,7 @@ use slotmesh_api::conditions::reasons;
 use slotmesh_api::{
     Automation, BalancingObjective, BalancingSpec, GossipCluster, KeepSlotsInUseSpec,
 };
-use slotmesh_mesh::identity::{Epoch, MemberId};
+use slotmesh_mesh::identity::{Epoch, MemberId, Uid};
 use slotmesh_mesh::slot::SLOT_COUNT;
 use slotmesh_planner::{Balancing, Inventory, LoadPolicy, Policy, Splitting, UsePolicy};
 
@@ -18,7 +18,9 @@ use crate::context::Context;
 use crate::error::Error;
 use crate::interface::{ClusterKey, RouterPods};
 use crate::inventory::owners::{self, Selection};
-use crate::inventory::{UnclearCapacity, ended, inventory, routers, unclear_capacities};
+use crate::inventory::{
+    UnclearCapacity, ended, ending_nodes, inventory, routers, unclear_capacities,
+};
 use crate::views::SelectedView;
 use crate::wall_clock::WallClock;
 
@@ -100,8 +102,23 @@ impl Sources {
         }
         let agents = views.pods.state();
         let agents = agents.iter().map(AsRef::as_ref);
-        let mut next = inventory(key, agents, views.daemon_set(key).as_deref(), &nodes);
+        let mut next = inventory(
+            key,
+            agents.clone(),
+            views.daemon_set(key).as_deref(),
+            &nodes,
+        );
         next.selected = self.selection.as_ref().map(|it| it.selected.clone());
+        let owners = cluster.spec.owners.as_ref();
+        if owners.is_some_and(|owners| owners.valkey.is_some()) && cluster.lease_seconds().is_none()
+        {
+            ending_nodes::end_servers(&mut next, &nodes, |uid: Uid| {
+                let uid = Some(uid.to_string());
+                let agent = agents.clone().find(|agent| agent.metadata.uid == uid)?;
+                let deletion = agent.metadata.deletion_timestamp.as_ref()?;
+                Some(self.clock.instant(deletion.0))
+            });
+        }
         let name = key.namespaced_name();
         if cluster.lease_seconds().is_some() {
             let mut proven = self.places.ended(cluster, &next.pods, voters, &nodes);

@@ -1,0 +1,187 @@
+//! A terminating agent stays a member until the Valkey servers of its node have handed over their
+//! slots. Only this agent starts their migrations, and only from a map that is in force.
+//!
+//! The agent cannot see why it terminates. The operator can: if the node is being removed or shut
+//! down, the next map gives the servers there capacity 0.
+
+use std::collections::BTreeMap;
+use std::time::{Duration, Instant};
+
+use slotmesh_mesh::identity::Uid;
+use slotmesh_mesh::map::Owner;
+use slotmesh_mesh::slot::SlotSet;
+
+use crate::shared::Shared;
+use crate::snapshot::Snapshot;
+
+/// The agent leaves when no server has had to hand over for this time. It is enough for the
+/// operator's map to arrive, and for another poll of a server that has missed one.
+const QUIET: Duration = Duration::from_secs(3);
+const POLL_PERIOD: Duration = Duration::from_millis(100);
+
+/// Whether the servers of this node need this agent.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Need {
+    /// There are none, another agent takes them over, or this one can do nothing for them.
+    No,
+    /// None of them hands over, but the next map may ask for that.
+    Perhaps,
+    /// A server that is to own nothing still has slots, and another server can take them.
+    Yes,
+}
+
+/// Returns when the agent may leave the mesh, after `limit` at the latest. The result is when it
+/// was last needed, or else when it began to terminate.
+pub(crate) async fn until_handed_over(shared: &Shared, limit: Duration) -> Instant {
+    let need = || match shared.snapshot() {
+        Some(snapshot) => need(&snapshot, &shared.servers.slots()),
+        None => Need::No,
+    };
+    let begun = Instant::now();
+    let mut stay = Stay {
+        limit,
+        needed_at: None,
+    };
+    while stay.goes_on(begun.elapsed(), need()) {
+        tokio::time::sleep(POLL_PERIOD).await;
+    }
+    begun + stay.needed_at.unwrap_or_default()
+}
+
+/// Times count from when the agent began to terminate.
+struct Stay {
+    limit: Duration,
+    /// When a server last had to hand over.
+    needed_at: Option<Duration>,
+}
+
+impl Stay {
+    fn goes_on(&mut self, now: Duration, need: Need) -> bool {
+        if now >= self.limit {
+            if need == Need::Yes && self.needed_at.is_some() {
+                tracing::warn!(
+                    "the grace period ends before the servers of this node have handed over; \
+                     raise terminationGracePeriodSeconds in spec.agent.podOverrides"
+                );
+            }
+            return false;
+        }
+        match need {
+            Need::No => false,
+            Need::Perhaps => now < self.needed_at.unwrap_or_default() + QUIET,
+            Need::Yes => {
+                if self.needed_at.replace(now).is_none() {
+                    tracing::info!("staying until the servers of this node have handed over");
+                }
+                true
+            }
+        }
+    }
+}
+
+/// `served` has the slots that each server of this node says are its own.
+fn need(snapshot: &Snapshot, served: &BTreeMap<Uid, SlotSet>) -> Need {
+    let map = &snapshot.map;
+    let Some(me) = map.member(snapshot.me.uid) else {
+        return Need::No;
+    };
+    let has_successor = (map.active()).any(|other| other.node == me.node && other.uid != me.uid);
+    if me.owners.is_empty() || has_successor || snapshot.freshness.is_stale() {
+        return Need::No;
+    }
+    let hands_over = |server: &Owner| {
+        let slots = served.get(&server.uid);
+        server.capacity == 0 && slots.is_some_and(|slots| !slots.is_empty())
+    };
+    // The map does not list the servers of other cells, so they count as takers.
+    let has_taker = !map.directory.is_empty() || map.owners().any(|(_, other)| other.capacity > 0);
+    match has_taker && me.owners.iter().any(hands_over) {
+        true => Need::Yes,
+        false => Need::Perhaps,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use slotmesh_mesh::map::Map;
+
+    use super::*;
+    use crate::snapshot::MapFreshness;
+    use crate::tests::fixture;
+
+    /// The need of an agent whose server has capacity 0 and serves `slots`, after a change of the
+    /// map.
+    fn need_after(change: fn(&mut Map), slots: &str, freshness: MapFreshness) -> Need {
+        let mut map = fixture::map(7);
+        let server = &mut map.members[0].owners[0];
+        server.capacity = 0;
+        let served = [(server.uid, slots.parse().unwrap())].into();
+        change(&mut map);
+        let snapshot = Snapshot {
+            map: Arc::new(map),
+            freshness,
+            ..fixture::snapshot()
+        };
+        need(&snapshot, &served)
+    }
+
+    #[test]
+    fn an_agent_is_needed_while_a_server_that_is_to_own_nothing_has_slots() {
+        let given_away: fn(&mut Map) = |map| map.members[0].owners[0].slots = SlotSet::empty();
+        let stays: fn(&mut Map) = |map| map.members[0].owners[0].capacity = 100;
+        let all_end: fn(&mut Map) = |map| map.members[1].owners[0].capacity = 0;
+        let no_servers: fn(&mut Map) = |map| map.members[0].owners.clear();
+        let successor: fn(&mut Map) = |map| map.members[1].node = "worker-1".into();
+        let failed_predecessor: fn(&mut Map) = |map| {
+            let mut failed = map.members[1].clone();
+            (failed.node, failed.failed) = ("worker-1".into(), true);
+            map.members.push(failed);
+        };
+        let waits_for_a_replica: fn(&mut Map) = |_| {};
+        for (row, (change, slots, expected)) in [
+            (given_away, "7", Need::Yes),
+            (waits_for_a_replica, "0-7999", Need::Yes),
+            (failed_predecessor, "7", Need::Yes),
+            (given_away, "", Need::Perhaps),
+            (stays, "0-7999", Need::Perhaps),
+            (all_end, "0-7999", Need::Perhaps),
+            (no_servers, "7", Need::No),
+            (successor, "7", Need::No),
+        ]
+        .into_iter()
+        .enumerate()
+        {
+            let found = need_after(change, slots, MapFreshness::Member);
+            assert_eq!(found, expected, "row {row}");
+        }
+        assert_eq!(need_after(given_away, "7", MapFreshness::Alone), Need::No);
+    }
+
+    #[test]
+    fn the_stay_bridges_short_gaps_and_ends_at_the_limit() {
+        use Need::{No, Perhaps, Yes};
+        // The need in each second, of which the last one holds from then on; the limit; and the
+        // second in which the agent leaves.
+        let cases: [(&[Need], u64, u64); 6] = [
+            (&[No], 55, 0),
+            (&[Perhaps], 55, 3),
+            (&[Perhaps], 0, 0),
+            (&[Perhaps, Perhaps, Yes, Perhaps, Perhaps, Yes, No], 55, 6),
+            (&[Yes, Yes, Perhaps], 55, 4),
+            (&[Yes], 55, 55),
+        ];
+        for (needs, limit, expected) in cases {
+            let mut stay = Stay {
+                limit: Duration::from_secs(limit),
+                needed_at: None,
+            };
+            let each_second = needs.iter().chain(needs.last().into_iter().cycle());
+            let left = (0..100).zip(each_second).find_map(|(second, need)| {
+                (!stay.goes_on(Duration::from_secs(second), *need)).then_some(second)
+            });
+            assert_eq!(left, Some(expected), "{needs:?}");
+        }
+    }
+}
