@@ -13,7 +13,8 @@ use socket2::{Domain, Protocol, Socket, Type};
 pub const ALPN_MESH: &[u8] = b"slotmesh/1";
 /// ALPNs of the join endpoint, each with the newest wire version of an agent that offers it. The
 /// messages are the same for all.
-pub const ALPN_JOIN: [(&[u8], u16); 4] = [
+pub const ALPN_JOIN: [(&[u8], u16); 5] = [
+    (b"slotmesh-join/5", 5),
     (b"slotmesh-join/4", 4),
     (b"slotmesh-join/3", 3),
     (b"slotmesh-join/2", 2),
@@ -135,3 +136,13 @@ fn granted(said: usize) -> usize {
 
 #[cfg(test)]
 mod tests;
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn agents_offer_the_newest_wire_version_first() {
+        assert_eq!(ALPN_JOIN[0].1, slotmesh_mesh::map::WIRE_VERSION);
+    }
+}
