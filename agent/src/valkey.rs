@@ -79,7 +79,10 @@ async fn supervise(access: Arc<Access>, shared: Shared, metrics: Metrics) {
     let mut need = None;
     loop {
         let _ = status.borrow_and_update();
-        if let Some(snapshot) = shared.snapshot().filter(|it| !it.freshness.is_stale()) {
+        if let Some(snapshot) = shared
+            .snapshot()
+            .filter(|snapshot| !snapshot.freshness.is_stale())
+        {
             let here = snapshot.map.member(snapshot.me.uid);
             let here = here.into_iter().flat_map(|member| &member.owners);
             let here: Vec<_> = here.map(|owner| (owner.uid, owner.address)).collect();

@@ -39,7 +39,7 @@ use handovers::Handovers;
 pub(crate) use pods::Pods;
 use pods::State;
 
-/// How long all pods must have been healthy before a group loses its last ready replica to a change
+/// How long all pods must have been healthy before a shard loses its last ready replica to a change
 /// that was asked for.
 const STABLE_AFTER: Duration = Duration::from_secs(10);
 /// The same time where more pods are probably on their way: in a rollout, or after a loss.
@@ -149,9 +149,9 @@ pub(crate) fn are_replicated(facts: &Facts<'_>, cells: &[JudgedCell<'_>]) -> boo
 pub(crate) fn keep_promoted(cells: &mut [JudgedCell<'_>], drafts: &[Draft]) -> bool {
     let cells = cells.iter_mut().zip(drafts);
     for (cell, draft) in cells.filter(|(_, draft)| !draft.moved.is_empty()) {
-        for it in &mut cell.owners {
-            if !it.owner.slots.intersection(&draft.moved).is_empty() {
-                it.role = Role::Keeps;
+        for judged in &mut cell.owners {
+            if !judged.owner.slots.intersection(&draft.moved).is_empty() {
+                judged.role = Role::Keeps;
             }
         }
     }
@@ -176,8 +176,9 @@ impl Copies {
             let new = draft
                 .map
                 .active()
-                .filter(|it| it.incarnation == draft.epoch);
-            self.admitted.extend(new.map(|it| (it.id(), facts.now)));
+                .filter(|member| member.incarnation == draft.epoch);
+            self.admitted
+                .extend(new.map(|member| (member.id(), facts.now)));
         }
         (self.admitted).retain(|_, since| !facts.has_passed(*since + PROBE_WAIT));
         let pods = Pods::of(facts, cells, |member| self.admitted.contains_key(&member));
@@ -187,7 +188,7 @@ impl Copies {
                 .inventory
                 .selected
                 .iter()
-                .flat_map(|it| it.pods.keys())
+                .flat_map(|selected| selected.pods.keys())
         };
         let is_stable = selected().all(|uid| pods.state(*uid) == State::Healthy)
             && cells.iter().all(|cell| cell.map.held().is_empty());
@@ -210,7 +211,7 @@ impl Copies {
         drafts: &mut [Draft],
         Allowed { drains, transfers }: Allowed,
     ) -> Round {
-        let mut protected: BTreeSet<Uid> = owners.iter().flatten().map(|it| it.uid).collect();
+        let mut protected: BTreeSet<Uid> = owners.iter().flatten().map(|owner| owner.uid).collect();
         let mut failed_over = Vec::new();
         let known = disks::names(drafts);
         self.handovers.begin_round(facts, &pods, &owners, drains);
@@ -252,15 +253,15 @@ impl Copies {
         balances: bool,
     ) {
         let disks = cells.iter().flat_map(|cell| &cell.map.disks);
-        let awaited = disks.filter(|it| !it.slots.is_empty());
-        let awaited: BTreeSet<&String> = awaited.map(|it| &it.name).collect();
+        let awaited = disks.filter(|disk| !disk.slots.is_empty());
+        let awaited: BTreeSet<&String> = awaited.map(|disk| &disk.name).collect();
         for cell in cells {
-            for it in &mut cell.owners {
-                let takes = matches!(it.role, Role::Takes | Role::StandsBy);
-                if self.handovers.keeps_slots(it.owner.uid)
-                    || takes && awaited.contains(&it.owner.name)
+            for judged in &mut cell.owners {
+                let takes = matches!(judged.role, Role::Takes | Role::StandsBy);
+                if self.handovers.keeps_slots(judged.owner.uid)
+                    || takes && awaited.contains(&judged.owner.name)
                 {
-                    it.role = Role::Keeps;
+                    judged.role = Role::Keeps;
                 }
             }
             if let Some(wanted) = wanted_primaries(facts, cell.map.protocol.wire_version) {
@@ -292,10 +293,10 @@ impl Copies {
                 .sort_by(|a, b| (&a.cell, a.owner).cmp(&(&b.cell, b.owner)));
             let Some(wanted) = wanted else {
                 map.replicas.clear();
-                map.disks.iter_mut().for_each(|it| it.replica_of = None);
+                map.disks.iter_mut().for_each(|disk| disk.replica_of = None);
                 continue;
             };
-            let primaries = map.owners().filter(|(_, it)| !it.slots.is_empty());
+            let primaries = map.owners().filter(|(_, owner)| !owner.slots.is_empty());
             self.is_raised &= primaries.count() < wanted;
             let delay = if has_two_revisions(facts) {
                 STABLE_AFTER_CHANGES
@@ -311,12 +312,17 @@ impl Copies {
 /// Notes the slots that placement took from pods, with or without their keys.
 fn describe_moves(pods: &Pods, owners: &[SlotOwner], is_replicated: bool, draft: &mut Draft) {
     let (map, outgoing) = (&draft.map, draft.map.outgoing());
-    let listed: BTreeMap<Uid, &SlotSet> = map.owners().map(|(_, it)| (it.uid, &it.slots)).collect();
+    let listed: BTreeMap<Uid, &SlotSet> = map
+        .owners()
+        .map(|(_, owner)| (owner.uid, &owner.slots))
+        .collect();
     for owner in owners {
         if !is_replicated && draft.before.disk(&owner.name).is_none() {
             continue;
         }
-        let kept = listed.get(&owner.uid).map(|it| it.difference(&outgoing));
+        let kept = listed
+            .get(&owner.uid)
+            .map(|slots| slots.difference(&outgoing));
         let had = owner.slots.difference(&draft.before.outgoing());
         let slots = had.difference(&kept.unwrap_or_default()).len();
         if slots > 0 {

@@ -108,7 +108,7 @@ impl Access {
         if self.with_password {
             let password = self
                 .secret(PASSWORD)
-                .and_then(|it| String::from_utf8(it).ok());
+                .and_then(|bytes| String::from_utf8(bytes).ok());
             let password = password.ok_or(ServerProblem::PasswordMissing)?;
             // Many editors end a file with a newline, which is not part of the password.
             user = user.set_password(password.trim_end_matches(['\r', '\n']));
@@ -159,7 +159,7 @@ fn tls_cause(error: &std::io::Error) -> String {
     // rustls has no variants for the first two errors, which certificates made with the defaults of
     // `openssl` cause.
     let text = error.to_string();
-    let advice = match error.get_ref().and_then(|it| it.downcast_ref()) {
+    let advice = match error.get_ref().and_then(|inner| inner.downcast_ref()) {
         _ if text.contains("CaUsedAsEndEntity") => {
             "the server shows the certificate of an authority; give it one with CA:FALSE"
         }

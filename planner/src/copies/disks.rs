@@ -95,7 +95,7 @@ pub(super) fn unlisted_takers(facts: &Facts<'_>, draft: &Draft) -> Vec<SlotOwner
     let ownerless = gained.difference(&map.owned()).difference(&map.held());
     let transfers = facts.records.current().flat_map(|giver| &giver.transfers);
     let takers = transfers
-        .filter(|it| it.cell == map.cell)
+        .filter(|transfer| transfer.cell == map.cell)
         .filter_map(|transfer| {
             let disk = map.disks.iter().find(|disk| disk.uid == transfer.owner)?;
             Some(SlotOwner {
@@ -123,7 +123,7 @@ pub(super) fn hold(facts: &Facts<'_>, pods: &Pods, owners: &mut Vec<SlotOwner>, 
             return true;
         };
         draft.vacate(&slots);
-        if let Some(disk) = draft.map.disks.iter_mut().find(|it| it.name == name) {
+        if let Some(disk) = draft.map.disks.iter_mut().find(|disk| disk.name == name) {
             if name == owner.name {
                 (disk.uid, disk.address) = (owner.uid, owner.address);
             }
@@ -134,14 +134,17 @@ pub(super) fn hold(facts: &Facts<'_>, pods: &Pods, owners: &mut Vec<SlotOwner>, 
             disk.replica_of = None;
         }
         let changes = &mut draft.changes;
-        changes.owners_failed.retain(|it| *it != owner.name);
-        changes.owners_ended.retain(|it| *it != owner.name);
+        changes.owners_failed.retain(|name| *name != owner.name);
+        changes.owners_ended.retain(|name| *name != owner.name);
         note(draft, &name, &slots, KeyOutcome::Held);
         false
     });
     // A failed owner keeps its slots while the fault is assumed to be elsewhere.
-    let listed = draft.map.owners().filter(|(_, it)| !it.slots.is_empty());
-    let keep_slots: BTreeSet<Uid> = listed.map(|(_, it)| it.uid).collect();
+    let listed = draft
+        .map
+        .owners()
+        .filter(|(_, owner)| !owner.slots.is_empty());
+    let keep_slots: BTreeSet<Uid> = listed.map(|(_, owner)| owner.uid).collect();
     for disk in &mut draft.map.disks {
         if pods.state(disk.uid) == State::Failed && !keep_slots.contains(&disk.uid) {
             disk.away_since.get_or_insert(now);
@@ -155,25 +158,28 @@ fn pod_to_wait_for(map: &mut Map, owner: &SlotOwner) -> Option<String> {
     if map.disk(&owner.name).is_some() {
         return Some(owner.name.clone());
     }
-    let disk = (map.replicas_of(owner.uid).filter(|it| it.ready))
+    let disk = (map.replicas_of(owner.uid).filter(|replica| replica.ready))
         .find_map(|replica| map.disks.iter().find(|disk| disk.uid == replica.uid))?;
     let (uid, name) = (disk.uid, disk.name.clone());
     map.promote(uid);
     Some(name)
 }
 
-/// Removes the entries of replicas that are gone. One with a disk returns to its group, because
+/// Removes the entries of replicas that are gone. One with a disk returns to its shard, because
 /// another primary would overwrite what may be the last copy.
 pub(super) fn follow_replicas(pods: &Pods, draft: &mut Draft) {
-    let names = draft.before.owners().map(|(_, it)| (it.uid, &it.name));
+    let names = draft
+        .before
+        .owners()
+        .map(|(_, owner)| (owner.uid, &owner.name));
     let names: BTreeMap<Uid, &String> = names.collect();
     let map = &mut draft.map;
-    let is_gone = |it: &mut Replica| {
-        (pods.get(it.uid)).is_none_or(|pod| !pod.is_selected || pod.cell != draft.before.cell)
+    let is_gone = |replica: &mut Replica| {
+        (pods.get(replica.uid)).is_none_or(|pod| !pod.is_selected || pod.cell != draft.before.cell)
     };
     for replica in map.replicas.extract_if(.., is_gone) {
         let name = names.get(&replica.uid).copied();
-        if let Some(disk) = map.disks.iter_mut().find(|it| Some(&it.name) == name) {
+        if let Some(disk) = map.disks.iter_mut().find(|disk| Some(&disk.name) == name) {
             disk.replica_of = disk.slots.is_empty().then_some(replica.primary);
         }
     }
@@ -228,7 +234,7 @@ pub(super) fn restore(pods: &Pods, transfers: bool, draft: &mut Draft) {
     }
     // The entries are whole again, so replicas that are away follow too.
     for old in &draft.before.disks {
-        let new = draft.map.disk(&old.name).map(|it| it.uid);
+        let new = draft.map.disk(&old.name).map(|disk| disk.uid);
         if let Some(new) = new.filter(|new| *new != old.uid) {
             draft.map.replace_primary(old.uid, new);
         }
@@ -254,14 +260,18 @@ pub(super) fn list(facts: &Facts<'_>, pods: &Pods, known: &BTreeSet<String>, map
     let reported = &facts.observations.of(&map.cell).copies.persistent;
     let healthy = pods
         .all()
-        .filter(|it| it.state == State::Healthy && it.cell == map.cell);
+        .filter(|pod| pod.state == State::Healthy && pod.cell == map.cell);
     for pod in healthy.collect::<Vec<_>>() {
         let is_persistent = reported.get(&pod.uid).copied();
-        let has_disk = facts.inventory.selected_pod(pod.uid).is_some_and(|it| {
-            facts.policy.hold.is_some()
-                || keeps_name(it) && is_persistent.unwrap_or_else(|| known.contains(&pod.name))
-        });
-        match map.disks.binary_search_by(|it| it.name.cmp(&pod.name)) {
+        let has_disk = facts
+            .inventory
+            .selected_pod(pod.uid)
+            .is_some_and(|selected| {
+                facts.policy.hold.is_some()
+                    || keeps_name(selected)
+                        && is_persistent.unwrap_or_else(|| known.contains(&pod.name))
+            });
+        match map.disks.binary_search_by(|disk| disk.name.cmp(&pod.name)) {
             Err(place) if has_disk && map.disks.len() < limits::DISKS_MAX => {
                 map.disks.insert(place, entry(pod));
             }
@@ -279,7 +289,7 @@ pub(super) fn expire(facts: &Facts<'_>, pods: &Pods, draft: &mut Draft) {
     let is_off = hold_time(facts, map).is_none();
     let (began, outgoing) = (facts.observations.of(&map.cell).began, map.outgoing());
     let is_over = |disk: &&Disk| {
-        // Without slots or a group, an entry only tells agents where a server's keys may be.
+        // Without slots or a shard, an entry only tells agents where a server's keys may be.
         let is_needed =
             facts.policy.servers_follow || !disk.slots.is_empty() || disk.replica_of.is_some();
         let is_due = |until: Instant| {
@@ -298,7 +308,7 @@ pub(super) fn expire(facts: &Facts<'_>, pods: &Pods, draft: &mut Draft) {
         }
         let successor = (draft.map.replicas_of(disk.uid))
             .filter_map(|replica| pods.get(replica.uid))
-            .find(|it| it.state == State::Healthy && draft.map.disk(&it.name).is_some());
+            .find(|pod| pod.state == State::Healthy && draft.map.disk(&pod.name).is_some());
         let outcome = successor.map_or(KeyOutcome::Expired, |successor| {
             promote(draft, successor.uid, &slots);
             KeyOutcome::ExpiredToReplica(successor.name.clone())

@@ -1,9 +1,9 @@
 //! Makes each pod without slots the replica of a primary: in another zone where possible, or else
 //! on another node.
 //!
-//! A replica that changes its group loses its copy, so pairs change only to repair a group, and
-//! only while no other replica syncs. Two groups exchange replicas in two steps, during which the
-//! sound group always has a ready one:
+//! A replica that changes its shard loses its copy, so pairs change only to repair a shard, and
+//! only while no other replica syncs. Two shards exchange replicas in two steps, during which the
+//! sound shard always has a ready one:
 //!
 //! ```text
 //!   A: a (beside A)  B: b   ──▶   A: none  B: b, a   ── a is ready ──▶   A: b  B: a
@@ -20,7 +20,7 @@ use crate::facts::Facts;
 
 use super::pods::{Pod, Pods, State};
 
-/// The risk of a group without a replica. It exceeds that of any two pairs.
+/// The risk of a shard without a replica. It exceeds that of any two pairs.
 const UNPAIRED: u32 = 10;
 
 /// How likely a replica is lost together with its primary. One shared node is worse than two shared
@@ -33,23 +33,27 @@ fn risk(primary: &Pod, replica: &Pod) -> u32 {
     }
 }
 
-/// A listed primary with its replicas that last, each with its readiness.
-struct Group<'a> {
+/// A listed primary with its replicas that last, each with its readiness. Status and manual call it
+/// a group.
+struct Shard<'a> {
     primary: &'a Pod,
     replicas: Vec<(&'a Pod, bool)>,
 }
 
-impl<'a> Group<'a> {
+impl<'a> Shard<'a> {
     /// The risk of its best pair.
     fn risk(&self) -> u32 {
-        let risks = self.replicas.iter().map(|(it, _)| risk(self.primary, it));
+        let risks = self
+            .replicas
+            .iter()
+            .map(|(replica, _)| risk(self.primary, replica));
         risks.min().unwrap_or(UNPAIRED)
     }
 
     fn risk_without(&self, replica: &Pod) -> u32 {
-        let others = self.pods().filter(|it| it.uid != replica.uid);
+        let others = self.pods().filter(|other| other.uid != replica.uid);
         others
-            .map(|it| risk(self.primary, it))
+            .map(|replica| risk(self.primary, replica))
             .min()
             .unwrap_or(UNPAIRED)
     }
@@ -59,46 +63,48 @@ impl<'a> Group<'a> {
     }
 }
 
-/// Updates the replicas of a map whose slots are placed. `is_stable` says whether a group may be
+/// Updates the replicas of a map whose slots are placed. `is_stable` says whether a shard may be
 /// without a ready replica for a while in order to get a better one.
 pub(super) fn pair(facts: &Facts<'_>, pods: &Pods, map: &mut Map, is_stable: impl Fn() -> bool) {
-    let owners = map.owners().filter(|(_, it)| !it.slots.is_empty());
-    let listed: BTreeSet<Uid> = owners.map(|(_, it)| it.uid).collect();
-    let awaited = map.disks.iter().filter(|it| !it.slots.is_empty());
+    let owners = map.owners().filter(|(_, owner)| !owner.slots.is_empty());
+    let listed: BTreeSet<Uid> = owners.map(|(_, owner)| owner.uid).collect();
+    let awaited = map.disks.iter().filter(|disk| !disk.slots.is_empty());
     let mut primaries = listed.clone();
-    primaries.extend(awaited.clone().map(|it| it.uid));
+    primaries.extend(awaited.clone().map(|disk| disk.uid));
     let returning: BTreeSet<Uid> = awaited
-        .filter_map(|it| Some(pods.named(&it.name)?.uid))
+        .filter_map(|disk| Some(pods.named(&disk.name)?.uid))
         .collect();
     let is_primary = |uid: &Uid| primaries.contains(uid) || returning.contains(uid);
-    (map.replicas).retain(|it| !is_primary(&it.uid) && primaries.contains(&it.primary));
+    (map.replicas)
+        .retain(|replica| !is_primary(&replica.uid) && primaries.contains(&replica.primary));
     for disk in &mut map.disks {
-        disk.replica_of.take_if(|it| !primaries.contains(it));
+        disk.replica_of
+            .take_if(|primary| !primaries.contains(primary));
     }
 
-    let group = |primary: &'_ Pod| {
+    let shard = |primary: &'_ Pod| {
         let replicas = map.replicas_of(primary.uid);
-        let replicas = replicas.filter_map(|it| Some((pods.get(it.uid)?, it.ready)));
+        let replicas = replicas.filter_map(|replica| Some((pods.get(replica.uid)?, replica.ready)));
         replicas.filter(|(pod, _)| pod.lasts()).collect()
     };
-    let groups = listed
+    let shards = listed
         .iter()
         .filter_map(|uid| pods.get(*uid))
-        .map(|primary| Group {
+        .map(|primary| Shard {
             primary,
-            replicas: group(primary),
+            replicas: shard(primary),
         });
-    let groups: Vec<Group<'_>> = groups.collect();
-    let free = pods.all().filter(|it| it.runs() && !is_primary(&it.uid));
-    let free = free.filter(|it| map.replica(it.uid).is_none());
+    let shards: Vec<Shard<'_>> = shards.collect();
+    let free = pods.all().filter(|pod| pod.runs() && !is_primary(&pod.uid));
+    let free = free.filter(|pod| map.replica(pod.uid).is_none());
     let room = limits::REPLICAS_MAX.saturating_sub(map.replicas.len());
-    let mut pairs = join(&groups, free.take(room).collect());
-    let is_syncing = groups
+    let mut pairs = join(&shards, free.take(room).collect());
+    let is_syncing = shards
         .iter()
-        .flat_map(|it| &it.replicas)
+        .flat_map(|shard| &shard.replicas)
         .any(|(_, ready)| !ready);
     if pairs.is_empty() && !is_syncing {
-        pairs.extend(spare(&groups).or_else(|| exchange(&groups).filter(|_| is_stable())));
+        pairs.extend(spare(&shards).or_else(|| exchange(&shards).filter(|_| is_stable())));
     }
     for (replica, primary) in pairs {
         map.set_replica(Replica {
@@ -112,28 +118,28 @@ pub(super) fn pair(facts: &Facts<'_>, pods: &Pods, map: &mut Map, is_stable: imp
 /// (replica, primary)
 type Pair<'a> = (&'a Pod, &'a Pod);
 
-/// Adds free pods to the smallest groups.
-fn join<'a>(groups: &[Group<'a>], mut free: Vec<&'a Pod>) -> Vec<Pair<'a>> {
-    free.sort_by_key(|it| (it.is_drained, &it.name));
-    let sized = groups.iter().map(|it| (it.replicas.len(), it));
-    let mut sized: Vec<(usize, &Group<'a>)> = sized.collect();
+/// Adds free pods to the smallest shards.
+fn join<'a>(shards: &[Shard<'a>], mut free: Vec<&'a Pod>) -> Vec<Pair<'a>> {
+    free.sort_by_key(|pod| (pod.is_drained, &pod.name));
+    let sized = shards.iter().map(|shard| (shard.replicas.len(), shard));
+    let mut sized: Vec<(usize, &Shard<'a>)> = sized.collect();
     let mut pairs: Vec<Pair<'a>> = Vec::new();
     for pod in free {
-        let smallest = sized.iter_mut().min_by_key(|(size, it)| {
-            // A primary that leaves needs a replica soonest, and a group with bad pairs most.
-            let stays = it.primary.state != State::Terminating && !it.primary.is_drained;
-            let has_failed = it.primary.state == State::Failed;
+        let smallest = sized.iter_mut().min_by_key(|(size, shard)| {
+            // A primary that leaves needs a replica soonest, and a shard with bad pairs most.
+            let stays = shard.primary.state != State::Terminating && !shard.primary.is_drained;
+            let has_failed = shard.primary.state == State::Failed;
             (
                 has_failed,
                 *size,
                 stays,
-                risk(it.primary, pod),
-                UNPAIRED - it.risk(),
+                risk(shard.primary, pod),
+                UNPAIRED - shard.risk(),
             )
         });
-        if let Some((size, group)) = smallest {
+        if let Some((size, shard)) = smallest {
             *size += 1;
-            pairs.push((pod, group.primary));
+            pairs.push((pod, shard.primary));
         }
     }
     // The last pods had no choice. No keys are copied yet, so new pairs can swap for nothing. Each
@@ -155,21 +161,21 @@ fn join<'a>(groups: &[Group<'a>], mut free: Vec<&'a Pod>) -> Vec<Pair<'a>> {
     pairs
 }
 
-/// The groups that lack a good replica, and whose primary can feed one.
-fn degraded<'a, 'b>(groups: &'b [Group<'a>]) -> impl Iterator<Item = &'b Group<'a>> {
-    groups
+/// The shards that lack a good replica, and whose primary can feed one.
+fn degraded<'a, 'b>(shards: &'b [Shard<'a>]) -> impl Iterator<Item = &'b Shard<'a>> {
+    shards
         .iter()
-        .filter(|it| it.risk() > 0 && it.primary.state <= State::Terminating)
+        .filter(|shard| shard.risk() > 0 && shard.primary.state <= State::Terminating)
 }
 
-/// The most useful move of a replica whose group has another one.
-fn spare<'a>(groups: &[Group<'a>]) -> Option<Pair<'a>> {
+/// The most useful move of a replica whose shard has another one.
+fn spare<'a>(shards: &[Shard<'a>]) -> Option<Pair<'a>> {
     let donors = || {
-        groups
+        shards
             .iter()
-            .filter(|it| it.replicas.len() > 1 && it.primary.lasts())
+            .filter(|shard| shard.replicas.len() > 1 && shard.primary.lasts())
     };
-    let moves = degraded(groups).flat_map(|taker| {
+    let moves = degraded(shards).flat_map(|taker| {
         let offers = donors().flat_map(|donor| donor.pods().map(move |pod| (donor, pod)));
         offers.filter_map(move |(donor, pod)| {
             let after = risk(taker.primary, pod) + donor.risk_without(pod);
@@ -181,13 +187,16 @@ fn spare<'a>(groups: &[Group<'a>]) -> Option<Pair<'a>> {
     moves.max_by_key(|(rank, _)| *rank).map(|(_, pair)| pair)
 }
 
-/// The first step of the most useful exchange: a badly placed replica joins the group that will
+/// The first step of the most useful exchange: a badly placed replica joins the shard that will
 /// give one of its own in return.
-fn exchange<'a>(groups: &[Group<'a>]) -> Option<Pair<'a>> {
+fn exchange<'a>(shards: &[Shard<'a>]) -> Option<Pair<'a>> {
     let mut best: Option<(u32, Pair<'a>)> = None;
-    for bad in degraded(groups) {
-        for other in groups.iter().filter(|it| it.primary.lasts()) {
-            for theirs in other.pods().filter(|it| risk(bad.primary, it) < bad.risk()) {
+    for bad in degraded(shards) {
+        for other in shards.iter().filter(|shard| shard.primary.lasts()) {
+            for theirs in other
+                .pods()
+                .filter(|replica| risk(bad.primary, replica) < bad.risk())
+            {
                 for ours in bad.pods() {
                     let after = risk(bad.primary, theirs)
                         + risk(other.primary, ours).min(other.risk_without(theirs));

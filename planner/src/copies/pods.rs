@@ -85,17 +85,23 @@ impl Pods {
         is_new: impl Fn(MemberId) -> bool,
     ) -> Self {
         let owners = cells.iter().flat_map(|cell| &cell.owners);
-        let zones = owners.map(|it| it.member.zone.as_str());
+        let zones = owners.map(|judged| judged.member.zone.as_str());
         let zones: BTreeSet<&str> = zones.filter(|zone| !zone.is_empty()).collect();
-        let selected = facts.inventory.selected.iter().flat_map(|it| &it.pods);
+        let selected = facts
+            .inventory
+            .selected
+            .iter()
+            .flat_map(|selected| &selected.pods);
         let mut pods = Self {
             by_uid: BTreeMap::new(),
-            by_name: selected.map(|(uid, it)| (it.name.clone(), *uid)).collect(),
+            by_name: selected
+                .map(|(uid, pod)| (pod.name.clone(), *uid))
+                .collect(),
         };
         for JudgedCell { map, owners } in cells {
             let observed = facts.observations.of(&map.cell);
-            for it in owners {
-                let (member, owner) = (it.member, it.owner);
+            for judged in owners {
+                let (member, owner) = (judged.member, judged.owner);
                 let selected = facts.inventory.selected_pod(owner.uid);
                 let is_replaced = selected.is_none() && pods.by_name.contains_key(&owner.name);
                 let has_zone = zones.len() > 1 && !member.zone.is_empty();
@@ -109,13 +115,13 @@ impl Pods {
                     state: if is_replaced {
                         State::Failed
                     } else {
-                        state(facts, map, it)
+                        state(facts, map, judged)
                     },
-                    role: it.role,
-                    probe: it.probe,
+                    role: judged.role,
+                    probe: judged.probe,
                     is_drained: selected.is_some_and(|pod| pod.capacity == 0),
                     is_selected: selected.is_some(),
-                    is_proven: it.probe.is_some()
+                    is_proven: judged.probe.is_some()
                         || !is_probed(map)
                         || owner.capacity == 0
                         || map.is_in_service(owner),
@@ -160,11 +166,11 @@ impl Pods {
     }
 }
 
-fn state(facts: &Facts<'_>, map: &Map, it: &Judged<'_>) -> State {
-    let node_is_lost = facts.node_is_lost(it.member);
-    match (it.probe, it.health) {
+fn state(facts: &Facts<'_>, map: &Map, judged: &Judged<'_>) -> State {
+    let node_is_lost = facts.node_is_lost(judged.member);
+    match (judged.probe, judged.health) {
         (Some(OwnerState::Refuses | OwnerState::Silent), _) => State::Failed,
-        (_, OwnerHealth::Dead) if awaits_probes(facts, map, it.member) => State::Starting,
+        (_, OwnerHealth::Dead) if awaits_probes(facts, map, judged.member) => State::Starting,
         (_, OwnerHealth::Healthy) => State::Healthy,
         (_, OwnerHealth::Starting) => State::Starting,
         (_, OwnerHealth::Terminating) if !node_is_lost => State::Terminating,
@@ -174,9 +180,10 @@ fn state(facts: &Facts<'_>, map: &Map, it: &Judged<'_>) -> State {
         (None, OwnerHealth::Unhealthy | OwnerHealth::Unready)
             if is_probed(map) && !node_is_lost =>
         {
-            match map.is_in_service(it.owner) {
-                true => State::Unready,
-                false => State::Starting,
+            if map.is_in_service(judged.owner) {
+                State::Unready
+            } else {
+                State::Starting
             }
         }
         _ => State::Failed,

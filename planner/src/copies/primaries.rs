@@ -13,9 +13,9 @@ use crate::owners::{Judged, JudgedCell, Role};
 enum Cost {
     /// It is nobody's replica, or that of a primary which loses its slots.
     Nothing,
-    /// Its group keeps the ready copies that it has, or one of several.
+    /// Its shard keeps the ready copies that it has, or one of several.
     SpareReplica,
-    /// It is the last ready replica of its group, or its primary does not work and needs it.
+    /// It is the last ready replica of its shard, or its primary does not work and needs it.
     LastReplica,
 }
 
@@ -34,18 +34,18 @@ impl<'a> Spread<'a> {
 
     /// Lower for a pod that suits better as a primary. Of equals the one with the lowest ordinal
     /// does, because a StatefulSet removes it last.
-    fn rank(&self, it: &Judged<'a>) -> (Option<isize>, Option<isize>, usize, &'a str) {
+    fn rank(&self, pod: &Judged<'a>) -> (Option<isize>, Option<isize>, usize, &'a str) {
         (
-            self.zones.get(it.member.zone.as_str()).copied(),
-            self.nodes.get(it.member.node.as_str()).copied(),
-            it.owner.name.len(),
-            &it.owner.name,
+            self.zones.get(pod.member.zone.as_str()).copied(),
+            self.nodes.get(pod.member.node.as_str()).copied(),
+            pod.owner.name.len(),
+            &pod.owner.name,
         )
     }
 }
 
-fn can_take(it: &Judged<'_>) -> bool {
-    matches!(it.role, Role::Takes | Role::StandsBy) && it.owner.capacity > 0
+fn can_take(pod: &Judged<'_>) -> bool {
+    matches!(pod.role, Role::Takes | Role::StandsBy) && pod.owner.capacity > 0
 }
 
 /// Sets the roles. `balances` says whether slots may leave living owners, and `is_stable` whether
@@ -56,17 +56,17 @@ pub(super) fn choose(
     balances: bool,
     is_stable: impl Fn() -> bool,
 ) {
-    let stays = |it: &&Judged<'_>| match it.role {
-        Role::Takes | Role::StandsBy => it.owner.capacity > 0 || !balances,
+    let stays = |pod: &&Judged<'_>| match pod.role {
+        Role::Takes | Role::StandsBy => pod.owner.capacity > 0 || !balances,
         role => role == Role::Keeps,
     };
-    let holders = cell.owners.iter().filter(|it| !it.owner.slots.is_empty());
-    let primaries: Vec<Judged<'_>> = holders.filter(stays).copied().collect();
-    let awaited = cell.map.disks.iter().filter(|it| !it.slots.is_empty());
+    let owners = cell.owners.iter().filter(|pod| !pod.owner.slots.is_empty());
+    let primaries: Vec<Judged<'_>> = owners.filter(stays).copied().collect();
+    let awaited = cell.map.disks.iter().filter(|disk| !disk.slots.is_empty());
     let count = primaries.len() + awaited.count();
     let mut spread = Spread::default();
-    for it in &primaries {
-        spread.add(it.member, 1);
+    for pod in &primaries {
+        spread.add(pod.member, 1);
     }
     let new = to_add(
         cell,
@@ -77,19 +77,19 @@ pub(super) fn choose(
     );
     // The shares are right only if every primary takes part.
     let may_retire =
-        balances && count == primaries.len() && primaries.iter().all(|it| it.role == Role::Takes);
+        balances && count == primaries.len() && primaries.iter().all(|pod| pod.role == Role::Takes);
     let surplus = if may_retire {
         count.saturating_sub(wanted)
     } else {
         0
     };
     let retiring = to_retire(primaries, surplus, &mut spread);
-    for it in &mut cell.owners {
-        let takes = matches!(it.role, Role::Takes | Role::StandsBy);
-        if retiring.contains(&it.owner.uid) {
-            it.role = Role::Retires;
-        } else if takes && it.owner.slots.is_empty() && !new.contains(&it.owner.uid) {
-            it.role = Role::Keeps;
+    for pod in &mut cell.owners {
+        let takes = matches!(pod.role, Role::Takes | Role::StandsBy);
+        if retiring.contains(&pod.owner.uid) {
+            pod.role = Role::Retires;
+        } else if takes && pod.owner.slots.is_empty() && !new.contains(&pod.owner.uid) {
+            pod.role = Role::Keeps;
         }
     }
 }
@@ -103,7 +103,7 @@ fn to_add<'a>(
     is_stable: impl Fn() -> bool,
 ) -> BTreeSet<Uid> {
     let map = cell.map;
-    let placed = primaries.iter().map(|it| &it.owner.slots).collect();
+    let placed = primaries.iter().map(|pod| &pod.owner.slots).collect();
     let needs_taker = !primaries.iter().any(can_take)
         && !map
             .slots
@@ -111,51 +111,53 @@ fn to_add<'a>(
             .difference(&placed)
             .is_empty();
     let missing = missing.max(needs_taker.into());
-    // For each group that lasts, the number of its ready replicas; `None` if it needs them all.
-    let awaited = map.disks.iter().filter(|it| !it.slots.is_empty());
-    let mut groups: BTreeMap<Uid, Option<usize>> = awaited.map(|it| (it.uid, None)).collect();
-    groups.extend(
+    // For each shard that lasts, the number of its ready replicas; `None` if it needs them all.
+    let awaited = map.disks.iter().filter(|disk| !disk.slots.is_empty());
+    let mut shards: BTreeMap<Uid, Option<usize>> = awaited.map(|disk| (disk.uid, None)).collect();
+    shards.extend(
         primaries
             .iter()
-            .map(|it| (it.owner.uid, can_take(it).then_some(0))),
+            .map(|pod| (pod.owner.uid, can_take(pod).then_some(0))),
     );
     let mut candidates: Vec<&Judged<'a>> = Vec::new();
-    for it in cell
+    for pod in cell
         .owners
         .iter()
-        .filter(|it| it.owner.slots.is_empty() && can_take(it))
+        .filter(|pod| pod.owner.slots.is_empty() && can_take(pod))
     {
-        let ready = map.replica(it.owner.uid).filter(|replica| replica.ready);
-        if let Some(Some(count)) = ready.and_then(|replica| groups.get_mut(&replica.primary)) {
+        let ready = map.replica(pod.owner.uid).filter(|replica| replica.ready);
+        if let Some(Some(count)) = ready.and_then(|replica| shards.get_mut(&replica.primary)) {
             *count += 1;
         }
-        candidates.push(it);
+        candidates.push(pod);
     }
     let mut chosen = BTreeSet::new();
     while chosen.len() < missing {
-        let cost = |it: &Judged<'_>| {
-            let replica = map.replica(it.owner.uid);
-            match replica.and_then(|it| Some((it.ready, *groups.get(&it.primary)?))) {
+        let cost = |pod: &Judged<'_>| {
+            let replica = map.replica(pod.owner.uid);
+            match replica.and_then(|replica| Some((replica.ready, *shards.get(&replica.primary)?)))
+            {
                 None => Cost::Nothing,
                 Some((true, Some(1)) | (_, None)) => Cost::LastReplica,
                 Some(_) => Cost::SpareReplica,
             }
         };
         let is_needed = needs_taker && chosen.is_empty();
-        let open = candidates
-            .iter()
-            .filter(|it| !chosen.contains(&it.owner.uid) && (it.role == Role::Takes || is_needed));
-        let best = open.min_by_key(|it| (cost(it), it.role != Role::Takes, spread.rank(it)));
-        let Some(it) = best.filter(|it| cost(it) < Cost::LastReplica || is_needed || is_stable())
+        let open = candidates.iter().filter(|pod| {
+            !chosen.contains(&pod.owner.uid) && (pod.role == Role::Takes || is_needed)
+        });
+        let best = open.min_by_key(|pod| (cost(pod), pod.role != Role::Takes, spread.rank(pod)));
+        let Some(pod) =
+            best.filter(|pod| cost(pod) < Cost::LastReplica || is_needed || is_stable())
         else {
             break;
         };
-        let ready = map.replica(it.owner.uid).filter(|replica| replica.ready);
-        if let Some(Some(count)) = ready.and_then(|replica| groups.get_mut(&replica.primary)) {
+        let ready = map.replica(pod.owner.uid).filter(|replica| replica.ready);
+        if let Some(Some(count)) = ready.and_then(|replica| shards.get_mut(&replica.primary)) {
             *count -= 1;
         }
-        spread.add(it.member, 1);
-        chosen.insert(it.owner.uid);
+        spread.add(pod.member, 1);
+        chosen.insert(pod.owner.uid);
     }
     chosen
 }
@@ -168,10 +170,10 @@ fn to_retire<'a>(
 ) -> BTreeSet<Uid> {
     let mut retiring = BTreeSet::new();
     for _ in 0..surplus {
-        primaries.sort_by_key(|it| Reverse(spread.rank(it)));
-        let it = primaries.swap_remove(0);
-        spread.add(it.member, -1);
-        retiring.insert(it.owner.uid);
+        primaries.sort_by_key(|pod| Reverse(spread.rank(pod)));
+        let pod = primaries.swap_remove(0);
+        spread.add(pod.member, -1);
+        retiring.insert(pod.owner.uid);
     }
     retiring
 }

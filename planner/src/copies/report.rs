@@ -35,22 +35,25 @@ impl Copies {
         let Some(wanted) = facts.policy.primaries else {
             return;
         };
-        let version = cells.iter().map(|it| it.map.protocol.wire_version).min();
+        let version = cells
+            .iter()
+            .map(|cell| cell.map.protocol.wire_version)
+            .min();
         let blocked = version.and_then(|version| blocked_by(facts, version));
         let candidates = facts.roster.candidates.values();
-        let refused = candidates.filter(|it| {
-            it.wire_version < WIRE_VERSION_WITH_REPLICAS && facts.records.have_replicas()
+        let refused = candidates.filter(|agent| {
+            agent.wire_version < WIRE_VERSION_WITH_REPLICAS && facts.records.have_replicas()
         });
         let replicated = cells.iter().filter(|_| blocked.is_none());
         let mut groups: Vec<_> = replicated
-            .flat_map(|it| self.groups(&pods, it.map))
+            .flat_map(|cell| self.groups(&pods, cell.map))
             .collect();
         groups.sort_by(|a, b| a.primary.cmp(&b.primary));
         report.replication = Some(Replication {
             wanted,
             blocked,
             groups,
-            refused_agents: refused.map(|it| it.name.clone()).collect(),
+            refused_agents: refused.map(|agent| agent.name.clone()).collect(),
         });
     }
 
@@ -73,8 +76,13 @@ impl Copies {
                 hands_over_by: self.handovers.waiting.get(&uid).copied(),
             }
         };
-        let listed = map.owners().map(|(_, it)| (it.uid, &it.name, &it.slots));
-        let awaited = map.disks.iter().map(|it| (it.uid, &it.name, &it.slots));
+        let listed = map
+            .owners()
+            .map(|(_, owner)| (owner.uid, &owner.name, &owner.slots));
+        let awaited = map
+            .disks
+            .iter()
+            .map(|disk| (disk.uid, &disk.name, &disk.slots));
         let primaries = listed
             .chain(awaited)
             .filter(|(.., slots)| !slots.is_empty());
