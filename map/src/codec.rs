@@ -182,8 +182,8 @@ pub(crate) fn encode_map(map: &Map, unknown: &Sections) -> Vec<u8> {
 }
 
 /// The bytes that distinguish two maps of one epoch: everything except the [`moves`] and the
-/// [`folders`]. An earlier operator drops these from a record and signs that epoch anew, and members
-/// must not take the result for a second map.
+/// [`folders`]. An earlier operator drops these from a record and signs that epoch anew, and
+/// members must not take the result for a second map.
 pub(crate) fn encode_identity(map: &Map, unknown: &Sections) -> Vec<u8> {
     let ownership = map.ownership.as_ref();
     let mut trailer = Trailer::new(ownership, map, unknown);

@@ -223,6 +223,52 @@ mod tests {
     }
 
     #[test]
+    fn waits_for_servers_are_known_problems_until_all_speak_5() {
+        let awaits_disk = |pod: Option<&str>| ServerProblem::AwaitsDisk {
+            pod: pod.map(Into::into),
+            server: "server 3f9a1c2e".into(),
+            slots: 7,
+            until_unix_seconds: None,
+        };
+        let awaits_keys = |cause: &str| ServerProblem::AwaitsKeys(cause.into());
+        for (problem, index, at_4) in [
+            (awaits_disk(Some("store-0")), 16, awaits_keys("store-0")),
+            (awaits_disk(None), 16, awaits_keys("server 3f9a1c2e")),
+            (
+                ServerProblem::AwaitsAnswer("a".into()),
+                17,
+                awaits_keys("a"),
+            ),
+            (
+                ServerProblem::SourceWithoutAgent("a".into()),
+                18,
+                ServerProblem::Differs,
+            ),
+            (
+                ServerProblem::ConflictingKeys("a".into()),
+                19,
+                ServerProblem::Differs,
+            ),
+        ] {
+            let at = |version| problem.clone().at_wire_version(version);
+            assert_eq!([at(3), at(4)], [ServerProblem::Differs, at_4]);
+            assert_eq!(postcard::to_stdvec(&at(5)).unwrap()[0], index);
+        }
+    }
+
+    #[test]
+    fn servers_are_reported_from_wire_version_5() {
+        let servers = vec![(Uid::NIL, ServerReport::default())];
+        let report = LoadReport {
+            servers: servers.clone(),
+            ..LoadReport::default()
+        };
+        assert_eq!(report.frame(4).encode(), [11, 0, 0, 0]);
+        let expected = Frame::LoadAndServers(LoadReport::default(), servers);
+        assert_eq!(Frame::decode(&report.frame(5).encode()), Ok(expected));
+    }
+
+    #[test]
     fn a_cause_that_arrives_is_one_short_line() {
         let bytes = postcard::to_stdvec(&"a\n".repeat(1000)).unwrap();
         let cause: Cause = postcard::from_bytes(&bytes).unwrap();

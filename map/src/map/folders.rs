@@ -127,3 +127,6 @@ pub(super) fn validate(map: &Map) -> Result<(), MapError> {
     let mut known = folders.known.iter();
     known.try_for_each(|folder| text("the name of a folder's pod", &folder.pod))
 }
+
+#[cfg(test)]
+mod tests;

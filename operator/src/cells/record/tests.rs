@@ -3,8 +3,8 @@ use slotmesh_api::GossipCell;
 use slotmesh_map::fixture::released;
 use slotmesh_mesh::identity::{Keypair, Uid};
 use slotmesh_mesh::map::{
-    Delegation, DirectoryEntry, Disk, Map, Member, Move, MoveReason, Owner, Protocol, Replica,
-    Transfer, WIRE_VERSION,
+    Delegation, DirectoryEntry, Disk, Folder, Folders, Map, Member, Move, MoveReason, Owner,
+    Protocol, Replica, ServerId, Transfer, WIRE_VERSION,
 };
 use slotmesh_mesh::seal::SealKey;
 use slotmesh_mesh::slot::SlotSet;
@@ -236,7 +236,7 @@ fn records_of_earlier_releases_are_read_and_written_unchanged() {
 
 #[test]
 fn transfers_are_sealed_and_the_record_stays_valid_without_them() {
-    let [.., at_rest] = released::SAMPLES;
+    let [.., at_rest, _] = released::SAMPLES;
     let mut map = Map::clone(released::decode(at_rest.map).map());
     map.cluster = cluster().uid;
     let without = map.clone();
@@ -268,7 +268,7 @@ fn transfers_are_sealed_and_the_record_stays_valid_without_them() {
 
 #[test]
 fn moves_are_sealed_and_a_record_that_lost_them_has_the_same_map() {
-    let [.., at_rest] = released::SAMPLES;
+    let [.., at_rest, _] = released::SAMPLES;
     let mut map = Map::clone(released::decode(at_rest.map).map());
     map.cluster = cluster().uid;
     let moves = MoveReason::ALL
@@ -297,7 +297,7 @@ fn moves_are_sealed_and_a_record_that_lost_them_has_the_same_map() {
 
 /// A map with a ready replica, whose primary is away with its slots, and a replica that is away.
 fn map_with_copies() -> Map {
-    let [.., at_rest] = released::SAMPLES;
+    let [.., at_rest, _] = released::SAMPLES;
     let mut map = Map::clone(released::decode(at_rest.map).map());
     (map.cluster, map.leases) = (cluster().uid, None);
     map.protocol.wire_version = WIRE_VERSION;
@@ -370,4 +370,40 @@ fn a_record_without_its_replicas_and_disks_is_valid_but_of_another_map() {
     let read = from_object(&cluster(), &pruned, &key()).unwrap().map;
     assert_eq!(read.members, map.members);
     assert_ne!(read.sha256(), map.sha256());
+}
+
+/// The CRD and the operator of 0.3.0 drop the folders, which every Valkey cluster has.
+#[test]
+fn folders_are_sealed_and_a_record_that_lost_them_has_the_same_map() {
+    let mut map = map_with_copies();
+    map.folders = Some(Folders {
+        hold_seconds: Folders::HOLD_WITHOUT_END,
+        every_pod_has_disk: true,
+        known: vec![Folder {
+            pod: "db-0".into(),
+            server: ServerId(u64::MAX),
+            lost: Some(ServerId(7)),
+        }],
+    });
+    let read = |cell: &GossipCell| from_object(&cluster(), cell, &key()).map(|record| record.map);
+    let sent = object(&map);
+    let json = serde_json::to_string(&sent).unwrap();
+    assert_eq!(read(&serde_json::from_str(&json).unwrap()).unwrap(), map);
+
+    let mut pruned = sent.clone();
+    pruned.spec.folders = None;
+    assert_eq!(read(&pruned).unwrap().sha256(), map.sha256());
+    assert!(is_shortened(&sent, &pruned));
+
+    type Edit = fn(&mut slotmesh_api::CellFolders);
+    let edits: [Edit; 3] = [
+        |folders| folders.hold_seconds = 0,
+        |folders| folders.every_pod_has_disk = false,
+        |folders| folders.known[0].lost = None,
+    ];
+    for edit in edits {
+        let mut cell = sent.clone();
+        edit(cell.spec.folders.as_mut().unwrap());
+        assert!(matches!(read(&cell), Err(RecordFailure::Tampered(_))));
+    }
 }
