@@ -1079,7 +1079,9 @@ spec:
                         name.
                       properties:
                         name:
-                          description: Name of the pod.
+                          description: >-
+                            Name of the pod. If no map knows it, the ID and the last address of its Valkey
+                            server.
                           type: string
                         slots:
                           description: Number of its slots.

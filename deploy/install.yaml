@@ -271,6 +271,64 @@ spec:
                 format: int32
                 minimum: 0
                 type: integer
+              folders:
+                description: |-
+                  The Valkey server of each pod; unset for other owners, and until all members speak wire
+                  version 5.
+                nullable: true
+                properties:
+                  everyPodHasDisk:
+                    description: |-
+                      The cluster sets `owners.holdSeconds`, so a server's `appendonly` does not decide whether it
+                      has a disk.
+                    type: boolean
+                  holdSeconds:
+                    description: 'How long keys on a disk are waited for: 0 is never,
+                      and 2147483647 is without end.'
+                    format: int32
+                    minimum: 0
+                    type: integer
+                  known:
+                    description: The pods whose servers are known, sorted by name.
+                    items:
+                      description: The server of a pod.
+                      properties:
+                        lost:
+                          description: The server that the pod had before it returned
+                            with another; unset if there was none.
+                          maxLength: 16
+                          minLength: 16
+                          nullable: true
+                          type: string
+                        pod:
+                          description: Name of the pod.
+                          maxLength: 253
+                          minLength: 1
+                          type: string
+                        server:
+                          description: The first 16 digits of the node ID of its server,
+                            as `CLUSTER MYID` shows it.
+                          maxLength: 16
+                          minLength: 16
+                          type: string
+                      required:
+                      - pod
+                      - server
+                      type: object
+                    maxItems: 4096
+                    type: array
+                    x-kubernetes-list-type: atomic
+                  seal:
+                    description: HMAC-SHA256 over the other fields and the record's
+                      seal, base64.
+                    maxLength: 44
+                    minLength: 44
+                    type: string
+                required:
+                - everyPodHasDisk
+                - holdSeconds
+                - seal
+                type: object
               members:
                 default: []
                 description: The members, sorted by name.
@@ -1125,12 +1183,12 @@ spec:
                   holdSeconds:
                     description: |-
                       Time for which the slots of a failed pod without a ready replica wait for a pod of the same
-                      name, which has their data on its disk, in seconds (0 to 86400). Nobody serves them
-                      meanwhile. Unset, they wait 600 s for a StatefulSet's pod whose Valkey server has
-                      `appendonly yes`, and for no other pod. Above 0, they wait for every selected pod. With 0
-                      they never wait, and a wait that is running ends: its data is lost.
+                      name, which has their data on its disk, in seconds. Nobody serves them meanwhile. Unset,
+                      they wait 600 s for a StatefulSet's pod whose Valkey server has `appendonly yes`, and for no
+                      other pod. Above 0, they wait for every selected pod, and with 2147483647 without end. With
+                      0 they never wait, and a wait that is running ends: its data is lost.
                     format: int32
-                    maximum: 86400
+                    maximum: 2147483647
                     minimum: 0
                     nullable: true
                     type: integer
@@ -1857,15 +1915,17 @@ spec:
                         wait for a pod of the same name.
                       properties:
                         name:
-                          description: Name of the pod.
+                          description: Name of the pod. If no map knows it, the ID
+                            and the last address of its Valkey server.
                           type: string
                         slots:
                           description: Number of its slots.
                           format: int32
                           type: integer
                         until:
-                          description: When the wait ends. Then other pods get the
-                            slots, without their data.
+                          description: |-
+                            When the wait ends. Then other pods get the slots, without their data. Unset while no end is
+                            in sight: `owners.holdSeconds` is 2147483647, or no pod could take the slots.
                           format: date-time
                           nullable: true
                           type: string

@@ -358,6 +358,13 @@ impl GossipCluster {
         self.spec.owners.as_ref()?.primaries
     }
 
+    /// Whether `owners.holdSeconds` has the value that waits without end.
+    #[must_use]
+    pub fn holds_without_end(&self) -> bool {
+        let owners = self.spec.owners.as_ref();
+        owners.is_some_and(|owners| owners.hold_seconds == Some(i32::MAX))
+    }
+
     /// Length of a lease, in seconds; `None` where ownership is best effort.
     #[must_use]
     pub fn lease_seconds(&self) -> Option<i32> {

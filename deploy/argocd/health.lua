@@ -37,6 +37,10 @@ local stopped = holds.Stalled or holds.Frozen
 if stopped then
   return because("Degraded", stopped)
 end
+-- Only a person can decide whose data is given up.
+if ready.reason == "ConflictingData" then
+  return because("Degraded", ready)
+end
 if holds.Degraded and not TRANSIENT[holds.Degraded.reason] then
   return because("Degraded", holds.Degraded)
 end

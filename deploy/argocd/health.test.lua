@@ -52,6 +52,7 @@ local cases = {
   { "Degraded", "MassFailure", cluster({ Frozen = "MassFailure", Degraded = "MembersFailed" }) },
   { "Degraded", "MembersMissing", cluster({ Degraded = "MembersMissing" }) },
   { "Degraded", "RoutersUnavailable", cluster({ Reconciling = "RollingOut", Degraded = "RoutersUnavailable" }) },
+  { "Degraded", "ConflictingData", cluster({ Ready = "ConflictingData" }) },
   { "Degraded", "VotersLost", cluster({ Ready = "VotersLost", Degraded = "VotersLost" }) },
   { "Degraded", "SlotsUnserved", cluster({ Ready = "SlotsUnserved" }, paused) },
   { "Suspended", "spec.paused", cluster({}, paused) },

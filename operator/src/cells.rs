@@ -12,6 +12,7 @@
 mod certificate;
 mod convergence;
 mod events;
+mod losses;
 mod mesh;
 mod missing_pods;
 pub(crate) mod record;

@@ -179,6 +179,7 @@ pub fn event_of(event: &CellEvent) -> Event {
             others,
             epoch,
         } => keys::event_of(first, others, *epoch),
+        CellEvent::ServerLostKeys { name, loss } => keys::lost(name, loss),
         CellEvent::SlotsInUse(in_use) => normal(reasons::SLOTS_IN_USE, "Wait", in_use.describe()),
         CellEvent::SlotsInterrupted { slots, epoch } => {
             let note = format!(
@@ -233,6 +234,9 @@ pub struct Event {
     reason: String,
     action: &'static str,
     note: String,
+    /// The end of the object's name, for an event that the next operator may write too. The API
+    /// server then refuses the second.
+    id: Option<String>,
 }
 
 /// Writes events. (kube's own recorder folds events of one reason into a series and keeps the first
@@ -268,9 +272,13 @@ impl Recorder {
         let namespace = about.namespace.as_deref().unwrap_or("default");
         let now = jiff::Timestamp::now();
         let name = about.name.as_deref().unwrap_or_default();
+        let id = event
+            .id
+            .clone()
+            .unwrap_or_else(|| format!("{:x}", now.as_nanosecond()));
         let object = ApiEvent {
             metadata: ObjectMeta {
-                name: Some(format!("{name}.{:x}", now.as_nanosecond())),
+                name: Some(format!("{name}.{id}")),
                 namespace: Some(namespace.to_owned()),
                 ..ObjectMeta::default()
             },
@@ -289,6 +297,7 @@ impl Recorder {
         match call::write(&self.tenure, events.create(&parameters, &object)).await {
             Ok(_) | Err(CallError::NotLeader) => {}
             Err(error) if error.is_namespace_terminating() => {}
+            Err(error) if event.id.is_some() && error.code() == Some(409) => {}
             Err(error) => tracing::warn!(%error, reason = event.reason, "an event was not written"),
         }
     }
@@ -325,6 +334,7 @@ fn event(type_: &'static str, reason: &str, action: &'static str, mut note: Stri
         reason: reason.to_owned(),
         action,
         note,
+        id: None,
     }
 }
 

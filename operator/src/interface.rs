@@ -35,7 +35,7 @@ use tokio_util::task::AbortOnDropHandle;
 use crate::interface::ca::CaKey;
 pub use crate::interface::cluster_key::ClusterKey;
 
-pub use copies::{Copies, Hold};
+pub use copies::{Copies, Hold, ServerLoss};
 pub use rollout::SlotTotals;
 pub use slots_in_use::{RouterPod, RouterPods, SlotsInUse, WaitingOwner};
 
@@ -383,7 +383,13 @@ pub enum CellEvent {
         names: Vec<String>,
         epoch: Epoch,
     },
-    /// The keys of some pods were kept or lost, all with the same kind of outcome as the first.
+    /// The server in the pod of that name took slots without all of their keys.
+    ServerLostKeys {
+        name: String,
+        loss: ServerLoss,
+    },
+    /// What a map decided about the keys of some pods, all with the same kind of outcome as the
+    /// first.
     Keys {
         first: KeyChange,
         others: Vec<KeyChange>,

@@ -34,7 +34,7 @@ pub struct HeldSlots {
 #[derive(KubeSchema, Serialize, Deserialize, Clone, Debug, Default, PartialEq)]
 #[serde(rename_all = "camelCase")]
 pub struct AwaitedPod {
-    /// Name of the pod.
+    /// Name of the pod. If no map knows it, the ID and the last address of its Valkey server.
     pub name: String,
     /// Number of its slots.
     pub slots: i32,

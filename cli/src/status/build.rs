@@ -78,6 +78,7 @@ pub fn report(gathered: &Gathered, now: Timestamp) -> Result<ClusterReport, Fail
         waiting_slots: status.waiting_slots.clone(),
         replication: status.replication.clone(),
         held_slots: status.held_slots.clone(),
+        holds_without_end: gathered.cluster.holds_without_end(),
         problems,
         missing,
         owners,

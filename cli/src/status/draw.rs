@@ -94,7 +94,12 @@ fn one(cluster: &ClusterReport, now: Timestamp, height: usize) -> Vec<Line> {
         lines.extend(title("Routers  ", &text));
     }
     lines.extend(missing(&cluster.missing, now));
-    lines.extend(cluster.held_slots.iter().flat_map(|it| held(it, now)));
+    lines.extend(
+        cluster
+            .held_slots
+            .iter()
+            .flat_map(|slots| held(slots, cluster.holds_without_end, now)),
+    );
     let changes = changes(&cluster.changes, now);
     // Owners get the remaining height, less their title, the line "and N more", and the prompt.
     let rows = height.saturating_sub(lines.len() + changes.len() + 5);
@@ -241,18 +246,19 @@ fn missing(missing: &[Missing], now: Timestamp) -> Vec<Line> {
     lines
 }
 
-fn held(held: &HeldSlots, now: Timestamp) -> Vec<Line> {
+fn held(held: &HeldSlots, without_end: bool, now: Timestamp) -> Vec<Line> {
     let mut lines = title("Held  ", &format!("{} slots", held.slots)).to_vec();
     for pod in held.pods.iter().take(ROWS_MAX) {
-        let left = pod
-            .until
-            .as_ref()
-            .map(|it| format!(", {} more at most", age(now, it.0)));
+        let left = match &pod.until {
+            Some(until) => format!(", {} more at most", age(now, until.0)),
+            None if without_end => ", without end".to_owned(),
+            None => ", as long as no other pod could take them".to_owned(),
+        };
         lines.push(
             Line::new()
                 .add(Style::Plain, format!("  {:>5} wait for ", pod.slots))
                 .add(Style::Wait, &pod.name)
-                .add(Style::Plain, left.unwrap_or_default()),
+                .add(Style::Plain, left),
         );
     }
     lines.extend(more(held.pods.len(), "pods"));

@@ -150,7 +150,7 @@ fn urgency(condition: &Condition, age: SignedDuration) -> Urgency {
         (types::READY, reasons::BOOTSTRAPPING | reasons::WAITING_FOR_OLD_PODS) => {
             after(START_GRACE, Urgency::Act)
         }
-        (_, reasons::VOTERS_LOST) => Urgency::Act,
+        (_, reasons::VOTERS_LOST | reasons::CONFLICTING_DATA) => Urgency::Act,
         (types::READY, _) => after(GRACE, Urgency::Act),
         (types::STALLED | types::FROZEN, _) => Urgency::Act,
         // If something dies now, nobody takes over, or nobody serves already.

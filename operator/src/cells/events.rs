@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use slotmesh_mesh::identity::Epoch;
 use slotmesh_mesh::time::Instant;
-use slotmesh_planner::{Changes, KeyChange};
+use slotmesh_planner::{Changes, KeyChange, KeyOutcome};
 
 use crate::interface::CellEvent;
 
@@ -81,16 +81,8 @@ pub(super) fn of(changes: &Changes, epoch: Epoch) -> Vec<CellEvent> {
             events.push(event(names.clone(), epoch));
         }
     }
-    let dead = changes.dead();
-    let pods = [&changes.owners_failed, &changes.owners_ended].map(Vec::as_slice);
-    let from = match pods.concat() {
-        pods if pods.is_empty() => {
-            let agents = [&dead, &changes.left, &changes.dropped];
-            agents.map(Vec::as_slice).concat()
-        }
-        pods => pods,
-    };
-    if changes.failed_over > 0 {
+    let from = failed_over_from(changes);
+    if changes.failed_over > 0 && !from.is_empty() {
         let slots = changes.failed_over.into();
         events.push(CellEvent::SlotsFailedOver {
             slots,
@@ -125,6 +117,30 @@ pub(super) fn of(changes: &Changes, epoch: Epoch) -> Vec<CellEvent> {
     events
 }
 
+/// The owners that failed or ended, and whose slots others got. It leaves out the pods whose
+/// planned move has an event of its own: those that are not Ready, and those whose keys move.
+fn failed_over_from(changes: &Changes) -> Vec<String> {
+    let (mut pods, mut moved) = (changes.owners_failed.clone(), Vec::new());
+    for KeyChange { pod, outcome, .. } in &changes.keys {
+        match outcome {
+            // A replica is promoted before placement, so the other lists lack its primary.
+            KeyOutcome::FailedOver(_) if !pods.contains(pod) => pods.push(pod.clone()),
+            KeyOutcome::Moved | KeyOutcome::HandedOver(_) => moved.push(pod),
+            _ => {}
+        }
+    }
+    for pod in &changes.owners_ended {
+        if !moved.contains(&pod) && !pods.contains(pod) {
+            pods.push(pod.clone());
+        }
+    }
+    if pods.is_empty() && moved.is_empty() && changes.owners_unready.is_empty() {
+        let agents = [&changes.dead(), &changes.left, &changes.dropped];
+        return agents.map(Vec::as_slice).concat();
+    }
+    pods
+}
+
 /// One event for each kind of outcome.
 fn of_keys(keys: &[KeyChange], epoch: Epoch) -> Vec<CellEvent> {
     let (mut events, mut rest) = (Vec::new(), keys.to_vec());
@@ -143,12 +159,12 @@ fn of_keys(keys: &[KeyChange], epoch: Epoch) -> Vec<CellEvent> {
 
 #[cfg(test)]
 mod tests {
-    use slotmesh_planner::KeyOutcome;
+    use slotmesh_mesh::identity::Uid;
 
     use super::*;
 
     #[test]
-    fn events_say_once_for_each_outcome_whether_keys_were_kept() {
+    fn each_outcome_has_one_event() {
         let mut changes = Changes::default();
         let outcomes = [
             ("db-0", KeyOutcome::FailedOver("db-3".to_owned())),
@@ -162,14 +178,53 @@ mod tests {
         }));
         let events = of(&changes, 7);
         let shown = |event| format!("{:?}", crate::events::event_of(event));
-        let [kept, lost] = <[_; 2]>::try_from(Vec::from_iter(events.iter().map(shown))).unwrap();
-        let words = "db-0, db-2 failed, and db-3, db-5 took 200 slots over; the keys are kept";
+        let [promoted, lost] =
+            <[_; 2]>::try_from(Vec::from_iter(events.iter().map(shown))).unwrap();
+        let words = "db-0, db-2 failed, and db-3, db-5 are to take 200 slots over";
         assert!(
-            kept.contains("ReplicaPromoted") && kept.contains(words),
-            "{kept}"
+            promoted.contains("ReplicaPromoted") && promoted.contains(words),
+            "{promoted}"
         );
-        let words = "the keys of 100 slots are lost: db-1 did not return";
+        let words = "the keys of 100 slots are given up: db-1 did not return";
         assert!(lost.contains("DataLost") && lost.contains(words), "{lost}");
+    }
+
+    #[test]
+    fn a_fail_over_names_who_failed_and_a_planned_move_is_none() {
+        let names = |name: &str| vec![name.to_owned()];
+        let changes = |outcome: Option<KeyOutcome>| {
+            let mut changes = Changes::default();
+            (changes.moves, changes.failed_over) = (1365, 1365);
+            changes.left = names("agent-a");
+            changes.keys.extend(outcome.map(|outcome| KeyChange {
+                pod: "db-0".to_owned(),
+                slots: 1365,
+                outcome,
+            }));
+            changes
+        };
+        let promoted = changes(Some(KeyOutcome::FailedOver("db-3".to_owned())));
+        let [mut unready, mut ended, mut unexplained] = [None, None, None].map(changes);
+        let mut moved = changes(Some(KeyOutcome::Moved));
+        unready.owners_unready.insert(Uid::NIL, "db-0".to_owned());
+        (ended.owners_ended, moved.owners_ended) = (names("db-0"), names("db-0"));
+        unexplained.left.clear();
+        for (changes, expected) in [
+            (changes(None), Some(names("agent-a"))),
+            (promoted, Some(names("db-0"))),
+            (ended, Some(names("db-0"))),
+            (unready, None),
+            (moved, None),
+            (unexplained, None),
+        ] {
+            let mut events = of(&changes, 7).into_iter();
+            let from = events.find_map(|event| match event {
+                CellEvent::SlotsFailedOver { from, .. } => Some(Some(from)),
+                CellEvent::RebalanceCompleted { .. } => Some(None),
+                _ => None,
+            });
+            assert_eq!(from, Some(expected), "{changes:?}");
+        }
     }
 
     #[test]

@@ -20,6 +20,7 @@ use crate::interface::{
 use crate::metrics::Metrics;
 use crate::wall_clock::WallClock;
 
+use super::losses::Losses;
 use super::{convergence, events};
 
 /// Number of refusals that are remembered, of pods that have not joined since. Each is reported
@@ -43,7 +44,8 @@ pub(super) struct Reporter {
     /// Names of members whose certificates are about to expire.
     overdue: Vec<String>,
     /// Valkey servers that do not follow the map, by cell.
-    server_problems: BTreeMap<String, BTreeMap<Uid, ServerProblem>>,
+    server_problems: BTreeMap<String, BTreeMap<Uid, Vec<ServerProblem>>>,
+    losses: Losses,
     /// The operator lacks a permission without which it cannot record maps.
     forbidden: Option<String>,
     /// Why the next map was not recorded.
@@ -75,6 +77,7 @@ impl Reporter {
             refused: BTreeSet::new(),
             overdue: Vec::new(),
             server_problems: BTreeMap::new(),
+            losses: Losses::default(),
             forbidden: None,
             unrecorded: None,
             unreachable_routers: BTreeMap::new(),
@@ -265,16 +268,35 @@ impl Reporter {
         cell: &str,
         reports: impl Iterator<Item = &'a LoadReport>,
     ) {
-        let problems = reports.flat_map(|report| report.problems.iter().cloned());
-        self.server_problems
-            .insert(cell.to_owned(), problems.collect());
+        let mut problems: BTreeMap<Uid, Vec<ServerProblem>> = BTreeMap::new();
+        for (pod, problem) in reports.flat_map(|report| &report.problems) {
+            problems.entry(*pod).or_default().push(problem.clone());
+        }
+        self.server_problems.insert(cell.to_owned(), problems);
+    }
+
+    /// Emits an event for each new loss of keys. `name_of` looks a pod up in the maps.
+    pub(super) fn report_losses<'a>(
+        &mut self,
+        reports: impl Iterator<Item = &'a LoadReport>,
+        name_of: impl Fn(Uid) -> Option<String>,
+    ) {
+        self.losses.take(clock::now(), reports, |loss| {
+            let name =
+                name_of(loss.pod).unwrap_or_else(|| format!("the pod with UID {}", loss.pod));
+            tracing::warn!(cluster = %self.cluster, pod = name, loss = ?loss.loss, "keys are lost");
+            let event = CellEvent::ServerLostKeys { name, loss };
+            self.events.try_send(event).is_ok()
+        });
     }
 
     /// The problems of the Valkey servers in that map, each with the name of its pod.
     fn server_problems_of(&self, map: &Map) -> Vec<(String, ServerProblem)> {
         let problems = self.server_problems.get(&map.cell);
-        let named = map.owners().filter_map(|(_, owner)| {
-            Some((owner.name.clone(), problems?.get(&owner.uid)?.clone()))
+        let named = map.owners().flat_map(|(_, owner)| {
+            let own = problems.and_then(|problems| problems.get(&owner.uid));
+            let own = own.into_iter().flatten();
+            own.map(|problem| (owner.name.clone(), problem.clone()))
         });
         named.collect()
     }

@@ -218,7 +218,12 @@ impl<K: Kubernetes> Task<K> {
             .await;
         if observation.loads.is_some() || !policy.servers_follow {
             let reports = observation.loads.iter().flat_map(BTreeMap::values);
-            self.reporter.set_server_problems(cell, reports);
+            self.reporter.set_server_problems(cell, reports.clone());
+            self.reporter.report_losses(reports, |pod| {
+                let mut owners = self.planner.maps().flat_map(|map| map.owners());
+                let (_, owner) = owners.find(|(_, owner)| owner.uid == pod)?;
+                Some(owner.name.clone())
+            });
         }
         self.planner.observe(clock::now(), cell, observation);
     }

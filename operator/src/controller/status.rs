@@ -220,12 +220,11 @@ fn fill(status: &mut GossipClusterStatus, cell: &CellStatus, known: &Known<'_>) 
             .map(|member| member.owners as usize)
             .sum(),
     );
-    let served = cell.served_slots.saturating_sub(cell.dead_owners.slots);
-    status.served_slots = i32::try_from(served).ok();
+    status.served_slots = i32::try_from(holds::served_slots(cell)).ok();
     status.agent_versions.clone_from(&known.agent_versions);
     status.waiting_slots = slots_in_use::waiting_slots(&cell.slots_in_use);
     status.replication = replicas::replication(cell);
-    status.held_slots = holds::held_slots(&cell.copies);
+    status.held_slots = holds::held_slots(cell);
     status.plan = cell.plan.as_ref().map(|plan| PlanSummary {
         parent_epoch: i64::try_from(plan.parent_epoch).unwrap_or(i64::MAX),
         cause: plan.cause.clone(),

@@ -1,8 +1,13 @@
-//! Events that say whether the keys of some slots were kept or lost.
+//! Events about the keys of an application. Those of a map say what it decided, and never that keys
+//! are kept: only the servers know that. Those of a server say which keys it has lost.
 
+use jiff::Timestamp;
 use slotmesh_api::conditions::{events, reasons};
 use slotmesh_mesh::identity::Epoch;
+use slotmesh_mesh::load::LossCause;
 use slotmesh_planner::{KeyChange, KeyOutcome, some};
+
+use crate::interface::ServerLoss;
 
 use super::{Event, normal, warning};
 
@@ -18,51 +23,48 @@ pub(super) fn event_of(first: &KeyChange, others: &[KeyChange], epoch: Epoch) ->
         _ => None,
     });
     let replicas = some(&Vec::from_iter(successors));
-    let pod = &first.pod;
+    let (pod, are) = (&first.pod, if others.is_empty() { "is" } else { "are" });
     match first.outcome {
         KeyOutcome::HandedOver(_) => {
             let note = format!(
-                "{replicas} took {slots} slots over from {pods}; all keys are kept (epoch {epoch})"
+                "{replicas} {are} to take {slots} slots over from {pods} in a planned switchover \
+                 (epoch {epoch})"
             );
             normal(events::REPLICA_PROMOTED, "Promote", note)
         }
         KeyOutcome::FailedOver(_) => {
             let note = format!(
-                "{pods} failed, and {replicas} took {slots} slots over; the keys are kept (epoch \
-                 {epoch}), but for writes that were not replicated yet; next: kubectl describe pod \
-                 {pod}"
+                "{pods} failed, and {replicas} {are} to take {slots} slots over (epoch {epoch}), \
+                 without the writes that were not replicated yet; next: kubectl describe pod {pod}"
             );
             warning(events::REPLICA_PROMOTED, "Promote", note)
         }
         KeyOutcome::Moved => {
-            let note = format!(
-                "{slots} slots of {pods} move to other pods; their keys are kept (epoch {epoch})"
-            );
+            let note = format!("{slots} slots of {pods} are to move to other pods (epoch {epoch})");
             normal(events::DATA_MOVED, "Rehome", note)
         }
         KeyOutcome::Held => {
             let note = format!(
-                "{slots} slots wait for {pods}; their keys are kept on disk (epoch {epoch}), and \
-                 nobody serves them meanwhile; the condition Ready says until when"
+                "{slots} slots wait for {pods} to return (epoch {epoch}), and nobody serves them \
+                 meanwhile; the condition Ready says until when"
             );
             warning(reasons::SLOTS_HELD, "Wait", note)
         }
         KeyOutcome::Returned => {
-            let note = format!(
-                "{pods} returned to {slots} slots; the keys on their disks are kept (epoch {epoch})"
-            );
+            let note =
+                format!("{pods} returned, and {are} to have {slots} slots again (epoch {epoch})");
             normal(events::OWNER_RETURNED, "Rehome", note)
         }
         KeyOutcome::Lost => {
             let note = format!(
-                "the keys of {slots} slots are lost: {pods} failed without a ready replica or a \
-                 disk (epoch {epoch}); next: kubectl describe pod {pod}"
+                "the keys of {slots} slots are given up: {pods} failed without a ready replica or \
+                 a disk (epoch {epoch}); next: kubectl describe pod {pod}"
             );
             warning(events::DATA_LOST, "Rehome", note)
         }
         KeyOutcome::Expired => {
             let note = format!(
-                "the keys of {slots} slots are lost: {pods} did not return within \
+                "the keys of {slots} slots are given up: {pods} did not return within \
                  owners.holdSeconds (epoch {epoch}); to save what their volumes hold, copy these \
                  before the pods start again"
             );
@@ -70,10 +72,50 @@ pub(super) fn event_of(first: &KeyChange, others: &[KeyChange], epoch: Epoch) ->
         }
         KeyOutcome::ExpiredToReplica(_) => {
             let note = format!(
-                "keys of {slots} slots may be lost: {pods} did not return within \
-                 owners.holdSeconds, and {replicas} took over without being ready (epoch {epoch})"
+                "the newest keys of {slots} slots are given up: {pods} did not return within \
+                 owners.holdSeconds, and {replicas} {are} to take over without being ready (epoch \
+                 {epoch})"
             );
             warning(events::DATA_LOST, "Promote", note)
         }
+    }
+}
+
+/// The event for a loss that the agent of the pod with that name reports.
+pub(super) fn lost(name: &str, reported: &ServerLoss) -> Event {
+    let ServerLoss {
+        pod,
+        loss,
+        equal_before,
+    } = reported;
+    let (slots, seconds) = (loss.slots, loss.at_unix_seconds);
+    let at = i64::try_from(seconds).ok();
+    let at = at.and_then(|seconds| Timestamp::from_second(seconds).ok());
+    let at = at.map(|at| format!(" at {at}")).unwrap_or_default();
+    let what = match loss.took_old_copy {
+        true => "with an old copy of their keys, so the newest are lost",
+        false => "without their keys, which are lost",
+    };
+    let why = match loss.cause {
+        LossCause::HoldOver => {
+            "owners.holdSeconds was over or 0 while the disk that has them was away; to save what \
+             that volume holds, copy it before its pod starts again; next: kubectl get pods,pvc"
+        }
+        LossCause::FolderLost => {
+            "the pod that had them returned with an empty or another volume; look for its old \
+             volume, or restore a backup; next: kubectl get pvc,pv"
+        }
+        LossCause::NoCopy => {
+            "the server that had them is gone or restarted empty, and had neither a disk nor a \
+             replica in sync; find out why it ended; next: kubectl get pods -o wide"
+        }
+    };
+    let note = format!("{name} took {slots} slots{at} {what}: {why}");
+    let (cause, old) = (loss.cause as u8, u8::from(loss.took_old_copy));
+    Event {
+        id: Some(format!(
+            "{pod}.{seconds}-{slots}-{cause}{old}{equal_before}"
+        )),
+        ..warning(events::DATA_LOST, "Rehome", note)
     }
 }

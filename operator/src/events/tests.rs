@@ -1,3 +1,8 @@
+use slotmesh_mesh::identity::Uid;
+use slotmesh_mesh::load::{Loss, LossCause};
+
+use crate::interface::ServerLoss;
+
 use super::*;
 
 /// People read the event of a death to find its cause. So it names a verdict if there was one, and
@@ -50,5 +55,54 @@ fn the_event_of_a_death_says_how_the_operator_knows() {
                 actual.note
             );
         }
+    }
+}
+
+#[test]
+fn a_reported_loss_says_where_when_and_why_under_a_name_of_its_own() {
+    let mut ids = std::collections::BTreeSet::new();
+    for (cause, took_old_copy, equal_before, words) in [
+        (LossCause::HoldOver, false, 0, "owners.holdSeconds was over"),
+        (LossCause::HoldOver, false, 1, "without their keys"),
+        (LossCause::HoldOver, true, 0, "with an old copy"),
+        (
+            LossCause::FolderLost,
+            false,
+            0,
+            "an empty or another volume",
+        ),
+        (LossCause::NoCopy, false, 0, "neither a disk nor a replica"),
+    ] {
+        let loss = Loss {
+            at_unix_seconds: 600,
+            slots: 5461,
+            cause,
+            took_old_copy,
+        };
+        let reported = CellEvent::ServerLostKeys {
+            name: "db-3".to_owned(),
+            loss: ServerLoss {
+                pod: Uid::NIL,
+                loss,
+                equal_before,
+            },
+        };
+        let Event {
+            type_,
+            reason,
+            note,
+            id,
+            ..
+        } = event_of(&reported);
+        assert_eq!((type_, reason.as_str()), ("Warning", "DataLost"));
+        assert!(
+            note.starts_with("db-3 took 5461 slots at 1970-01-01T00:10:00Z"),
+            "{note}"
+        );
+        assert!(
+            note.contains(words) && note.contains("; next: kubectl get "),
+            "{note}"
+        );
+        assert!(ids.insert(id.unwrap()), "{note}");
     }
 }

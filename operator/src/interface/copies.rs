@@ -1,6 +1,8 @@
 //! What the cells report about the copies of an application's data: in replicas, and on disks.
 
 use jiff::Timestamp;
+use slotmesh_mesh::identity::Uid;
+use slotmesh_mesh::load::Loss;
 use slotmesh_planner::{Replication, Report};
 
 use crate::wall_clock::WallClock;
@@ -26,6 +28,17 @@ pub struct Hold {
     pub until: Option<Timestamp>,
 }
 
+/// A loss of keys that an agent reports.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct ServerLoss {
+    /// The pod whose server took the slots.
+    pub pod: Uid,
+    pub loss: Loss,
+    /// Number of equal losses before it in the report. A server can take as many slots from each of
+    /// two others within one second.
+    pub equal_before: usize,
+}
+
 impl Copies {
     #[must_use]
     pub fn of(report: &Report, clock: &WallClock) -> Self {
@@ -44,11 +57,5 @@ impl Copies {
             handing_over: handing_over.collect(),
             held,
         }
-    }
-
-    /// Number of slots that wait for any pod.
-    #[must_use]
-    pub fn held_slots(&self) -> u32 {
-        self.held.iter().map(|hold| u32::from(hold.slots)).sum()
     }
 }

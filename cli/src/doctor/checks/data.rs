@@ -43,9 +43,12 @@ fn never_returns(cluster: &GossipCluster, pods: &[Pod]) -> Option<Finding> {
         let mut owners = pod.owner_references().iter();
         owners.any(|it| matches!(it.kind.as_str(), "ReplicaSet" | "DaemonSet"))
     })?;
+    let time = match cluster.holds_without_end() {
+        true => "without end".to_owned(),
+        false => format!("for {seconds} s"),
+    };
     let what = format!(
-        "{}: the successor of {} will have another name, so its slots would wait in vain for \
-         {seconds} s",
+        "{}: the successor of {} will have another name, so its slots would wait in vain {time}",
         place(cluster),
         pod.name_any()
     );

@@ -524,6 +524,12 @@ fn pods_that_cannot_keep_their_data_are_named() {
             "",
             Some("in vain for 60 s"),
         ),
+        (
+            "holdSeconds: 2147483647",
+            "ReplicaSet",
+            "",
+            Some("in vain without end"),
+        ),
     ] {
         let mut facts = facts();
         let mut cluster = facts.clusters.as_ref().unwrap()[0].clone();

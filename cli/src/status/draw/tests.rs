@@ -103,3 +103,21 @@ Primaries  2
     let found = drawn(vec![report]);
     assert!(found.contains(expected), "\n{found}");
 }
+
+#[test]
+fn a_wait_without_an_end_says_why_it_has_none() {
+    for (seconds, expected) in [
+        (i32::MAX, "rooms-5, without end\n"),
+        (600, "rooms-5, as long as no other pod could take them\n"),
+    ] {
+        let mut stored = fixture::replicated();
+        let (cluster, held) = (
+            &mut stored.cluster,
+            "{slots: 9, pods: [{name: rooms-5, slots: 9}]}",
+        );
+        cluster.spec.owners.as_mut().unwrap().hold_seconds = Some(seconds);
+        cluster.status.as_mut().unwrap().held_slots = serde_saphyr::from_str(held).unwrap();
+        let found = drawn(vec![build::report(&stored, fixture::now()).unwrap()]);
+        assert!(found.contains(expected), "\n{found}");
+    }
+}

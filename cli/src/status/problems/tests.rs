@@ -25,6 +25,7 @@ fn red_is_what_a_person_must_act_on() {
         ("Ready", reasons::BOOTSTRAPPING, "False", 60, Urgency::Wait),
         ("Ready", reasons::BOOTSTRAPPING, "False", 600, Urgency::Act),
         ("Ready", reasons::VOTERS_LOST, "False", 0, Urgency::Act),
+        ("Ready", reasons::CONFLICTING_DATA, "False", 0, Urgency::Act),
         ("Frozen", reasons::MASS_FAILURE, "True", 0, Urgency::Act),
         ("Stalled", reasons::KEYS_LOST, "True", 0, Urgency::Act),
         (
@@ -68,6 +69,11 @@ fn the_next_command_gets_a_line_of_its_own() {
         (
             "pod a does not start: no space; next: kubectl -n chat describe pod a",
             "pod a does not start: no space",
+            "kubectl -n chat describe pod a",
+        ),
+        (
+            "slots wait; next: kubectl -n chat describe pod a; to give up: kubectl patch gossip b",
+            "slots wait; to give up: kubectl patch gossip b",
             "kubectl -n chat describe pod a",
         ),
         (

@@ -381,6 +381,7 @@ fn replicas() -> Vec<Case> {
             Some("primaries cannot be used with balancing.keepSlotsInUse"),
         ),
         ("a hold without replicas", of("holdSeconds", 60), None),
+        ("a hold without end", of("holdSeconds", i32::MAX), None),
     ]
 }
 

@@ -1,6 +1,7 @@
-//! Slots that wait for a pod to return with its disk. Nobody serves them, so the cluster is not
-//! `Ready`.
+//! Slots that wait for their keys, because the map holds them for a pod or because a Valkey server
+//! does not take them. Nobody serves them, so the cluster is not `Ready`.
 
+use jiff::Timestamp;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use slotmesh_api::conditions::reasons;
 use slotmesh_api::{AwaitedPod, GossipCluster, HeldSlots, WAITING_PODS_MAX};
@@ -8,56 +9,125 @@ use slotmesh_mesh::load::ServerProblem;
 use slotmesh_mesh::slot::SLOT_COUNT;
 use slotmesh_planner::some;
 
-use crate::interface::{CellStatus, Copies};
+use crate::interface::{CellStatus, Hold};
 
 use super::owners::{Problem, servers};
-use super::place;
 
-pub(super) fn held_slots(copies: &Copies) -> Option<HeldSlots> {
-    let pods = copies.held.iter().take(WAITING_PODS_MAX);
-    let pods = pods.map(|hold| AwaitedPod {
+/// The waits for disks that servers report. The map counts their slots as served.
+fn of_servers(cell: &CellStatus) -> impl Iterator<Item = Hold> {
+    cell.server_problems.iter().filter_map(|(_, problem)| {
+        let ServerProblem::AwaitsDisk {
+            pod,
+            server,
+            slots,
+            until_unix_seconds,
+        } = problem
+        else {
+            return None;
+        };
+        let until = until_unix_seconds.and_then(|seconds| i64::try_from(seconds).ok());
+        Some(Hold {
+            pod: pod.as_ref().unwrap_or(server).to_string(),
+            slots: *slots,
+            until: until.and_then(|seconds| Timestamp::from_second(seconds).ok()),
+        })
+    })
+}
+
+/// All waits for disks, one for each pod: first the one that ends first.
+fn holds(cell: &CellStatus) -> Vec<Hold> {
+    let mut all = cell.copies.held.clone();
+    all.extend(of_servers(cell));
+    all.sort_by_key(|hold| (hold.until.is_none(), hold.until));
+    let mut holds: Vec<Hold> = Vec::new();
+    for hold in all {
+        match holds.iter_mut().find(|known| known.pod == hold.pod) {
+            Some(known) => known.slots = known.slots.saturating_add(hold.slots).min(SLOT_COUNT),
+            None => holds.push(hold),
+        }
+    }
+    holds
+}
+
+/// A server's report is older than the map, so for a moment both may count the same slots.
+fn slots(holds: &[Hold]) -> u32 {
+    let sum: u32 = holds.iter().map(|hold| u32::from(hold.slots)).sum();
+    sum.min(SLOT_COUNT.into())
+}
+
+/// Number of slots whose owner lives and does not wait for a disk.
+pub(super) fn served_slots(cell: &CellStatus) -> u32 {
+    let awaited = slots(&Vec::from_iter(of_servers(cell)));
+    (cell.served_slots).saturating_sub(cell.dead_owners.slots + awaited)
+}
+
+pub(super) fn held_slots(cell: &CellStatus) -> Option<HeldSlots> {
+    let holds = holds(cell);
+    let pods = holds.iter().take(WAITING_PODS_MAX).map(|hold| AwaitedPod {
         name: hold.pod.clone(),
         slots: hold.slots.into(),
         until: hold.until.map(Time),
     });
-    (!copies.held.is_empty()).then(|| HeldSlots {
-        slots: i32::try_from(copies.held_slots()).unwrap_or(i32::MAX),
+    (!holds.is_empty()).then(|| HeldSlots {
+        slots: i32::try_from(slots(&holds)).unwrap_or(i32::MAX),
         pods: pods.collect(),
     })
 }
 
-/// What is waited for, until when, and how to give up. The message ends with a harmless command,
-/// because the plugin offers that one as the next step.
+/// The gravest wait, with the command that ends it, and the others in a few words.
 pub(super) fn not_ready(cluster: &GossipCluster, cell: &CellStatus) -> Option<Problem> {
-    let Some(first) = cell.copies.held.first() else {
-        return held_by_servers(cluster, cell);
+    let problems = cell.server_problems.iter();
+    let (waits, holds) = (
+        problems.filter(|(_, problem)| servers::is_wait(problem)),
+        holds(cell),
+    );
+    let waits = waits.filter(|(_, problem)| !matches!(problem, ServerProblem::AwaitsDisk { .. }));
+    let waits = servers::by_kind(waits);
+    let is_conflict =
+        |kind: &servers::Kind<'_>| matches!(kind.problem, ServerProblem::ConflictingKeys(_));
+    let (reason, first, others) = match (waits.split_first(), for_disks(cluster, cell, &holds)) {
+        (Some((first, others)), disks) if is_conflict(first) => {
+            let mut message = first.describe(cluster);
+            if disks.is_some() {
+                message += &format!("; also {}", awaited(&holds));
+            }
+            (reasons::CONFLICTING_DATA, message, others)
+        }
+        (_, Some(disks)) => (reasons::SLOTS_HELD, disks, waits.as_slice()),
+        (Some((first, others)), None) => (reasons::SLOTS_HELD, first.describe(cluster), others),
+        (None, None) => return None,
     };
-    let held = cell.copies.held_slots();
-    let pods = Vec::from_iter(cell.copies.held.iter().map(|hold| hold.pod.as_str()));
-    let served = cell.served_slots.saturating_sub(cell.dead_owners.slots);
-    let others = match u32::from(SLOT_COUNT).saturating_sub(served + held) {
+    Some((reason, first + &servers::also(others)))
+}
+
+fn awaited(holds: &[Hold]) -> String {
+    let pods = Vec::from_iter(holds.iter().map(|hold| hold.pod.as_str()));
+    format!(
+        "{} of {SLOT_COUNT} slots wait for {} to return with their data on disk",
+        slots(holds),
+        some(&pods)
+    )
+}
+
+/// What is waited for, until when, and how to give up.
+fn for_disks(cluster: &GossipCluster, cell: &CellStatus, holds: &[Hold]) -> Option<String> {
+    let Hold { pod, until, .. } = holds.first()?;
+    let others = match u32::from(SLOT_COUNT).saturating_sub(served_slots(cell) + slots(holds)) {
         0 => String::new(),
         slots => format!(", and {slots} more have no live owner"),
     };
-    let message = format!(
-        "{held} of {SLOT_COUNT} slots wait for {} to return with their data on disk{others}; the \
-         wait for {} ends at {}, and then its data is lost; raise owners.holdSeconds to wait \
-         longer, or set it to 0 to give the data up now; next: kubectl -n {} describe pod {}",
-        some(&pods),
-        first.pod,
-        first
-            .until
-            .map_or("no set time".to_owned(), |until| until.to_string()),
-        place(cluster).0,
-        first.pod
-    );
-    Some((reasons::SLOTS_HELD, message))
-}
-
-/// The map has given slots to a server that does not take them, because their keys had not left a
-/// pod that is away now.
-fn held_by_servers(cluster: &GossipCluster, cell: &CellStatus) -> Option<Problem> {
-    let mut problems = cell.server_problems.iter();
-    let (pod, problem) = problems.find(|(_, it)| matches!(it, ServerProblem::AwaitsKeys(_)))?;
-    Some((reasons::SLOTS_HELD, servers::why(cluster, problem, pod)))
+    let end = match until {
+        Some(until) => format!(
+            "ends at {until}, and then its data is given up; raise owners.holdSeconds to wait longer"
+        ),
+        None if cluster.holds_without_end() => "has no end, as owners.holdSeconds asks".to_owned(),
+        None => {
+            "has no end yet: its time runs only while another pod could take the slots".to_owned()
+        }
+    };
+    Some(format!(
+        "{}{others}; the wait for {pod} {end}; {}",
+        awaited(holds),
+        servers::look_or_give_up(cluster, pod)
+    ))
 }

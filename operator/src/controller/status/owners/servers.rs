@@ -2,6 +2,7 @@
 //! what to do.
 
 use std::mem::discriminant;
+use std::net::{IpAddr, SocketAddr};
 
 use slotmesh_api::conditions::reasons;
 use slotmesh_api::{GossipCluster, SecretKeyRef};
@@ -9,32 +10,145 @@ use slotmesh_mesh::load::ServerProblem;
 
 use super::{Problem, place, some};
 
-/// The gravest problem, with all the pods that have it.
+/// The pods whose servers have one kind of problem.
+pub(in crate::controller::status) struct Kind<'a> {
+    /// The problem of the first pod.
+    pub(in crate::controller::status) problem: &'a ServerProblem,
+    pods: Vec<&'a str>,
+}
+
+impl Kind<'_> {
+    pub(in crate::controller::status) fn describe(&self, cluster: &GossipCluster) -> String {
+        let first = self.pods.first().copied().unwrap_or_default();
+        format!(
+            "the servers in {} do not follow the slots: {}",
+            some(&self.pods),
+            why(cluster, self.problem, first)
+        )
+    }
+}
+
+/// Whether a server refuses slots in order to save keys. The condition `Ready` reports that, and
+/// `Degraded` all other problems.
+pub(in crate::controller::status) fn is_wait(problem: &ServerProblem) -> bool {
+    matches!(
+        problem,
+        ServerProblem::AwaitsKeys(_)
+            | ServerProblem::AwaitsDisk { .. }
+            | ServerProblem::AwaitsAnswer(_)
+            | ServerProblem::ConflictingKeys(_)
+    )
+}
+
+/// Groups the problems, the gravest first.
+pub(in crate::controller::status) fn by_kind<'a>(
+    problems: impl Iterator<Item = &'a (String, ServerProblem)>,
+) -> Vec<Kind<'a>> {
+    let mut problems = Vec::from_iter(problems);
+    // Only a person ends a conflict. Missing slots are a consequence of the other problems.
+    problems.sort_by_key(|(_, problem)| {
+        let is_conflict = matches!(problem, ServerProblem::ConflictingKeys(_));
+        (!is_conflict, *problem == ServerProblem::Differs, problem)
+    });
+    let mut kinds: Vec<Kind<'a>> = Vec::new();
+    for (pod, problem) in problems {
+        let kind = kinds.last_mut();
+        match kind.filter(|kind| discriminant(kind.problem) == discriminant(problem)) {
+            Some(kind) if kind.pods.contains(&pod.as_str()) => {}
+            Some(kind) => kind.pods.push(pod),
+            None => kinds.push(Kind {
+                problem,
+                pods: vec![pod],
+            }),
+        }
+    }
+    kinds
+}
+
+/// The gravest problem that is no wait, with all the pods that have it, and the others in a few
+/// words.
 pub(super) fn not_following(
     cluster: &GossipCluster,
     problems: &[(String, ServerProblem)],
 ) -> Option<Problem> {
-    // Missing slots are a consequence of the other problems, so they are named last.
-    let (pod, gravest) = problems
-        .iter()
-        .min_by_key(|(_, problem)| (*problem == ServerProblem::Differs, problem))?;
-    let pods = problems
-        .iter()
-        .filter(|(_, problem)| discriminant(problem) == discriminant(gravest));
-    let pods: Vec<&str> = pods.map(|(pod, _)| pod.as_str()).collect();
-    let message = format!(
-        "the servers in {} do not follow the slots: {}",
-        some(&pods),
-        why(cluster, gravest, pod)
-    );
+    let kinds = by_kind(problems.iter().filter(|(_, problem)| !is_wait(problem)));
+    let (gravest, others) = kinds.split_first()?;
+    let message = gravest.describe(cluster) + &also(others);
     Some((reasons::SERVERS_NOT_FOLLOWING, message))
 }
 
-pub(in crate::controller::status) fn why(
+/// The end of a message, which has room for the details of one problem only.
+pub(in crate::controller::status) fn also(others: &[Kind<'_>]) -> String {
+    let each = |kind: &Kind<'_>| format!("; also {}: {}", some(&kind.pods), brief(kind.problem));
+    others.iter().map(each).collect()
+}
+
+fn brief(problem: &ServerProblem) -> String {
+    let words = match problem {
+        ServerProblem::PasswordMissing => "the Secret with the password is missing",
+        ServerProblem::CaMissing => "the Secret with the CA certificate is missing",
+        ServerProblem::PasswordRefused => "the password is refused",
+        ServerProblem::CommandRefused => "the agents' user lacks a command",
+        ServerProblem::TlsFailed | ServerProblem::TlsRefused(_) => "TLS fails",
+        ServerProblem::NotInClusterMode => "not in cluster mode",
+        ServerProblem::Replica => "made a replica by hand",
+        ServerProblem::Unreachable => "no answer to the agent",
+        ServerProblem::Differs => "slots are missing",
+        ServerProblem::OfAnotherCluster => "in a cluster with servers that are not selected",
+        ServerProblem::MoveFailed(_) => "keys cannot be moved",
+        ServerProblem::FailsOverItself => "cluster-replica-no-failover is not set",
+        ServerProblem::TooOldForReplicas => "too old for replicas",
+        ServerProblem::ReplicationFailed(_) => "replication fails",
+        ServerProblem::AwaitsKeys(server) | ServerProblem::AwaitsDisk { server, .. } => {
+            return format!("waiting for the keys on {server}");
+        }
+        ServerProblem::AwaitsAnswer(server) => return format!("waiting for {server} to answer"),
+        ServerProblem::SourceWithoutAgent(server) => {
+            return format!("slots are still on {server}, which has no agent");
+        }
+        ServerProblem::ConflictingKeys(other) => return format!("in conflict with {other}"),
+    };
+    words.to_owned()
+}
+
+/// Agents name a server by its pod, by its address, or in words.
+fn is_pod_name(server: &str) -> bool {
+    let is_allowed = |byte: u8| matches!(byte, b'a'..=b'z' | b'0'..=b'9' | b'-' | b'.');
+    server.starts_with(char::is_alphanumeric)
+        && server.bytes().all(is_allowed)
+        && ip(server).is_none()
+}
+
+fn ip(server: &str) -> Option<IpAddr> {
+    let with_port = server.parse().map(|address: SocketAddr| address.ip());
+    with_port.or_else(|_| server.parse()).ok()
+}
+
+/// A harmless command that shows a server's pod.
+fn look_at(namespace: &str, server: &str) -> String {
+    let command = match ip(server) {
+        Some(ip) => format!("get pods -o wide --field-selector status.podIP={ip}"),
+        None if is_pod_name(server) => format!("describe pod {server}"),
+        None => "get pods,pvc -o wide".to_owned(),
+    };
+    format!("kubectl -n {namespace} {command}")
+}
+
+/// The commands for a wait for that server's disk. The harmless one is first, because the plugin
+/// offers a message's first command as the next step.
+pub(in crate::controller::status) fn look_or_give_up(
     cluster: &GossipCluster,
-    problem: &ServerProblem,
-    pod: &str,
+    server: &str,
 ) -> String {
+    let (namespace, name) = place(cluster);
+    format!(
+        "next: {}; to give up the data of every wait now: kubectl -n {namespace} patch gossip \
+         {name} --type merge -p '{{\"spec\":{{\"owners\":{{\"holdSeconds\":0}}}}}}'",
+        look_at(namespace, server)
+    )
+}
+
+fn why(cluster: &GossipCluster, problem: &ServerProblem, pod: &str) -> String {
     let (namespace, name) = place(cluster);
     let valkey = cluster
         .spec
@@ -99,15 +213,37 @@ pub(in crate::controller::status) fn why(
             "{pod} cannot copy its primary or take over from it ({cause}); docs/replicas.md says \
              what replicas need; next: kubectl -n {namespace} logs {pod}"
         ),
-        ServerProblem::AwaitsKeys(cause) => format!(
-            "{pod} does not take some slots, because their keys are on {cause}, which is \
-             away; it waits for owners.holdSeconds, and 0 gives these keys up now; next: \
-             kubectl -n {namespace} describe pod {cause}"
+        ServerProblem::AwaitsKeys(server) | ServerProblem::AwaitsDisk { server, .. } => format!(
+            "{pod} does not take some slots, because their keys are on {server}, which is away; it \
+             waits for owners.holdSeconds; {}",
+            look_or_give_up(cluster, &server.to_string())
         ),
-        ServerProblem::AwaitsDisk { server: cause, .. }
-        | ServerProblem::AwaitsAnswer(cause)
-        | ServerProblem::SourceWithoutAgent(cause)
-        | ServerProblem::ConflictingKeys(cause) => format!("{pod} waits for {cause}"),
+        ServerProblem::AwaitsAnswer(server) => {
+            let server = server.to_string();
+            format!(
+                "{pod} does not take some slots, because {server} may have their keys, lives, and \
+                 does not answer the agent of {pod}; let the agents of all nodes reach its port in \
+                 NetworkPolicies, and give all servers the same password; next: {}; if the server \
+                 hangs, end it, with the keys that only its memory has: kubectl -n {namespace} \
+                 delete pod {}",
+                look_at(namespace, &server),
+                if is_pod_name(&server) { &server } else { "POD" }
+            )
+        }
+        ServerProblem::SourceWithoutAgent(server) => format!(
+            "the server at {server} still serves slots that {pod} should have, and no map lists \
+             it, so no agent migrates their keys; next: {}; the move begins when owners.selector \
+             selects its pod, and agent.nodeSelector and agent.tolerations let an agent run on its \
+             node: kubectl -n {namespace} edit gossip {name}",
+            look_at(namespace, &server.to_string())
+        ),
+        ServerProblem::ConflictingKeys(other) => format!(
+            "{pod} and {other} belong to two Valkey clusters that both have some of the same \
+             slots; joining them would delete the keys of one, so they stay apart; see the \
+             servers of each: kubectl -n {namespace} exec {pod} -- valkey-cli cluster nodes; then \
+             give one cluster's data up, for each of its servers: kubectl -n {namespace} delete \
+             pvc/CLAIM pod/POD"
+        ),
         ServerProblem::Differs => format!(
             "they have lacked slots for a while; look at one: kubectl -n {namespace} exec {pod} -- \
              valkey-cli cluster nodes"

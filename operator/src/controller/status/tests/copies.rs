@@ -13,6 +13,9 @@ use super::*;
 /// Whether a replica is ready, and what it shares with its primary.
 type Replica = (bool, Option<FailureDomain>);
 
+const GIVE_UP: &str =
+    r#"patch gossip sessions --type merge -p '{"spec":{"owners":{"holdSeconds":0}}}'"#;
+
 const SOUND: Replica = (true, None);
 
 /// Two groups: a sound one, and one whose primary `db-1` has these replicas.
@@ -142,19 +145,185 @@ fn held_slots_are_not_served_also_when_no_pod_is_left() {
         let status = status_of(Some(&cell), None, &Rollout::default());
         let ready = said(&status, "Ready");
         assert!(summary(&status).starts_with("Ready=False/SlotsHeld"));
-        assert!(
-            ready.contains(words) && ready.contains("set it to 0"),
-            "{ready}"
-        );
+        assert!(ready.contains(words) && ready.ends_with(GIVE_UP), "{ready}");
         assert_eq!(status.held_slots.unwrap().pods[0].slots, 5000);
     }
 }
 
 #[test]
-fn slots_that_a_server_does_not_take_without_their_keys_are_held_too() {
+fn a_wait_without_an_end_says_why_it_has_none() {
     let mut cell = cell();
-    cell.server_problems = vec![("db-0".to_owned(), ServerProblem::AwaitsKeys("db-1".into()))];
-    let status = status_of(Some(&cell), None, &Rollout::default());
-    assert!(summary(&status).starts_with("Ready=False/SlotsHeld"));
-    assert!(said(&status, "Ready").contains("db-1"));
+    cell.copies.held = vec![Hold {
+        pod: "db-1".to_owned(),
+        slots: 5000,
+        until: None,
+    }];
+    for (seconds, words) in [
+        (i32::MAX, "has no end, as owners.holdSeconds asks"),
+        (600, "runs only while another pod could take the slots"),
+    ] {
+        let spec = json!({"owners": {"selector": {}, "port": 1, "holdSeconds": seconds}});
+        let cluster = GossipCluster::new("db", serde_json::from_value(spec).unwrap());
+        let rollout = Rollout::default();
+        let status = build(
+            &cluster,
+            &known(Some(&cell), None, &rollout),
+            Timestamp::UNIX_EPOCH,
+        );
+        let ready = said(&status, "Ready");
+        assert!(ready.contains(words), "{ready}");
+        assert_eq!(status.held_slots.unwrap().pods[0].until, None);
+    }
+}
+
+/// The status of a cluster in which the servers `db-0`, `db-1` and so on have these problems.
+fn with_problems(problems: &[ServerProblem]) -> GossipClusterStatus {
+    let (mut cell, rollout) = (cell(), Rollout::default());
+    let named = problems.iter().enumerate();
+    cell.server_problems = named
+        .map(|(place, problem)| (format!("db-{place}"), problem.clone()))
+        .collect();
+    let selection = Selection {
+        matching: problems.len(),
+        ..Selection::default()
+    };
+    let known = Known {
+        selection: Some(&selection),
+        ..known(Some(&cell), None, &rollout)
+    };
+    let cluster = GossipCluster::new("sessions", GossipClusterSpec::default());
+    build(&cluster, &known, Timestamp::UNIX_EPOCH)
+}
+
+fn awaits_disk(pod: Option<&str>, until_unix_seconds: Option<u64>) -> ServerProblem {
+    ServerProblem::AwaitsDisk {
+        pod: pod.map(Into::into),
+        server: "server 3f9a1c2e, last at 10.0.1.7".into(),
+        slots: 2000,
+        until_unix_seconds,
+    }
+}
+
+/// The plugin offers the first command of a message as the next step.
+#[test]
+fn each_wait_of_a_server_names_a_harmless_command_and_then_the_one_that_ends_it() {
+    let by_address = "get pods -o wide --field-selector status.podIP=10.0.1.7;";
+    for (problem, kind, reason, harmless, ending) in [
+        (
+            ServerProblem::AwaitsKeys("db-7".into()),
+            "Ready",
+            "SlotsHeld",
+            "describe pod db-7;",
+            GIVE_UP,
+        ),
+        (
+            awaits_disk(Some("db-7"), Some(600)),
+            "Ready",
+            "SlotsHeld",
+            "describe pod db-7;",
+            GIVE_UP,
+        ),
+        (
+            awaits_disk(None, Some(u64::MAX)),
+            "Ready",
+            "SlotsHeld",
+            "get pods,pvc -o wide;",
+            GIVE_UP,
+        ),
+        (
+            ServerProblem::AwaitsAnswer("db-7".into()),
+            "Ready",
+            "SlotsHeld",
+            "describe pod db-7;",
+            "delete pod db-7",
+        ),
+        (
+            ServerProblem::AwaitsAnswer("10.0.1.7".into()),
+            "Ready",
+            "SlotsHeld",
+            by_address,
+            "delete pod POD",
+        ),
+        (
+            ServerProblem::ConflictingKeys("db-7".into()),
+            "Ready",
+            "ConflictingData",
+            "exec db-0 -- valkey-cli cluster nodes;",
+            "delete pvc/CLAIM pod/POD",
+        ),
+        (
+            ServerProblem::SourceWithoutAgent("10.0.1.7:6379".into()),
+            "Degraded",
+            "ServersNotFollowing",
+            by_address,
+            "edit gossip sessions",
+        ),
+    ] {
+        let status = with_problems(&[problem]);
+        let message = said(&status, kind);
+        let (_, first) = message.split_once("kubectl -n ").unwrap();
+        assert!(
+            message.starts_with(reason) && first.trim_start().starts_with(harmless),
+            "{message}"
+        );
+        assert!(message.ends_with(ending), "{message}");
+        let shown = summary(&status);
+        assert_eq!(shown.contains("Ready=False"), kind == "Ready", "{shown}");
+        assert_eq!(
+            shown.contains("Degraded=True"),
+            kind == "Degraded",
+            "{shown}"
+        );
+    }
+}
+
+#[test]
+fn slots_that_servers_hold_for_a_disk_count_as_held() {
+    let status = with_problems(&[
+        awaits_disk(None, None),
+        awaits_disk(Some("db-7"), Some(700)),
+        awaits_disk(Some("db-7"), Some(600)),
+    ]);
+    let expected = json!({"slots": 6000, "pods": [
+        {"name": "db-7", "slots": 4000, "until": "1970-01-01T00:10:00Z"},
+        {"name": "server 3f9a1c2e, last at 10.0.1.7", "slots": 2000},
+    ]});
+    assert_eq!(json!(status.held_slots), expected);
+    assert_eq!(status.served_slots, Some(10_384));
+}
+
+#[test]
+fn no_problem_of_a_server_hides_another() {
+    let problems = [
+        ServerProblem::ConflictingKeys("db-9".into()),
+        awaits_disk(Some("db-7"), None),
+        ServerProblem::AwaitsAnswer("db-8".into()),
+        ServerProblem::Differs,
+        ServerProblem::SourceWithoutAgent("10.0.1.7:6379".into()),
+        ServerProblem::PasswordRefused,
+    ];
+    for (problems, kind, all) in [
+        (
+            &problems[..],
+            "Ready",
+            ["db-0 and db-9", "wait for db-7", "db-2: waiting for db-8"],
+        ),
+        (
+            &problems[1..],
+            "Ready",
+            ["SlotsHeld", "wait for db-7", "db-1: waiting for db-8"],
+        ),
+        (
+            &problems[..],
+            "Degraded",
+            [
+                "in db-5 do not",
+                "db-4: slots are still on 10.0.1.7",
+                "db-3: slots",
+            ],
+        ),
+    ] {
+        let message = said(&with_problems(problems), kind);
+        assert!(all.iter().all(|words| message.contains(words)), "{message}");
+    }
 }

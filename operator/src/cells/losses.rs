@@ -1,0 +1,107 @@
+//! One event for each loss of keys, although agents repeat their losses in every report.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use slotmesh_mesh::identity::Uid;
+use slotmesh_mesh::load::{LoadReport, Loss};
+use slotmesh_mesh::time::Instant;
+
+use crate::interface::ServerLoss;
+
+/// How long a loss is remembered: longer than the 10 minutes for which an agent repeats it.
+const REMEMBERED_FOR: Duration = Duration::from_mins(15);
+/// Losses that are remembered. Further ones get no event before some of these are forgotten.
+const REMEMBERED_MAX: usize = 4096;
+
+/// The losses that have an event, each with the time of that.
+#[derive(Debug, Default)]
+pub(super) struct Losses(BTreeMap<ServerLoss, Instant>);
+
+impl Losses {
+    /// Passes the new losses to `emit`. If that returns false, the next report tries again.
+    pub(super) fn take<'a>(
+        &mut self,
+        now: Instant,
+        reports: impl Iterator<Item = &'a LoadReport>,
+        mut emit: impl FnMut(ServerLoss) -> bool,
+    ) {
+        self.0.retain(|_, since| now < *since + REMEMBERED_FOR);
+        let servers = reports.flat_map(|report| &report.servers);
+        for loss in servers.flat_map(|(pod, server)| numbered(*pod, &server.losses)) {
+            if self.0.len() < REMEMBERED_MAX && !self.0.contains_key(&loss) && emit(loss) {
+                self.0.insert(loss, now);
+            }
+        }
+    }
+}
+
+fn numbered(pod: Uid, losses: &[Loss]) -> impl Iterator<Item = ServerLoss> {
+    losses.iter().enumerate().map(move |(place, loss)| {
+        let earlier = losses.iter().take(place);
+        ServerLoss {
+            pod,
+            loss: *loss,
+            equal_before: earlier.filter(|other| *other == loss).count(),
+        }
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use slotmesh_mesh::load::{LossCause, ServerReport};
+
+    use super::*;
+
+    /// Polls a server that has lost keys at these times, and counts the events.
+    fn poll(losses: &mut Losses, minute: u64, times: &[u64], is_sent: bool) -> usize {
+        let loss = |at: &u64| Loss {
+            at_unix_seconds: *at,
+            slots: 1365,
+            cause: LossCause::NoCopy,
+            took_old_copy: false,
+        };
+        let server = ServerReport {
+            losses: times.iter().map(loss).collect(),
+            ..ServerReport::default()
+        };
+        let report = LoadReport {
+            servers: vec![(Uid::NIL, server)],
+            ..LoadReport::default()
+        };
+        let (now, mut events) = (Instant::ZERO + Duration::from_mins(minute), 0);
+        losses.take(now, [&report].into_iter(), |_| {
+            events += 1;
+            is_sent
+        });
+        events
+    }
+
+    #[test]
+    fn each_loss_has_one_event_also_if_it_equals_another() {
+        let mut losses = Losses::default();
+        for (minute, times, is_sent, events) in [
+            (0, &[5][..], false, 1),
+            (1, &[5], true, 1),
+            (2, &[], true, 0),
+            (3, &[5, 7, 7], true, 2),
+            (11, &[7, 7], true, 0),
+        ] {
+            assert_eq!(
+                poll(&mut losses, minute, times, is_sent),
+                events,
+                "{minute}"
+            );
+        }
+    }
+
+    #[test]
+    fn the_memory_is_bounded_and_a_full_one_repeats_nothing() {
+        let mut losses = Losses::default();
+        let times = Vec::from_iter(0..=REMEMBERED_MAX as u64);
+        assert_eq!(poll(&mut losses, 0, &times, true), REMEMBERED_MAX);
+        assert_eq!(poll(&mut losses, 10, &times, true), 0);
+        assert_eq!(poll(&mut losses, 15, &[9999], true), 1);
+        assert_eq!(losses.0.len(), 1);
+    }
+}
