@@ -206,6 +206,7 @@ soak: ## arbitrary inputs (CASES=20000 to member and watch, PROPERTIES=5000 of e
 	$(CARGO) test --release --locked -p slotmesh-agent -p slotmesh-operator -p slotmesh-planner -p slotmesh-router --all-features
 	SLOTMESH_SIM_SEEDS=$(or $(FAULTS),300) $(CARGO) test --release --locked -p slotmesh-sim --lib mesh::tests::random
 	$(CARGO) run --release --locked -q -p slotmesh-sim -- lives --seeds $(or $(LIVES),10000)
+	$(CARGO) run --release --locked -q -p slotmesh-sim -- lives --valkey --first 1000000 --seeds $(or $(LIVES),10000)
 	$(SIM) sweep --seeds $(or $(SEEDS),4)
 
 crds: ## regenerate crds/ and the chart's copy from the types

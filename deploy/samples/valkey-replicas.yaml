@@ -12,6 +12,8 @@ spec:
     valkey: {}
     # So many pods own slots. Each other pod is a replica.
     primaries: 3
+    # Slots wait for a pod's disk without end. To give its keys up, set 0 for a moment.
+    holdSeconds: 2147483647
   balancing:
     # Replicas take over also when most primaries are gone at once.
     maxUnhealthyPercent: 100

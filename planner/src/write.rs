@@ -110,33 +110,26 @@ pub struct KeyChange {
     pub outcome: KeyOutcome,
 }
 
-/// Where the keys of some slots go. A name is that of the replica which becomes the primary.
+/// What the map means to do with the keys of some slots. Only the servers know what becomes of them.
+/// A name is that of the replica which becomes the primary.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum KeyOutcome {
-    /// Kept: the pod lives, and hands over to its ready replica.
+    /// The pod lives, and hands over to its ready replica.
     HandedOver(String),
-    /// Kept, but for writes that were not replicated yet: the pod failed, and had a ready replica.
+    /// The pod failed, and had a ready replica.
     FailedOver(String),
-    /// Kept: the pod lives, and its slots move to other primaries with their keys.
+    /// The pod lives, and its slots move to other primaries.
     Moved,
-    /// Kept on disk: the pod is away, and its slots wait for it.
+    /// The pod is away, and its slots wait for it.
     Held,
-    /// Kept: the pod is back, and has its slots again.
+    /// The pod is back, and has its slots again.
     Returned,
-    /// Lost: the pod failed, and had neither a ready replica nor a disk.
+    /// Given up: the pod failed, and had neither a ready replica nor a disk.
     Lost,
-    /// Lost: the wait for the pod is over, or was given up.
+    /// Given up: the wait for the pod is over.
     Expired,
     /// The wait is over, and a replica that was not ready takes over with what its disk has.
     ExpiredToReplica(String),
-}
-
-impl KeyOutcome {
-    /// Whether the keys still exist.
-    #[must_use]
-    pub fn keeps_keys(&self) -> bool {
-        !matches!(self, Self::Lost | Self::Expired | Self::ExpiredToReplica(_))
-    }
 }
 
 impl Changes {

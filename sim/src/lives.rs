@@ -1,21 +1,20 @@
 //! Runs and replays the lives of clusters.
 
-use anyhow::{Result, ensure};
+use anyhow::{Context, Result, ensure};
 use slotmesh_sim::cluster::{Counts, Life, Setup, live};
 
 use crate::sweep::on_all_cores;
 
 /// Returns whether every seed kept the rules.
-pub fn sweep(first: u64, seeds: usize, jobs: Option<usize>) -> Result<bool> {
-    let run = |number: usize| {
-        Ok(live(
-            Setup::random(first.wrapping_add(number as u64)),
-            false,
-        ))
-    };
+pub fn sweep(first: u64, count: usize, only_valkey: bool, jobs: Option<usize>) -> Result<bool> {
+    let setups = (first..=u64::MAX).map(Setup::random);
+    let setups = setups.filter(|setup| !only_valkey || setup.has_servers());
+    let setups: Vec<Setup> = setups.take(count).collect();
+    let seeds = setups.len();
+    let run = |number: usize| Ok(live(*setups.get(number).context("no such seed")?, false));
     let has_failed = |life: &Life| life.violation.is_some();
     let lives = on_all_cores("lives", "seeds", seeds, jobs, run, has_failed)?;
-    let numbered = (first..=u64::MAX).zip(&lives);
+    let numbered = setups.iter().map(|setup| setup.seed).zip(&lives);
     let failed: Vec<_> = numbered
         .filter_map(|(seed, it)| Some((seed, it.violation.as_ref()?)))
         .collect();

@@ -83,6 +83,9 @@ enum Command {
         /// The first seed.
         #[arg(long, default_value_t = 1)]
         first: u64,
+        /// Take only the seeds whose cluster has Valkey servers.
+        #[arg(long)]
+        valkey: bool,
         /// Runs at the same time; as many as there are cores when not given.
         #[arg(long)]
         jobs: Option<usize>,
@@ -152,7 +155,12 @@ fn execute(command: Command) -> Result<bool> {
             node,
             lines,
         } => trace::replay(&scenario, seed, node, lines),
-        Command::Lives { seeds, first, jobs } => lives::sweep(first, seeds, jobs),
+        Command::Lives {
+            seeds,
+            first,
+            valkey,
+            jobs,
+        } => lives::sweep(first, seeds, valkey, jobs),
         Command::Life { seed } => lives::replay(seed),
         Command::Bench { only, quick, seeds } => bench::bench(&only, quick, seeds),
         Command::Costs => costs::costs(),

@@ -17,6 +17,9 @@ pub enum Command {
     /// `ADDSLOTSRANGE`, `SETSLOT`, `BUMPEPOCH`: own slots without their keys, which their former
     /// owner deletes.
     Claim(Claim),
+    /// `BUMPEPOCH`: the server at that address outranks all others for the slots that it has. That
+    /// ends a record which gives them to a server that is gone.
+    BumpEpoch(SocketAddr),
     /// `MIGRATESLOTS`: give slots to another server with their keys.
     Migrate(Move),
     /// `REPLICATE`: drop all keys, and copy that primary.

@@ -9,6 +9,9 @@ use slotmesh_map::identity::Uid;
 use slotmesh_map::map::{Folder, Folders, HOLD_DEFAULT, ServerId};
 use slotmesh_map::slot::SlotSet;
 
+/// Time in which an operator lists the disk of a server that an agent has found.
+const DISKS_LISTED_WITHIN: Duration = Duration::from_secs(30);
+
 #[derive(Clone, Debug)]
 pub struct Desired {
     pub address: SocketAddr,
@@ -27,7 +30,7 @@ pub struct Desired {
     pub servers: BTreeMap<SocketAddr, Listed>,
     /// The names of the pods whose disks keep their keys, also of those that are away.
     pub disks: BTreeSet<String>,
-    /// None while the cell has agents or an operator of 0.3.0.
+    /// None while the cell has agents, an operator or a CRD of 0.3.0.
     pub folders: Option<Folders>,
 }
 
@@ -80,12 +83,16 @@ impl Desired {
         from_here.next().is_some_and(|(next, _)| next.ip() == ip)
     }
 
-    /// How long keys on a disk are waited for; `None` for without end.
-    pub(crate) fn hold_time(&self) -> Option<Duration> {
+    /// How long keys on a disk are waited for; `None` for without end. `known_for` is the time for
+    /// which the agent has known the server.
+    pub(crate) fn hold_time(&self, known_for: Duration) -> Option<Duration> {
         match &self.folders {
             Some(folders) => folders.hold_time(),
-            // Such a map shows only whether the hold time is zero.
-            None if self.disks.is_empty() => Some(Duration::ZERO),
+            // Such a map shows only that the hold time is zero, by listing no disks. A new one
+            // lists none either.
+            None if self.disks.is_empty() && known_for >= DISKS_LISTED_WITHIN => {
+                Some(Duration::ZERO)
+            }
             None => Some(HOLD_DEFAULT),
         }
     }

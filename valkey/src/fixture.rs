@@ -80,6 +80,8 @@ pub(crate) struct Servers {
     /// Whether the map has heard of the disks.
     pub(crate) map_has_disks: bool,
     pub(crate) folders: Folders,
+    /// The map is of 0.3.0, and so has no folders.
+    pub(crate) map_is_old: bool,
     pub(crate) followers: BTreeMap<u8, Follower>,
     pub(crate) second: u64,
 }
@@ -125,6 +127,7 @@ impl Servers {
             all: all.map(server).into(),
             remembered: Vec::new(),
             map_has_disks: false,
+            map_is_old: false,
             folders: Folders {
                 hold_seconds: HOLD_SECONDS,
                 ..Folders::default()
@@ -243,7 +246,7 @@ impl Servers {
             is_stale: false,
             awaits_maps: false,
             disks: disks.map(|folder| folder.pod.clone()).collect(),
-            folders: Some(self.folders.clone()),
+            folders: (!self.map_is_old).then(|| self.folders.clone()),
             servers,
         }
     }

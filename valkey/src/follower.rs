@@ -25,6 +25,7 @@ use crate::gate::{Gate, Permit, Proof, Wait};
 use crate::steps::{Activity, StepPlanner};
 use crate::survey::{Report, Survey};
 use crate::sync::{LAG_MAX, Replicas};
+use crate::topology::Node;
 use crate::{failover, roles};
 
 /// A server that lets polls time out for this long is frozen. It is the `cluster-node-timeout` of
@@ -37,6 +38,7 @@ pub struct Follower {
     steps: StepPlanner,
     replicas: Replicas,
     absences: Absences,
+    first_answered_at: Option<Instant>,
     answered_at: Option<Instant>,
     /// Polls in a row that have timed out.
     timeouts: u32,
@@ -82,7 +84,7 @@ pub struct Decision {
 pub struct KeyLoss {
     pub slots: u16,
     pub cause: LossCause,
-    /// A replica that was not in sync has taken over. Otherwise the slots have started empty.
+    /// An older copy has taken over. Otherwise the slots have started empty.
     pub took_old_copy: bool,
 }
 
@@ -99,6 +101,7 @@ impl Poll {
                 let replica = self.survey.at(Some(*replica))?;
                 (&replica.topology.primary()?.slots, true)
             }
+            Command::BumpEpoch(server) => (&self.survey.at(Some(*server))?.me().slots, true),
             _ => return None,
         };
         Some(KeyLoss {
@@ -181,9 +184,11 @@ impl Follower {
         if !std::mem::replace(&mut poll.has_compared_offsets, true) {
             self.replicas.update(now, desired, survey);
         }
+        let known_for = now.saturating_since(*self.first_answered_at.get_or_insert(now));
         let gate = Gate {
             now,
             desired,
+            hold_time: desired.hold_time(known_for),
             survey,
             replicas: &self.replicas,
             absences: &self.absences,
@@ -264,6 +269,12 @@ impl Follower {
                         decision.submit(gate, Some(step.clone()))?;
                     }
                 }
+                Command::Forget(id) => {
+                    match observed.node(id).filter(|gone| !gone.slots.is_empty()) {
+                        Some(gone) => decision.submit(gate, outrank(gate, gone)?)?,
+                        None => decision.submit(gate, Some(step.clone()))?,
+                    }
+                }
                 // The new owner claims the slots of a server that cannot migrate, where it may.
                 Command::Migrate(_)
                     if !survey.own.info.migrates_keys
@@ -317,6 +328,24 @@ impl Follower {
             took_old_copy: false,
         })
     }
+}
+
+/// A server that is gone keeps its slots in the records until a higher epoch claims them. If a
+/// living server has them with a lower one, no claim will come, and this server would redirect
+/// clients to the dead one for ever.
+fn outrank(gate: &Gate<'_>, gone: &Node) -> Result<Option<Command>, BTreeSet<SocketAddr>> {
+    let mut pods = gate.desired.servers.values();
+    if !pods.any(|pod| pod.is_healthy && gone.has_any_of(&pod.slots)) {
+        return Ok(None);
+    }
+    let unasked = gate.survey.unasked(gate.desired.peers.keys().copied());
+    if !unasked.is_empty() {
+        return Err(unasked);
+    }
+    let mut reports = gate.survey.reports();
+    let owner = reports
+        .find(|report| report.me().epoch < gone.epoch && report.me().has_any_of(&gone.slots));
+    Ok(owner.map(|owner| Command::BumpEpoch(owner.address)))
 }
 
 impl Decision {

@@ -6,7 +6,7 @@
 //!
 //! | command | table in |
 //! |---|---|
-//! | claim, migrate | `gate/slots.rs` |
+//! | claim, bump an epoch, migrate | `gate/slots.rs` |
 //! | take over, switch over, attach, detach | `gate/replicas.rs` |
 //! | meet, forget | `gate/members.rs` |
 //! | for all: when the keys of a server that does not answer are given up | `gate/silent.rs` |
@@ -102,6 +102,8 @@ pub enum Wait {
 pub(crate) struct Gate<'a> {
     pub(crate) now: Instant,
     pub(crate) desired: &'a Desired,
+    /// How long keys on a disk are waited for; `None` for without end.
+    pub(crate) hold_time: Option<Duration>,
     pub(crate) survey: &'a Survey,
     pub(crate) replicas: &'a Replicas,
     pub(crate) absences: &'a Absences,
@@ -113,6 +115,7 @@ impl Gate<'_> {
     pub(crate) fn permit(&self, command: Command) -> Result<Permit, Wait> {
         let proof = match &command {
             Command::Claim(claim) => self.claim(claim),
+            Command::BumpEpoch(address) => self.bump_epoch(*address),
             Command::Migrate(moved) => self.migrate(moved),
             Command::TakeOver { replica, .. } => self.take_over(*replica),
             Command::SwitchOver { primary, .. } => self.switch_over(primary),
@@ -129,7 +132,7 @@ impl Gate<'_> {
         let folders = self.desired.folders.as_ref();
         // A server turns its log off while it loads.
         let may_write_log = |report: &Report| report.info.is_persistent || report.info.is_loading;
-        self.desired.hold_time() != Some(Duration::ZERO)
+        self.hold_time != Some(Duration::ZERO)
             && (!self.desired.disks.is_empty()
                 || folders.is_some_and(|folders| folders.every_pod_has_disk)
                 || self.survey.reports().any(may_write_log))
@@ -203,6 +206,18 @@ impl Gate<'_> {
             let known = server.topology.node(&report.me().id);
             known.is_some_and(|node| node.is_up)
         }))
+    }
+
+    /// The servers that have got slots after this owner. If one of them answers, or its replica does,
+    /// that one has the keys.
+    fn silent_later_owners(&self, owner: &Node) -> Result<Vec<&Node>, Wait> {
+        let later = self.survey.later_owners(owner);
+        self.ask(later.iter().filter_map(|owner| owner.address))?;
+        require(later.iter().all(|owner| {
+            let mut copies = self.survey.replicas_of(owner);
+            self.survey.of(&owner.id).is_none() && !copies.any(Report::may_have_copy)
+        }))?;
+        Ok(later)
     }
 
     /// A server that raises its epoch wins every slot that it believes to have. So it must not have

@@ -192,9 +192,8 @@ impl StepPlanner {
     }
 
     fn forget(&mut self, now: Instant, desired: &Desired, observed: &Topology) -> Vec<Command> {
-        let is_stranger = |node: &&Node| {
-            !desired.lists(node.address) && !node.is_up && !node.is_new && node.slots.is_empty()
-        };
+        let is_stranger =
+            |node: &&Node| !desired.lists(node.address) && !node.is_up && !node.is_new;
         let strangers: BTreeSet<&String> = observed
             .others
             .iter()

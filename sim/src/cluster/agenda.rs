@@ -27,6 +27,10 @@ impl<T> Agenda<T> {
         self.items.insert((at, self.added), item);
     }
 
+    pub(super) fn any(&self, is_meant: impl Fn(&T) -> bool) -> bool {
+        self.items.values().any(is_meant)
+    }
+
     pub(super) fn retain(&mut self, stays: impl Fn(&T) -> bool) {
         self.items.retain(|_, item| stays(item));
     }

@@ -34,6 +34,7 @@ pub struct Life {
 pub fn live(setup: Setup, traced: bool) -> Life {
     let mut cluster = Cluster::new(setup, traced);
     let violation = cluster.live().err();
+    cluster.servers.describe(&mut cluster.trace);
     cluster
         .trace
         .note(cluster.now, || "the run ends".to_owned());
@@ -65,9 +66,16 @@ impl Cluster {
             let of_sessions = self.setup.keeps_slots.then(|| self.disturb_sessions());
             let of_store = self.setup.store.and_then(|_| self.disturb_store());
             let of_servers = self.setup.has_servers().then(|| self.disturb_servers());
-            let faults = [hindrance, Some(fault), of_sessions, of_store]
-                .into_iter()
-                .flatten();
+            // Most of these faults are large. Too many would leave no replica to take over.
+            let is_spared = self.setup.has_servers() && self.rng.random();
+            let faults = [
+                hindrance,
+                (!is_spared).then_some(fault),
+                of_sessions,
+                of_store,
+            ]
+            .into_iter()
+            .flatten();
             for (incident, end) in faults.chain(of_servers.into_iter().flatten()) {
                 self.inflict(incident);
                 if let Some(end) = end {
@@ -76,7 +84,7 @@ impl Cluster {
                     self.agenda.push(at, Due::Incident(end));
                 }
             }
-            pause = self.some_time(15);
+            pause = self.some_time(if self.setup.has_servers() { 16 } else { 15 });
         }
         self.run_for(over_at.saturating_since(self.now) + pause)?;
         if self.kubernetes.wire_version < WIRE_VERSION {
@@ -300,6 +308,7 @@ impl Cluster {
                 let agents = Incident::DeletePods(self.pods_on(&nodes, true));
                 vec![(Incident::RemoveNodes(nodes), None), (agents, None)]
             }
+            8 | 9 => vec![(Incident::Kill(one), None)],
             _ => Vec::new(),
         }
     }
@@ -321,6 +330,8 @@ impl Cluster {
         let cell = self.records.maps.keys().choose(&mut self.rng).cloned();
         let is_handover_in_split = self.operators.handover.is_some()
             && self.records.maps.values().any(|it| it.delegation.len() > 1);
+        // A late write of the first map would bring a deleted record back in its oldest version.
+        let is_writing = self.agenda.any(|due| matches!(due, Due::Write(_)));
         match (self.rng.random_range(0..18), cell) {
             (0..=2, _) => (handover(after_writes, Handover::Stalls(time)), None),
             (3 | 4, _) => {
@@ -336,7 +347,9 @@ impl Cluster {
             ),
             // A record is lost only while all operators know its last version: otherwise none could
             // restore it correctly.
-            (7, Some(cell)) if self.operators.know(&self.records) && !is_handover_in_split => {
+            (7, Some(cell))
+                if self.operators.know(&self.records) && !is_handover_in_split && !is_writing =>
+            {
                 // No handover during a split: the next operator cannot distinguish a lost part from
                 // one that was never written.
                 if self.rng.random() && self.report().restructuring.is_none() {

@@ -165,6 +165,27 @@ impl Servers {
         }
     }
 
+    /// Notes the records of each running server, itself first.
+    pub(super) fn describe(&self, trace: &mut Trace) {
+        for (folder, server, _) in self.running() {
+            trace.note(self.now, || {
+                let nodes = server.topology.nodes().map(|node| {
+                    let state = if node.is_up { "" } else { " down" };
+                    let role = node
+                        .replica_of
+                        .as_ref()
+                        .map_or_else(|| node.slots.to_string(), |id| format!("copies {id:.4}"));
+                    format!("{:.4}{state} epoch {} {role}", node.id, node.epoch)
+                });
+                format!(
+                    "server {folder} has {} keys: {}",
+                    server.keys.len(),
+                    Vec::from_iter(nodes).join("; ")
+                )
+            });
+        }
+    }
+
     /// A person deletes the volume of that pod.
     pub(super) fn delete_volume(&mut self, pod: &str) {
         if let Some(folder) = self.volumes.remove(pod) {

@@ -186,7 +186,9 @@ impl Setup {
         }
     }
 
-    pub(super) fn has_servers(&self) -> bool {
+    /// Whether the owners are Valkey servers.
+    #[must_use]
+    pub fn has_servers(&self) -> bool {
         self.store.is_some_and(|store| store.is_valkey)
     }
 

@@ -3,6 +3,7 @@ mod flaws;
 mod pods;
 mod promises;
 mod routed;
+mod servers;
 mod slow_api;
 
 use super::incidents::Nodes;
@@ -71,6 +72,9 @@ fn random_lives_keep_all_rules() {
         all.handovers,
         all.returns,
         all.expiries,
+        all.takeovers,
+        all.losses,
+        all.kept_keys,
     ];
     assert!(reached.iter().all(|count| *count >= 20), "{all:?}");
 }

@@ -41,13 +41,7 @@ impl Gate<'_> {
         self.ask(primary.address)?;
         self.ask_those_unknown_to(replica)?;
 
-        // Row 1.
-        let mut later = self.survey.later_owners(primary);
-        self.ask(later.iter().filter_map(|owner| owner.address))?;
-        require(later.iter().all(|owner| {
-            let mut copies = self.survey.replicas_of(owner);
-            self.survey.of(&owner.id).is_none() && !copies.any(Report::may_have_copy)
-        }))?;
+        let mut later = self.silent_later_owners(primary)?; // Row 1.
 
         if let Some(answer) = self.survey.of(&primary.id) {
             let has_same_slots = answer.me().slots == primary.slots;

@@ -64,7 +64,7 @@ impl Gate<'_> {
         server: Option<(String, Option<SocketAddr>)>,
     ) -> Result<LossCause, Wait> {
         let since = self.absences.since(name).unwrap_or(self.now);
-        let until = self.desired.hold_time().map(|time| since + time);
+        let until = self.hold_time.map(|time| since + time);
         if until.is_some_and(|until| self.now >= until) {
             return Ok(LossCause::HoldOver);
         }

@@ -10,9 +10,12 @@
 //! | 4 | an answering server has the slots, has no keys, and cannot migrate | `EmptyOwner` |
 //! | 5 | any other answering server has them | wait: it migrates them |
 //! | 6 | an answering replica has a copy of them | wait: it takes over |
-//! | 7 | no record names an owner, and the map has a disk of which no server knows | as [`super::silent`] says of that disk |
+//! | 7 | no record names an owner, and a server or a disk of the map is silent | as [`super::silent`] says of all those |
 //! | 8 | no record names an owner | `NeverOwned` |
 //! | 9 | the newest record names a silent server | as [`super::silent`] says of it and its replicas |
+//!
+//! **To bump the epoch** of a server takes its slots back from later owners. They must be silent, have
+//! no answering replica, and be given up as [`super::silent`] says.
 //!
 //! **A migration** takes the keys along.
 //!
@@ -23,6 +26,8 @@
 //! | 3 | is a cache | `Cache` |
 //! | 4 | may be cut off, or it or its target has missed the loss of a slot | wait |
 //! | 5 | any other | `Migrated` |
+
+use std::net::SocketAddr;
 
 use slotmesh_map::map::ServerId;
 use slotmesh_map::slot::SlotSet;
@@ -76,13 +81,13 @@ impl Gate<'_> {
         }))?;
 
         let recorded: SlotSet = owners.iter().map(|owner| &owner.slots).collect();
-        let unknown_disks = if slots.difference(&recorded).is_empty() {
+        let possible_owners = if slots.difference(&recorded).is_empty() {
             None
         } else {
-            self.give_up_unknown_disks()? // Row 7.
+            self.give_up_possible_owners()? // Row 7.
         };
         if owners.is_empty() {
-            return Ok(unknown_disks.map_or(Proof::NeverOwned, Proof::GivenUp)); // Row 8.
+            return Ok(possible_owners.map_or(Proof::NeverOwned, Proof::GivenUp)); // Row 8.
         }
         self.give_up_shards(&newest(&owners, slots))
             .map(Proof::GivenUp) // Row 9.
@@ -103,10 +108,14 @@ impl Gate<'_> {
         Ok(Proof::Cache)
     }
 
-    /// A blank server does not know who has slots while their owners are away. Returns the cause if
-    /// the map knows that keys are lost.
-    fn give_up_unknown_disks(&self) -> Result<Option<LossCause>, Wait> {
+    /// Gossip names other servers, but a new one hears of their slots only from themselves. So each
+    /// that is away may be the owner. Returns the cause if keys may be lost.
+    fn give_up_possible_owners(&self) -> Result<Option<LossCause>, Wait> {
+        let silent: Vec<&Node> = self.survey.silent().collect();
         let mut cause = None;
+        if !silent.is_empty() {
+            cause = Some(self.give_up_shards(&silent)?);
+        }
         for pod in self.desired.disks.iter().filter(|_| self.has_disks()) {
             let folder = self
                 .desired
@@ -129,6 +138,19 @@ impl Gate<'_> {
             }
         }
         Ok(cause)
+    }
+
+    pub(super) fn bump_epoch(&self, address: SocketAddr) -> Result<Proof, Wait> {
+        self.hear_all()?;
+        let server = self.survey.at(Some(address)).ok_or(Wait::Servers)?;
+        self.is_joined_with_all(server)?;
+        let later = self.silent_later_owners(server.me())?;
+        let cause = self.give_up_shards(&later)?;
+        Ok(if self.is_cache() {
+            Proof::Cache
+        } else {
+            Proof::GivenUp(cause)
+        })
     }
 
     pub(super) fn migrate(&self, moved: &Move) -> Result<Proof, Wait> {

@@ -125,6 +125,15 @@ fn after_a_reinstall_the_servers_own_records_make_slots_wait_for_the_hold_time()
 }
 
 #[test]
+fn a_map_without_folders_gets_time_to_list_disks_before_the_servers_count_as_a_cache() {
+    let mut servers = reinstalled();
+    (servers.at(1).answers, servers.at(1).node.is_up) = (false, false);
+    servers.map_is_old = true;
+    assert!(is_wait_for_disk(&claim(&mut servers, 4, A_WHILE)));
+    assert_eq!(claim(&mut servers, 4, A_WHILE), Ok(Proof::Cache));
+}
+
+#[test]
 fn a_hold_without_end_is_ended_by_a_person() {
     let mut servers = shrinking();
     servers.folders.hold_seconds = Folders::HOLD_WITHOUT_END;
@@ -191,12 +200,16 @@ fn a_pod_that_returns_with_another_folder_ends_the_wait_once_the_map_says_so() {
 }
 
 #[test]
-fn blank_servers_form_a_cluster_unless_the_map_knows_a_disk_that_is_away() {
+fn blank_servers_form_a_cluster_unless_one_is_known_to_be_away() {
     let mut servers = Servers::new().without_replicas().with_disks();
     servers.empty(1);
     servers.empty(4);
     assert_eq!(claim(&mut servers, 4, 3), Ok(Proof::NeverOwned));
     servers.kill(1);
+    assert!(
+        is_wait_for_disk(&claim(&mut servers, 4, 3)),
+        "it has heard of 1, and not from it"
+    );
     servers.at(4).knows = Some(Vec::new());
     assert!(is_wait_for_disk(&claim(&mut servers, 4, 3)));
     servers.map_has_disks = false;
@@ -213,6 +226,26 @@ fn a_server_that_has_missed_the_loss_of_slots_does_not_raise_its_epoch() {
         ..node(9, "9000")
     });
     assert_eq!(claim(&mut servers, 4, 5000), Err(Wait::Servers));
+}
+
+#[test]
+fn a_living_owner_outranks_a_later_one_when_that_is_given_up() {
+    let mut servers = Servers::new().without_replicas().with_disks();
+    servers.remembered.push(Node {
+        epoch: 2,
+        is_up: false,
+        ..node(9, "5")
+    });
+    let mut bump = |seconds| {
+        outcome(&servers.run(4, seconds), |command| {
+            *command == Command::BumpEpoch(address(1))
+        })
+    };
+    assert!(is_wait_for_disk(&bump(A_WHILE).unwrap()));
+    assert_eq!(
+        bump(HOLD_SECONDS.into()),
+        Some(Ok(Proof::GivenUp(LossCause::HoldOver)))
+    );
 }
 
 #[test]

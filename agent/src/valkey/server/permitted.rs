@@ -61,6 +61,10 @@ impl Server {
                 self.claim(server, claim, &own.me().id).await?;
                 ("claim", true)
             }
+            (Command::BumpEpoch(address), _) => {
+                let mut owner = self.connect_to(*address).await?;
+                ("claim", bump_epoch(&mut owner, redis::pipe()).await?)
+            }
             (Command::Migrate(moved), proof) => {
                 let is_cache = proof == Proof::Cache;
                 let prepared = self.prepare_migration(server, own, moved, migrations, is_cache);

@@ -12,6 +12,7 @@ use slotmesh_mesh::load::{LoadReport, ServerReport};
 use slotmesh_mesh::map::{Map, Member, ServerId};
 use slotmesh_mesh::owners::{CopyReports, OwnerState, ProbeResult};
 use slotmesh_mesh::slot::SlotSet;
+use slotmesh_mesh::time::Instant;
 use slotmesh_valkey::{Activity, Decision, Desired, Findings, Follower, Listed, Next, Proof, Wait};
 
 use super::valkey::Replication;
@@ -24,11 +25,18 @@ use crate::cluster::{Cluster, Flaw, Link, Rule, Violation};
 #[derive(Debug, Default)]
 pub(super) struct Agents(BTreeMap<(Uid, Uid), Task>);
 
+impl Agents {
+    /// Whether any agent has a task for the server in that pod.
+    pub(super) fn follow(&self, pod: Uid) -> bool {
+        self.0.keys().any(|(_, followed)| *followed == pod)
+    }
+}
+
 #[derive(Debug)]
 struct Task {
     follower: Follower,
     /// When the agent's process began.
-    started_at: Option<slotmesh_mesh::time::Instant>,
+    started_at: Option<Instant>,
     desired: Arc<Desired>,
     /// The versions of Kubernetes and of the records that `desired` shows.
     versions: (u64, u64),
@@ -191,6 +199,7 @@ impl Cluster {
             pod.has_synced &= pod.findings.is_ready.is_some_and(|(_, is_ready)| is_ready);
         }
         if has_changed {
+            self.kubernetes.changed(self.now);
             self.mesh.disturb(self.now);
         }
         Ok(())

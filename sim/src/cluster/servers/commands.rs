@@ -24,6 +24,16 @@ impl Servers {
             Command::Attach(primary) => (Some(own), self.attach(own, primary)),
             Command::Detach => (Some(own), self.detach(own)),
             Command::Claim(claim) => (Some(own), self.claim(own, &claim.slots)),
+            Command::BumpEpoch(address) => {
+                let owner = self.reach(link, Some(*address));
+                let slots = owner.and_then(|owner| Some(self.all.get(&owner)?.me().slots.clone()));
+                (
+                    owner,
+                    owner
+                        .zip(slots)
+                        .and_then(|(owner, slots)| self.claim(owner, &slots)),
+                )
+            }
             Command::Migrate(moved) => {
                 let target = self.reach(link, Some(moved.address));
                 (

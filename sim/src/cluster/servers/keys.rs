@@ -80,16 +80,21 @@ impl Servers {
         Some(())
     }
 
+    /// A server also counts as away while neither an agent nor another server knows its address.
     pub(super) fn count_absences(&mut self, elapsed: Duration) {
-        let anybody_works = self.running().any(|(.., process)| process.works());
-        for server in self.all.values_mut() {
-            if server
-                .process
-                .as_ref()
-                .is_some_and(|process| process.works())
-            {
+        let working = || self.running().filter(|(.., process)| process.works());
+        let is_heard = |id: &str| {
+            let mut records = working().flat_map(|(_, other, _)| &other.topology.others);
+            records.any(|node| node.id == id && node.is_up)
+        };
+        let present = working().filter(|(_, server, process)| {
+            self.agents.follow(process.pod) || is_heard(&server.me().id)
+        });
+        let present: Vec<Folder> = present.map(|(folder, ..)| folder).collect();
+        for (folder, server) in &mut self.all {
+            if present.contains(folder) {
                 (server.worked_at, server.away_for) = (self.now, Duration::ZERO);
-            } else if anybody_works {
+            } else if !present.is_empty() {
                 server.away_for += elapsed;
             }
         }
@@ -140,7 +145,11 @@ impl Servers {
                 if matches!(change, Change::Migration(_)) {
                     *arrived_at = self.now;
                 }
-            } else if related.contains(home) || !self.all.contains_key(home) {
+            } else if self
+                .all
+                .iter()
+                .all(|(other, server)| related.contains(other) || !server.keys.contains(key))
+            {
                 Rule::KeysAreKept.demands(
                     self.may_lose(*key, *home, *arrived_at, change),
                     || {

@@ -1,0 +1,167 @@
+//! What people do to Valkey servers, as stories: with the gate all keys stay, and without it the
+//! rule finds the loss.
+
+use super::*;
+use crate::cluster::operators::Handover;
+
+/// Longer than the hold time of these clusters.
+const NIGHT: Duration = Duration::from_secs(300);
+
+fn store(pods: usize, primaries: Option<u16>, seed: u64) -> Setup {
+    Setup {
+        pods: Some(pods),
+        store: Some(Store {
+            is_valkey: true,
+            has_disks: true,
+            sets_hold: true,
+        }),
+        primaries,
+        ..Setup::new(seed, pods)
+    }
+}
+
+impl Cluster {
+    /// Lets these incidents happen, each followed by so many seconds.
+    fn go_through(&mut self, story: &[(Incident, u64)]) -> Result<(), Violation> {
+        for (incident, seconds) in story {
+            self.inflict(incident.clone());
+            self.run_for(Duration::from_secs(*seconds))?;
+        }
+        self.settle()
+    }
+
+    /// The names of a replica and of its primary.
+    fn pair(&self) -> [Vec<String>; 2] {
+        let pair = self.records.maps.values().next().unwrap().replicas[0];
+        [pair.uid, pair.primary].map(|pod| vec![self.kubernetes.name(pod).to_owned()])
+    }
+}
+
+fn keeps_keys_only_with_the_gate(
+    pods: usize,
+    primaries: Option<u16>,
+    story: impl Fn(&Cluster) -> Vec<(Incident, u64)>,
+) {
+    let mut broken = Vec::new();
+    for seed in 1..=5 {
+        let mut cluster = settled(store(pods, primaries, seed));
+        let before = cluster.trace.counts.kept_keys;
+        cluster.go_through(&story(&cluster)).unwrap();
+        let counts = cluster.trace.counts;
+        assert!(
+            before > 20 && counts.kept_keys > before && counts.losses == 0,
+            "{counts:?}"
+        );
+
+        let mut cluster = settled(store(pods, primaries, seed));
+        cluster.setup.flaw = Some(Flaw::NoGate);
+        let outcome = cluster.go_through(&story(&cluster));
+        broken.extend(outcome.err().map(|violation| violation.rule));
+    }
+    assert!(broken.contains(&Rule::KeysAreKept), "{broken:?}");
+}
+
+fn late(pod: &str) -> Incident {
+    Incident::LateVolumes(vec![pod.to_owned()])
+}
+
+fn on_time() -> Incident {
+    Incident::LateVolumes(Vec::new())
+}
+
+#[test]
+fn a_reinstall_with_a_late_volume() {
+    keeps_keys_only_with_the_gate(2, None, |_| {
+        let reinstall = Incident::Reinstall { with_pods: true };
+        vec![(late("app-1"), 0), (reinstall, 40), (on_time(), 0)]
+    });
+}
+
+#[test]
+fn an_adoption_with_a_late_agent() {
+    keeps_keys_only_with_the_gate(3, None, |_| {
+        vec![
+            (Incident::LateAgents([0].into()), 0),
+            (Incident::Reinstall { with_pods: false }, NIGHT.as_secs()),
+            (Incident::LateAgents(Nodes::new()), 0),
+        ]
+    });
+}
+
+#[test]
+fn a_replica_that_hung_while_its_primary_wrote_and_restarted() {
+    keeps_keys_only_with_the_gate(2, Some(1), |cluster| {
+        let [replica, primary] = cluster.pair();
+        // Without an operator the map goes on calling the replica ready.
+        let how = Handover::Dies(NIGHT);
+        vec![
+            (
+                Incident::Handover {
+                    after_writes: 0,
+                    how,
+                },
+                1,
+            ),
+            (
+                Incident::SetDefect(replica.clone(), Some(Defect::Frozen)),
+                35,
+            ),
+            (Incident::Kill(primary), 12),
+            (Incident::SetDefect(replica, None), NIGHT.as_secs()),
+        ]
+    });
+}
+
+#[test]
+fn a_night_at_zero_replicas_does_not_use_up_the_hold_time() {
+    let mut cluster = settled(store(2, None, 1));
+    let before = cluster.trace.counts.kept_keys;
+    let story = [
+        (Incident::Scale(0), NIGHT.as_secs()),
+        (late("app-0"), 0),
+        (Incident::Scale(2), 30),
+        (on_time(), 0),
+    ];
+    cluster.go_through(&story).unwrap();
+    let counts = cluster.trace.counts;
+    assert!(
+        counts.kept_keys > before && counts.losses + counts.expiries == 0,
+        "{counts:?}"
+    );
+}
+
+#[test]
+fn a_frozen_primary_is_replaced_while_it_is_frozen() {
+    let mut cluster = settled(store(2, Some(1), 1));
+    let [_, primary] = cluster.pair();
+    cluster.inflict(Incident::SetDefect(primary, Some(Defect::Frozen)));
+    let replaced_after = cluster.time_until(|cluster| cluster.trace.counts.takeovers > 0);
+    assert!(replaced_after < 10 * SECOND, "{replaced_after:?}");
+}
+
+#[test]
+fn an_empty_volume_ends_the_wait_and_counts_as_a_loss() {
+    let mut setup = store(2, None, 1);
+    setup.store = setup.store.map(|store| Store {
+        sets_hold: false,
+        ..store
+    });
+    let mut cluster = settled(setup);
+    cluster.inflict(Incident::DeleteVolumes(vec!["app-1".to_owned()]));
+    let given_up_after = cluster.time_until(|cluster| cluster.trace.counts.losses > 0);
+    assert!(given_up_after < MINUTE, "{given_up_after:?}");
+    cluster.settle().unwrap();
+}
+
+#[test]
+fn random_lives_without_the_gate_lose_keys() {
+    let stores = (1..)
+        .map(Setup::random)
+        .filter(|setup| setup.has_servers() && !setup.real_mesh);
+    let flaw = Some(Flaw::NoGate);
+    let violations = stores
+        .take(40)
+        .filter_map(|setup| live(Setup { flaw, ..setup }, false).violation);
+    let losses = violations.filter(|violation| violation.rule == Rule::KeysAreKept);
+    assert!(losses.count() >= 5);
+}
