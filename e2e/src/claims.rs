@@ -3,7 +3,7 @@
 //! node.
 
 use std::os::unix::fs::PermissionsExt;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -20,6 +20,7 @@ use crate::run_folder::RunFolder;
 const RETRY_PAUSE: Duration = Duration::from_secs(1);
 /// Enough to outlast an API server that a test has taken away.
 const ATTEMPTS: usize = 120;
+const DETACHED: &str = "detached";
 
 /// The folder of a claim. It is removed with the run.
 ///
@@ -28,6 +29,25 @@ const ATTEMPTS: usize = 120;
 pub fn folder(run: &RunFolder, claim: &PersistentVolumeClaim) -> Result<PathBuf> {
     let uid = claim.uid().context("a claim without UID")?;
     Ok(run.path().join("claims").join(uid))
+}
+
+/// Makes a volume late: until [`attach`], no pod that needs it starts.
+///
+/// # Errors
+/// When the claim has no folder.
+pub fn detach(folder: &Path) -> Result<()> {
+    std::fs::rename(folder, folder.with_extension(DETACHED))?;
+    // containerd would make an empty folder in the place of a missing one.
+    Ok(std::fs::write(folder, "")?)
+}
+
+/// Brings back a volume, with all that it had.
+///
+/// # Errors
+/// When it was not detached.
+pub fn attach(folder: &Path) -> Result<()> {
+    std::fs::remove_file(folder)?;
+    Ok(std::fs::rename(folder.with_extension(DETACHED), folder)?)
 }
 
 /// Gives a volume to every claim that has none, until it is dropped.
@@ -65,7 +85,7 @@ async fn provision(client: &Client, run: &RunFolder, claim: &PersistentVolumeCla
             "capacity": spec.resources.as_ref().map(|it| &it.requests),
             "storageClassName": spec.storage_class_name,
             "claimRef": claim.object_ref(&()),
-            "hostPath": {"path": folder},
+            "hostPath": {"path": folder, "type": "Directory"},
         },
     });
     let volumes: Api<PersistentVolume> = Api::all(client.clone());

@@ -126,6 +126,7 @@ impl Volumes {
         let namespace = pod.namespace().unwrap_or_default();
         let api: Api<PersistentVolumeClaim> = Api::namespaced(host.client.clone(), &namespace);
         let folder = claims::folder(&host.run, &api.get(claim).await?)?;
+        ensure!(folder.is_dir(), "it is not attached");
         std::fs::create_dir_all(&self.folder)?;
         Ok(std::os::unix::fs::symlink(folder, link)?)
     }

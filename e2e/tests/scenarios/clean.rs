@@ -52,6 +52,9 @@ pub async fn clean(test_cluster: &TestCluster) -> Result<()> {
         },
     )
     .await?;
+    // The next StatefulSet of the same name would get these volumes.
+    let claims = ["delete", "pvc", "--all", "-n", NAMESPACE];
+    test_cluster.plane.kubectl(&claims).await?;
     let of_stories = ["delete", "nodes", "-l", "slotmesh.dev/e2e!=control"];
     test_cluster.plane.kubectl(&of_stories).await?;
     let deployment = format!("deployment/{RELEASE}-operator");

@@ -133,7 +133,6 @@ const BUSY: &[Scenario] = &[
     ("valkey_moves", "Valkey with TLS and passwords as documented: keys move, a server dies meanwhile, a target is too small", |s| Box::pin(valkey::moves::run(s))),
     ("valkey_replicas", "Valkey replicas keep the keys: kills without an operator, a restart, planned changes under writes", |s| Box::pin(valkey::store::replicas(s))),
     ("valkey_disks", "Valkey servers come back to their disks: all at once, and after their slots were given up", |s| Box::pin(valkey::store::disks(s))),
-    ("valkey_cut_replica", "a Valkey primary restarts while its replica is cut off: its later writes are kept", |s| Box::pin(valkey::store::cut_replica(s))),
     ("valkey_cells", "Valkey servers keep their keys through a split, transfers between the cells, and a merge", |s| Box::pin(valkey::cells::run(s))),
     ("valkey_node_removed", "nodes are removed and shut down with their agents: the servers of a cache hand over their keys first", |s| Box::pin(valkey::node_removed::run(s))),
     ("exclusive", "at most one pod acts for a slot: frozen, killed, drained, rolled, nobody decides", |s| Box::pin(exclusive::run(s))),
@@ -167,6 +166,8 @@ const BUSY: &[Scenario] = &[
 #[rustfmt::skip]
 const QUIET: &[Scenario] = &[
     ("leaders", "the lead is handed over during a join; certificates expire while no operator leads", |s| Box::pin(leaders::run(s))),
+    ("valkey_late", "a Valkey volume or agent is late after an adoption, a new installation, a scale to zero; a volume is lost", |s| Box::pin(valkey::store::late::disks(s))),
+    ("valkey_frozen", "a frozen Valkey primary is replaced, a stale replica never wins; a second database and functions in a move", |s| Box::pin(valkey::store::frozen::run(s))),
     ("router_sessions", "no session is reset by a scale-out, a scale-in, a new leader or new routers", |s| Box::pin(router_sessions::run(s))),
     ("reconcile_killed", "operators are killed at each step in which a cluster is made", |s| Box::pin(reconcile_killed::run(s))),
     ("pods_refused", "pods that cannot be made or started: the cause is named, by quota, class, image, node", |s| Box::pin(pods_refused::run(s))),
@@ -179,6 +180,9 @@ const QUIET: &[Scenario] = &[
     ("restored", "a record is restored that is older than a death: no map is made on it", |s| Box::pin(restored::run(s))),
     ("operator_restarted", "operators are killed: nothing changes, and later joins work", |s| Box::pin(operator_restarted::run(s))),
     ("children", "every child is deleted and edited, names are taken, overrides refused, a cluster paused", |s| Box::pin(children::run(s))),
+    ("valkey_cut_replica", "a Valkey primary restarts while its replica is cut off: its later writes are kept", |s| Box::pin(valkey::store::cut_replica(s))),
+    ("valkey_adopted_cache", "a running Valkey cache is adopted while one node's agent is late: no key is lost", |s| Box::pin(valkey::store::late::cache(s))),
+    ("valkey_redis_disks", "Redis servers, which cannot migrate keys, keep their slots and disks through a roll-out", |s| Box::pin(valkey::store::redis_disks(s))),
     ("pre_stop_hook", "a pod waits in its preStop hook while its room is used, also when its agent is replaced", |s| Box::pin(pods_wait::until_drained(s))),
     ("pace", "the heartbeat of a running cluster is made slower, and fast again: no agent is reported as failed", |s| Box::pin(pace::run(s))),
     ("router_readiness", "behind a router, a pod whose port is open gets no requests before it is Ready", |s| Box::pin(router_readiness::run(s))),
@@ -205,7 +209,7 @@ const QUIET: &[Scenario] = &[
     ("install_uninstall", "helm uninstall and install again; a deleted cluster leaves nothing", |s| Box::pin(install_uninstall::run(s))),
 ];
 /// Scenarios that take too long for every run: they run only when their whole name is given.
-const ONLY_BY_NAME: [&str; 3] = ["failover_installed", "sessions_cells", "valkey_cut_replica"];
+const ONLY_BY_NAME: [&str; 2] = ["failover_installed", "sessions_cells"];
 /// Scenarios that need nodes in network namespaces.
 const ISOLATED: [&str; 5] = [
     "valkey_cut_replica",

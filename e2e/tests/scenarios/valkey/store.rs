@@ -1,24 +1,37 @@
 //! The sample with replicas and disks. No key is lost while a replica or a disk has it, and no
 //! acknowledged write in a planned change.
 
+mod contents;
+pub mod frozen;
+pub mod late;
+
 use std::cell::Cell;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
 use kube::Api;
+use redis::FromRedisValue;
 use serde_json::{Value, json};
 use slotmesh_api::GossipCell;
 use slotmesh_e2e::record::Record;
 use slotmesh_e2e::rooms::Pod;
 use slotmesh_e2e::test_cluster::{NAMESPACE, TestCluster};
 use slotmesh_e2e::valkey::store::{self, Group, MANIFEST, NAME};
-use slotmesh_e2e::{valkey, wait};
+use slotmesh_e2e::valkey::{Connection, IMAGE, OLDEST};
+use slotmesh_e2e::{events, valkey, wait};
 
 use super::NODES;
 use crate::{DEADLINE, expect, fixture};
 
 const KEYS: usize = 300;
 const WRITE_PAUSE: Duration = Duration::from_millis(10);
+/// A change to the sample: some of its text, and what takes its place.
+type Edit<'a> = (&'a str, &'a str);
+/// A server whose slots nobody takes waits for its whole grace period.
+const SHORT_GRACE: Edit = (
+    "terminationGracePeriodSeconds: 60",
+    "terminationGracePeriodSeconds: 3",
+);
 
 /// Two primaries, each with a replica, and no slots that wait for disks.
 pub async fn replicas(test_cluster: &mut TestCluster) -> Result<()> {
@@ -160,6 +173,35 @@ pub async fn disks(test_cluster: &mut TestCluster) -> Result<()> {
     Ok(())
 }
 
+/// Servers that cannot migrate keys are rolled out.
+pub async fn redis_disks(test_cluster: &mut TestCluster) -> Result<()> {
+    let nodes = test_cluster.add_nodes("redis", NODES).await?;
+    let slot_stats = ("- --cluster-slot-stats-enabled yes", "");
+    let edits = [(IMAGE, OLDEST), slot_stats, SHORT_GRACE];
+    let store = Store::create_with(test_cluster, 2, "", &edits).await?;
+    store.fill(2, 2).await?;
+    store.until_disks_are_recorded(2).await?;
+    let before = store.slots_by_name().await?;
+    for verb in ["restart", "status"] {
+        store
+            .kubectl(&["rollout", verb, "statefulset/store"])
+            .await?;
+    }
+    store::serving(test_cluster, 2, 2).await?;
+    store.ensure_kept("all pods were rolled").await?;
+    ensure!(store.slots_by_name().await? == before, "slots have moved");
+    store.ensure_no_loss_is_reported().await?;
+    store.delete().await?;
+    nodes.remove().await;
+    Ok(())
+}
+
+/// Sends a command to one server, and follows its redirects.
+async fn ask<T: FromRedisValue>(server: &Pod, words: &[&str]) -> Result<T> {
+    let mut connection = Connection::open(server.address).await?;
+    connection.query(redis::Cmd::new().arg(words)).await
+}
+
 fn pairs(groups: &[Group]) -> Result<Vec<(&Pod, &Pod)>> {
     let pairs = groups.iter().map(|group| {
         let replica = group.replicas.first().context("a primary has no replica")?;
@@ -172,16 +214,42 @@ struct Store<'a>(&'a TestCluster);
 
 impl<'a> Store<'a> {
     async fn create(test_cluster: &'a TestCluster, pods: usize, fields: &str) -> Result<Self> {
-        let sample = std::fs::read_to_string(MANIFEST)?
+        Self::create_with(test_cluster, pods, fields, &[]).await
+    }
+
+    /// Applies the sample with these fields of `owners` in place of `primaries` and `holdSeconds`.
+    async fn create_with(
+        test_cluster: &'a TestCluster,
+        pods: usize,
+        fields: &str,
+        edits: &[Edit<'_>],
+    ) -> Result<Self> {
+        let mut sample = std::fs::read_to_string(MANIFEST)?
+            .replace("holdSeconds: 2147483647", "")
             .replace("replicas: 6", &format!("replicas: {pods}"))
             .replace("primaries: 3", fields);
-        let file = test_cluster.folder(NAME)?.join("store.yaml");
-        std::fs::write(&file, sample)?;
+        for (old, new) in edits {
+            ensure!(sample.contains(old), "the sample has no `{old}`");
+            sample = sample.replace(old, new);
+        }
         let store = Self(test_cluster);
+        std::fs::write(store.manifest()?, sample)?;
+        // Earlier scenarios had a cluster of the same name.
+        let about = format!("--field-selector=involvedObject.name={NAME}");
         store
-            .kubectl(&["apply", "-f", &file.display().to_string()])
+            .kubectl(&["delete", "events", &about, "--wait=false"])
             .await?;
+        store.apply().await?;
         Ok(store)
+    }
+
+    fn manifest(&self) -> Result<String> {
+        let file = self.0.folder(NAME)?.join("store.yaml");
+        Ok(file.display().to_string())
+    }
+
+    async fn apply(&self) -> Result<()> {
+        self.kubectl(&["apply", "-f", &self.manifest()?]).await
     }
 
     async fn kubectl(&self, words: &[&str]) -> Result<()> {
@@ -245,6 +313,23 @@ impl<'a> Store<'a> {
         let seconds = begun.elapsed().as_secs_f64();
         println!("  {after}: {kept} of {KEYS} keys are read after {seconds:.1} s");
         ensure!(kept == KEYS, "keys were lost");
+        Ok(())
+    }
+
+    /// Waits until the cluster is Degraded for that reason, with these words; returns the message.
+    async fn degraded(&self, reason: &str, words: &str) -> Result<String> {
+        wait::until("the cause to be named", DEADLINE, async || {
+            let message = expect::condition(self.0, NAME, "Degraded", reason).await?;
+            ensure!(message.contains(words), "{message}");
+            Ok(Some(message))
+        })
+        .await
+    }
+
+    async fn ensure_no_loss_is_reported(&self) -> Result<()> {
+        for (reason, note) in events::about(self.0, NAME).await? {
+            ensure!(reason != "DataLost", "{reason}: {note}");
+        }
         Ok(())
     }
 
