@@ -1,5 +1,7 @@
 //! Begins and ends the faults of a round.
 
+mod maintenance;
+
 use std::time::Duration;
 
 use anyhow::{Context, Result};
@@ -7,20 +9,32 @@ use k8s_openapi::api::core::v1::Pod as ApiPod;
 use kube::Api;
 use kube::api::EvictParams;
 use nix::sys::signal::Signal;
-use serde_json::json;
+use serde_json::{Value, json};
 use tokio::time::timeout;
 
 use super::observers::{Observers, Pod};
-use super::schedule::{Fault, OUTSIDE, Target, Timed};
-use super::workloads::{Workload, kubectl, node_name};
+use super::schedule::{Fault, OUTSIDE, SERVERS, Target, Timed};
+use super::workloads::{Workload, apply, kubectl, node_name, node_of};
 use crate::control_plane::Component::{ApiServer, ControllerManager, Scheduler};
 use crate::control_plane::ControlPlane;
 use crate::jobs::boot_seconds;
 use crate::network::OPERATORS;
 use crate::real_nodes::{Fixture, signal_container};
-use crate::test_cluster::{NAMESPACE, OPERATOR_NAMESPACE, RELEASE};
+use crate::test_cluster::{NAMESPACE, OPERATOR_NAMESPACE, RELEASE, TestCluster};
+use crate::{claims, valkey};
 
 const EVICTION_TIMEOUT: Duration = Duration::from_secs(3);
+const AUTOSCALER_TAINT: &str = "ToBeDeletedByClusterAutoscaler";
+/// Keeps new pods away from a node, and leaves those that run there.
+const LATE_TAINT: &str = "example.com/late";
+
+/// What a fault remembers from its beginning to its end.
+#[derive(Default)]
+struct Hit {
+    victim: Option<Pod>,
+    /// The objects that it deletes or changes, as they were.
+    objects: Vec<Value>,
+}
 
 /// Injects the faults of a round. Returns when all have ended, with the times at which they really
 /// began and ended.
@@ -34,45 +48,69 @@ pub async fn inject(
         steps.extend([(it.began, index, true), (it.ended, index, false)]);
     }
     steps.sort_by(|a, b| a.0.total_cmp(&b.0));
-    let mut round: Vec<_> = round.into_iter().map(|it| (it, None)).collect();
+    let mut round: Vec<_> = (round.into_iter())
+        .map(|timed| (timed, Hit::default()))
+        .collect();
     let mut last = 0.0;
     for (seconds, index, begins) in steps {
         // Counted from the step before, so that a slow one shortens no fault.
         tokio::time::sleep(Duration::from_secs_f64(seconds - last)).await;
         last = seconds;
-        let (timed, victim) = round.get_mut(index).context("no such fault")?;
+        let (timed, hit) = round.get_mut(index).context("no such fault")?;
         let fault = &timed.fault;
         if begins {
+            let chosen = choose(&fixture.test_cluster, observers, fault).await;
+            hit.victim = chosen.with_context(|| format!("a victim for {fault:?}"))?;
+            timed.victim = hit.victim.as_ref().map(|pod| pod.address);
             timed.began = boot_seconds();
-            if let Fault::Freeze(target, number)
-            | Fault::Kill(target, number)
-            | Fault::Evict(target, number) = fault
-            {
-                let mut pods = observers.pods(*target).into_iter().cycle();
-                *victim = pods.nth(usize::from(*number));
-                timed.victim = victim.as_ref().map(|pod| pod.address);
-            }
         }
         println!(
             "  {} {:.1} {} {fault:?} {}",
             jiff::Timestamp::now().strftime("%T"),
             boot_seconds(),
             if begins { "begin" } else { "end  " },
-            victim.as_ref().map_or("", |pod| &pod.name)
+            hit.victim.as_ref().map_or("", |pod| &pod.name)
         );
-        let done = switch(fixture, fault, victim.as_ref(), begins).await;
+        let done = switch(fixture, observers, fault, hit, begins).await;
         done.with_context(|| format!("{fault:?}"))?;
         timed.ended = boot_seconds();
     }
     Ok(round.into_iter().map(|(timed, _)| timed).collect())
 }
 
+/// The pod that a fault hits, if it is of a kind that hits one.
+async fn choose(
+    test_cluster: &TestCluster,
+    observers: &Observers,
+    fault: &Fault,
+) -> Result<Option<Pod>> {
+    let servers = |names: Vec<String>| {
+        let mut pods = observers.pods(SERVERS);
+        pods.retain(|pod| names.contains(&pod.name));
+        pods
+    };
+    let (pods, number) = match fault {
+        Fault::Freeze(target, number)
+        | Fault::Kill(target, number)
+        | Fault::Evict(target, number) => (observers.pods(*target), number),
+        Fault::LateVolume(number) | Fault::LateAgent(number) => {
+            (servers(maintenance::primaries(test_cluster).await?), number)
+        }
+        Fault::DeleteVolume(number) => (servers(maintenance::copied(test_cluster).await?), number),
+        _ => return Ok(None),
+    };
+    Ok(pods.into_iter().cycle().nth(usize::from(*number)))
+}
+
 async fn switch(
     fixture: &mut Fixture,
+    observers: &Observers,
     fault: &Fault,
-    victim: Option<&Pod>,
+    hit: &mut Hit,
     begins: bool,
 ) -> Result<()> {
+    let victim = hit.victim.as_ref();
+    let server = || victim.context("no server runs");
     let fabric = fixture.test_cluster.fabric()?.clone();
     let last_node = u8::try_from(fixture.nodes.names().len())?;
     let plane = &mut fixture.test_cluster.plane;
@@ -151,8 +189,48 @@ async fn switch(
             )
             .await?;
         }
+        (Fault::RemoveNode(node), _) => {
+            taint(plane, *node, AUTOSCALER_TAINT, begins).await?;
+            let pods = [SERVERS, Target::Agents(Workload::Store)].map(|kind| observers.pods(kind));
+            let pods = pods.iter().flatten();
+            let evicted = pods.filter(|pod| begins && node_of(pod.address) == *node);
+            futures::future::try_join_all(evicted.map(|pod| evict(plane, Some(pod)))).await?;
+        }
+        (Fault::Reinstall, true) => {
+            hit.objects = maintenance::delete(plane, &["gossip", "statefulset"]).await?;
+        }
+        (Fault::Adopt, true) => hit.objects = maintenance::delete(plane, &["gossip"]).await?,
+        (Fault::ScaleToZero, true) => {
+            hit.objects = vec![maintenance::manifest(plane, "statefulset").await?];
+            let servers = Workload::Store.controller();
+            kubectl(plane, &format!("scale {servers} --replicas=0")).await?;
+        }
+        (Fault::Reinstall | Fault::Adopt | Fault::ScaleToZero, false) => {
+            for object in &hit.objects {
+                apply(plane, object).await?;
+            }
+        }
+        (Fault::DeleteVolume(_), true) => {
+            let pod = &server()?.name;
+            // The claim goes first, or the next pod of that name could get it. The kill leaves the
+            // server no time to hand anything over.
+            kubectl(plane, &format!("delete pvc data-{pod} --wait=false")).await?;
+            kubectl(plane, &format!("delete pod {pod} --force --wait=false")).await?;
+            signal(Signal::SIGKILL);
+        }
+        (Fault::LateVolume(_), _) => {
+            let folder = valkey::store::disk(&fixture.test_cluster, &server()?.name).await?;
+            match begins {
+                true => claims::detach(&folder)?,
+                false => claims::attach(&folder)?,
+            }
+        }
+        (Fault::LateAgent(_), _) => {
+            taint(plane, node_of(server()?.address), LATE_TAINT, begins).await?;
+        }
         (
             Fault::Kill(..)
+            | Fault::DeleteVolume(_)
             | Fault::Evict(..)
             | Fault::RollOut(_)
             | Fault::Scale(..)
@@ -180,6 +258,15 @@ async fn switch(
         }
     }
     Ok(())
+}
+
+async fn taint(plane: &ControlPlane, node: u8, key: &str, is_set: bool) -> Result<()> {
+    let change = if is_set { ":NoSchedule" } else { "-" };
+    kubectl(
+        plane,
+        &format!("taint node {} {key}{change}", node_name(node)),
+    )
+    .await
 }
 
 async fn evict(plane: &ControlPlane, victim: Option<&Pod>) -> Result<()> {

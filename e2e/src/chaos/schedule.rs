@@ -10,17 +10,35 @@ use serde::Serialize;
 use super::workloads::{Workload, node_count};
 
 const FAULTS_A_ROUND: usize = 7;
-/// With the workload `store`, one of so many rounds has planned changes only. No fault can excuse a
-/// lost write there.
-const PLANNED_EVERY: usize = 3;
+/// The rounds of a run with the workload `store`, over and over.
+const ROUNDS: [Round; 5] = [
+    Round::Changes,
+    Round::Maintenance,
+    Round::Faults,
+    Round::Maintenance,
+    Round::Faults,
+];
 const CHANGES_A_ROUND: usize = 4;
-const SERVERS: Target = Target::Owners(Workload::Store);
+pub const SERVERS: Target = Target::Owners(Workload::Store);
 /// All faults of a round begin within so many seconds.
 const WINDOW_SECONDS: f64 = 35.0;
-/// Long enough for Kubernetes to find a node NotReady.
+/// Long enough for Kubernetes to find a node NotReady, and for the grace period of a server to end.
 const LONG_SECONDS: f64 = 70.0;
+/// How much later than the others a volume or an agent comes. New agents need a part of this time
+/// to get their first map.
+const LATE_SECONDS: std::ops::Range<f64> = 10.0..50.0;
 /// In cuts, the number of the control plane and the clients; nodes count from 1.
 pub const OUTSIDE: u8 = 0;
+
+#[derive(Clone, Copy, Debug)]
+enum Round {
+    Faults,
+    /// Planned changes to the workload `store`, and no fault that could excuse a lost write.
+    Changes,
+    /// One thing that people do to the whole workload `store`, or to a volume. Beside other faults
+    /// it could take away the last copy of a key, or leave a wait that only a person may end.
+    Maintenance,
+}
 
 /// Pods of one kind.
 #[derive(Clone, Copy, Debug, PartialEq, Serialize)]
@@ -53,6 +71,21 @@ pub enum Fault {
     Scale(Workload, u8),
     /// Sets or removes `owners.primaries` of the workload `store`.
     Primaries(Option<u8>),
+    /// As cluster-autoscaler does: the node is tainted, and the servers of `store` on it are
+    /// evicted together with their agent.
+    RemoveNode(u8),
+    /// The GossipCluster and the StatefulSet of `store` are deleted, and applied again at the end.
+    Reinstall,
+    /// The GossipCluster of `store` is deleted, and a new one finds its servers running.
+    Adopt,
+    ScaleToZero,
+    /// A server of `store` is gone at once, and its volume too. The number chooses among those
+    /// whose keys another server has.
+    DeleteVolume(u8),
+    /// No new pod gets the volume of a primary of `store`.
+    LateVolume(u8),
+    /// No new agent starts on the node of a primary of `store`.
+    LateAgent(u8),
     OperatorsAway,
     ApiServerAway {
         hangs: bool,
@@ -75,6 +108,13 @@ impl Fault {
             Self::RollOut(_) => "roll-out",
             Self::Scale(..) => "scaling",
             Self::Primaries(_) => "change of primaries",
+            Self::RemoveNode(_) => "node removed",
+            Self::Reinstall => "installed again",
+            Self::Adopt => "adoption",
+            Self::ScaleToZero => "scaled to zero",
+            Self::DeleteVolume(_) => "volume deleted",
+            Self::LateVolume(_) => "volume late",
+            Self::LateAgent(_) => "agent late",
             Self::OperatorsAway => "operators away",
             Self::ApiServerAway { .. } => "API server away",
             Self::ApiServerSlow(_) => "API server slow",
@@ -89,6 +129,13 @@ impl Fault {
                 | Self::RollOut(_)
                 | Self::Scale(..)
                 | Self::Primaries(_)
+                | Self::RemoveNode(_)
+                | Self::Reinstall
+                | Self::Adopt
+                | Self::ScaleToZero
+                | Self::DeleteVolume(_)
+                | Self::LateVolume(_)
+                | Self::LateAgent(_)
                 | Self::OperatorsAway
         )
     }
@@ -115,6 +162,8 @@ pub struct Schedule {
     deck: Vec<Fault>,
     /// A second deck, of planned changes to the workload `store`.
     changes: Vec<Fault>,
+    /// A third deck, for the rounds of maintenance.
+    maintenance: Vec<Fault>,
     /// For slow calls. It is a generator of its own, so that they change no other fault of a seed.
     latency: Pcg64Mcg,
 }
@@ -126,6 +175,7 @@ impl Schedule {
             nodes: node_count(workloads),
             rounds: 0,
             changes: Vec::new(),
+            maintenance: Vec::new(),
             random: Pcg64Mcg::seed_from_u64(seed),
             deck: Vec::new(),
             latency: Pcg64Mcg::seed_from_u64(!seed),
@@ -134,11 +184,19 @@ impl Schedule {
 
     pub fn round(&mut self) -> Vec<Timed> {
         let has_store = self.workloads.contains(&Workload::Store);
+        let round = ROUNDS.get(self.rounds % ROUNDS.len()).filter(|_| has_store);
         self.rounds += 1;
-        if has_store && self.rounds % PLANNED_EVERY == 1 {
-            let changes = self.changes(CHANGES_A_ROUND);
-            return changes.into_iter().map(|it| self.timed(it)).collect();
+        match round {
+            Some(Round::Changes) => {
+                let changes = self.changes(CHANGES_A_ROUND).into_iter();
+                changes.map(|change| self.timed(change)).collect()
+            }
+            Some(Round::Maintenance) => self.maintenance(),
+            Some(Round::Faults) | None => self.faults(has_store),
         }
+    }
+
+    fn faults(&mut self, has_store: bool) -> Vec<Timed> {
         if self.deck.is_empty() {
             self.deck = self.new_deck().into();
             self.deck.shuffle(&mut self.random);
@@ -146,6 +204,7 @@ impl Schedule {
         let mut faults = self.deck.split_off(self.deck.len() - FAULTS_A_ROUND);
         if has_store {
             faults.push(Fault::Kill(SERVERS, self.random.random()));
+            faults.push(Fault::Freeze(SERVERS, self.random.random()));
             faults.extend(self.changes(1));
         }
         let mut round: Vec<Timed> = faults.into_iter().map(|it| self.timed(it)).collect();
@@ -184,11 +243,47 @@ impl Schedule {
                 Fault::Evict(SERVERS, self.random.random()),
                 Fault::Scale(Workload::Store, self.random.random_range(4..=8)),
                 Fault::Primaries(primaries),
+                Fault::RemoveNode(self.random.random_range(Workload::Store.nodes())),
             ];
             deck.shuffle(&mut self.random);
             self.changes.extend(deck);
         }
         self.changes.drain(..count).collect()
+    }
+
+    /// The next kind of maintenance, with the volume or agent that comes late after it.
+    fn maintenance(&mut self) -> Vec<Timed> {
+        if self.maintenance.is_empty() {
+            self.maintenance = vec![
+                Fault::Reinstall,
+                Fault::Adopt,
+                Fault::ScaleToZero,
+                Fault::DeleteVolume(self.random.random()),
+            ];
+            self.maintenance.shuffle(&mut self.random);
+        }
+        let fault = self.maintenance.remove(0);
+        let (number, short) = (self.random.random(), self.random.random_range(2.0..30.0));
+        let (seconds, late) = match fault {
+            Fault::Adopt => (short, Some(Fault::LateAgent(number))),
+            // After a short time, the new pods meet primaries that are still terminating.
+            Fault::Reinstall | Fault::ScaleToZero => {
+                let is_short = self.random.random_ratio(1, 4);
+                let seconds = if is_short { short } else { LONG_SECONDS };
+                (seconds, Some(Fault::LateVolume(number)))
+            }
+            _ => (0.0, None),
+        };
+        let late = late.map(|late| (late, seconds + self.random.random_range(LATE_SECONDS)));
+        // Whatever is late begins first, while the primaries are still there to choose from.
+        let faults = late.into_iter().chain([(fault, seconds)]);
+        let timed = |(fault, ended)| Timed {
+            fault,
+            began: 0.0,
+            ended,
+            victim: None,
+        };
+        faults.map(timed).collect()
     }
 
     fn new_deck(&mut self) -> [Fault; 2 * FAULTS_A_ROUND] {
@@ -278,16 +373,55 @@ mod tests {
 
     use super::*;
 
+    fn rounds(seed: u64, workloads: &[Workload], count: usize) -> Vec<Vec<Timed>> {
+        let mut schedule = Schedule::new(seed, workloads);
+        (0..count).map(|_| schedule.round()).collect()
+    }
+
     #[test]
-    fn a_seed_repeats_and_has_every_kind_in_three_rounds() {
-        let rounds = |seed| {
-            let mut schedule = Schedule::new(seed, &Workload::ALL);
-            [schedule.round(), schedule.round(), schedule.round()].concat()
+    fn a_seed_repeats_and_has_every_kind_in_nine_rounds() {
+        let faults = |seed| rounds(seed, &[Workload::Store], 9).concat();
+        assert_eq!(faults(1), faults(1));
+        assert_ne!(faults(1), faults(2));
+        for seed in 0..50 {
+            let faults = Vec::from_iter(faults(seed).into_iter().map(|timed| timed.fault));
+            assert_eq!(
+                BTreeSet::from_iter(faults.iter().map(Fault::name)).len(),
+                21
+            );
+            let freezes_server = |fault: &&Fault| matches!(fault, Fault::Freeze(SERVERS, _));
+            assert!(faults.iter().filter(freezes_server).count() >= 3);
+        }
+    }
+
+    #[test]
+    fn maintenance_meets_no_fault_but_what_is_late_after_it() {
+        let is_maintenance = |timed: &Timed| {
+            matches!(
+                timed.fault,
+                Fault::Reinstall | Fault::Adopt | Fault::ScaleToZero | Fault::DeleteVolume(_)
+            )
         };
-        assert_eq!(rounds(1), rounds(1));
-        assert_ne!(rounds(1), rounds(2));
-        let kinds: BTreeSet<_> = rounds(1).iter().map(|it| it.fault.name()).collect();
-        assert_eq!(kinds.len(), 14);
+        let mut rounds = rounds(1, &Workload::ALL, 200);
+        rounds.retain(|round| round.iter().any(is_maintenance));
+        assert_eq!(rounds.len(), 80);
+        for round in rounds {
+            match round.as_slice() {
+                [alone] => assert!(matches!(alone.fault, Fault::DeleteVolume(_))),
+                [late, first] => {
+                    let is_late = matches!(late.fault, Fault::LateVolume(_) | Fault::LateAgent(_));
+                    assert!(is_late && late.began <= first.began && late.ended > first.ended);
+                }
+                _ => panic!("{round:?}"),
+            }
+        }
+    }
+
+    #[test]
+    fn without_the_store_every_round_has_faults() {
+        for round in rounds(1, &[Workload::Routed], 10) {
+            assert!(round.len() >= FAULTS_A_ROUND, "{round:?}");
+        }
     }
 
     #[test]

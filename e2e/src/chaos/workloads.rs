@@ -170,6 +170,12 @@ pub async fn kubectl(plane: &ControlPlane, command: &str) -> Result<()> {
     plane.kubectl(&arguments).await.map(drop)
 }
 
+pub async fn apply(plane: &ControlPlane, object: &Value) -> Result<()> {
+    let input = object.to_string();
+    let applied = plane.kubectl_with_input(&["apply", "-f", "-"], &input);
+    applied.await.map(drop)
+}
+
 /// Installs SlotMesh and the workloads; returns the file that is their store.
 pub async fn install(test_cluster: &TestCluster, workloads: &[Workload]) -> Result<PathBuf> {
     let plane = &test_cluster.plane;
@@ -186,12 +192,6 @@ pub async fn install(test_cluster: &TestCluster, workloads: &[Workload]) -> Resu
         )
         .await?;
     }
-    let apply = async |object: Value| {
-        let input = object.to_string();
-        plane
-            .kubectl_with_input(&["apply", "-f", "-"], &input)
-            .await
-    };
     for &workload in workloads {
         let objects = match workload {
             Workload::Valkey => sample(workload, valkey::MANIFEST)?,
@@ -206,7 +206,7 @@ pub async fn install(test_cluster: &TestCluster, workloads: &[Workload]) -> Resu
             }
         };
         for object in objects {
-            apply(object).await?;
+            apply(plane, &object).await?;
         }
     }
     Ok(store)

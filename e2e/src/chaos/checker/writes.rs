@@ -1,8 +1,8 @@
 //! Judges the writes that the servers of the workload `store` acknowledged.
 //!
 //! A write that is gone breaks the promise, unless an unplanned fault explains it in one of the
-//! three ways of [`Excuse`]. Planned changes, and faults of agents, operators and the API server,
-//! explain nothing.
+//! three ways of [`Excuse`]. Planned changes, maintenance that leaves the volumes, and faults of
+//! agents, operators and the API server explain nothing.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -256,12 +256,20 @@ fn hits(timed: &Timed, server: IpAddr) -> bool {
         Fault::PowerCut(nodes) | Fault::Partition(nodes) => nodes.contains(&node),
         Fault::OneWayCut { from, to } => from.contains(&node) || to.contains(&node),
         Fault::Loss { node: lossy, .. } => *lossy == node,
-        Fault::Freeze(..) | Fault::Kill(..) => timed.victim == Some(server),
+        Fault::Freeze(..) | Fault::Kill(..) | Fault::DeleteVolume(_) => {
+            timed.victim == Some(server)
+        }
         Fault::Drain(_)
         | Fault::Evict(..)
         | Fault::RollOut(_)
         | Fault::Scale(..)
         | Fault::Primaries(_)
+        | Fault::RemoveNode(_)
+        | Fault::Reinstall
+        | Fault::Adopt
+        | Fault::ScaleToZero
+        | Fault::LateVolume(_)
+        | Fault::LateAgent(_)
         | Fault::OperatorsAway
         | Fault::ApiServerAway { .. }
         | Fault::ApiServerSlow(_) => false,

@@ -11,14 +11,13 @@ use tokio::time::sleep;
 use super::{Pod, Shared};
 use crate::chaos::checker::Reading;
 use crate::chaos::history::{Event, Operation, Role, Served, Source, Write};
-use crate::chaos::schedule::Target;
-use crate::chaos::workloads::{KEYS, Workload, keys};
+use crate::chaos::schedule::SERVERS;
+use crate::chaos::workloads::{KEYS, keys};
 use crate::jobs::boot_seconds;
 use crate::valkey::store::Info;
 use crate::valkey::{Connection, PORT};
 use crate::wait;
 
-const SERVERS: Target = Target::Owners(Workload::Store);
 /// With 24 keys and 3 primaries, each primary gets several writes during one hand-over.
 const WRITE_PERIOD: Duration = Duration::from_millis(100);
 const ERROR_PAUSE: Duration = Duration::from_millis(300);

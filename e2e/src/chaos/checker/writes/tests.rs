@@ -1,10 +1,9 @@
 use super::Excuse::{NotOnDisk, NotReplicated, OtherReplica};
 use super::*;
 use crate::chaos::history::Role;
-use crate::chaos::schedule::Target;
+use crate::chaos::schedule::{SERVERS, Target};
 use crate::chaos::workloads::Workload;
 
-const SERVERS: Target = Target::Owners(Workload::Store);
 const PRIMARY: u8 = 1;
 const REPLICA: u8 = 2;
 const OTHER: u8 = 3;
@@ -114,6 +113,43 @@ fn nothing_planned_and_no_fault_of_others_excuses_a_loss() {
     ];
     let faults = [&faults.map(timed)[..], &[agent, eviction]].concat();
     assert_eq!(judged(&[REPLICA], &faults, 100.0, false), None);
+}
+
+#[test]
+fn no_maintenance_that_leaves_the_volumes_excuses_a_loss() {
+    for fault in [
+        Fault::RemoveNode(PRIMARY),
+        Fault::Reinstall,
+        Fault::Adopt,
+        Fault::ScaleToZero,
+        Fault::LateVolume(0),
+        Fault::LateAgent(0),
+    ] {
+        let faults = [Timed {
+            victim: Some(server(PRIMARY)),
+            ..timed(fault)
+        }];
+        assert_eq!(judged(&[REPLICA], &faults, 100.0, false), None);
+    }
+}
+
+#[test]
+fn a_deleted_volume_excuses_only_the_last_writes_that_no_replica_had() {
+    let deleted = |node| {
+        [Timed {
+            fault: Fault::DeleteVolume(0),
+            ..kill(node, 100.0)
+        }]
+    };
+    let primary = deleted(PRIMARY);
+    assert_eq!(
+        judged(&[REPLICA], &primary, 99.0, false),
+        Some(NotReplicated)
+    );
+    assert_eq!(judged(&[REPLICA], &primary, 99.0, true), None);
+    assert_eq!(judged(&[REPLICA, OTHER], &primary, 99.0, true), None);
+    assert_eq!(judged(&[REPLICA], &primary, 97.0, false), None);
+    assert_eq!(judged(&[REPLICA], &deleted(REPLICA), 99.0, false), None);
 }
 
 #[test]
