@@ -42,6 +42,8 @@ pub const LOAD_SLOTS_MAX: usize = 128;
 /// Owners for which a member reports the load of the remaining slots as one sum: as many as a node
 /// can have.
 pub const LOAD_OWNERS_MAX: usize = 64;
+/// Ranges in the slots that a Valkey server reports.
+pub const FIXED_RANGES_MAX: usize = 64;
 /// Losses of keys that a member reports for one Valkey server.
 pub const LOSSES_MAX: usize = 8;
 /// Timeout of a load request. The member is then skipped until the next round.

@@ -8,6 +8,7 @@ use crate::limits;
 use crate::map::{
     ServerId, WIRE_VERSION_WITH_FOLDERS, WIRE_VERSION_WITH_REPLICAS, WIRE_VERSION_WITH_TRANSFERS,
 };
+use crate::slot::SlotSet;
 use crate::wire::Frame;
 
 /// The load per second that applications reported to an agent, in thousandths of the application's
@@ -34,6 +35,8 @@ pub struct ServerReport {
     /// At most [`limits::LOSSES_MAX`]. The agent repeats each for 10 minutes, because a poll can
     /// fail, and the operator can change.
     pub losses: Vec<Loss>,
+    /// Its slots, if it cannot migrate them and they are at most [`limits::FIXED_RANGES_MAX`] ranges.
+    pub fixed_slots: Option<SlotSet>,
 }
 
 /// A server took slots without all of their keys.

@@ -88,7 +88,7 @@ pub enum ProbeResult {
     /// This member is the only subject of the agent that has missed a beat, and no owner on its
     /// node answers.
     OnlyFailure(Uid),
-    /// A Valkey server with a disk on this agent's node has keys that it cannot migrate.
+    /// A Valkey server with a disk on this agent's node cannot migrate keys.
     CannotMigrate(Uid),
 }
 

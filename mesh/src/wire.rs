@@ -323,7 +323,11 @@ impl Frame {
             Self::LoadAndServers(report, servers) => {
                 report.is_within_limits()
                     && servers.len() <= limits::LOAD_OWNERS_MAX
-                    && (servers.iter()).all(|(_, server)| server.losses.len() <= limits::LOSSES_MAX)
+                    && (servers.iter()).all(|(_, server)| {
+                        let ranges = server.fixed_slots.iter().flat_map(|slots| slots.ranges());
+                        server.losses.len() <= limits::LOSSES_MAX
+                            && ranges.count() <= limits::FIXED_RANGES_MAX
+                    })
             }
             Self::Wants { signers, .. } => signers.len() <= limits::STATEMENTS_PER_FRAME_MAX,
             _ => true,

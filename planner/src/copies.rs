@@ -9,6 +9,7 @@
 //! makes replicas of those that have no slots. The planner never knows where the keys are at a
 //! given moment. Agents see to it that keys follow the map.
 
+mod adoption;
 mod disks;
 mod folders;
 mod handovers;
@@ -33,8 +34,9 @@ use crate::owners::{JudgedCell, PROBE_WAIT, Role};
 use crate::placement::rollout::has_two_revisions;
 use crate::{KeyChange, KeyOutcome, ReplicationBlocked};
 
+pub(crate) use adoption::adopt;
 use disks::HoldClock;
-pub(crate) use folders::ServerIds;
+pub(crate) use folders::ServerReports;
 use handovers::Handovers;
 pub(crate) use pods::Pods;
 use pods::State;

@@ -295,7 +295,7 @@ impl Planner {
         };
         let facts = self.inputs.at(now);
         if let Some(reports) = observation.loads.take() {
-            let has_other_servers = self.stages.server_ids.observe(cell, &reports);
+            let has_other_servers = self.stages.servers.observe(cell, &reports);
             if self.stages.observe_loads(&facts, cell, reports) || has_other_servers {
                 self.batch.begin(now);
             }

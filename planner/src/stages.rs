@@ -9,6 +9,7 @@
 //!   first map
 //!   splits, merges, transfers in flight  splits, merges, transfers in flight
 //!   repair after a backup
+//!   slots that servers cannot migrate
 //!   members
 //!   promotions, waits for disks
 //!   owner health
@@ -40,7 +41,7 @@ use slotmesh_mesh::time::Instant;
 
 use crate::cells::directory::Directories;
 use crate::cells::{self, Sizing, transfers};
-use crate::copies::{self, Allowed, Copies, Round, ServerIds, SlotOwner};
+use crate::copies::{self, Allowed, Copies, Round, ServerReports, SlotOwner};
 use crate::draft::Draft;
 use crate::facts::Facts;
 use crate::members::disposition::{Disposition, Dispositions};
@@ -73,7 +74,7 @@ pub(crate) struct Stages {
     pub(crate) history: History,
     pub(crate) quarantine: Quarantine,
     pub(crate) copies: Copies,
-    pub(crate) server_ids: ServerIds,
+    pub(crate) servers: ServerReports,
     rollout: Rollout,
     pub(crate) waits: Waits,
     pub(crate) load: LoadBalance,
@@ -108,6 +109,7 @@ impl Stages {
         let in_transit =
             facts.records.in_transit() || transfers::repair(facts.records, &mut drafts);
 
+        copies::adopt(facts, &self.servers, &mut drafts);
         let slot_owners = copies::are_in_use(facts).then(|| copies::slot_owners(facts, &drafts));
         let dispositions = self.update_members(facts, &mut drafts);
         let round = self.follow_copies(facts, &dispositions, slot_owners, &mut drafts, in_transit);
@@ -116,7 +118,7 @@ impl Stages {
         if let Some(round) = round {
             self.copies.after_placement(facts, round, &mut drafts);
         }
-        self.server_ids.record(facts, &mut drafts);
+        self.servers.record(facts, &mut drafts);
         self.elect_voters(facts, drafts.iter_mut());
         self.directories.update_due(facts, &mut drafts);
         self.moves.record(facts, &mut drafts);

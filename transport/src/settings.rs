@@ -136,13 +136,3 @@ fn granted(said: usize) -> usize {
 
 #[cfg(test)]
 mod tests;
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn agents_offer_the_newest_wire_version_first() {
-        assert_eq!(ALPN_JOIN[0].1, slotmesh_mesh::map::WIRE_VERSION);
-    }
-}

@@ -12,7 +12,7 @@ use crate::sync::Replicas;
 pub struct Findings {
     /// Whether it logs every write to its disk, if that is known.
     pub is_persistent: Option<bool>,
-    /// It has keys that it cannot migrate.
+    /// It cannot migrate keys.
     pub cannot_migrate: bool,
     /// Its primary in the map, and whether it could take over from that one.
     pub is_ready: Option<(Uid, bool)>,
@@ -37,7 +37,7 @@ impl Findings {
         Self {
             // A replica turns its log off while it loads a sync.
             is_persistent: (!info.is_loading && !info.is_syncing).then_some(info.is_persistent),
-            cannot_migrate: !info.is_empty() && info.cannot_migrate().is_some(),
+            cannot_migrate: info.cannot_migrate().is_some(),
             is_ready: primary.zip(replicas.is_ready(desired, own)),
             replicas_behind: behind.map(|(_, replica)| replica.uid).collect(),
             is_frozen: false,

@@ -95,7 +95,7 @@ pub enum Wait {
     /// to give one of the two up.
     Decision(SocketAddr),
     /// The agent's own server cannot take all keys along, for that cause.
-    Migration(&'static str),
+    Migration(String),
 }
 
 /// All that the gate judges by.

@@ -27,8 +27,8 @@ pub struct Info {
     pub is_syncing: bool,
     /// The number of its keys.
     pub keys: u64,
-    /// Some of them are not in database 0.
-    pub uses_other_databases: bool,
+    /// A database other than 0 that has some of them.
+    pub other_database: Option<u32>,
     /// The bytes of the replication stream that it has written or, as a replica, applied.
     pub offset: u64,
     /// The beginning of the replication ID. Offsets can be compared only where this is equal.
@@ -73,7 +73,7 @@ impl Info {
         };
         let version = fields.get("valkey_version");
         let major = version.and_then(|version| version.split('.').next()?.parse().ok());
-        let databases = || fields.iter().filter(|(name, _)| is_database(name));
+        let databases = || fields.iter().filter(|(name, _)| database(name).is_some());
         Self {
             uptime: seconds("uptime_in_seconds").unwrap_or_default(),
             migrates_keys: major >= Some(MIGRATES_KEYS_SINCE),
@@ -82,7 +82,9 @@ impl Info {
             is_loading,
             is_syncing: is("master_sync_in_progress", "1"),
             keys: databases().filter_map(|(_, counts)| keys_of(counts)).sum(),
-            uses_other_databases: databases().any(|(name, _)| *name != "db0"),
+            other_database: databases()
+                .filter_map(|(name, _)| database(name))
+                .find(|number| *number > 0),
             offset,
             replication_id: history("master_replid").unwrap_or(0),
             continued: history("master_replid2").zip(number("second_repl_offset")),
@@ -106,16 +108,16 @@ impl Info {
     }
 
     /// Why a migration would not take all keys along.
-    pub(crate) fn cannot_migrate(&self) -> Option<&'static str> {
+    pub(crate) fn cannot_migrate(&self) -> Option<String> {
         if !self.migrates_keys {
-            Some("it is no Valkey 9 or later")
-        } else if self.uses_other_databases {
-            Some(
-                "it has keys outside of database 0, and Valkey would put writes into the wrong database",
-            )
-        } else {
-            None
+            return Some("it is no Valkey 9 or later".to_owned());
         }
+        self.other_database.map(|number| {
+            format!(
+                "it has keys outside of database 0 (in {number}), and Valkey would put writes into \
+                 the wrong database"
+            )
+        })
     }
 }
 
@@ -130,9 +132,8 @@ fn keys_of(database: &str) -> Option<u64> {
 }
 
 /// The section `keyspace` has a line such as `db0:keys=24` for each database that is not empty.
-fn is_database(name: &str) -> bool {
-    let number = name.strip_prefix("db");
-    number.is_some_and(|number| number.parse::<u32>().is_ok())
+fn database(name: &str) -> Option<u32> {
+    name.strip_prefix("db")?.parse().ok()
 }
 
 #[cfg(test)]
@@ -207,7 +208,7 @@ mod tests {
             is_persistent: true,
             offset: 7,
             keys: 13,
-            uses_other_databases: true,
+            other_database: Some(3),
             ..Info::default()
         };
         assert_eq!(info, expected);

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use slotmesh_mesh::identity::Uid;
+use slotmesh_mesh::limits;
 use slotmesh_mesh::load::{Loss, ServerProblem, ServerReport};
 use slotmesh_mesh::map::{Map, ServerId};
 use slotmesh_mesh::owners::ProbeResult;
@@ -57,12 +58,21 @@ impl ServerStates {
         problems.collect()
     }
 
-    /// The ID of each server that answers, and the keys that it has lost.
+    /// What the operator polls about each server that answers.
     pub(crate) fn reports(&self) -> Vec<(Uid, ServerReport)> {
         let all = self.0.lock();
         let reports = all.iter().filter_map(|(uid, state)| {
             let (id, losses) = (state.id?, state.losses.clone());
-            Some((*uid, ServerReport { id, losses }))
+            let fits = state.slots.ranges().count() <= limits::FIXED_RANGES_MAX;
+            let fixed_slots = (state.findings.cannot_migrate && fits).then(|| state.slots.clone());
+            Some((
+                *uid,
+                ServerReport {
+                    id,
+                    losses,
+                    fixed_slots,
+                },
+            ))
         });
         reports.collect()
     }

@@ -15,7 +15,7 @@ pub struct CopyReports {
     pub ready: BTreeMap<(Uid, Uid), bool>,
     /// Whether servers write their keys to disk, by the UIDs of their pods.
     pub persistent: BTreeMap<Uid, bool>,
-    /// Servers with a disk that have keys which they cannot migrate.
+    /// Servers with a disk that cannot migrate keys.
     pub cannot_migrate: BTreeSet<Uid>,
 }
 

@@ -76,6 +76,7 @@ fn servers(servers: usize, losses: usize) -> Frame {
         took_old_copy: true,
     };
     let server = ServerReport {
+        fixed_slots: None,
         id: ServerId(7),
         losses: vec![loss; losses],
     };

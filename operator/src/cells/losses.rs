@@ -62,6 +62,7 @@ mod tests {
             took_old_copy: false,
         };
         let server = ServerReport {
+            fixed_slots: None,
             losses: times.iter().map(loss).collect(),
             ..ServerReport::default()
         };

@@ -6,27 +6,33 @@
 use std::collections::BTreeMap;
 
 use slotmesh_mesh::identity::Uid;
-use slotmesh_mesh::load::LoadReport;
-use slotmesh_mesh::map::{Folder, Folders, HOLD_DEFAULT, ServerId, WIRE_VERSION_WITH_FOLDERS};
+use slotmesh_mesh::load::{LoadReport, ServerReport};
+use slotmesh_mesh::map::{Folder, Folders, HOLD_DEFAULT, WIRE_VERSION_WITH_FOLDERS};
+use slotmesh_mesh::slot::SlotSet;
 
 use crate::draft::Draft;
 use crate::facts::Facts;
 
 use super::disks::keeps_name;
 
-/// The server in each pod as its agent last saw it, by cell.
+/// What agents last saw of the server in each pod, by cell.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct ServerIds(BTreeMap<String, BTreeMap<Uid, ServerId>>);
+pub(crate) struct ServerReports(BTreeMap<String, BTreeMap<Uid, ServerReport>>);
 
-impl ServerIds {
+impl ServerReports {
     /// Takes the answers of one poll of a cell. Returns whether they differ from the last.
-    pub(crate) fn observe(&mut self, cell: &str, reports: &BTreeMap<Uid, LoadReport>) -> bool {
-        let servers = reports.values().flat_map(|report| &report.servers);
-        let ids: BTreeMap<_, _> = servers.map(|(pod, server)| (*pod, server.id)).collect();
-        self.0
-            .insert(cell.to_owned(), ids.clone())
-            .unwrap_or_default()
-            != ids
+    pub(crate) fn observe(&mut self, cell: &str, answers: &BTreeMap<Uid, LoadReport>) -> bool {
+        let servers = answers
+            .values()
+            .flat_map(|answer| answer.servers.iter().cloned());
+        let reports: BTreeMap<_, _> = servers.collect();
+        let before = self.0.insert(cell.to_owned(), reports.clone());
+        before.unwrap_or_default() != reports
+    }
+
+    /// The slots of a server that cannot migrate them.
+    pub(super) fn fixed_slots(&self, cell: &str, pod: Uid) -> Option<&SlotSet> {
+        self.0.get(cell)?.get(&pod)?.fixed_slots.as_ref()
     }
 
     /// Writes the folders of the pods with a disk into each draft.
@@ -47,7 +53,7 @@ impl ServerIds {
         let mut known: BTreeMap<String, Folder> = recorded
             .map(|folder| (folder.pod.clone(), folder.clone()))
             .collect();
-        for (uid, server) in self.0.values().flatten() {
+        for (uid, ServerReport { id: server, .. }) in self.0.values().flatten() {
             // The address of a pod that ends may already lead to the server of another.
             let Some(pod) = selected.pods.get(uid).filter(|pod| !pod.ending) else {
                 continue;

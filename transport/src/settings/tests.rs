@@ -27,3 +27,8 @@ fn a_socket_does_not_block_and_its_buffer_size_is_read_without_the_doubling() {
     let error = socket.recv_from(&mut [0; 1]).unwrap_err();
     assert_eq!(error.kind(), std::io::ErrorKind::WouldBlock);
 }
+
+#[test]
+fn agents_offer_the_newest_wire_version_first() {
+    assert_eq!(ALPN_JOIN[0].1, slotmesh_mesh::map::WIRE_VERSION);
+}

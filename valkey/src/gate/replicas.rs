@@ -13,8 +13,18 @@
 //! | 7 | it has ended, no later owner is known, and the replica is in sync, or as new as one that is | `InSync` |
 //! | 8 | it has ended | as [`super::silent`] says of it, the other replicas and later owners |
 //!
-//! **A switchover** needs a primary that answers and has missed no move, and a link to it. The agent
-//! then holds writes back until the replica has them all: `NewerCopyStays`.
+//! **A switchover** holds writes back until the replica has them all.
+//!
+//! | | what the survey shows | outcome |
+//! |---|---|---|
+//! | 1 | the server may be cut off, or its primary has missed a move | wait |
+//! | 2 | it has no link to its primary's present process | wait |
+//! | 3 | another replica is away with its disk, and so is another primary | wait |
+//! | 4 | any other | `NewerCopyStays` |
+//!
+//! Row 3 avoids a fault of Valkey 9.1. A replica that returns gives the new primary all slots that the
+//! old one had when it left, also those that have migrated since. It tells their owner so, which
+//! believes it if it has missed the switchover too, and deletes their keys.
 //!
 //! **To attach or detach** drops the server's own keys.
 //!
@@ -33,6 +43,7 @@ use super::{Gate, Proof, Wait, require};
 use crate::failover::has_restarted_behind;
 use crate::info::Link;
 use crate::survey::Report;
+use crate::topology::Node;
 
 impl Gate<'_> {
     pub(super) fn take_over(&self, replica: SocketAddr) -> Result<Proof, Wait> {
@@ -100,12 +111,25 @@ impl Gate<'_> {
     }
 
     pub(super) fn switch_over(&self, primary: &str) -> Result<Proof, Wait> {
+        // Row 1.
         let own = &self.survey.own;
         self.is_not_cut_off()?;
         let primary = self.survey.of(primary).ok_or(Wait::Servers)?;
         self.may_raise_epoch(primary.me())?;
-        require(own.info.link == Link::Up && primary.info.continues(&own.info))?;
-        Ok(Proof::NewerCopyStays)
+
+        require(own.info.link == Link::Up && primary.info.continues(&own.info))?; // Row 2.
+
+        // Row 3.
+        let others = own.topology.others.iter();
+        let away = others.filter(|node| !node.is_up || !self.desired.is_healthy(node.address));
+        let is_sibling = |node: &Node| {
+            node.replica_of == own.me().replica_of && self.desired.folder_of(&node.id).is_some()
+        };
+        require(
+            !(away.clone().any(is_sibling) && away.clone().any(|node| !node.slots.is_empty())),
+        )?;
+
+        Ok(Proof::NewerCopyStays) // Row 4.
     }
 
     pub(super) fn drop_copy(&self) -> Result<Proof, Wait> {

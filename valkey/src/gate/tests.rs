@@ -99,7 +99,7 @@ fn keys_in_a_second_database_keep_a_move_from_beginning() {
         })
     };
     assert_eq!(migration(&mut servers), Some(Ok(Proof::Migrated)));
-    servers.at(1).info.uses_other_databases = true;
+    servers.at(1).info.other_database = Some(1);
     assert!(matches!(
         migration(&mut servers),
         Some(Err(Wait::Migration(_)))
@@ -383,6 +383,21 @@ fn a_replica_that_the_map_has_stopped_calling_ready_does_not_replace_a_disk() {
     servers.run(2, 1);
     servers.promote(2);
     assert_eq!(takeover(&mut servers, 2, 1), None);
+}
+
+#[test]
+fn a_switchover_waits_while_a_replica_and_another_primary_are_both_away() {
+    let mut servers = Servers::new().with_disks().watched();
+    servers.promote(2);
+    let switchover = |servers: &mut Servers| {
+        outcome(&servers.run(2, 1), |command| {
+            matches!(command, Command::SwitchOver { .. })
+        })
+    };
+    servers.kill(3);
+    assert_eq!(switchover(&mut servers), Some(Ok(Proof::NewerCopyStays)));
+    servers.kill(4);
+    assert_eq!(switchover(&mut servers), Some(Err(Wait::Servers)));
 }
 
 #[test]

@@ -400,7 +400,7 @@ pub(in crate::cluster) fn add_server_ids(
                 owner.uid,
                 ServerReport {
                     id,
-                    losses: Vec::new(),
+                    ..ServerReport::default()
                 },
             ))
         });

@@ -238,6 +238,7 @@ fn the_map_says_when_a_pod_has_returned_with_another_server() {
     let mut store = three();
     let report = |store: &mut Store, pod: u8, server: u64| {
         let server = ServerReport {
+            fixed_slots: None,
             id: ServerId(server),
             losses: Vec::new(),
         };
@@ -268,4 +269,45 @@ fn the_map_says_when_a_pod_has_returned_with_another_server() {
     store.add(200, 1);
     store.run(5);
     assert_eq!(report(&mut store, 200, 9), [(9, Some(7)), (8, None)]);
+}
+
+#[test]
+fn the_map_follows_servers_that_cannot_migrate_if_their_slots_are_as_even() {
+    for (served, is_adopted) in [
+        (["10923-16383", "0-5460", "5461-10922"], true),
+        (["10000-16383", "0-5460", "5461-9999"], false),
+        (["0-5460", "0-5460", "5461-10922"], false),
+    ] {
+        let mut store = three();
+        let before = store.slots();
+        let served: [SlotSet; 3] = served.map(|slots| slots.parse().unwrap());
+        let servers = (100..).zip(served.clone()).map(|(pod, slots)| {
+            let (id, fixed_slots) = (ServerId(pod.into()), Some(slots));
+            (
+                uid(pod),
+                ServerReport {
+                    id,
+                    fixed_slots,
+                    ..ServerReport::default()
+                },
+            )
+        });
+        let answer = LoadReport {
+            servers: servers.collect(),
+            ..LoadReport::default()
+        };
+        let now = at(store.cell.now);
+        store
+            .cell
+            .planner
+            .show(now, |seen| seen.loads = Some([(uid(1), answer)].into()));
+        assert_eq!(outcomes(&store.run(2)), []);
+        assert_eq!(store.run(60), [], "it stays so");
+        let expected = if is_adopted {
+            served.to_vec()
+        } else {
+            before.into_values().collect()
+        };
+        assert_eq!(Vec::from_iter(store.slots().into_values()), expected);
+    }
 }
