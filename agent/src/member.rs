@@ -11,6 +11,7 @@ use slotmesh_mesh::identity::{Epoch, MemberId, Uid};
 use slotmesh_mesh::lease::Terms;
 use slotmesh_mesh::lease::owner::Permit;
 use slotmesh_mesh::limits;
+use slotmesh_mesh::load::LoadReport;
 use slotmesh_mesh::machine::{Event, Input};
 use slotmesh_mesh::map::Map;
 use slotmesh_mesh::member::{Health, MemberConfig, MemberHealth, MemberMachine};
@@ -67,6 +68,8 @@ pub(crate) struct Member {
     tick: Interval,
     /// Ticks since the last report of load.
     load_ticks: u32,
+    /// What the mesh has for the operator's poll.
+    report: LoadReport,
     silent_ticks: u32,
     alone: bool,
     checks_in: bool,
@@ -160,6 +163,7 @@ impl Member {
             departures: Departures::default(),
             tick: tokio::time::interval(TICK),
             load_ticks: 0,
+            report: LoadReport::default(),
             silent_ticks: 0,
             alone: false,
             checks_in: false,
@@ -235,15 +239,20 @@ impl Member {
         evicted
     }
 
-    /// Every [`LOAD_TICKS`] ticks, passes the load of slots to the mesh, from which the operator
-    /// polls it.
+    /// Passes to the mesh what the operator polls: the load of slots every [`LOAD_TICKS`] ticks,
+    /// and the state of Valkey servers whenever it has changed.
     async fn report_load(&mut self, map: &Map) {
+        let mut report = self.report.clone();
         self.load_ticks += 1;
-        if self.load_ticks >= LOAD_TICKS {
+        let is_due = self.load_ticks >= LOAD_TICKS;
+        if is_due {
             self.load_ticks = 0;
-            let mut report = self.shared.loads.report(Instant::now(), map);
-            report.problems = self.shared.servers.problems(map.protocol.wire_version);
-            report.servers = self.shared.servers.reports();
+            report = self.shared.loads.report(Instant::now(), map);
+        }
+        report.problems = self.shared.servers.problems(map.protocol.wire_version);
+        report.servers = self.shared.servers.reports();
+        if is_due || report != self.report {
+            self.report = report.clone();
             // If the driver has ended, the next `publish` notices.
             let _ = self.driver.handle().input(Input::Load(report)).await;
         }

@@ -3,9 +3,9 @@
 //!
 //! ```text
 //!   map ──▶ a task for each server of this node, once a second and for each new map:
-//!             ask it and its shard ──▶ Follower ──▶ permits ──▶ commands
-//!                                         ├──▶ readiness, disk, frozen ──▶ mesh ──▶ operator ──▶ map
-//!                                         └──▶ waits, losses ──▶ mesh ──▶ operator ──▶ conditions, events
+//!     ask it and its shard ──▶ Follower ──▶ permits ──▶ commands
+//!                                 ├──▶ readiness, disk, frozen ──▶ operator ──▶ map
+//!                                 └──▶ waits, losses ──▶ operator ──▶ conditions, events
 //! ```
 //!
 //! All rules are in the crate [`slotmesh_valkey`]. This module does the I/O.

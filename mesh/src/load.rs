@@ -35,7 +35,8 @@ pub struct ServerReport {
     /// At most [`limits::LOSSES_MAX`]. The agent repeats each for 10 minutes, because a poll can
     /// fail, and the operator can change.
     pub losses: Vec<Loss>,
-    /// Its slots, if it cannot migrate them and they are at most [`limits::FIXED_RANGES_MAX`] ranges.
+    /// Its slots, if it cannot migrate them and they are at most [`limits::FIXED_RANGES_MAX`]
+    /// ranges.
     pub fixed_slots: Option<SlotSet>,
 }
 

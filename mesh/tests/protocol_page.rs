@@ -110,6 +110,7 @@ fn limits_are_those_of_the_code() {
         LOAD_OWNERS_MAX,
         LOAD_TIMEOUT,
         LOSSES_MAX,
+        FIXED_RANGES_MAX,
         LEASE_VOTERS_MAX,
         LEASE_MS_MIN,
         LEASE_MS_MAX,

@@ -110,8 +110,8 @@ pub struct KeyChange {
     pub outcome: KeyOutcome,
 }
 
-/// What the map means to do with the keys of some slots. Only the servers know what becomes of them.
-/// A name is that of the replica which becomes the primary.
+/// What the map means to do with the keys of some slots. Only the servers know what becomes of
+/// them. A name is that of the replica which becomes the primary.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum KeyOutcome {
     /// The pod lives, and hands over to its ready replica.

@@ -11,8 +11,8 @@
 //! | 3 | does not answer, and the map has given its slots to a healthy server | its best replica with a copy |
 //! | 4 | does not answer, and the map has not | nobody: the operator waits for a disk, or too many have failed |
 //!
-//! The best replica has the highest offset. If none is in sync and their offsets cannot be compared,
-//! it has the most keys. Among equals the map's choice wins, which saves a switchover.
+//! The best replica has the highest offset. If none is in sync and their offsets cannot be
+//! compared, it has the most keys. Among equals the map's choice wins, which saves a switchover.
 
 use std::time::Duration;
 

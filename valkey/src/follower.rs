@@ -258,7 +258,8 @@ impl Follower {
                         }
                     }
                     if !decision.permits.is_empty() && gate.is_cache() {
-                        // No server that is slow to answer may delay the claim of a dead one's slots.
+                        // No server that is slow to answer may delay the claim of a dead one's
+                        // slots.
                         return Ok(());
                     }
                 }

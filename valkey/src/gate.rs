@@ -179,8 +179,8 @@ impl Gate<'_> {
         self.ask(listed.filter(|address| !heard.contains(address)))
     }
 
-    /// If a healthy server answers neither this agent nor its server, these two may be the ones that
-    /// are cut off, and others may have their slots by now.
+    /// If a healthy server answers neither this agent nor its server, these two may be the ones
+    /// that are cut off, and others may have their slots by now.
     fn is_not_cut_off(&self) -> Result<(), Wait> {
         let own = &self.survey.own;
         self.ask_those_unknown_to(own)?;
@@ -208,8 +208,8 @@ impl Gate<'_> {
         }))
     }
 
-    /// The servers that have got slots after this owner. If one of them answers, or its replica does,
-    /// that one has the keys.
+    /// The servers that have got slots after this owner. If one of them answers, or its replica
+    /// does, that one has the keys.
     fn silent_later_owners(&self, owner: &Node) -> Result<Vec<&Node>, Wait> {
         let later = self.survey.later_owners(owner);
         self.ask(later.iter().filter_map(|owner| owner.address))?;

@@ -288,7 +288,8 @@ impl StepPlanner {
         let source = source.filter(|_| !observed.has_replica());
         // A server refuses an import while it migrates keys.
         let source = source.filter(|_| !activity.is_migrating);
-        // The server that raises its epoch first must hold none of the slots, or it would win them back.
+        // The server that raises its epoch first must hold none of the slots, or it would win them
+        // back.
         let uninvolved = others().filter(|node| node.is_up && !node.has_any_of(&missing));
         let mut uninvolved = uninvolved.filter_map(|node| node.address);
         let bump_first = uninvolved.find(|address| desired.peers.contains_key(address));

@@ -20,6 +20,29 @@ use tokio::sync::{mpsc, watch};
 
 /// Time in which all members are asked once for the load of slots.
 const LOAD_ROUND: Duration = Duration::from_secs(10);
+/// Conditions show what Valkey servers wait for only after a round. So where load does not count,
+/// a small cell is asked more often: a round takes this time for each member, within these limits.
+const SERVER_ROUND_PER_MEMBER: Duration = Duration::from_millis(100);
+const SERVER_ROUND_MIN: Duration = Duration::from_secs(2);
+
+/// What the operator polls members for.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum PollFor {
+    Load,
+    Servers,
+}
+
+impl PollFor {
+    fn round(self, members: usize) -> Duration {
+        match self {
+            Self::Load => LOAD_ROUND,
+            Self::Servers => {
+                let members = u32::try_from(members).unwrap_or(u32::MAX);
+                (SERVER_ROUND_PER_MEMBER * members).clamp(SERVER_ROUND_MIN, LOAD_ROUND)
+            }
+        }
+    }
+}
 
 /// What the meshes of a cluster share.
 #[derive(Clone)]
@@ -79,13 +102,14 @@ impl CellMesh {
     /// The mesh's current verdict and probe results.
     pub(super) async fn observe(
         &mut self,
-        asks_for_load: bool,
+        poll: Option<PollFor>,
         unready: Vec<MemberId>,
         holds_lease: bool,
     ) -> MeshObservation {
         self.show_newest_certificate();
+        let round = poll.map(|poll| poll.round(self.newest.map().members.len()));
         let observation = self.with(move |machine| {
-            machine.ask_for_load(asks_for_load.then_some(LOAD_ROUND));
+            machine.ask_for_load(round);
             machine.set_holds_lease(holds_lease);
             machine.check_on(clock::now(), &unready);
             MeshObservation::of(machine, clock::now())

@@ -20,7 +20,7 @@ use crate::interface::{CellEvent, ClusterKey, Kubernetes, RecordFailure};
 use crate::join::{Admission, JoinEvent};
 
 use super::certificate::Certificate;
-use super::mesh::{CellMesh, MeshSettings};
+use super::mesh::{CellMesh, MeshSettings, PollFor};
 use super::missing_pods::MissingPods;
 use super::renewals::Certificates;
 use super::report::Reporter;
@@ -211,11 +211,12 @@ impl<K: Kubernetes> Task<K> {
         let Some(mesh) = self.meshes.get_mut(cell) else {
             return;
         };
-        let asks_for_load = policy.balancing.load.is_some() || policy.servers_follow;
+        let poll = match policy.balancing.load {
+            Some(_) => Some(PollFor::Load),
+            None => policy.servers_follow.then_some(PollFor::Servers),
+        };
         let unready = self.planner.unready_members(clock::now(), cell);
-        let observation = mesh
-            .observe(asks_for_load, unready, self.store.may_write())
-            .await;
+        let observation = mesh.observe(poll, unready, self.store.may_write()).await;
         if observation.loads.is_some() || !policy.servers_follow {
             let reports = observation.loads.iter().flat_map(BTreeMap::values);
             self.reporter.set_server_problems(cell, reports.clone());

@@ -10,7 +10,8 @@
 //! | 4 | is healthy, or answers and is not Ready | yes, or no |
 //! | 5 | starts or terminates | as before |
 //!
-//! **The successor** is the first of [`Map::successors`] for which a row holds, the first row first.
+//! **The successor** is the first of [`Map::successors`] for which a row holds, the first row
+//! first.
 //!
 //! | | the replica | the primary |
 //! |---|---|---|

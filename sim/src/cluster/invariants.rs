@@ -46,8 +46,8 @@ pub enum Rule {
     /// At rest: the number of primaries is right, each other pod is a ready replica, no pair could
     /// be better, and each disk is listed once.
     GroupsAreInOrder,
-    /// Always: no key that a Valkey server has acknowledged is dropped while a copy is still to come.
-    /// `servers/keys.rs` has the cases in which one may be.
+    /// Always: no key that a Valkey server has acknowledged is dropped while a copy is still to
+    /// come. `servers/keys.rs` has the cases in which one may be.
     KeysAreKept,
     /// At rest: each Valkey server has the slots and the role that the map gives it.
     ServersFollow,

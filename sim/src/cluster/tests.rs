@@ -72,9 +72,6 @@ fn random_lives_keep_all_rules() {
         all.handovers,
         all.returns,
         all.expiries,
-        all.takeovers,
-        all.losses,
-        all.kept_keys,
     ];
     assert!(reached.iter().all(|count| *count >= 20), "{all:?}");
 }

@@ -1,6 +1,7 @@
 //! When servers may be joined, and forgotten.
 //!
-//! **A meeting** joins two clusters for good. Where both have a slot, the lower epoch loses its keys.
+//! **A meeting** joins two clusters for good. Where both have a slot, the lower epoch loses its
+//! keys.
 //!
 //! | | the two servers | outcome |
 //! |---|---|---|
@@ -12,7 +13,8 @@
 //!
 //! Row 4 looks at all servers, because a blank one that met both sides would join them.
 //!
-//! **To forget** a server erases the record of what it had, and the others refuse its ID for a minute.
+//! **To forget** a server erases the record of what it had, and the others refuse its ID for a
+//! minute.
 //!
 //! | | the server | outcome |
 //! |---|---|---|

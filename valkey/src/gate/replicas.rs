@@ -22,9 +22,9 @@
 //! | 3 | another replica is away with its disk, and so is another primary | wait |
 //! | 4 | any other | `NewerCopyStays` |
 //!
-//! Row 3 avoids a fault of Valkey 9.1. A replica that returns gives the new primary all slots that the
-//! old one had when it left, also those that have migrated since. It tells their owner so, which
-//! believes it if it has missed the switchover too, and deletes their keys.
+//! Row 3 avoids a fault of Valkey 9.1. A replica that returns gives the new primary all slots that
+//! the old one had when it left, also those that have migrated since. It tells their owner so,
+//! which believes it if it has missed the switchover too, and deletes their keys.
 //!
 //! **To attach or detach** drops the server's own keys.
 //!

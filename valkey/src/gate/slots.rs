@@ -14,8 +14,8 @@
 //! | 8 | no record names an owner | `NeverOwned` |
 //! | 9 | the newest record names a silent server | as [`super::silent`] says of it and its replicas |
 //!
-//! **To bump the epoch** of a server takes its slots back from later owners. They must be silent, have
-//! no answering replica, and be given up as [`super::silent`] says.
+//! **To bump the epoch** of a server takes its slots back from later owners. They must be silent,
+//! have no answering replica, and be given up as [`super::silent`] says.
 //!
 //! **A migration** takes the keys along.
 //!

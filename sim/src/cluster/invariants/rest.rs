@@ -54,7 +54,8 @@ impl Cluster {
         }
     }
 
-    /// A store takes longer: operator and agents each wait for disks, and a rollout replaces one pod at a time.
+    /// A store takes longer: operator and agents each wait for disks, and a rollout replaces one
+    /// pod at a time.
     fn settling_max(&self) -> Duration {
         let pods = u32::try_from(self.kubernetes.replicas.unwrap_or(0)).unwrap_or(u32::MAX);
         let more = self

@@ -154,6 +154,25 @@ fn an_empty_volume_ends_the_wait_and_counts_as_a_loss() {
 }
 
 #[test]
+fn random_lives_of_valkey_keep_all_rules() {
+    let stores = (401..).map(Setup::random).filter(Setup::has_servers);
+    let lives = stores.take(200).map(|setup| {
+        let life = live(setup, false);
+        assert_eq!(
+            life.violation, None,
+            "again: mesh-sim life --seed {}",
+            setup.seed
+        );
+        life.counts
+    });
+    let all: Counts = lives.sum();
+    assert!(
+        all.takeovers >= 20 && all.losses >= 20 && all.kept_keys >= 10_000,
+        "{all:?}"
+    );
+}
+
+#[test]
 fn random_lives_without_the_gate_lose_keys() {
     let stores = (1..)
         .map(Setup::random)
