@@ -14,6 +14,7 @@ use slotmesh_e2e::jobs::{self, Jobs};
 use slotmesh_e2e::record::Record;
 use slotmesh_e2e::rooms::{self, Load};
 use slotmesh_e2e::test_cluster::{NAMESPACE, TestCluster};
+use slotmesh_e2e::valkey::store;
 use slotmesh_e2e::wide::{self, Wide};
 use slotmesh_e2e::{released, valkey, wait};
 
@@ -25,6 +26,7 @@ use installation::{Direction, Installation, THERE_AND_BACK};
 const ROOMS: &str = "examples/rooms/rooms.yaml";
 const JOBS: &str = "examples/jobs/jobs.yaml";
 const VALKEY: &str = "deploy/samples/valkey.yaml";
+const STORE: &str = "deploy/samples/valkey-replicas.yaml";
 const KEYS: usize = 2000;
 
 /// Whether a scenario belongs to this run: those here need a commit that has their kind of cluster.
@@ -35,6 +37,7 @@ pub fn applies(scenario: &str) -> bool {
         "from_pods" | "from_cells" => ROOMS,
         "from_exclusive" => JOBS,
         "from_valkey" => VALKEY,
+        "from_valkey_replicas" => STORE,
         _ => return true,
     };
     released::folder().is_some_and(|folder| folder.join(needed).exists())
@@ -174,14 +177,41 @@ pub async fn exclusive(test_cluster: &mut TestCluster) -> Result<()> {
     installed.remove().await
 }
 
+/// A sample with Valkey servers.
+#[derive(Clone, Copy)]
+pub enum Sample {
+    Cache,
+    /// With replicas and disks.
+    Store,
+}
+
+impl Sample {
+    /// Waits until the servers follow the map, and returns those with slots.
+    async fn serving(self, test_cluster: &TestCluster) -> Result<Vec<rooms::Pod>> {
+        match self {
+            Self::Cache => {
+                valkey::serving(test_cluster, valkey::PODS).await?;
+                valkey::pods(test_cluster).await
+            }
+            Self::Store => {
+                let groups = store::serving(test_cluster, store::PODS, store::PRIMARIES).await?;
+                Ok(groups.into_iter().map(|group| group.primary).collect())
+            }
+        }
+    }
+}
+
 /// Valkey servers keep their keys, and hand them over afterwards.
-pub async fn servers(test_cluster: &mut TestCluster) -> Result<()> {
-    let installed = Installation::create(test_cluster, valkey::NAME, 3).await?;
+pub async fn servers(test_cluster: &mut TestCluster, sample: Sample) -> Result<()> {
+    let (name, file) = match sample {
+        Sample::Cache => (valkey::NAME, VALKEY),
+        Sample::Store => (store::NAME, STORE),
+    };
+    let installed = Installation::create(test_cluster, name, 3).await?;
     let test_cluster = installed.test_cluster;
-    installed.apply(VALKEY).await?;
-    valkey::serving(test_cluster, valkey::PODS).await?;
+    installed.apply(file).await?;
+    let mut client = valkey::client_of(&sample.serving(test_cluster).await?).await?;
     installed.store().await?;
-    let mut client = valkey::client(test_cluster).await?;
     for key in 0..KEYS {
         valkey::write(&mut client, key).await?;
     }
@@ -190,12 +220,12 @@ pub async fn servers(test_cluster: &mut TestCluster) -> Result<()> {
         let (is_done, mut longest) = (Cell::new(false), 0.0_f64);
         let change = async {
             installed.change(direction).await?;
-            let leaving = &valkey::pods(test_cluster).await?[0];
+            let leaving = &sample.serving(test_cluster).await?[0];
             installed
                 .kubectl(&format!("delete pod {}", leaving.name))
                 .await?;
-            valkey::serving(test_cluster, valkey::PODS).await?;
-            let left = Record::whole(test_cluster, valkey::NAME)
+            sample.serving(test_cluster).await?;
+            let left = Record::whole(test_cluster, name)
                 .await?
                 .held_by(&leaving.uid);
             ensure!(left == 0, "the deleted server has {left} slots");
@@ -216,5 +246,6 @@ pub async fn servers(test_cluster: &mut TestCluster) -> Result<()> {
         );
         ensure!(kept == keys, "keys were lost");
     }
+    installed.kubectl("delete pvc --all --wait=false").await?;
     installed.remove().await
 }

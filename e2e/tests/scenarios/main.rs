@@ -157,7 +157,8 @@ const BUSY: &[Scenario] = &[
     ("from_routers", "make test-upgrade: routers are pinned to that commit, and what they lack waits", |s| Box::pin(from_commit::routers::run(s))),
     ("from_cells", "make test-upgrade: pods in two cells, followed by the clients of that commit", |s| Box::pin(from_commit::cells(s))),
     ("from_exclusive", "make test-upgrade: at most one pod acts for a slot", |s| Box::pin(from_commit::exclusive(s))),
-    ("from_valkey", "make test-upgrade: Valkey servers keep their keys, under writes", |s| Box::pin(from_commit::servers(s))),
+    ("from_valkey", "make test-upgrade: Valkey servers keep their keys, under writes", |s| Box::pin(from_commit::servers(s, from_commit::Sample::Cache))),
+    ("from_valkey_replicas", "make test-upgrade: the same with replicas and disks", |s| Box::pin(from_commit::servers(s, from_commit::Sample::Store))),
     ("two_leaders", "two operators both believe that they lead: one change, one map", |s| Box::pin(two_leaders::run(s))),
 ];
 /// Scenarios with a few agents that mostly wait, so that one more test cluster can run them beside
