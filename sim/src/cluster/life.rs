@@ -68,6 +68,10 @@ impl Cluster {
             let of_servers = self.setup.has_servers().then(|| self.disturb_servers());
             // Most of these faults are large. Too many would leave no replica to take over.
             let is_spared = self.setup.has_servers() && self.rng.random();
+            // A power cut may just have ended the operator, which rules a lost record out.
+            let hindrance = hindrance.filter(|(incident, _)| {
+                !matches!(incident, Incident::LoseRecord(_)) || !self.is_handover_in_split()
+            });
             let faults = [
                 hindrance,
                 (!is_spared).then_some(fault),
@@ -324,12 +328,15 @@ impl Cluster {
         voters
     }
 
+    fn is_handover_in_split(&self) -> bool {
+        let mut maps = self.records.maps.values();
+        self.operators.handover.is_some() && maps.any(|map| map.delegation.len() > 1)
+    }
+
     fn hinder_operator(&mut self) -> (Incident, Option<Incident>) {
         let (after_writes, time) = (self.rng.random_range(0..8), self.some_time(14));
         let handover = |after_writes, how| Incident::Handover { after_writes, how };
         let cell = self.records.maps.keys().choose(&mut self.rng).cloned();
-        let is_handover_in_split = self.operators.handover.is_some()
-            && self.records.maps.values().any(|it| it.delegation.len() > 1);
         // A late write of the first map would bring a deleted record back in its oldest version.
         let is_writing = self.agenda.any(|due| matches!(due, Due::Write(_)));
         match (self.rng.random_range(0..18), cell) {
@@ -348,7 +355,9 @@ impl Cluster {
             // A record is lost only while all operators know its last version: otherwise none could
             // restore it correctly.
             (7, Some(cell))
-                if self.operators.know(&self.records) && !is_handover_in_split && !is_writing =>
+                if self.operators.know(&self.records)
+                    && !self.is_handover_in_split()
+                    && !is_writing =>
             {
                 // No handover during a split: the next operator cannot distinguish a lost part from
                 // one that was never written.

@@ -116,7 +116,9 @@ impl Cluster {
             return Ok(());
         };
         let had = self.known_ready_replicas(before, owner.uid);
-        let keeps = had.is_empty() || map.replicas_of(owner.uid).any(|it| it.ready);
+        // A primary that was cut off says of all its replicas that they are behind.
+        let may_veto = !self.has_long_been_well(primary);
+        let keeps = had.is_empty() || may_veto || map.replicas_of(owner.uid).any(|it| it.ready);
         let is_needed = |(uid, pod): &(Uid, &Pod)| has_slots(*uid) || distance(primary, pod) < 2;
         Rule::GroupsKeepReplicas.demands(keeps || had.iter().all(is_needed), || {
             format!("{} loses its last ready replica", owner.name)

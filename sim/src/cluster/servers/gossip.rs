@@ -162,16 +162,16 @@ impl Server {
         }
     }
 
-    /// Gossip names other servers and their addresses, and not their slots.
+    /// Gossip names other servers with address and role, and not their slots or their primary.
     fn learn_peers(&mut self, sender: &Self) {
         for heard in sender.topology.others.iter().filter(|node| node.is_up) {
             let is_me = heard.id == self.me().id;
             match self.record_mut(&heard.id) {
                 Some(record) if !record.is_up => record.address = heard.address,
-                None if !is_me => self
-                    .topology
-                    .others
-                    .push(blank_node(heard.id.clone(), heard.address)),
+                None if !is_me => self.topology.others.push(Node {
+                    is_primary: heard.is_primary,
+                    ..blank_node(heard.id.clone(), heard.address)
+                }),
                 _ => {}
             }
         }
@@ -185,7 +185,11 @@ impl Server {
                 && node.has_any_of(&claimant.slots)
                 && node.has_any_of(&claimant.slots.difference(&self.unclaimed))
         });
-        later.cloned().collect()
+        let claimed = |node: &Node| Node {
+            slots: node.slots.difference(&self.unclaimed),
+            ..node.clone()
+        };
+        later.map(claimed).collect()
     }
 
     fn take_update(&mut self, owner: &Node, shard: Option<u64>, now: Instant) {

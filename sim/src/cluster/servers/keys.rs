@@ -9,6 +9,7 @@
 //! | 2 | A replica takes over, and the key reached the primary within [`CRASH_WINDOW`] before that last worked |
 //! | 3 | All servers that have it have been away for the hold time, which without disks is zero |
 //! | 4 | The servers are a cache |
+//! | 5 | The slot moves on from a replaced server, and every server that has heard of the replacement is away |
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -17,6 +18,7 @@ use rand::RngExt;
 use rand::seq::IteratorRandom;
 use slotmesh_mesh::slot::{Slot, SlotSet};
 use slotmesh_mesh::time::Instant;
+use slotmesh_valkey::Node;
 
 use super::valkey::{Key, Server};
 use super::{Folder, IDLE_TICK, Servers};
@@ -137,7 +139,11 @@ impl Servers {
             .filter(|(_, other)| is_related(other))
             .map(|(folder, _)| *folder)
             .collect();
+        let unwitnessed = self.unwitnessed(folder).intersection(slots);
         let mut homes = std::mem::take(&mut self.keys.homes);
+        if matches!(change, Change::Migration(_) | Change::Switchover(_)) {
+            homes.retain(|key, _| !unwitnessed.contains(key.0)); // Case 5.
+        }
         let mut written_off = Vec::new();
         for (key, (home, arrived_at)) in homes.iter_mut().filter(|(key, _)| slots.contains(key.0)) {
             if owner.keys.contains(key) {
@@ -171,12 +177,27 @@ impl Servers {
             .filter(|(other, _)| related.contains(other))
         {
             server.superseded = if *other == folder {
-                server.superseded.difference(slots)
+                server.superseded.difference(slots).union(&unwitnessed)
             } else {
                 server.superseded.union(slots)
             };
         }
         Ok(())
+    }
+
+    /// The slots of servers that are away with an epoch as high as this one's, which no working
+    /// server knows. They win these slots when they return.
+    fn unwitnessed(&self, folder: Folder) -> SlotSet {
+        let epoch = self.all.get(&folder).map(|server| server.me().epoch);
+        let is_known = |owner: &Node| {
+            let working = self.running().filter(|(.., process)| process.works());
+            let mut records = working.filter_map(|(_, server, _)| server.topology.node(&owner.id));
+            records.any(|record| record.epoch == owner.epoch)
+        };
+        let others = self.all.iter().filter(|(other, _)| **other != folder);
+        let owners = others.map(|(_, server)| server.me());
+        let unknown = owners.filter(|owner| Some(owner.epoch) >= epoch && !is_known(owner));
+        unknown.map(|owner| &owner.slots).collect()
     }
 
     fn may_lose(&self, key: Key, home: Folder, arrived_at: Instant, change: &Change) -> bool {
