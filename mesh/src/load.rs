@@ -123,6 +123,10 @@ pub enum ServerProblem {
     /// would delete the keys of one side, so they stay apart until a person deletes the pods and
     /// volumes of the side to give up.
     ConflictingKeys(Cause),
+    /// It has slots, and still reads their keys from its disk.
+    Loading,
+    /// A script or a function has blocked it for so long that it answers `BUSY`.
+    Busy,
 }
 
 impl ServerProblem {
@@ -136,7 +140,8 @@ impl ServerProblem {
                 Self::AwaitsKeys(pod.unwrap_or(server)).at_wire_version(version)
             }
             Self::AwaitsAnswer(server) => Self::AwaitsKeys(server).at_wire_version(version),
-            Self::SourceWithoutAgent(_) | Self::ConflictingKeys(_) => Self::Differs,
+            Self::SourceWithoutAgent(_) | Self::ConflictingKeys(_) | Self::Loading => Self::Differs,
+            Self::Busy => Self::Unreachable,
             _ if version >= WIRE_VERSION_WITH_REPLICAS => self,
             Self::FailsOverItself
             | Self::TooOldForReplicas
@@ -253,6 +258,7 @@ mod tests {
                 19,
                 ServerProblem::Differs,
             ),
+            (ServerProblem::Loading, 20, ServerProblem::Differs),
         ] {
             let at = |version| problem.clone().at_wire_version(version);
             assert_eq!([at(3), at(4)], [ServerProblem::Differs, at_4]);

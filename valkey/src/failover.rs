@@ -78,8 +78,12 @@ pub(crate) fn propose(
 /// Whether the primary has started since the replica's last write, and cannot show that it has that
 /// write.
 pub(crate) fn has_restarted_behind(primary: &Report, replica: &Report) -> bool {
-    let Link::Lost(down_for) = replica.info.link else {
-        return false;
+    let is_blank = primary.info.is_empty() && !primary.info.is_loading;
+    let down_for = match replica.info.link {
+        Link::Lost(down_for) => down_for,
+        // Both have restarted, so only the keys can show which of them has more.
+        Link::None if is_blank && replica.has_keys_of_primary => replica.info.uptime,
+        Link::None | Link::Up => return false,
     };
     primary.me().is_primary
         && primary.info.uptime <= down_for + REPL_TIMEOUT

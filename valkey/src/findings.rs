@@ -37,7 +37,7 @@ impl Findings {
         Self {
             // A replica turns its log off while it loads a sync.
             is_persistent: (!info.is_loading && !info.is_syncing).then_some(info.is_persistent),
-            cannot_migrate: info.cannot_migrate().is_some(),
+            cannot_migrate: info.cannot_migrate().is_some() || info.has_unprepared_module,
             is_ready: primary.zip(replicas.is_ready(desired, own)),
             replicas_behind: behind.map(|(_, replica)| replica.uid).collect(),
             is_frozen: false,

@@ -70,6 +70,8 @@ pub(crate) struct Server {
     pub(crate) listed: Option<Listed>,
     /// The servers that it knows, if not all.
     pub(crate) knows: Option<Vec<u8>>,
+    /// It does not know those that the others remember.
+    pub(crate) is_new: bool,
 }
 
 /// Servers that agree about their topology, and their agents.
@@ -114,6 +116,7 @@ impl Servers {
                     is_ready: primary.is_some(),
                 }),
                 knows: None,
+                is_new: false,
             };
             (number, server)
         };
@@ -260,7 +263,7 @@ impl Servers {
             heard_at: self.second,
             ..server.node.clone()
         });
-        let remembered = self.remembered.iter().filter(|_| knows.is_none());
+        let remembered = self.remembered.iter().filter(|_| !self.all[&me].is_new);
         Topology {
             me: self.all[&me].node.clone(),
             others: others.chain(remembered.cloned()).collect(),

@@ -113,7 +113,8 @@ impl Poll {
 }
 
 impl Follower {
-    /// The server has not answered. `has_timed_out` is false if it refused, or gave an error.
+    /// The server has not answered. `has_timed_out` is false if it refused, or gave another error
+    /// than `BUSY`.
     pub fn note_failure(
         &mut self,
         now: Instant,
@@ -334,6 +335,9 @@ impl Follower {
 /// A server that is gone keeps its slots in the records until a higher epoch claims them. If a
 /// living server has them with a lower one, no claim will come, and this server would redirect
 /// clients to the dead one for ever.
+///
+/// A bump does not help a server that has the highest epoch already, or that may not be met while
+/// the record stands: one that has lost its `nodes.conf` and kept its keys. Then the record goes.
 fn outrank(gate: &Gate<'_>, gone: &Node) -> Result<Option<Command>, BTreeSet<SocketAddr>> {
     let mut pods = gate.desired.servers.values();
     if !pods.any(|pod| pod.is_healthy && gone.has_any_of(&pod.slots)) {
@@ -343,10 +347,16 @@ fn outrank(gate: &Gate<'_>, gone: &Node) -> Result<Option<Command>, BTreeSet<Soc
     if !unasked.is_empty() {
         return Err(unasked);
     }
-    let mut reports = gate.survey.reports();
-    let owner = reports
-        .find(|report| report.me().epoch < gone.epoch && report.me().has_any_of(&gone.slots));
-    Ok(owner.map(|owner| Command::BumpEpoch(owner.address)))
+    let reports = gate.survey.reports();
+    let mut owners = reports.filter(|report| report.me().has_any_of(&gone.slots));
+    Ok(owners.find_map(|owner| {
+        let is_related = owner.topology.is_related_to(&gate.survey.own.topology);
+        if !is_related || owner.me().epoch == gone.epoch {
+            Some(Command::Forget(gone.id.clone()))
+        } else {
+            (owner.me().epoch < gone.epoch).then_some(Command::BumpEpoch(owner.address))
+        }
+    }))
 }
 
 impl Decision {

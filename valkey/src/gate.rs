@@ -132,10 +132,9 @@ impl Gate<'_> {
         let folders = self.desired.folders.as_ref();
         // A server turns its log off while it loads.
         let may_write_log = |report: &Report| report.info.is_persistent || report.info.is_loading;
-        self.hold_time != Some(Duration::ZERO)
-            && (!self.desired.disks.is_empty()
-                || folders.is_some_and(|folders| folders.every_pod_has_disk)
-                || self.survey.reports().any(may_write_log))
+        !self.desired.disks.is_empty()
+            || folders.is_some_and(|folders| folders.every_pod_has_disk)
+            || self.survey.reports().any(may_write_log)
     }
 
     pub(crate) fn is_cache(&self) -> bool {
@@ -145,7 +144,7 @@ impl Gate<'_> {
         let has_replicas = pods.any(|pod| pod.replica_of.is_some())
             || !observed.me.is_primary
             || observed.others.iter().any(is_our_replica);
-        !has_replicas && !self.has_disks()
+        !has_replicas && (!self.has_disks() || self.hold_time == Some(Duration::ZERO))
     }
 
     fn ask(&self, addresses: impl IntoIterator<Item = SocketAddr>) -> Result<(), Wait> {

@@ -17,6 +17,8 @@ pub struct Info {
     pub uptime: Duration,
     /// It has the command that moves slots with their keys.
     pub migrates_keys: bool,
+    /// One of its modules has not declared support for that, so it will refuse the command.
+    pub has_unprepared_module: bool,
     /// It logs every write to its disk.
     pub is_persistent: bool,
     /// It writes that log anew. After a sync, its disk has the keys only when that is over.
@@ -52,7 +54,13 @@ pub enum Link {
 
 impl Info {
     /// The sections of `INFO` that it is read from.
-    pub const SECTIONS: [&str; 4] = ["server", "persistence", "replication", "keyspace"];
+    pub const SECTIONS: [&str; 5] = [
+        "server",
+        "persistence",
+        "replication",
+        "modules",
+        "keyspace",
+    ];
 
     #[must_use]
     pub fn read(text: &str) -> Self {
@@ -77,6 +85,9 @@ impl Info {
         Self {
             uptime: seconds("uptime_in_seconds").unwrap_or_default(),
             migrates_keys: major >= Some(MIGRATES_KEYS_SINCE),
+            has_unprepared_module: text.lines().any(|line| {
+                line.starts_with("module:") && !line.contains("handle-atomic-slot-migration")
+            }),
             is_persistent: is("aof_enabled", "1"),
             is_rewriting: is("aof_rewrite_in_progress", "1") || is("aof_rewrite_scheduled", "1"),
             is_loading,
@@ -196,6 +207,14 @@ mod tests {
         ] {
             assert_eq!(read(fields).cannot_migrate().is_none(), can, "{fields}");
         }
+    }
+
+    /// The lines are those of Valkey 9.1.
+    #[test]
+    fn a_module_must_declare_that_it_supports_migrations() {
+        let lua = "module:name=lua,options=[handle-repl-async-load|handle-atomic-slot-migration]";
+        assert!(!read(lua).has_unprepared_module);
+        assert!(read(&format!("module:name=old,options=[] {lua}")).has_unprepared_module);
     }
 
     #[test]

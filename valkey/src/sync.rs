@@ -5,10 +5,10 @@
 //! | | what the agent finds | the replica |
 //! |---|---|---|
 //! | 1 | it has all that its primary had a poll ago | is in sync |
-//! | 2 | it has restarted, or has not completed its first sync | is not |
+//! | 2 | it has restarted, has not completed its first sync, or has a new primary that may have another history | is not |
 //! | 3 | its primary answers, and row 1 has not held for [`LAG_MAX`] of such polls | is not |
 //! | 4 | the map has just stopped calling it ready | is not |
-//! | 5 | its primary does not answer | stays as it was: that is what it is there for |
+//! | 5 | its primary does not answer | stays as it was, unless it has synced from another server at that address |
 //! | 6 | the agent has not watched it yet | is in sync if the map calls it ready |
 
 use std::collections::BTreeMap;
@@ -109,8 +109,19 @@ impl Replicas {
             let has_no_sync = report.is_some_and(|report| report.info.link == Link::None);
             // Nobody knows what the primary has written while agent or server stood still.
             let was_unwatched = elapsed >= LAG_MAX;
-            if has_no_sync || is_withdrawn || was_unwatched {
-                (progress.lag, progress.caught_up, progress.goal) = (LAG_MAX, None, None); // Rows 2, 4.
+            let former = progress.caught_up.as_ref().map(|(_, with)| with);
+            let mut answers = primary_report.zip(report).into_iter();
+            let may_differ = former.is_some_and(|former| *former != primary.id)
+                && !answers.any(|(primary, replica)| primary.info.continues(&replica.info));
+            let histories = progress
+                .goal
+                .zip(report)
+                .filter(|_| primary_report.is_none());
+            let has_strayed = histories
+                .is_some_and(|((history, _), replica)| replica.info.replication_id != history);
+            // Rows 2, 4 and 5.
+            if has_no_sync || may_differ || has_strayed || is_withdrawn || was_unwatched {
+                (progress.lag, progress.caught_up, progress.goal) = (LAG_MAX, None, None);
             }
             if let Some(primary) = primary_report {
                 progress.compare(now, elapsed, primary, report.map(|report| &report.info)); // Rows 1, 3.

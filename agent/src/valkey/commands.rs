@@ -46,10 +46,12 @@ impl Connection {
             return Ok(None);
         };
         let info = self.info().await?;
+        // A replica syncs from whichever server has got the address of a primary that is away.
+        let is_linked = info.link == Link::Up && topology.primary().is_some_and(|node| node.is_up);
         let has_keys_of_primary = !topology.me.is_primary
             && !info.is_empty()
             // The user may lack the permission to count keys by slot.
-            && (info.link == Link::Up || self.has_keys_of_shard().await.unwrap_or(true));
+            && (is_linked || self.has_keys_of_shard().await.unwrap_or(true));
         Ok(Some(Report {
             address,
             topology,

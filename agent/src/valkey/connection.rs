@@ -187,6 +187,7 @@ fn tls_cause(error: &std::io::Error) -> String {
 pub(super) fn problem_of(error: &RedisError) -> ServerProblem {
     match error.code() {
         Some("WRONGPASS" | "NOAUTH") => ServerProblem::PasswordRefused,
+        Some("BUSY") => ServerProblem::Busy,
         // A transaction is refused as a whole if one of its commands is.
         Some("NOPERM" | "EXECABORT") => ServerProblem::CommandRefused,
         _ if error.kind() == redis::ErrorKind::AuthenticationFailed => {

@@ -147,7 +147,8 @@ impl Server {
         let (mut server, answer) = match self.read(connection.take(), desired).await {
             Ok(read) => read,
             Err(problem) => {
-                let has_timed_out = clock::now() >= begun + CONNECT_TIMEOUT;
+                let has_timed_out =
+                    clock::now() >= begun + CONNECT_TIMEOUT || problem == ServerProblem::Busy;
                 return Some((self.failed(desired, problem, has_timed_out), PAUSE));
             }
         };
@@ -305,14 +306,14 @@ impl Server {
             let (address, command) = (self.address, permit.command());
             match (problem_of(&error), command) {
                 (
-                    ServerProblem::Unreachable,
+                    ServerProblem::Unreachable | ServerProblem::Busy,
                     Command::Attach(_) | Command::Detach | Command::SwitchOver { .. },
                 ) => {
                     tracing::warn!(server = %address, ?command, %error, "the role was not changed");
                     self.role_change.failed(clock::now(), error.to_string());
                 }
                 // The topology has changed since the poll. The next poll shows how.
-                (ServerProblem::Unreachable, _) => {
+                (ServerProblem::Unreachable | ServerProblem::Busy, _) => {
                     tracing::debug!(server = %address, ?command, %error, "command refused");
                 }
                 (problem, _) => return Err(problem),
@@ -375,6 +376,8 @@ impl Server {
         let mut handovers = self.handovers.values();
         if waits.is_some() {
             waits
+        } else if info.is_loading && !own.me().slots.is_empty() {
+            Some(ServerProblem::Loading)
         } else if let Some(failure) =
             handovers.find_map(|handover| handover.attempts.failure.as_ref())
         {

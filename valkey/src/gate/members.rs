@@ -18,10 +18,11 @@
 //!
 //! | | the server | outcome |
 //! |---|---|---|
-//! | 1 | has slots, or is the replica of a silent server with slots | wait |
-//! | 2 | has no disk, or its pod has returned with another folder | `NoKeys` |
-//! | 3 | has been gone longer than [`REMEMBERED_MAX`] others | `NoKeys` |
-//! | 4 | any other | wait: it may return |
+//! | 1 | has slots | as [`super::silent`] says of it and its replicas, if none of them answers |
+//! | 2 | is the replica of a silent server with slots | wait |
+//! | 3 | has no disk, or its pod has returned with another folder | `NoKeys` |
+//! | 4 | has been gone longer than [`REMEMBERED_MAX`] others | `NoKeys` |
+//! | 5 | any other | wait: it may return |
 
 use std::net::SocketAddr;
 
@@ -85,15 +86,21 @@ impl Gate<'_> {
     pub(super) fn forget(&self, id: &str) -> Result<Proof, Wait> {
         let observed = &self.survey.own.topology;
         let server = observed.node(id).ok_or(Wait::Servers)?;
+        if !server.slots.is_empty() {
+            // Row 1.
+            self.hear_all()?;
+            require(self.survey.replicas_of(server).next().is_none())?;
+            return self.give_up_shards(&[server]).map(Proof::GivenUp);
+        }
         let primary = server.replica_of.as_ref().and_then(|id| observed.node(id));
         let is_needed = primary.is_some_and(|primary| !primary.is_up && !primary.slots.is_empty());
-        require(server.slots.is_empty() && !is_needed)?; // Row 1.
+        require(!is_needed)?; // Row 2.
         if !self.has_disks() || self.desired.is_folder_lost(id) {
-            return Ok(Proof::NoKeys); // Row 2.
+            return Ok(Proof::NoKeys); // Row 3.
         }
         let gone = observed.others.iter().filter(|node| !node.is_up);
         let gone_later = gone.filter(|node| node.heard_at >= server.heard_at);
-        require(gone_later.count() > REMEMBERED_MAX)?; // Row 4.
-        Ok(Proof::NoKeys) // Row 3.
+        require(gone_later.count() > REMEMBERED_MAX)?; // Row 5.
+        Ok(Proof::NoKeys) // Row 4.
     }
 }

@@ -30,11 +30,16 @@ impl Gate<'_> {
         }
     }
 
-    /// Gives up the keys of silent primaries, and those of their silent replicas.
+    /// Gives up the keys of silent primaries, and those of their silent replicas. A replica that
+    /// is only known from gossip may be one of them, because gossip does not name its primary.
     pub(super) fn give_up_shards(&self, primaries: &[&Node]) -> Result<LossCause, Wait> {
+        let is_unknown_replica = |node: &Node| {
+            let mut records = self.survey.silent().filter(|record| record.id == node.id);
+            !node.is_primary && records.all(|record| record.replica_of.is_none())
+        };
         let is_replica = |node: &&Node| {
             let mut ids = primaries.iter().map(|primary| &primary.id);
-            ids.any(|id| node.replica_of.as_ref() == Some(id))
+            ids.any(|id| node.replica_of.as_ref() == Some(id) || is_unknown_replica(node))
         };
         let replicas = self.survey.silent().filter(is_replica);
         let servers: Vec<&Node> = primaries.iter().copied().chain(replicas).collect();

@@ -9,7 +9,7 @@
 //! | 3 | a healthy server does not answer, still loads, or is not joined with this one yet | wait |
 //! | 4 | an answering server has the slots, has no keys, and cannot migrate | `EmptyOwner` |
 //! | 5 | any other answering server has them | wait: it migrates them |
-//! | 6 | an answering replica has a copy of them | wait: it takes over |
+//! | 6 | an answering replica of a silent server has a copy of them | wait: it takes over |
 //! | 7 | no record names an owner, and a server or a disk of the map is silent | as [`super::silent`] says of all those |
 //! | 8 | no record names an owner | `NeverOwned` |
 //! | 9 | the newest record names a silent server | as [`super::silent`] says of it and its replicas |
@@ -25,7 +25,12 @@
 //! | 2 | has keys outside of database 0 | wait: Valkey 9.1 would put concurrent writes into the wrong database |
 //! | 3 | is a cache | `Cache` |
 //! | 4 | may be cut off, or it or its target has missed the loss of a slot | wait |
-//! | 5 | any other | `Migrated` |
+//! | 5 | has a target to which some record still gives the slots of a server that is away | wait |
+//! | 6 | any other | `Migrated` |
+//!
+//! Row 5 avoids a fault of Valkey 9.1. After a restart the server with that record tells the real
+//! owner that the target has its slots. With the target's new epoch it is believed, and the owner
+//! deletes their keys.
 
 use std::net::SocketAddr;
 
@@ -77,7 +82,9 @@ impl Gate<'_> {
             .filter(|report| report.may_have_copy());
         require(!copies.any(|replica| {
             let primary = replica.topology.primary();
-            primary.is_some_and(|primary| primary.has_any_of(slots))
+            primary.is_some_and(|primary| {
+                primary.has_any_of(slots) && self.survey.of(&primary.id).is_none()
+            })
         }))?;
 
         let recorded: SlotSet = owners.iter().map(|owner| &owner.slots).collect();
@@ -116,7 +123,7 @@ impl Gate<'_> {
         if !silent.is_empty() {
             cause = Some(self.give_up_shards(&silent)?);
         }
-        for pod in self.desired.disks.iter().filter(|_| self.has_disks()) {
+        for pod in &self.desired.disks {
             let folder = self
                 .desired
                 .known_folders()
@@ -167,7 +174,21 @@ impl Gate<'_> {
         let target = self.survey.of(&moved.target).ok_or(Wait::Servers)?;
         self.may_raise_epoch(own.me())?;
         self.may_raise_epoch(target.me())?;
-        Ok(Proof::Migrated) // Row 5.
+        self.is_not_mistaken_for_owner(target.me())?; // Row 5.
+        Ok(Proof::Migrated) // Row 6.
+    }
+
+    fn is_not_mistaken_for_owner(&self, server: &Node) -> Result<(), Wait> {
+        let mut known = self.survey.own.topology.others.iter();
+        if known.all(|node| node.is_up && self.desired.is_healthy(node.address)) {
+            return Ok(());
+        }
+        self.ask(self.desired.peers.keys().copied())?;
+        let reports = || self.survey.reports();
+        let records = reports().filter_map(|report| report.topology.node(&server.id));
+        let recorded: SlotSet = records.map(|record| &record.slots).collect();
+        let served: SlotSet = reports().map(|report| &report.me().slots).collect();
+        require(recorded.difference(&served).is_empty())
     }
 }
 

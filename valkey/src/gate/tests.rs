@@ -41,6 +41,12 @@ fn meeting(servers: &mut Servers, me: u8) -> Result<Proof, Wait> {
     .unwrap()
 }
 
+fn forgetting(servers: &mut Servers, me: u8) -> Option<Result<Proof, Wait>> {
+    outcome(&servers.run(me, A_WHILE), |command| {
+        matches!(command, Command::Forget(_))
+    })
+}
+
 fn is_wait_for_disk(outcome: &Result<Proof, Wait>) -> bool {
     matches!(outcome, Err(Wait::Disk { .. }))
 }
@@ -315,6 +321,15 @@ fn a_replica_that_has_restarted_takes_over_only_when_its_primarys_disk_is_given_
 }
 
 #[test]
+fn a_replica_that_has_synced_from_a_stranger_at_its_primarys_address_does_not_replace_a_disk() {
+    let mut servers = failed_over(Servers::new().with_disks().watched());
+    servers.kill(3);
+    let replica = &mut servers.at(2).info;
+    (replica.link, replica.keys, replica.replication_id) = (Link::Up, 0, 77);
+    assert_eq!(takeover(&mut servers, 2, 2), None);
+}
+
+#[test]
 fn a_replica_with_old_records_takes_nothing_from_a_later_owner() {
     let mut servers = failed_over(Servers::new().watched());
     let later = &mut servers.at(4).node;
@@ -445,14 +460,60 @@ fn a_server_with_a_disk_is_forgotten_only_when_its_pod_has_another_one() {
         is_up: false,
         ..node(9, "")
     });
-    let forget = |servers: &mut Servers| {
-        outcome(&servers.run(1, A_WHILE), |command| {
-            matches!(command, Command::Forget(_))
-        })
-    };
-    assert_eq!(forget(&mut servers), Some(Err(Wait::Servers)));
+    assert_eq!(forgetting(&mut servers, 1), Some(Err(Wait::Servers)));
     servers.folders.known[1].lost = Some(ServerId(9));
-    assert_eq!(forget(&mut servers), Some(Ok(Proof::NoKeys)));
+    assert_eq!(forgetting(&mut servers, 1), Some(Ok(Proof::NoKeys)));
+}
+
+#[test]
+fn a_hold_time_of_zero_gives_keys_up_and_forgets_no_server_that_may_return() {
+    let mut servers = Servers::new().with_disks();
+    servers.folders.hold_seconds = 0;
+    servers.remembered.push(Node {
+        is_up: false,
+        ..node(9, "")
+    });
+    assert_eq!(forgetting(&mut servers, 4), Some(Err(Wait::Servers)));
+    let mut servers = failed_over(servers);
+    servers.at(2).info.link = Link::None;
+    servers.kill(3);
+    let given_up = Proof::GivenUp(LossCause::HoldOver);
+    assert_eq!(takeover(&mut servers, 2, 1), Some((address(2), given_up)));
+}
+
+#[test]
+fn a_server_that_has_lost_only_its_identity_is_met_once_its_former_one_is_forgotten() {
+    let mut servers = Servers::new().without_replicas().with_disks();
+    servers.remembered.push(Node {
+        is_up: false,
+        address: None,
+        epoch: 5,
+        ..node(1, FIRST)
+    });
+    servers.at(1).node.id = id(9);
+    servers.at(1).is_new = true;
+    (servers.at(1).knows, servers.at(4).knows) = (Some(Vec::new()), Some(Vec::new()));
+    assert_eq!(meeting(&mut servers, 4), Err(Wait::Decision(address(1))));
+    assert!(is_wait_for_disk(&forgetting(&mut servers, 4).unwrap()));
+    let folder = &mut servers.folders.known[0];
+    (folder.server, folder.lost) = (ServerId(9), Some(ServerId(1)));
+    let lost = Proof::GivenUp(LossCause::FolderLost);
+    assert_eq!(forgetting(&mut servers, 4), Some(Ok(lost)));
+    servers.remembered.clear();
+    assert_eq!(meeting(&mut servers, 4), Ok(Proof::NoKeys));
+}
+
+#[test]
+fn a_replica_that_has_restarted_too_replaces_a_restarted_primary_only_if_that_is_empty() {
+    let mut servers = Servers::new().with_disks();
+    servers.restart(1);
+    servers.kill(3);
+    let replica = &mut servers.at(2).info;
+    (replica.link, replica.uptime) = (Link::None, Duration::from_secs(1));
+    assert_eq!(takeover(&mut servers, 2, 1), None);
+    servers.at(1).info.keys = 0;
+    let proof = Proof::NewerCopyStays;
+    assert_eq!(takeover(&mut servers, 2, 1), Some((address(2), proof)));
 }
 
 #[test]

@@ -32,13 +32,13 @@ fn mesh(local: IpAddr, members: u16) -> CellMesh {
 #[tokio::test]
 async fn a_mesh_that_cannot_be_opened_is_reported_and_opened_later() {
     let mut mesh = mesh(OF_NOBODY, 4);
-    assert!(!mesh.observe(false, Vec::new(), true).await.reachable);
+    assert!(!mesh.observe(None, Vec::new(), true).await.reachable);
     assert!(mesh.unopened().unwrap().contains("192.0.2.1"));
     mesh.settings.local = Ipv4Addr::LOCALHOST.into();
-    mesh.observe(false, Vec::new(), true).await;
+    mesh.observe(None, Vec::new(), true).await;
     assert_eq!(mesh.unopened(), None);
     assert!(
-        !mesh.observe(false, Vec::new(), true).await.reachable,
+        !mesh.observe(None, Vec::new(), true).await.reachable,
         "nobody answers"
     );
 }
@@ -47,7 +47,7 @@ async fn a_mesh_that_cannot_be_opened_is_reported_and_opened_later() {
 async fn a_mesh_without_members_does_not_count_as_unreachable() {
     assert!(
         mesh(OF_NOBODY, 0)
-            .observe(false, Vec::new(), true)
+            .observe(None, Vec::new(), true)
             .await
             .reachable
     );

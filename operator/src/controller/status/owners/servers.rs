@@ -28,8 +28,8 @@ impl Kind<'_> {
     }
 }
 
-/// Whether a server refuses slots in order to save keys. The condition `Ready` reports that, and
-/// `Degraded` all other problems.
+/// Whether slots are not served because a server waits for their keys. The condition `Ready`
+/// reports that, and `Degraded` all other problems.
 pub(in crate::controller::status) fn is_wait(problem: &ServerProblem) -> bool {
     matches!(
         problem,
@@ -37,6 +37,7 @@ pub(in crate::controller::status) fn is_wait(problem: &ServerProblem) -> bool {
             | ServerProblem::AwaitsDisk { .. }
             | ServerProblem::AwaitsAnswer(_)
             | ServerProblem::ConflictingKeys(_)
+            | ServerProblem::Loading
     )
 }
 
@@ -99,6 +100,8 @@ fn brief(problem: &ServerProblem) -> String {
         ServerProblem::FailsOverItself => "cluster-replica-no-failover is not set",
         ServerProblem::TooOldForReplicas => "too old for replicas",
         ServerProblem::ReplicationFailed(_) => "replication fails",
+        ServerProblem::Loading => "still reading keys from disk",
+        ServerProblem::Busy => "blocked by a script",
         ServerProblem::AwaitsKeys(server) | ServerProblem::AwaitsDisk { server, .. } => {
             return format!("waiting for the keys on {server}");
         }
@@ -243,6 +246,14 @@ fn why(cluster: &GossipCluster, problem: &ServerProblem, pod: &str) -> String {
              servers of each: kubectl -n {namespace} exec {pod} -- valkey-cli cluster nodes; then \
              give one cluster's data up, for each of its servers: kubectl -n {namespace} delete \
              pvc/CLAIM pod/POD"
+        ),
+        ServerProblem::Loading => format!(
+            "they still read their keys from disk, and serve their slots after that; see how far: \
+             kubectl -n {namespace} exec {pod} -- valkey-cli info persistence"
+        ),
+        ServerProblem::Busy => format!(
+            "a script or function blocks them; if it has written nothing yet, end it with script \
+             kill or function kill: kubectl -n {namespace} exec {pod} -- valkey-cli script kill"
         ),
         ServerProblem::Differs => format!(
             "they have lacked slots for a while; look at one: kubectl -n {namespace} exec {pod} -- \

@@ -252,6 +252,20 @@ fn each_wait_of_a_server_names_a_harmless_command_and_then_the_one_that_ends_it(
             "delete pvc/CLAIM pod/POD",
         ),
         (
+            ServerProblem::Loading,
+            "Ready",
+            "SlotsHeld",
+            "exec db-0 --",
+            "valkey-cli info persistence",
+        ),
+        (
+            ServerProblem::Busy,
+            "Degraded",
+            "ServersNotFollowing",
+            "exec db-0 --",
+            "valkey-cli script kill",
+        ),
+        (
             ServerProblem::SourceWithoutAgent("10.0.1.7:6379".into()),
             "Degraded",
             "ServersNotFollowing",
