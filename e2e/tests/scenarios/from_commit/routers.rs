@@ -36,25 +36,26 @@ pub async fn run(test_cluster: &mut TestCluster) -> Result<()> {
         .await?
         .status
         .unwrap_or_default();
-    if status.wire_version < Some(WIRE_VERSION_WITH_SESSIONS.into()) {
+    let are_outdated = status.wire_version < Some(WIRE_VERSION_WITH_SESSIONS.into());
+    if are_outdated {
         println!(
             "  {}",
             condition(test_cluster, NAME, "Degraded", "RoutersOutdated").await?
         );
+        // A terminating pod must not wait for reports that these routers cannot make.
+        kubectl(test_cluster, "scale deployment visits --replicas=1").await?;
+        wait::until(
+            "the terminating pod to give its slots",
+            DEADLINE,
+            async || {
+                let record = Record::whole(test_cluster, NAME).await?;
+                let pods = VISITS.pods(&test_cluster.plane.client()).await?;
+                let holders = pods.iter().filter(|pod| record.held_by(&pod.uid) > 0);
+                Ok((holders.count() == 1).then_some(()))
+            },
+        )
+        .await?;
     }
-    // A terminating pod must not wait for reports that these routers cannot make.
-    kubectl(test_cluster, "scale deployment visits --replicas=1").await?;
-    wait::until(
-        "the terminating pod to give its slots",
-        DEADLINE,
-        async || {
-            let record = Record::whole(test_cluster, NAME).await?;
-            let pods = VISITS.pods(&test_cluster.plane.client()).await?;
-            let holders = pods.iter().filter(|pod| record.held_by(&pod.uid) > 0);
-            Ok((holders.count() == 1).then_some(()))
-        },
-    )
-    .await?;
 
     let patch = json!({"spec": {"agent": null}});
     kubectl(
@@ -64,7 +65,8 @@ pub async fn run(test_cluster: &mut TestCluster) -> Result<()> {
     .await?;
     condition(test_cluster, NAME, "Degraded", "AsExpected").await?;
     condition(test_cluster, NAME, "Reconciling", "AsExpected").await?;
-    VISITS.serving(test_cluster, 1).await?;
+    let pods = if are_outdated { 1 } else { 2 };
+    VISITS.serving(test_cluster, pods).await?;
     wait::until(
         "routers to answer checks themselves",
         DEADLINE,
