@@ -124,7 +124,8 @@ impl Replicas {
                 (progress.lag, progress.caught_up, progress.goal) = (LAG_MAX, None, None);
             }
             if let Some(primary) = primary_report {
-                progress.compare(now, elapsed, primary, report.map(|report| &report.info)); // Rows 1, 3.
+                // Rows 1 and 3.
+                progress.compare(now, elapsed, primary, report.map(|report| &report.info));
             }
             self.progress.insert(replica.id.clone(), progress);
         }
