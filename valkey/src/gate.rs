@@ -169,7 +169,7 @@ impl Gate<'_> {
     }
 
     /// Asks the listed servers that this one does not hear. They may know of changes that it has
-    /// missed. Those that it hears would have told it, and must not delay a failover.
+    /// missed. The others gossip their changes to it, and asking them would delay a failover.
     fn ask_those_unknown_to(&self, server: &Report) -> Result<(), Wait> {
         let heard = server.topology.others.iter();
         let heard = heard.filter(|node| node.is_up && !node.is_new);
