@@ -82,11 +82,11 @@ pub(super) struct Service {
     pub arguments: Vec<String>,
 }
 
-/// Makes the namespaces of a node and keeps its first process alive, until either of the two
+/// Makes the PID namespace of a node and keeps its first process alive, until either of the two
 /// processes ends.
 pub(crate) fn power(file: &OsStr) -> Result<Infallible> {
     let plan = Plan::read(file)?;
-    unshare(CloneFlags::CLONE_NEWPID | CloneFlags::CLONE_NEWNS).context("no new PID namespace")?;
+    unshare(CloneFlags::CLONE_NEWPID).context("no new PID namespace")?;
     let mut first = Command::new(std::env::current_exe()?)
         .arg(FIRST)
         .arg(file)
@@ -100,6 +100,9 @@ pub(crate) fn power(file: &OsStr) -> Result<Infallible> {
 
 /// The first process.
 pub(crate) fn first_process(file: &OsStr) -> Result<Infallible> {
+    // The power process must not share these mounts. It looks this process up in the machine's
+    // /proc, which the node's own /proc would cover.
+    unshare(CloneFlags::CLONE_NEWNS).context("no new mount namespace")?;
     std::thread::spawn(|| {
         let _ = std::io::stdin().read(&mut [0]);
         std::process::exit(1)
