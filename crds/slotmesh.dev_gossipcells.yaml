@@ -255,6 +255,28 @@ spec:
                 - holdSeconds
                 - seal
                 type: object
+              idleOwners:
+                description: Terminating pods that may end although they have slots; unset if there are none.
+                nullable: true
+                properties:
+                  seal:
+                    description: HMAC-SHA256 over the UIDs and the record's seal, base64.
+                    maxLength: 44
+                    minLength: 44
+                    type: string
+                  uids:
+                    description: UIDs of the pods, sorted.
+                    items:
+                      maxLength: 36
+                      minLength: 36
+                      type: string
+                    maxItems: 4096
+                    type: array
+                    x-kubernetes-list-type: atomic
+                required:
+                - seal
+                - uids
+                type: object
               members:
                 default: []
                 description: The members, sorted by name.

@@ -393,6 +393,7 @@ components:
         slots: {$ref: "#/components/schemas/Slots"}
         unhealthy: {type: boolean}
         draining: {type: boolean, description: "It terminates or is drained, and still has slots."}
+        idle: {type: boolean, description: "It terminates, nobody uses its slots, and no other pod can take them."}
         cell: {type: string, description: Only for an owner of another cell whose line follows.}
     OtherCell:
       type: object

@@ -5,6 +5,7 @@
 
 mod disks;
 mod folders;
+mod idle_owners;
 mod moves;
 mod ownership;
 mod replicas;
@@ -16,6 +17,7 @@ use serde::{Deserialize, Serialize};
 
 pub use disks::{CellDisk, CellDisks};
 pub use folders::{CellFolder, CellFolders};
+pub use idle_owners::CellIdleOwners;
 pub use moves::{CellMove, CellMoves, CellPreviousOwner};
 pub use ownership::{CellLeases, CellOwnerProbe, CellOwnership, CellToken, CellVoter};
 pub use replicas::{CellReplica, CellReplicas};
@@ -125,6 +127,10 @@ pub struct GossipCellSpec {
     /// version 5.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub folders: Option<CellFolders>,
+
+    /// Terminating pods that may end although they have slots; unset if there are none.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub idle_owners: Option<CellIdleOwners>,
 
     /// HMAC-SHA256 over the canonical map without the parts that have a seal of their own, base64;
     /// its key is stored in the operator's namespace only.

@@ -12,10 +12,11 @@ pub mod crds;
 pub mod names;
 
 pub use cell::{
-    CellDelegation, CellDirectoryEntry, CellDisk, CellDisks, CellFolder, CellFolders, CellLeases,
-    CellMember, CellMode, CellMove, CellMoves, CellOwner, CellOwnerProbe, CellOwnership,
-    CellPreviousOwner, CellProtocol, CellReplica, CellReplicas, CellToken, CellTransfer,
-    CellTransfers, CellVoter, ClusterReference, GossipCell, GossipCellSpec,
+    CellDelegation, CellDirectoryEntry, CellDisk, CellDisks, CellFolder, CellFolders,
+    CellIdleOwners, CellLeases, CellMember, CellMode, CellMove, CellMoves, CellOwner,
+    CellOwnerProbe, CellOwnership, CellPreviousOwner, CellProtocol, CellReplica, CellReplicas,
+    CellToken, CellTransfer, CellTransfers, CellVoter, ClusterReference, GossipCell,
+    GossipCellSpec,
 };
 pub use cluster::{
     AgentResources, AgentSpec, AgentVersion, Automation, AwaitedPod, BalancingObjective,

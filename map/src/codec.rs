@@ -17,7 +17,7 @@ use std::collections::BTreeMap;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
-use crate::map::{Leases, Map, MapError, disks, folders, moves, replicas, transfers};
+use crate::map::{Leases, Map, MapError, disks, folders, idle_owners, moves, replicas, transfers};
 
 /// Distinguishes sections from leases, which begin with a duration that is never zero.
 const SECTIONS_MARK: u8 = 0;
@@ -63,6 +63,7 @@ sections! {
     3: Replicas = replicas;
     4: Disks = disks;
     5: Folders = folders;
+    6: IdleOwners = idle_owners;
 }
 
 /// Encoded sections by their tags.
@@ -181,13 +182,13 @@ pub(crate) fn encode_map(map: &Map, unknown: &Sections) -> Vec<u8> {
     Trailer::new(ownership, map, unknown).after(version_1(map, ownership.is_some()))
 }
 
-/// The bytes that distinguish two maps of one epoch: everything except the [`moves`] and the
-/// [`folders`]. An earlier operator drops these from a record and signs that epoch anew, and
-/// members must not take the result for a second map.
+/// The bytes that distinguish two maps of one epoch: everything except the [`moves`], the
+/// [`folders`] and the [`idle_owners`]. An earlier operator drops these from a record and signs
+/// that epoch anew, and members must not take the result for a second map.
 pub(crate) fn encode_identity(map: &Map, unknown: &Sections) -> Vec<u8> {
     let ownership = map.ownership.as_ref();
     let mut trailer = Trailer::new(ownership, map, unknown);
-    for section in [Section::Moves, Section::Folders] {
+    for section in [Section::Moves, Section::Folders, Section::IdleOwners] {
         trailer.sections.0.remove(&(section as u8));
     }
     trailer.after(version_1(map, ownership.is_some()))

@@ -80,6 +80,7 @@ pub fn map(count: u16) -> Map {
         replicas: Vec::new(),
         disks: Vec::new(),
         folders: None,
+        idle_owners: Vec::new(),
         moves: Vec::new(),
         directory: Vec::new(),
         ownership: None,

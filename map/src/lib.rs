@@ -11,6 +11,7 @@ pub mod join;
 pub mod join_address;
 pub mod limits;
 pub mod map;
+pub mod parking;
 pub mod seal;
 pub mod signed;
 pub mod slot;

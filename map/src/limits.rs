@@ -21,6 +21,8 @@ pub const TRANSFERS_MAX: usize = crate::slot::SLOT_COUNT as usize;
 pub const MOVES_MAX: usize = 1024;
 /// Replicas in one map. Every difference carries all of them, in 33 bytes each.
 pub const REPLICAS_MAX: usize = 2048;
+/// Idle owners in one map. If there are more, the others follow when these have ended.
+pub const IDLE_OWNERS_MAX: usize = 4096;
 /// Disks in one map, and as many folders. Every difference carries all of them: a disk in about 40
 /// bytes, a folder in about 20.
 pub const DISKS_MAX: usize = 4096;

@@ -3,6 +3,7 @@
 mod cells;
 pub(crate) mod disks;
 pub(crate) mod folders;
+pub(crate) mod idle_owners;
 mod leases;
 pub(crate) mod moves;
 mod ownership;
@@ -27,6 +28,7 @@ pub use disks::Disk;
 pub use folders::{
     Folder, Folders, HOLD_DEFAULT, ServerId, ServerIdError, WIRE_VERSION_WITH_FOLDERS,
 };
+pub use idle_owners::WIRE_VERSION_WITH_IDLE_OWNERS;
 pub use leases::Leases;
 pub use moves::{Move, MoveReason, PreviousOwner};
 pub use ownership::{
@@ -190,6 +192,10 @@ pub struct Map {
     /// earlier operator or CRD has dropped it from the record.
     #[serde(skip)]
     pub folders: Option<Folders>,
+    /// Terminating owners that may end although they have slots, sorted: nobody uses these, and no
+    /// other pod can take them.
+    #[serde(skip)]
+    pub idle_owners: Vec<Uid>,
 }
 
 /// Why bytes, or a map, are refused.
@@ -262,7 +268,7 @@ impl Map {
         Ok(map)
     }
 
-    /// SHA-256 of the canonical form without the moves and the folders.
+    /// SHA-256 of the canonical form without the moves, the folders and the idle owners.
     #[must_use]
     pub fn sha256(&self) -> [u8; 32] {
         Sha256::digest(codec::encode_identity(self, &Sections::default())).into()
@@ -362,6 +368,7 @@ impl Map {
         disks::validate(self)?;
         replicas::validate(self)?;
         folders::validate(self)?;
+        idle_owners::validate(self)?;
         cells::validate(self)
     }
 

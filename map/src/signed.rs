@@ -61,9 +61,11 @@ impl SignedMap {
 
     /// `signed` is the hash that the signature covers.
     fn new(map: Map, unknown: Sections, signed: [u8; 32], signature: Signature) -> Self {
-        let sha256 = match map.moves.is_empty() && map.folders.is_none() {
-            true => signed,
-            false => Sha256::digest(codec::encode_identity(&map, &unknown)).into(),
+        let sha256 = if map.moves.is_empty() && map.folders.is_none() && map.idle_owners.is_empty()
+        {
+            signed
+        } else {
+            Sha256::digest(codec::encode_identity(&map, &unknown)).into()
         };
         Self {
             map: Arc::new(map),
@@ -79,7 +81,7 @@ impl SignedMap {
         &self.map
     }
 
-    /// SHA-256 of the canonical map without its moves and folders.
+    /// SHA-256 of the canonical map without its moves, folders and idle owners.
     #[must_use]
     pub fn sha256(&self) -> &[u8; 32] {
         &self.sha256

@@ -7,7 +7,7 @@
 //! time.
 
 // The data types are in a crate of their own; users of the protocol find them here too.
-pub use slotmesh_map::{identity, join, join_address, map, seal, signed, slot};
+pub use slotmesh_map::{identity, join, join_address, map, parking, seal, signed, slot};
 
 pub mod convergence;
 pub mod counters;

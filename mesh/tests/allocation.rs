@@ -144,6 +144,7 @@ fn map(members: usize, owners: usize) -> Map {
         replicas: Vec::new(),
         disks: Vec::new(),
         folders: None,
+        idle_owners: Vec::new(),
         moves: Vec::new(),
         directory: Vec::new(),
         ownership: None,

@@ -11,6 +11,7 @@
 
 mod certificate;
 mod convergence;
+mod deselected_pods;
 mod events;
 mod losses;
 mod mesh;
@@ -37,6 +38,7 @@ use thiserror::Error;
 use tokio::sync::{mpsc, watch};
 use tokio_util::task::AbortOnDropHandle;
 
+use crate::children::router::operator_token;
 use crate::interface::{
     CELL_EVENTS_MAX, CellEvent, CellHandle, CellSettings, CellStatus, Kubernetes, RouterPods,
 };
@@ -44,6 +46,7 @@ use crate::join::Registry;
 use crate::metrics::Metrics;
 
 use certificate::{Certificate, Issuer};
+use deselected_pods::DeselectedPods;
 use mesh::MeshSettings;
 use missing_pods::MissingPods;
 use renewals::Certificates;
@@ -125,8 +128,9 @@ pub fn start<K: Kubernetes>(
         joiners: BTreeMap::new(),
         store: Store::new(kubernetes.clone(), cluster.clone(), metrics.clone()),
         listing: Listing::Due(clock::now()),
+        deselected_pods: DeselectedPods::new(kubernetes.clone(), cluster.namespace.clone()),
         missing_pods: MissingPods::new(kubernetes, cluster.namespace.clone()),
-        use_polls: UsePolls::new(routers),
+        use_polls: UsePolls::new(routers, operator_token(&settings.keys.seal)),
         mesh_settings: MeshSettings {
             map_key: settings.keys.map.clone(),
             authority,

@@ -63,6 +63,8 @@ pub struct Parent<'a> {
     pub verify_source_address: bool,
     /// With it routers report load although addresses are verified.
     pub load_token: Option<String>,
+    /// By it routers know the operator's requests.
+    pub operator_token: String,
 }
 
 /// What agents need to trust and find the operator.

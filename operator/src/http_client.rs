@@ -5,7 +5,10 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use bytes::Bytes;
-use http_body_util::{BodyExt, Empty, Limited};
+use http_body_util::{BodyExt, Full, Limited};
+use hyper::Request;
+use hyper::header::{AUTHORIZATION, HOST};
+use hyper::http::request::Builder;
 use hyper_util::rt::TokioIo;
 use tokio::net::TcpStream;
 use tokio_util::task::AbortOnDropHandle;
@@ -15,26 +18,45 @@ const ANSWER_BYTES_MAX: usize = 128 * 1024;
 /// Characters of a refusal's body that the error quotes.
 const QUOTE_MAX: usize = 200;
 
+pub(crate) const TOO_LATE: &str = "no answer in time";
+
 /// The body of a successful answer to a GET, or why there is none.
 pub(crate) async fn get(
     address: SocketAddr,
     path: &str,
     timeout: Duration,
 ) -> Result<Bytes, String> {
-    match tokio::time::timeout(timeout, exchange(address, path)).await {
+    let answer = exchange(address, Request::get(path), Bytes::new());
+    match tokio::time::timeout(timeout, answer).await {
         Ok(answer) => answer.map_err(|error| error.to_string()),
-        Err(_) => Err("no answer in time".to_owned()),
+        Err(_) => Err(TOO_LATE.to_owned()),
     }
 }
 
-async fn exchange(address: SocketAddr, path: &str) -> Result<Bytes, Box<dyn Error + Send + Sync>> {
+/// The same for a POST with a bearer token. The caller limits the time.
+pub(crate) async fn post(
+    address: SocketAddr,
+    path: &str,
+    token: &str,
+    body: Bytes,
+) -> Result<Bytes, String> {
+    let request = Request::post(path).header(AUTHORIZATION, format!("Bearer {token}"));
+    let answer = exchange(address, request, body).await;
+    answer.map_err(|error| error.to_string())
+}
+
+async fn exchange(
+    address: SocketAddr,
+    request: Builder,
+    body: Bytes,
+) -> Result<Bytes, Box<dyn Error + Send + Sync>> {
     let stream = TcpStream::connect(address).await?;
     let (mut sender, connection) =
         hyper::client::conn::http1::handshake(TokioIo::new(stream)).await?;
     let _connection = AbortOnDropHandle::new(tokio::spawn(connection));
-    let request = hyper::Request::get(path)
-        .header("host", address.to_string())
-        .body(Empty::<Bytes>::new())?;
+    let request = request
+        .header(HOST, address.to_string())
+        .body(Full::new(body))?;
     let response = sender.send_request(request).await?;
     let status = response.status();
     let body = Limited::new(response.into_body(), ANSWER_BYTES_MAX);

@@ -25,8 +25,8 @@ use slotmesh_mesh::load::ServerProblem;
 use slotmesh_mesh::map::Map;
 use slotmesh_mesh::seal::SealKey;
 use slotmesh_planner::{
-    DeadOwners, FrozenCause, Isolation, KeyChange, LeaseProblems, LoadGain, OwnerProblems,
-    PlanPreview, PodFacts, Restructuring,
+    DeadOwners, DeselectedPod, FrozenCause, Isolation, KeyChange, LeaseProblems, LoadGain,
+    OwnerProblems, PlanPreview, PodFacts, Restructuring,
 };
 use thiserror::Error;
 use tokio::sync::watch;
@@ -132,6 +132,16 @@ pub trait Kubernetes: Send + Sync + 'static {
         namespace: &str,
         name: &str,
     ) -> impl Future<Output = Result<Option<PodFacts>, ApiFailure>> + Send;
+
+    /// The state of the pod with this UID, which no watch shows.
+    fn deselected_pod(
+        &self,
+        _namespace: &str,
+        _name: &str,
+        _uid: Uid,
+    ) -> impl Future<Output = Result<DeselectedPod, ApiFailure>> + Send {
+        std::future::ready(Ok(DeselectedPod::Gone))
+    }
 
     /// All records of the cluster at one moment, with their seals verified.
     fn read_records(

@@ -14,7 +14,7 @@ use slotmesh_api::GossipCell;
 use slotmesh_api::names::{FIELD_MANAGER_MAP, LABEL_CLUSTER, LABEL_CLUSTER_UID};
 use slotmesh_mesh::identity::Uid;
 use slotmesh_mesh::map::Map;
-use slotmesh_planner::PodFacts;
+use slotmesh_planner::{DeselectedPod, PodFacts};
 
 use crate::call::{self, CallError};
 use crate::cells::record;
@@ -23,7 +23,7 @@ use crate::interface::{
     ApiFailure, ClusterKey, ClusterKeys, Kubernetes, RecordFailure, RecordList, RecordVersion,
     ReviewFailure, TokenFacts,
 };
-use crate::inventory::{Nodes, pod_facts};
+use crate::inventory::{Nodes, owners, pod_facts};
 use crate::lease::Tenure;
 
 const POD_NAME: &str = "authentication.kubernetes.io/pod-name";
@@ -193,6 +193,19 @@ impl Kubernetes for ApiServer {
         let pod = call::with_timeout(pods.get_opt(name)).await;
         let pod = pod.map_err(|error| ApiFailure(error.to_string()))?;
         Ok(pod.and_then(|pod| pod_facts(&pod, &self.nodes.read())))
+    }
+
+    async fn deselected_pod(
+        &self,
+        namespace: &str,
+        name: &str,
+        uid: Uid,
+    ) -> Result<DeselectedPod, ApiFailure> {
+        let pods: Api<Pod> = Api::namespaced(self.client.clone(), namespace);
+        let pod = call::with_timeout(pods.get_opt(name)).await;
+        let pod = pod.map_err(|error| ApiFailure(error.to_string()))?;
+        let pod = pod.filter(|pod| pod.uid() == Some(uid.to_string()));
+        Ok(pod.as_ref().map_or(DeselectedPod::Gone, owners::deselected))
     }
 
     async fn read_records(&self, cluster: &ClusterKey) -> Result<RecordList, RecordFailure> {

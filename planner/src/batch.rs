@@ -5,7 +5,7 @@
 //!                │  a join: BATCH after the last join, WINDOW_MAX at most
 //!                │  a departure or a verdict: BATCH after it at the latest
 //!                │  a verdict with slow heartbeats: BATCH, scaled with their interval
-//!                │  a pod terminates: SHORT_BATCH after it at the latest
+//!                │  a pod terminates, or requests are parked: SHORT_BATCH after it at the latest
 //!                │  one pod or node has died, and nothing hints at more: SHORT_BATCH after that
 //!                │  more deaths are being reported: at their verdict, WINDOW_MAX at most
 //! ```
@@ -81,9 +81,9 @@ impl Batch {
         }
     }
 
-    /// An owner's pod is terminating. That needs no confirmation from the mesh, so the window
-    /// closes early.
-    pub(crate) fn on_pod_terminating(&mut self, now: Instant) {
+    /// An owner's pod is terminating, or routers have parked requests. That needs no confirmation
+    /// from the mesh, so the window closes early.
+    pub(crate) fn close_early(&mut self, now: Instant) {
         self.begin(now);
         if let Some(open) = &mut self.0 {
             open.ends = open.ends.min(now + SHORT_BATCH);

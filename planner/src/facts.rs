@@ -8,6 +8,7 @@ use slotmesh_mesh::time::Instant;
 
 use crate::members::Roster;
 use crate::observation::Observations;
+use crate::owners::deselected::Deselected;
 use crate::records::Records;
 use crate::usage::Usage;
 use crate::{Inventory, Policy, Settings, UsePolicy};
@@ -38,6 +39,7 @@ pub(crate) struct Facts<'a> {
     pub(crate) settings: &'a Settings,
     pub(crate) policy: Policy,
     pub(crate) inventory: &'a Inventory,
+    pub(crate) deselected: &'a Deselected,
     pub(crate) records: &'a Records,
     pub(crate) roster: &'a Roster,
     pub(crate) observations: &'a Observations,

@@ -67,6 +67,7 @@ pub fn map(holders: u16, idle: u16, zones: u16, run: u16) -> Map {
         replicas: Vec::new(),
         disks: Vec::new(),
         folders: None,
+        idle_owners: Vec::new(),
         moves: Vec::new(),
         directory: Vec::new(),
         ownership: None,

@@ -37,6 +37,7 @@ pub use batch::BATCH;
 pub use inventory::{CAPACITY_DEFAULT, Inventory, PodFacts, Readiness, SelectedPod, SelectedPods};
 pub use members::{Candidate, Joining};
 pub use observation::MeshObservation;
+pub use owners::deselected::DeselectedPod;
 pub use placement::fragments::TOKENS_MAX;
 pub use planner::Planner;
 pub use policy::{Balancing, HOLD_DEFAULT, LoadPolicy, Policy, Settings, Splitting, UsePolicy};

@@ -11,6 +11,7 @@
 //!
 //! If nobody can take the slots of an owner, it keeps them.
 
+pub(crate) mod deselected;
 pub(crate) mod history;
 pub(crate) mod listing;
 pub(crate) mod quarantine;

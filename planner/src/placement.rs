@@ -20,7 +20,7 @@ use crate::owners::{Judged, JudgedCell, Role};
 use crate::plan::{Holding, Layout, Move, Reach, Snapshot, excess, plan_across};
 use crate::{LoadGain, PlanError};
 
-use in_use::Hold;
+use in_use::PinnedSlots;
 
 /// Cells whose slots are divided together, and the owners that take part.
 pub(crate) struct Group {
@@ -34,14 +34,23 @@ pub(crate) struct Group {
 }
 
 impl Group {
-    /// `pinned` slots stay where they are.
-    pub(crate) fn of(cells: &[JudgedCell<'_>], pinned: &SlotSet, hold: Option<&Hold>) -> Self {
-        let in_use = hold.map(|it| it.staying.clone()).unwrap_or_default();
+    /// `quarantined` slots take no part. `pinned` ones stay with their owners, and count for their
+    /// shares.
+    pub(crate) fn of(
+        cells: &[JudgedCell<'_>],
+        quarantined: &SlotSet,
+        pinned: Option<&PinnedSlots>,
+    ) -> Self {
+        let in_use = pinned
+            .map(|pinned| pinned.slots.clone())
+            .unwrap_or_default();
         let mut all = cells.iter().flat_map(|cell| &cell.owners);
         let anybody_takes = all.any(|it| it.role == Role::Takes && it.owner.capacity > 0);
         let (mut takers, mut slots, mut losers) = (Vec::new(), Vec::new(), Vec::new());
         for (place, cell) in cells.iter().enumerate() {
-            let fixed = pinned.union(&cell.map.outgoing()).union(&cell.map.held());
+            let fixed = quarantined
+                .union(&cell.map.outgoing())
+                .union(&cell.map.held());
             let (mut kept, mut losing) = (vec![&fixed], BTreeMap::new());
             for Judged { owner, role, .. } in &cell.owners {
                 match role {
@@ -85,7 +94,7 @@ impl Group {
             layout: Layout { slots, homes },
             losers,
             provisional: Vec::new(),
-            joins_ranges: hold.is_some_and(|it| it.joins_ranges),
+            joins_ranges: pinned.is_some_and(|pinned| pinned.joins_ranges),
         }
     }
 

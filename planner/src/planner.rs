@@ -9,18 +9,21 @@ use std::time::Duration;
 use slotmesh_mesh::identity::{MemberId, PublicKey, Uid};
 use slotmesh_mesh::machine::Event;
 use slotmesh_mesh::map::{Map, Member};
+use slotmesh_mesh::parking::Parking;
+use slotmesh_mesh::slot::SlotSet;
 use slotmesh_mesh::time::Instant;
 
 use crate::batch::{BATCH, Batch};
 use crate::facts::{Facts, WallClock};
 use crate::members::{Roster, disposition};
 use crate::observation::Observations;
+use crate::owners::deselected::Deselected;
 use crate::records::Records;
 use crate::stages::Stages;
 use crate::usage::Usage;
 use crate::{
-    Candidate, Changes, Inventory, Joining, MeshObservation, PlanError, Policy, Record, Report,
-    RouterAnswer, Settings, UsePoll, Write,
+    Candidate, Changes, DeselectedPod, Inventory, Joining, MeshObservation, PlanError, Policy,
+    Record, Report, RouterAnswer, Settings, UsePoll, Write,
 };
 
 /// Pause after a plan that was refused.
@@ -30,6 +33,10 @@ const RETRY: Duration = Duration::from_secs(1);
 struct Inputs {
     settings: Settings,
     policy: Policy,
+    /// What the operator's watches show.
+    watched: Arc<Inventory>,
+    deselected: Deselected,
+    /// The pods of `watched` and of `deselected`.
     inventory: Arc<Inventory>,
     records: Records,
     roster: Roster,
@@ -45,6 +52,7 @@ impl Inputs {
             settings: &self.settings,
             policy: self.policy,
             inventory: &self.inventory,
+            deselected: &self.deselected,
             records: &self.records,
             roster: &self.roster,
             observations: &self.observations,
@@ -55,7 +63,19 @@ impl Inputs {
     }
 
     fn refresh(&mut self, now: Instant) {
+        self.add_deselected(now);
         self.roster.refresh(now, &self.records, &self.inventory);
+    }
+
+    fn add_deselected(&mut self, now: Instant) {
+        if self.at(now).use_policy().is_some() {
+            self.inventory = self
+                .deselected
+                .add_to(&self.watched, &self.records, self.clock);
+        } else {
+            self.deselected = Deselected::default();
+            self.inventory = self.watched.clone();
+        }
     }
 
     /// The map of a cell that is neither split nor merged.
@@ -86,6 +106,9 @@ pub struct Planner {
     /// When to take the next step of a transfer, split or merge. That step waits neither for a
     /// batch nor for `spec.paused` to end.
     follow_up: Option<Instant>,
+    /// The last round has moved parked slots, and none of its maps is recorded yet.
+    has_unrecorded_move: bool,
+    call_off: Option<Parking>,
 }
 
 impl Planner {
@@ -95,6 +118,8 @@ impl Planner {
             inputs: Inputs {
                 settings,
                 policy: Policy::default(),
+                watched: Arc::default(),
+                deselected: Deselected::default(),
                 inventory: Arc::default(),
                 records: Records::default(),
                 roster: Roster::default(),
@@ -106,6 +131,8 @@ impl Planner {
             batch: Batch::default(),
             alarm: None,
             follow_up: None,
+            has_unrecorded_move: false,
+            call_off: None,
         }
     }
 
@@ -154,6 +181,9 @@ impl Planner {
         if !new.is_empty() {
             self.stages.follow_listed(&inputs.at(now), &before, &new);
         }
+        if std::mem::take(&mut self.has_unrecorded_move) {
+            self.stages.slots_in_use.move_has_failed(now);
+        }
         inputs.refresh(now);
         self.batch.begin(now);
         self.schedule_follow_up(now);
@@ -185,9 +215,10 @@ impl Planner {
     }
 
     pub fn set_inventory(&mut self, now: Instant, inventory: Arc<Inventory>) {
-        let before = std::mem::replace(&mut self.inputs.inventory, inventory.clone());
+        let before = std::mem::replace(&mut self.inputs.watched, inventory.clone());
+        self.inputs.inventory = inventory.clone();
         if !inventory.differs_from(&before) {
-            return;
+            return self.inputs.add_deselected(now);
         }
         self.inputs.roster.set_inventory(&inventory);
         self.inputs.refresh(now);
@@ -198,7 +229,7 @@ impl Planner {
         if let Some(selected) = &inventory.selected {
             let mut terminating = selected.pods.iter().filter(|(_, pod)| pod.ending);
             if terminating.any(|(uid, _)| before.selected_pod(*uid).is_some_and(|it| !it.ending)) {
-                self.batch.on_pod_terminating(now);
+                self.batch.close_early(now);
             }
         } else {
             // Nodes are cordoned one after another. Without a wait, slots could move to the one
@@ -250,6 +281,21 @@ impl Planner {
     pub fn pod_gone(&mut self, now: Instant, uid: Uid) {
         self.inputs.roster.pod_gone(now, uid);
         self.batch.on_member_gone(now);
+    }
+
+    /// UIDs and names of the pods that keep slots in use although they are no longer selected. Read
+    /// each from the API server at once, and then every few seconds.
+    #[must_use]
+    pub fn deselected_pods(&self) -> Vec<(Uid, String)> {
+        self.inputs.deselected.existing()
+    }
+
+    /// Takes what the API server says about one of [`Planner::deselected_pods`].
+    pub fn set_deselected_pod(&mut self, now: Instant, uid: Uid, pod: DeselectedPod) {
+        if self.inputs.deselected.set(uid, pod) {
+            self.inputs.add_deselected(now);
+            self.batch.begin(now);
+        }
     }
 
     /// Takes an event from the operator's end of a cell's mesh.
@@ -326,20 +372,28 @@ impl Planner {
     }
 
     /// The time at which to call [`Planner::begin_use_poll`], unless a poll is under way. It can be
-    /// in the past, and comes earlier when a plan needs fresh answers.
+    /// in the past.
     #[must_use]
     pub fn next_use_poll(&self) -> Option<Instant> {
         let policy = self.inputs.at(Instant::ZERO).use_policy();
         policy.map(|_| self.inputs.usage.next_poll())
     }
 
-    /// Begins to ask all routers which slots are in use, if that is due. Planning goes on
-    /// meanwhile.
+    /// Whether the next poll parks slots. A pod's deadline may depend on it, so it replaces a poll
+    /// that is under way.
     #[must_use]
-    pub fn begin_use_poll(&self, now: Instant) -> Option<UsePoll> {
+    pub fn is_parking_due(&self) -> bool {
+        self.next_use_poll().is_some() && self.inputs.usage.is_parking_due()
+    }
+
+    /// Begins to ask all routers which slots are in use, if that is due. Planning goes on
+    /// meanwhile. Do not call it while a write is under way: parked requests would wait for that
+    /// one too.
+    #[must_use]
+    pub fn begin_use_poll(&mut self, now: Instant) -> Option<UsePoll> {
         let policy = self.inputs.at(now).use_policy()?;
-        let usage = &self.inputs.usage;
-        (now >= usage.next_poll()).then(|| usage.begin_poll(now, policy))
+        let Inputs { usage, records, .. } = &mut self.inputs;
+        (now >= usage.next_poll()).then(|| usage.begin_poll(now, policy, records))
     }
 
     /// Takes the outcome of a poll, for every router pod by its UID. A router that is missing here
@@ -351,8 +405,13 @@ impl Planner {
         answers: BTreeMap<Uid, RouterAnswer>,
     ) {
         self.inputs.usage.end_poll(now, poll, answers);
-        if self.stages.waits.is_due(&self.inputs.at(now)) {
+        let has_parked = poll.parking.is_some();
+        if has_parked || self.stages.slots_in_use.needs_round(&self.inputs.at(now)) {
             self.alarm = Some(now);
+        }
+        // A window that gathers deaths keeps its time, so that they are judged together.
+        if has_parked && self.batch.ends().is_some() && !self.inputs.has_departures() {
+            self.batch.close_early(now);
         }
     }
 
@@ -380,9 +439,7 @@ impl Planner {
             let writes = self.stages.plan(&facts);
             self.batch.close();
             self.alarm = facts.alarm.get();
-            if self.stages.waits.is_due(&facts) {
-                self.inputs.usage.await_poll();
-            }
+            self.continue_parking(writes.as_deref().unwrap_or_default());
             writes
         } else if is_in_flight {
             self.stages.continue_in_flight(&self.inputs.at(now))
@@ -392,8 +449,31 @@ impl Planner {
         writes.inspect_err(|_| self.alarm = Some(now + RETRY))
     }
 
+    /// Ends the parking that a round has used, and makes the next one due if the round wants it.
+    fn continue_parking(&mut self, writes: &[Write]) {
+        let usage = &mut self.inputs.usage;
+        if let Some(mut parking) = usage.take_answered_parking() {
+            let moved = writes.iter().filter_map(|write| match write {
+                Write::Put { changes, .. } => Some(&changes.rebalanced),
+                Write::Delete { .. } => None,
+            });
+            let (moved, parked): (SlotSet, _) = (moved.collect(), parking.all_slots());
+            parking.retain(&moved);
+            self.has_unrecorded_move = !parking.slots.is_empty();
+            self.call_off = (parking.all_slots() != parked).then_some(parking);
+        }
+        usage.request_parking(self.stages.slots_in_use.take_slots_to_park());
+    }
+
+    /// A parking of which the last plan has not moved all slots, with those that it has moved. Send
+    /// it to all routers without waiting for the writes: the other slots' requests go on then.
+    pub fn take_call_off(&mut self) -> Option<Parking> {
+        self.call_off.take()
+    }
+
     /// A write has succeeded.
     pub fn written(&mut self, now: Instant, write: &Write) {
+        self.has_unrecorded_move = false;
         let inputs = &mut self.inputs;
         match write {
             Write::Put { map, changes } => {

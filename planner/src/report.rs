@@ -42,6 +42,8 @@ pub struct Report {
     pub isolation: Option<Isolation>,
     /// The pods with slots that would move if they were idle, sorted by name.
     pub waiting_slots: Vec<WaitingSlots>,
+    /// How many slots the routers have reported as in use.
+    pub slots_in_use: u16,
     /// Set while slots are kept for their users, and nobody knows which are idle.
     pub unknown_use: Option<UnknownUse>,
     /// Set if the spec has `owners.primaries`.

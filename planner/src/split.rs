@@ -107,6 +107,7 @@ pub fn first_maps(parent: &Map) -> Result<Vec<Map>, MapError> {
             replicas: Vec::new(),
             disks: Vec::new(),
             folders: parent.folders.clone(),
+            idle_owners: Vec::new(),
             moves: parent.moves_within(&part.slots),
             directory: Vec::new(),
             ownership: parent.ownership.as_ref().map(|ownership| Ownership {

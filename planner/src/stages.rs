@@ -51,7 +51,7 @@ use crate::moves::{self, RecentMoves};
 use crate::owners::history::History;
 use crate::owners::quarantine::Quarantine;
 use crate::owners::{self, JudgedCell, Role, listing};
-use crate::placement::in_use::{Hold, Waits};
+use crate::placement::in_use::{Conditions, PinnedSlots, SlotsInUse};
 use crate::placement::loads::LoadBalance;
 use crate::placement::rollout::Rollout;
 use crate::placement::{Group, provisional};
@@ -76,7 +76,7 @@ pub(crate) struct Stages {
     pub(crate) copies: Copies,
     pub(crate) servers: ServerReports,
     rollout: Rollout,
-    pub(crate) waits: Waits,
+    pub(crate) slots_in_use: SlotsInUse,
     pub(crate) load: LoadBalance,
     pub(crate) election: Election,
     sizing: Sizing,
@@ -94,7 +94,7 @@ struct Placement {
     /// Slots that were in quarantine when the round began.
     suspects: SlotSet,
     /// Set where slots in use stay.
-    hold: Option<Hold>,
+    pinned: Option<PinnedSlots>,
 }
 
 impl Stages {
@@ -113,7 +113,7 @@ impl Stages {
         let slot_owners = copies::are_in_use(facts).then(|| copies::slot_owners(facts, &drafts));
         let dispositions = self.update_members(facts, &mut drafts);
         let round = self.follow_copies(facts, &dispositions, slot_owners, &mut drafts, in_transit);
-        let placement = self.judge_owners(facts, &dispositions, &drafts, in_transit);
+        let placement = self.judge_owners(facts, &dispositions, &drafts, in_transit)?;
         self.place_slots(facts, placement, &mut drafts)?;
         if let Some(round) = round {
             self.copies.after_placement(facts, round, &mut drafts);
@@ -274,7 +274,7 @@ impl Stages {
         dispositions: &Dispositions,
         drafts: &[Draft],
         in_transit: bool,
-    ) -> Placement {
+    ) -> Result<Placement, PlanError> {
         let maps = drafts.iter().map(|draft| &draft.map);
         let mut cells = owners::judge(facts, &self.history, dispositions, maps);
         let has_promotions = copies::keep_promoted(&mut cells, drafts);
@@ -286,12 +286,24 @@ impl Stages {
         let is_automatic = facts.policy.balancing.mode == Automation::Automatic;
         let may_balance = self.may_balance(facts, in_transit) && !has_promotions;
         self.copies.assign_roles(facts, &mut cells, may_balance);
-        let hold = self.waits.hold(facts, &cells, is_automatic, in_transit);
+        let group_size = if in_transit {
+            1
+        } else {
+            group_size(facts, &cells)
+        };
+        let conditions = Conditions {
+            drains: is_automatic,
+            balances: may_balance,
+            in_transit,
+            group_size,
+            quarantined: &self.quarantine.slots(),
+        };
+        let pinned = self.slots_in_use.pin(facts, &cells, &conditions)?;
         // An idle slot may move twice. And the sooner new pods have slots, the fewer sessions begin
         // on pods that are about to end.
         // With replicas a rollout only promotes, so there is nothing to hold back.
         let rolls = self.rollout.is_progressing(facts, &cells)
-            && hold.is_none()
+            && pinned.is_none()
             && !copies::are_replicated(facts, &cells);
         if may_balance && rolls {
             // A drain does not wait for the end of a rollout.
@@ -300,25 +312,13 @@ impl Stages {
                 drained.role = Role::Ends;
             }
         }
-        let group_size = if in_transit {
-            1
-        } else {
-            group_size(facts, &cells)
-        };
-        let groups: Vec<Group> = self.groups(&cells, group_size, hold.as_ref()).collect();
-        match &hold {
-            Some(_) if in_transit => self.waits.pause(),
-            Some(hold) if may_balance => self.waits.note(facts, hold, &cells, &groups),
-            Some(hold) => self.waits.note(facts, hold, &cells, &[]),
-            None => {}
-        }
-        Placement {
-            groups,
+        Ok(Placement {
+            groups: self.groups(&cells, group_size, pinned.as_ref()).collect(),
             group_size,
             balances: may_balance && !rolls,
             suspects,
-            hold,
-        }
+            pinned,
+        })
     }
 
     /// Computes the shares in each group, and moves slots accordingly.
@@ -348,8 +348,8 @@ impl Stages {
             };
             group.carry_out(drafts, &moves, load_gain);
         }
-        if let Some(hold) = &placement.hold {
-            hold.finish(facts, drafts);
+        if let Some(pinned) = placement.pinned {
+            pinned.finish(drafts);
         }
         for draft in drafts {
             self.quarantine.place(draft);
@@ -377,12 +377,12 @@ impl Stages {
         &self,
         cells: &[JudgedCell<'_>],
         group_size: usize,
-        hold: Option<&Hold>,
+        pinned: Option<&PinnedSlots>,
     ) -> impl Iterator<Item = Group> {
-        let pinned = self.quarantine.slots();
+        let quarantined = self.quarantine.slots();
         cells
             .chunks(group_size)
-            .map(move |cells| Group::of(cells, &pinned, hold))
+            .map(move |cells| Group::of(cells, &quarantined, pinned))
     }
 
     /// The moves that even out a group.
@@ -457,6 +457,7 @@ fn first_draft(facts: &Facts<'_>) -> Option<Draft> {
             replicas: Vec::new(),
             disks: Vec::new(),
             folders: None,
+            idle_owners: Vec::new(),
             moves: Vec::new(),
         }))
     })

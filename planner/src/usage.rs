@@ -1,17 +1,20 @@
 //! Which slots are in use, according to the routers.
 //!
-//! The operator asks all routers once a second, and again just before a plan. The time of each
-//! slot's last use is kept here, so it survives the router that saw it. Where a router may have
-//! seen requests that it has not reported, the use is unknown, and no slot counts as idle.
+//! The operator asks all routers once a second, and again when it has them park the slots of a
+//! move. The time of each slot's last use is kept here, so it survives the router that saw it.
+//! Where a router may have seen requests that it has not reported, the use is unknown, and no slot
+//! counts as idle.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use slotmesh_mesh::identity::Uid;
+use slotmesh_mesh::parking::Parking;
 use slotmesh_mesh::slot::{Slot, SlotSet};
 use slotmesh_mesh::time::Instant;
 
 use crate::UsePolicy;
+use crate::records::Records;
 
 /// Time that a router has to answer.
 pub const USE_POLL_TIMEOUT: Duration = Duration::from_secs(1);
@@ -19,8 +22,11 @@ const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// A terminating router exits only after this time without a request. So if it answered within
 /// this time before it was gone, it has reported every request.
 const QUIET_BEFORE_EXIT: Duration = Duration::from_secs(2);
-/// A plan may rely on a poll for this time after its end.
-const FRESH_FOR: Duration = Duration::from_millis(250);
+/// The time of a router that was silent at the last poll, while the others have requests parked.
+const SILENT_ROUTER_TIMEOUT: Duration = Duration::from_millis(100);
+/// A round may move parked slots for this time after the poll began. The rest of
+/// [`slotmesh_mesh::parking::PARKING_TIME`] is left for the write and for the map's way.
+const PARKING_USABLE_FOR: Duration = Duration::from_millis(1250);
 /// Uptimes are whole seconds, by another clock.
 const UPTIME_ERROR: Duration = Duration::from_secs(2);
 
@@ -31,9 +37,23 @@ pub struct UsePoll {
     idle: Duration,
     /// When each router was asked the last question that it answered.
     asked: BTreeMap<Uid, Instant>,
+    /// The routers that did not answer the last poll.
+    silent: BTreeSet<Uid>,
+    /// What each router has to park before it is asked.
+    pub parking: Option<Parking>,
 }
 
 impl UsePoll {
+    /// Time that a router has to answer.
+    #[must_use]
+    pub fn timeout(&self, router: Uid) -> Duration {
+        if self.parking.is_some() && self.silent.contains(&router) {
+            SILENT_ROUTER_TIMEOUT
+        } else {
+            USE_POLL_TIMEOUT
+        }
+    }
+
     /// How far back to ask a router: to its last answer.
     #[must_use]
     pub fn within_seconds(&self, router: Uid) -> u64 {
@@ -123,14 +143,26 @@ impl Router {
     }
 }
 
+/// How far the routers are with parking the slots of the next move.
+#[derive(Clone, Debug, Default)]
+enum ParkingStep {
+    #[default]
+    None,
+    /// The next poll parks these slots.
+    Due(SlotSet),
+    /// That poll is under way.
+    Asked,
+    /// It began at this time, and has ended.
+    Answered(Parking, Instant),
+}
+
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Usage {
     /// When this planner found slots that another operator had given out.
     took_over: Option<Instant>,
-    /// When the last poll began, and when it ended.
-    polled: Option<(Instant, Instant)>,
-    /// A plan waits for the next poll.
-    is_awaited: bool,
+    /// When the last poll began that has ended.
+    polled: Option<Instant>,
+    parking: ParkingStep,
     routers: BTreeMap<Uid, Router>,
     /// The last router that took its knowledge with it, and when that was noticed.
     lost: Option<(String, Instant)>,
@@ -156,21 +188,63 @@ impl Usage {
 
     pub(crate) fn next_poll(&self) -> Instant {
         match self.polled {
-            Some((began, _)) if !self.is_awaited => began + POLL_INTERVAL,
+            Some(began) if !self.is_parking_due() => began + POLL_INTERVAL,
             _ => Instant::ZERO,
         }
     }
 
-    /// Makes the next poll due at once.
-    pub(crate) fn await_poll(&mut self) {
-        self.is_awaited = true;
+    pub(crate) fn has_polled(&self) -> bool {
+        self.polled.is_some()
     }
 
-    /// Whether the last poll has only just ended. One whose answers lay unread is not fresh.
-    pub(crate) fn is_fresh(&self, now: Instant) -> bool {
-        let answered = |(began, ended): (Instant, Instant)| ended.min(began + USE_POLL_TIMEOUT);
-        self.polled
-            .is_some_and(|it| now <= answered(it) + FRESH_FOR)
+    /// Makes a poll due at once that parks these slots, unless there are none.
+    pub(crate) fn request_parking(&mut self, slots: SlotSet) {
+        if !slots.is_empty() {
+            self.parking = ParkingStep::Due(slots);
+        }
+    }
+
+    pub(crate) fn is_parking_due(&self) -> bool {
+        matches!(self.parking, ParkingStep::Due(_))
+    }
+
+    /// Whether a parking has been requested, and a round can still use it.
+    pub(crate) fn is_parking(&self, now: Instant) -> bool {
+        match &self.parking {
+            ParkingStep::None => false,
+            ParkingStep::Due(_) | ParkingStep::Asked => true,
+            ParkingStep::Answered(_, began) => now <= *began + PARKING_USABLE_FOR,
+        }
+    }
+
+    /// The slots that a round may move now, because the routers have parked them.
+    pub(crate) fn parked(&self, now: Instant, records: &Records) -> SlotSet {
+        let ParkingStep::Answered(parking, _) = &self.parking else {
+            return SlotSet::empty();
+        };
+        if !self.is_parking(now) {
+            return SlotSet::empty();
+        }
+        // Routers let a slot go when it gets a new token, for whatever reason.
+        let mut parked = SlotSet::empty();
+        for (epoch, slots) in &parking.slots {
+            let ownerships = records.current().flat_map(|map| &map.ownership);
+            let tokens = ownerships.flat_map(|ownership| ownership.tokens.iter());
+            let renewed = tokens.filter(|(token, _)| token > epoch);
+            parked = parked.union(&slots.difference(&renewed.map(|(_, slots)| slots).collect()));
+        }
+        parked
+    }
+
+    /// Ends a parking whose poll has ended.
+    pub(crate) fn take_answered_parking(&mut self) -> Option<Parking> {
+        match std::mem::take(&mut self.parking) {
+            ParkingStep::Answered(parking, _) => Some(parking),
+            step => {
+                self.parking = step;
+                None
+            }
+        }
     }
 
     /// The slots that routers have reported, and that were not idle at the last poll.
@@ -186,13 +260,38 @@ impl Usage {
         }
     }
 
-    pub(crate) fn begin_poll(&self, now: Instant, policy: UsePolicy) -> UsePoll {
+    pub(crate) fn begin_poll(
+        &mut self,
+        now: Instant,
+        policy: UsePolicy,
+        records: &Records,
+    ) -> UsePoll {
+        let mut parking = None;
+        match &self.parking {
+            ParkingStep::Due(slots) => {
+                let by_cell = records.current();
+                let by_cell = by_cell.map(|map| (map.epoch, map.slots.intersection(slots)));
+                parking = Some(Parking {
+                    id: now.as_micros(),
+                    slots: by_cell.filter(|(_, slots)| !slots.is_empty()).collect(),
+                });
+                self.parking = ParkingStep::Asked;
+            }
+            // The poll that parked was given up.
+            ParkingStep::Asked => self.parking = ParkingStep::None,
+            ParkingStep::None | ParkingStep::Answered(..) => {}
+        }
         let routers = self.routers.iter();
-        let asked = routers.filter_map(|(uid, router)| Some((*uid, router.asked?)));
+        let asked = routers
+            .clone()
+            .filter_map(|(uid, router)| Some((*uid, router.asked?)));
+        let silent = routers.filter(|(_, router)| router.state == RouterState::Silent);
         UsePoll {
             began: now,
             idle: policy.idle,
             asked: asked.collect(),
+            silent: silent.map(|(uid, _)| *uid).collect(),
+            parking,
         }
     }
 
@@ -221,8 +320,10 @@ impl Usage {
         self.last_use.retain(|_, at| now < *at + poll.idle);
         let numbers = self.last_use.keys().map(|slot| slot.number());
         self.reported = numbers.map(|number| (number, number)).collect();
-        self.polled = Some((poll.began, now));
-        self.is_awaited = false;
+        self.polled = Some(poll.began);
+        if let Some(parking) = &poll.parking {
+            self.parking = ParkingStep::Answered(parking.clone(), poll.began);
+        }
         let since = self.unknown_since.unwrap_or(now);
         self.unknown_since = self.gap(now, poll.idle).map(|_| since);
     }

@@ -44,7 +44,7 @@ pub struct Config {
     #[arg(long, env = "SLOTMESH_ROUTER_HTTP_PORT", default_value_t = 7404)]
     pub port: u16,
 
-    /// Port for /metrics, /readyz, /livez and /v1/use.
+    /// Port for /metrics, /readyz, /livez, and for the operator.
     #[arg(long, env = "SLOTMESH_METRICS_PORT", default_value_t = 7403)]
     pub metrics_port: u16,
 
@@ -81,6 +81,10 @@ pub struct Config {
     #[arg(long, env = "SLOTMESH_ROUTER_IDLE_SECONDS")]
     #[arg(value_parser = value_parser!(u64).range(1..=u32::MAX.into()))]
     pub idle_seconds: Option<u64>,
+
+    /// SHA-256 of the token with which the operator parks slots before it moves them, in hex.
+    #[arg(long, env = "SLOTMESH_ROUTER_OPERATOR_TOKEN_SHA256", value_parser = sha256)]
+    pub operator_token_sha256: Option<[u8; 32]>,
 
     /// Shown to agents that take load only from known senders.
     #[arg(long, env = "SLOTMESH_LOAD_TOKEN", hide_env_values = true, value_parser = bearer)]
@@ -146,6 +150,14 @@ fn host_and_port(text: &str) -> Result<String, &'static str> {
     let is_plain = url.scheme_str() == Some("http") && url.path() == "/";
     let host = url.host().filter(|_| is_plain).ok_or(FORM)?;
     Ok(format!("{host}:{}", url.port_u16().unwrap_or(80)))
+}
+
+fn sha256(hex: &str) -> Result<[u8; 32], &'static str> {
+    let bytes = hex.as_bytes().chunks(2);
+    let bytes = bytes.map(|pair| u8::from_str_radix(str::from_utf8(pair).ok()?, 16).ok());
+    let bytes: Option<Vec<u8>> = bytes.collect();
+    let hash = bytes.and_then(|bytes| bytes.try_into().ok());
+    hash.ok_or("a SHA-256 is 64 hex digits")
 }
 
 fn bearer(token: &str) -> Result<HeaderValue, &'static str> {

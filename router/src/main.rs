@@ -72,6 +72,7 @@ async fn run(mut config: Config) -> io::Result<()> {
     tokio::spawn(agent::follow::run(router.clone()));
     tokio::spawn(agent::load::report(router.clone()));
     tokio::spawn(routes::tick_upstreams(router.routes.subscribe()));
+    tokio::spawn(tick_parked_slots(router.clone()));
     for listener in probes {
         tokio::spawn(server::admin::serve(listener, router.clone()));
     }
@@ -84,4 +85,11 @@ async fn run(mut config: Config) -> io::Result<()> {
     }
     server::shutdown::drain(&router).await;
     Ok(())
+}
+
+async fn tick_parked_slots(router: Arc<Router>) {
+    if let Some(parked) = &router.parked {
+        let count = |late: usize| router.metrics.late_moves.inc_by(late as u64);
+        parked.tick(&router.routes, count).await;
+    }
 }

@@ -7,6 +7,7 @@ mod connect;
 mod deliver;
 mod exchange;
 mod grpc;
+mod park;
 mod prepare;
 mod respond;
 pub mod socket;

@@ -8,6 +8,7 @@ use tokio::time::Instant;
 use crate::config::Config;
 use crate::message::error::Refusal;
 use crate::routes::Routes;
+use crate::routes::parking::ParkedSlots;
 use crate::routes::usage::Usage;
 use crate::telemetry::log::ErrorLog;
 use crate::telemetry::metrics::Metrics;
@@ -17,6 +18,8 @@ pub struct Router {
     pub routes: watch::Sender<Arc<Routes>>,
     pub phase: watch::Sender<Phase>,
     pub usage: Usage,
+    /// Set if the operator moves slots in two steps.
+    pub parked: Option<ParkedSlots>,
     pub metrics: Metrics,
     pub log: ErrorLog,
 }
@@ -33,8 +36,10 @@ pub enum Phase {
 
 impl Router {
     pub fn new(config: Config) -> prometheus::Result<Self> {
+        let parks = config.operator_token_sha256.is_some();
         Ok(Self {
             config,
+            parked: parks.then(|| ParkedSlots::new(Instant::now())),
             routes: watch::Sender::default(),
             phase: watch::Sender::new(Phase::Serving),
             usage: Usage::new(Instant::now()),

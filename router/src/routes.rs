@@ -1,6 +1,7 @@
 //! The table, with the connections to its pods.
 
 mod assign;
+pub mod parking;
 pub mod usage;
 
 use std::collections::BTreeMap;
@@ -114,6 +115,10 @@ impl Routes {
             Some(is_in_use) => assign::shared_slot(slots, is_in_use)?,
             None => assign::any_slot(slots)?,
         })
+    }
+
+    pub fn upstreams(&self) -> impl Iterator<Item = &Upstream> {
+        self.upstreams.iter().map(Arc::as_ref)
     }
 
     /// Whether the route's pod has had the slot all the time. A changed token shows that another

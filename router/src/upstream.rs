@@ -39,6 +39,7 @@ pub struct Upstream {
     /// Lets a burst of calls share one new HTTP/2 connection.
     connecting: tokio::sync::Mutex<()>,
     running: AtomicU32,
+    streams: AtomicU32,
     recent: AtomicU32,
 }
 
@@ -62,6 +63,7 @@ impl Upstream {
             state: Mutex::default(),
             connecting: tokio::sync::Mutex::default(),
             running: AtomicU32::new(0),
+            streams: AtomicU32::new(0),
             recent: AtomicU32::new(0),
         }
     }
@@ -105,6 +107,22 @@ impl Upstream {
 
     pub fn end_request(&self) {
         self.running.fetch_sub(1, Relaxed);
+    }
+
+    pub fn begin_stream(&self) {
+        self.streams.fetch_add(1, Relaxed);
+    }
+
+    pub fn end_stream(&self) {
+        self.streams.fetch_sub(1, Relaxed);
+    }
+
+    pub fn running(&self) -> u32 {
+        self.running.load(Relaxed)
+    }
+
+    pub fn streams(&self) -> u32 {
+        self.streams.load(Relaxed)
     }
 
     /// How much this router uses the pod: its open streams and requests, and its recent requests.

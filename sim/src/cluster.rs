@@ -43,7 +43,7 @@ use agenda::Agenda;
 use agents::Request;
 use gossip::{Gossip, Notice, OperatorId};
 use incidents::Incident;
-use invariants::{Acting, Ledger};
+use invariants::{Acting, Ledger, PlannedMove};
 pub use invariants::{Rule, Violation};
 use kubernetes::Kubernetes;
 pub use life::{Life, live};
@@ -100,6 +100,8 @@ enum Due {
         to: OperatorId,
     },
     Write(Box<SlowWrite>),
+    /// A visitor's request for this slot reaches a router.
+    Request(Slot),
 }
 
 /// A run.
@@ -120,6 +122,7 @@ struct Cluster {
     poison: Option<Slot>,
     /// Time between two periodic observations of the mesh by the operator.
     tick: Duration,
+    planned_moves: Vec<PlannedMove>,
     ledger: Ledger,
     acting: Acting,
     trace: Trace,
@@ -147,6 +150,7 @@ impl Cluster {
             sessions: Sessions::new(&setup),
             poison: None,
             tick: SECOND,
+            planned_moves: Vec::new(),
             ledger: Ledger::default(),
             acting: Acting::default(),
             trace: Trace::new(traced),
@@ -221,7 +225,7 @@ impl Cluster {
                 }
                 self.check_recovery()?;
                 if self.setup.keeps_slots {
-                    self.sessions.visit(self.now);
+                    self.visit()?;
                     self.note_unknown_use();
                 }
             }
@@ -231,6 +235,7 @@ impl Cluster {
             Due::OperatorStarts => self.start_operator(),
             Due::OperatorEnds(operator) => self.end_operator(operator),
             Due::LeaseReturns { from, to } => self.return_lease(from, to),
+            Due::Request(slot) => self.on_request(slot)?,
             Due::Write(write) => self.on_slow_write(*write)?,
         }
         Ok(())

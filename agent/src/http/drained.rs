@@ -1,4 +1,5 @@
 //! `GET /v1/self/drained`: answers when an owner has given all its slots away, for a preStop hook.
+//! If no other pod can take them, it answers when they are idle.
 //!
 //! Any agent can tell that from the maps. So none leads to the agent on the owner's node, which may
 //! end together with the pod.
@@ -99,7 +100,7 @@ impl Holds {
 
     fn by(map: &CellMap, name: &OwnerName) -> Self {
         match name.within(map) {
-            Some(owner) if !owner.slots.is_empty() => Self::Slots,
+            Some(owner) if !owner.slots.is_empty() && !owner.idle => Self::Slots,
             _ if map.stale => Self::Unknown,
             _ => Self::Nothing,
         }

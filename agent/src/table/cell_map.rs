@@ -94,6 +94,9 @@ pub(crate) struct Owner {
     /// The owner terminates or is drained, and still has slots.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(crate) draining: bool,
+    /// The owner terminates, nobody uses its slots, and no other pod can take them.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) idle: bool,
     /// The owner's cell. Set only in a line that bridges another cell's slots ([`super::feed`]).
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) cell: Option<String>,
@@ -196,6 +199,7 @@ impl CellMap {
             slots: owner.slots.clone(),
             unhealthy: snapshot.lost_owners.contains(&owner.uid),
             draining: owner.is_draining(),
+            idle: map.idle_owners.binary_search(&owner.uid).is_ok(),
             cell: None,
             provisional: Some(owner.slots.difference(&recorded.slots)),
         });

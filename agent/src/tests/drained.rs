@@ -3,7 +3,7 @@
 use std::time::{Duration, Instant};
 
 use serde_json::Value;
-use slotmesh_mesh::map::{Map, WIRE_VERSION};
+use slotmesh_mesh::map::{Map, OwnerSettings, Ownership, WIRE_VERSION};
 use tokio::task::JoinHandle;
 
 use super::fixture::map;
@@ -52,6 +52,21 @@ async fn the_map_says_who_is_draining() {
         assert_eq!(map["owners"][0]["draining"], Value::Null);
         assert_eq!(map["owners"][1]["draining"], shown);
     }
+}
+
+#[tokio::test]
+async fn an_idle_owner_may_end_with_its_slots() {
+    let server = Server::start(long_limits()).await;
+    let hook = hook(&server).await;
+    let mut map = with_slots(8, "9000");
+    map.protocol.wire_version = WIRE_VERSION;
+    map.ownership = Some(Ownership {
+        settings: OwnerSettings::default(),
+        tokens: [(8, map.owned())].into_iter().collect(),
+    });
+    map.idle_owners = vec![map.members[1].owners[0].uid];
+    server.publish(sign(map));
+    assert_eq!(hook.await.unwrap(), 204);
 }
 
 #[tokio::test]

@@ -55,6 +55,7 @@ pub(crate) fn map(epoch: u64) -> Map {
         replicas: Vec::new(),
         disks: Vec::new(),
         folders: None,
+        idle_owners: Vec::new(),
         moves: Vec::new(),
         directory: Vec::new(),
         ownership: None,

@@ -42,11 +42,16 @@ pub async fn for_leases(test_cluster: &mut TestCluster) -> Result<()> {
 }
 
 /// A pod with the manual's preStop hook stays as long as its room is used, and not much longer.
+/// That holds also if it has left the selector, or if nobody can take its slots.
 pub async fn until_drained(test_cluster: &mut TestCluster) -> Result<()> {
     const IDLE_SECONDS: u64 = 5;
     let workload = Workload("hooked");
     let nodes = test_cluster.add_nodes(workload.0, 3).await?;
     let mut spec = fixture::unhurried();
+    spec["owners"] =
+        json!({"selector": {"matchLabels": {"app": workload.0}}, "port": routed::PORT});
+    spec["owners"]["selector"]["matchExpressions"] =
+        json!([{"key": "retired", "operator": "DoesNotExist"}]);
     spec["balancing"] = json!({"keepSlotsInUse": {"idleSeconds": IDLE_SECONDS}});
     let counters = Counters {
         workload,
@@ -70,7 +75,7 @@ pub async fn until_drained(test_cluster: &mut TestCluster) -> Result<()> {
     });
 
     plane
-        .kubectl(&["delete", "pod", &pod.name, "-n", NAMESPACE, "--wait=false"])
+        .kubectl(&["label", "pod", &pod.name, "-n", NAMESPACE, "retired=true"])
         .await?;
     wait::until(
         "the pod to have only the slot in use",
@@ -83,6 +88,22 @@ pub async fn until_drained(test_cluster: &mut TestCluster) -> Result<()> {
             Ok(Some(()))
         },
     )
+    .await?;
+    plane
+        .kubectl(&["delete", "pod", &pod.name, "-n", NAMESPACE, "--wait=false"])
+        .await?;
+    wait::until("the status to know the pod's end", DEADLINE, async || {
+        let conditions = test_cluster
+            .cluster(workload.0)
+            .await?
+            .status
+            .context("no status")?
+            .conditions;
+        Ok(conditions
+            .iter()
+            .any(|condition| condition.message.contains("(terminating"))
+            .then_some(()))
+    })
     .await?;
     let agents = test_cluster.agents(workload.0).await?;
     let agent = agents
@@ -107,18 +128,14 @@ pub async fn until_drained(test_cluster: &mut TestCluster) -> Result<()> {
         unused.elapsed()
     );
 
-    // The last pods have nobody to give their slots to, so nothing may delete them with their own
-    // grace period.
-    for what in [
-        "deployment hooked --cascade=orphan",
-        "replicaset -l app=hooked --cascade=orphan",
-        "pod -l app=hooked --grace-period=1",
-    ] {
-        let words = ["delete", "-n", NAMESPACE].into_iter();
-        plane
-            .kubectl(&Vec::from_iter(words.chain(what.split(' '))))
-            .await?;
-    }
+    // The last pods have nobody to give their slots to.
+    plane
+        .kubectl(&["delete", "deployment", workload.0, "-n", NAMESPACE])
+        .await?;
+    wait::until("the last pods to end", DEADLINE, async || {
+        Ok(workload.pods(&client).await?.is_empty().then_some(()))
+    })
+    .await?;
     fixture::delete_cluster(test_cluster, workload.0).await?;
     nodes.remove().await;
     Ok(())

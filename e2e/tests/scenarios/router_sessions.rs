@@ -9,10 +9,12 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result, anyhow, ensure};
 use serde_json::json;
 use slotmesh_api::WaitingSlots;
+use slotmesh_api::names::PORT_METRICS;
+use slotmesh_e2e::node::Nodes;
 use slotmesh_e2e::record::Record;
 use slotmesh_e2e::routed::{self, Requests, Service, Workload};
 use slotmesh_e2e::test_cluster::{NAMESPACE, TestCluster};
-use slotmesh_e2e::wait;
+use slotmesh_e2e::{http, wait};
 
 use crate::children::get;
 use crate::expect::{condition, event};
@@ -21,6 +23,8 @@ use crate::router_objects::kubectl;
 use crate::{DEADLINE, fixture};
 
 const SAMPLE: &str = include_str!("../../../deploy/samples/sessions.yaml");
+const SLOTS_IN_USE: &str =
+    r#"slotmesh_cluster_slots_in_use{gossipcluster="visits",namespace="default"}"#;
 pub const VISITS: Workload = Workload("visits");
 pub const NAME: &str = VISITS.0;
 /// Each visitor of a group sends a request every two seconds.
@@ -46,6 +50,12 @@ pub async fn run(test_cluster: &mut TestCluster) -> Result<()> {
     let early = visitors(service.address, "early").await?;
     VISITS.scale(test_cluster, 4).await?;
     let late = visitors(service.address, "late").await?;
+    wait::until("a gauge of the slots in use", DEADLINE, async || {
+        let in_use = test_cluster.leader().await?.metric(SLOTS_IN_USE).await?;
+        ensure!((50.0..=60.0).contains(&in_use), "{in_use} slots");
+        Ok(Some(()))
+    })
+    .await?;
     kubectl(test_cluster, "scale deployment visits --replicas=2").await?;
     let waiting = only_slots_in_use_wait(test_cluster).await?;
     wait_is_reported(test_cluster, &waiting).await?;
@@ -60,7 +70,7 @@ pub async fn run(test_cluster: &mut TestCluster) -> Result<()> {
     // The terminating pods end long before their grace period does.
     VISITS.serving(test_cluster, 2).await?;
 
-    a_drain_ends_at_its_limit(test_cluster, &service).await?;
+    a_drain_ends_at_its_limit(test_cluster, &nodes).await?;
     delete_sample(test_cluster).await?;
     nodes.remove().await;
     Ok(())
@@ -83,7 +93,7 @@ pub async fn apply_sample(test_cluster: &TestCluster, changes: &[(&str, &str)]) 
 }
 
 pub async fn delete_sample(test_cluster: &TestCluster) -> Result<()> {
-    // Nobody can take the slots of the last pods, so their hooks would wait for the grace period.
+    // The hooks of the last pods would wait until their slots are idle.
     kubectl(test_cluster, "delete deployment visits").await?;
     kubectl(test_cluster, "delete pods -l app=visits --force").await?;
     fixture::delete_cluster(test_cluster, NAME).await
@@ -204,21 +214,64 @@ async fn roll_the_routers(test_cluster: &TestCluster) -> Result<()> {
     .await
 }
 
-async fn a_drain_ends_at_its_limit(test_cluster: &TestCluster, service: &Service) -> Result<()> {
+/// The second router gets no map at that moment, and yet sends no request to the old pod after the
+/// new one has answered.
+async fn a_drain_ends_at_its_limit(test_cluster: &TestCluster, nodes: &Nodes) -> Result<()> {
+    let routers = VISITS.routers(&test_cluster.plane.client()).await?;
+    let (first, second) = (&routers[0], &routers[1]);
+    let pod_behind = async |router: SocketAddr| {
+        let answer = routed::get(format!("http://{router}/?visitor=early-0")).await?;
+        anyhow::Ok(answer.split(' ').next().unwrap_or_default().to_owned())
+    };
+    let staying = visitors(first.address, "early").await?;
+    let old = pod_behind(first.address).await?;
+    let agents = test_cluster.agents(NAME).await?;
+    let agent = agents.iter().find(|agent| agent.node == second.node);
+    let agent = agent.context("no agent beside the router")?;
+
     let patch = json!({"spec": {"balancing": {"keepSlotsInUse": {"maxWaitSeconds": 2}}}});
     kubectl(
         test_cluster,
         &format!("patch gossip {NAME} --type=merge -p {patch}"),
     )
     .await?;
-    let staying = visitors(service.address, "early").await?;
-    let pod = VISITS.pods(&test_cluster.plane.client()).await?.remove(0);
-    let drain = ["drain", &format!("pod/{}", pod.name), "--wait"];
-    let screen = plugin(test_cluster, test_cluster.plane.kubeconfig(), &drain, 0).await?;
+    let drain = ["drain", &format!("pod/{old}"), "--wait"];
+    let drain = plugin(test_cluster, test_cluster.plane.kubeconfig(), &drain, 0);
+    let across_the_move = async {
+        condition(test_cluster, NAME, "Rebalancing", "SlotsInUse").await?;
+        // A router leaves a silent agent after 2 s, so the agent stops shortly before the limit.
+        tokio::time::sleep(Duration::from_millis(500)).await;
+        nodes.freeze(NAMESPACE, &agent.name)?;
+        wait::until("the new pod to answer", DEADLINE, async || {
+            Ok((pod_behind(first.address).await? != old).then_some(()))
+        })
+        .await?;
+        let answer = pod_behind(second.address).await;
+        nodes.return_pod(NAMESPACE, &agent.name)?;
+        answer
+    };
+    let (screen, pod) = tokio::try_join!(drain, across_the_move)?;
     ensure!(screen.contains("for 2 s at most"), "{screen}");
     println!(
         "  {}",
         event(test_cluster, NAME, "SlotsInterrupted", "").await?
     );
+    if pod == old {
+        // On a very slow machine the map can take longer than routers wait. They count that.
+        let metrics = format!(
+            "http://{}/metrics",
+            SocketAddr::new(second.address.ip(), PORT_METRICS)
+        );
+        wait::until(
+            "the router to excuse the old pod's answer",
+            DEADLINE,
+            async || {
+                let late = http::metrics(&metrics).await?["slotmesh_router_late_moves_total"];
+                Ok((late > 0.0).then_some(()))
+            },
+        )
+        .await?;
+        println!("  the map came too late for the second router");
+    }
     staying.stop().await.map(drop)
 }

@@ -171,6 +171,7 @@ impl Difference {
             replicas: Vec::new(),
             disks: Vec::new(),
             folders: None,
+            idle_owners: Vec::new(),
             moves: Vec::new(),
         };
         let (ownership, unknown) = self.trailer.read_into(&mut map)?;

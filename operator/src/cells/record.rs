@@ -5,6 +5,7 @@
 
 mod disks;
 mod folders;
+mod idle_owners;
 mod moves;
 mod ownership;
 mod replicas;
@@ -70,6 +71,7 @@ pub fn to_object(
         replicas: replicas::out(map, key),
         disks: disks::out(map, key)?,
         folders: folders::out(map, key)?,
+        idle_owners: idle_owners::out(map, key),
         seal: seal_out(map, Part::Core, key),
     };
     Ok(GossipCell {
@@ -157,6 +159,7 @@ fn seals(spec: &GossipCellSpec) -> impl Iterator<Item = (Part, &String)> {
         (spec.replicas.as_ref()).map(|it| (replicas::PART, &it.seal)),
         (spec.disks.as_ref()).map(|it| (disks::PART, &it.seal)),
         (spec.folders.as_ref()).map(|folders| (folders::PART, &folders.seal)),
+        (spec.idle_owners.as_ref()).map(|owners| (idle_owners::PART, &owners.seal)),
     ]
     .into_iter()
     .flatten()
@@ -201,6 +204,7 @@ fn parse(name: &str, spec: &GossipCellSpec) -> Result<Map, RecordFailure> {
         replicas: replicas::read(spec.replicas.as_ref())?,
         disks: disks::read(spec.disks.as_ref())?,
         folders: spec.folders.as_ref().map(folders::read).transpose()?,
+        idle_owners: idle_owners::read(spec.idle_owners.as_ref())?,
     };
     map.validate()
         .map_err(|error| RecordFailure::Invalid(error.to_string()))?;

@@ -304,6 +304,8 @@ impl Reporter {
     /// What waits for the users of slots. An event tells when slots begin to wait, and when a
     /// further pod that terminates or is drained has some.
     fn slots_in_use(&mut self, report: &Report) -> SlotsInUse {
+        let clusters = &self.metrics.clusters;
+        clusters.show_slots_in_use(&self.cluster, report.slots_in_use);
         self.clock.refresh();
         let waiting = report.waiting_slots.iter().map(|it| WaitingOwner {
             pod: it.pod.clone(),

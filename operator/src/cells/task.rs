@@ -20,6 +20,7 @@ use crate::interface::{CellEvent, ClusterKey, Kubernetes, RecordFailure};
 use crate::join::{Admission, JoinEvent};
 
 use super::certificate::Certificate;
+use super::deselected_pods::DeselectedPods;
 use super::mesh::{CellMesh, MeshSettings, PollFor};
 use super::missing_pods::MissingPods;
 use super::renewals::Certificates;
@@ -59,6 +60,7 @@ pub(super) struct Task<K> {
     pub(super) store: Store<K>,
     pub(super) listing: Listing,
     pub(super) missing_pods: MissingPods<K>,
+    pub(super) deselected_pods: DeselectedPods<K>,
     pub(super) use_polls: UsePolls,
     pub(super) mesh_settings: MeshSettings,
     pub(super) meshes: BTreeMap<String, CellMesh>,
@@ -98,6 +100,9 @@ impl<K: Kubernetes> Task<K> {
                 changed = self.policy.changed() => changed.map(|()| self.take_policy())?,
                 Some(uid) = self.missing_pods.next_gone() => {
                     self.planner.pod_gone(clock::now(), uid);
+                }
+                Some((uid, pod)) = self.deselected_pods.next() => {
+                    self.planner.set_deselected_pod(clock::now(), uid, pod);
                 }
                 ended = self.use_polls.next() => {
                     if let Some((poll, answers)) = ended {
@@ -147,7 +152,7 @@ impl<K: Kubernetes> Task<K> {
             self.use_polls.reset();
             return None;
         };
-        if !self.use_polls.may_begin() {
+        if !self.use_polls.may_begin(self.planner.is_parking_due()) {
             return None;
         }
         let Some(poll) = self.planner.begin_use_poll(clock::now()) else {
@@ -187,7 +192,12 @@ impl<K: Kubernetes> Task<K> {
             self.list_again(Duration::ZERO);
         }
         self.planner.set_inventory(clock::now(), inventory);
+        self.read_unwatched_pods();
+    }
+
+    fn read_unwatched_pods(&mut self) {
         self.missing_pods.ask(self.planner.missing_pods());
+        self.deselected_pods.read(self.planner.deselected_pods());
     }
 
     async fn tick(&mut self) {
@@ -195,7 +205,7 @@ impl<K: Kubernetes> Task<K> {
         for cell in self.meshes.keys().cloned().collect::<Vec<_>>() {
             self.observe(&cell).await;
         }
-        self.missing_pods.ask(self.planner.missing_pods());
+        self.read_unwatched_pods();
         let in_force = self.planner.maps().filter(|map| map.delegation.is_empty());
         let members = in_force.flat_map(|map| &map.members);
         let overdue = self.renewals.overdue(members, std::time::Instant::now());
@@ -334,7 +344,11 @@ impl<K: Kubernetes> Task<K> {
     }
 
     async fn plan(&mut self) {
-        let writes = match self.planner.plan(clock::now()) {
+        let planned = self.planner.plan(clock::now());
+        if let Some(parking) = self.planner.take_call_off() {
+            self.use_polls.call_off(&parking);
+        }
+        let writes = match planned {
             Ok(writes) => writes,
             Err(error) => {
                 tracing::error!(
@@ -437,7 +451,7 @@ impl<K: Kubernetes> Task<K> {
 /// The wire version to try after the CRD has dropped a part of this map: the last one without the
 /// map's newest part.
 fn earlier_wire_version(map: &Map) -> u16 {
-    if map.folders.is_some() {
+    if map.folders.is_some() || !map.idle_owners.is_empty() {
         WIRE_VERSION_WITH_REPLICAS
     } else if !map.replicas.is_empty() || !map.disks.is_empty() {
         WIRE_VERSION_WITH_TRANSFERS

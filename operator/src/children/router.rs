@@ -6,7 +6,7 @@ use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use hmac::{Hmac, KeyInit, Mac};
 use serde_json::{Value, json};
-use sha2::Sha256;
+use sha2::{Digest, Sha256};
 use slotmesh_api::{KeepSlotsInUseSpec, MissingKey, OwnerProtocol, RouterKey, RouterSpec, names};
 use slotmesh_mesh::seal::SealKey;
 
@@ -27,8 +27,20 @@ const GRACE_SECONDS: u32 = 40;
 /// pod templates.
 #[must_use]
 pub fn load_token(key: &SealKey) -> Option<String> {
+    derive_token(key, b"slotmesh load token v1\0")
+}
+
+/// The token with which the operator has routers park slots. Their pods get only its hash, so
+/// reading a pod does not allow anybody to hold requests back.
+#[must_use]
+pub fn operator_token(key: &SealKey) -> String {
+    // HMAC takes a key of any length, so this never fails.
+    derive_token(key, b"slotmesh operator token v1\0").unwrap_or_default()
+}
+
+fn derive_token(key: &SealKey, purpose: &[u8]) -> Option<String> {
     let mac = Hmac::<Sha256>::new_from_slice(key.as_bytes()).ok()?;
-    let mac = mac.chain_update(b"slotmesh load token v1\0");
+    let mac = mac.chain_update(purpose);
     Some(URL_SAFE_NO_PAD.encode(mac.finalize().into_bytes()))
 }
 
@@ -227,6 +239,11 @@ fn environment(
         json!({"name": "SLOTMESH_ROUTER_MISSING_KEY", "value": missing_key}),
         json!({"name": "SLOTMESH_ROUTER_OWNER_PROTOCOL", "value": router.owner_protocol}),
     ];
+    if in_use.is_some() {
+        let hash = Sha256::digest(&parent.operator_token);
+        let hash: String = hash.iter().map(|byte| format!("{byte:02x}")).collect();
+        variables.push(json!({"name": "SLOTMESH_ROUTER_OPERATOR_TOKEN_SHA256", "value": hash}));
+    }
     // A router of 0.2.0 ignores these.
     for (name, seconds) in [
         ("SLOTMESH_ROUTER_DRAIN_SECONDS", router.drain_seconds),

@@ -23,6 +23,7 @@ pub(super) fn parent(agent: &AgentSpec) -> Parent<'_> {
         lease_seconds: None,
         verify_source_address: false,
         load_token: None,
+        operator_token: "token".to_owned(),
     }
 }
 

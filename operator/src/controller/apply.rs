@@ -78,6 +78,7 @@ pub(super) async fn children(
         verify_source_address,
         load_token: router::load_token(&keys.seal)
             .filter(|_| verify_source_address && spec.router.is_some()),
+        operator_token: router::operator_token(&keys.seal),
     };
     let agents = apply_agents(context, cluster, key, keys, &parent, memory).await;
     agents.and(apply_routers(context, cluster, key, &parent, release, memory).await)

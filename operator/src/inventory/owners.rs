@@ -13,15 +13,16 @@ use kube::core::{Selector, SelectorExt};
 use slotmesh_api::names::is_agent_or_router;
 use slotmesh_api::{GossipCluster, OwnerProbeSpec, OwnerProbeType, OwnersSpec};
 use slotmesh_mesh::map::{HttpProbe, OwnerProbe};
-use slotmesh_planner::{Readiness, SelectedPod, SelectedPods};
+use slotmesh_planner::{DeselectedPod, Readiness, SelectedPod, SelectedPods};
 
 use crate::failover::marks;
 use crate::wall_clock::WallClock;
 
 use super::{ANNOTATION_CAPACITY, NodeFacts, Nodes, capacity_of};
 
-/// Label that names the template of its Deployment from which a pod was made.
-const LABEL_TEMPLATE: &str = "pod-template-hash";
+/// Labels that name the template from which a pod was made: of a Deployment, and of an Argo
+/// Rollout.
+const LABELS_TEMPLATE: [&str; 2] = ["pod-template-hash", "rollouts-pod-template-hash"];
 /// Label that names the template for a pod of a StatefulSet or DaemonSet.
 pub(super) const LABEL_REVISION: &str = "controller-revision-hash";
 
@@ -72,8 +73,7 @@ pub fn select(
         if is_agent_or_router(labels) {
             continue;
         }
-        let phase = pod.status.as_ref().and_then(|it| it.phase.as_deref());
-        if matches!(phase, Some("Succeeded" | "Failed")) {
+        if has_finished(pod) {
             continue;
         }
         selection.matching += 1;
@@ -100,6 +100,31 @@ pub fn select(
     selection.without_port.sort();
     selection.unclear.sort();
     selection
+}
+
+fn has_finished(pod: &Pod) -> bool {
+    let phase = pod
+        .status
+        .as_ref()
+        .and_then(|status| status.phase.as_deref());
+    matches!(phase, Some("Succeeded" | "Failed"))
+}
+
+/// What the planner needs of a pod that has left the selector.
+#[must_use]
+pub fn deselected(pod: &Pod) -> DeselectedPod {
+    if has_finished(pod) {
+        return DeselectedPod::Gone;
+    }
+    let conditions = pod
+        .status
+        .as_ref()
+        .and_then(|status| status.conditions.as_deref());
+    let deletion = pod.metadata.deletion_timestamp.as_ref();
+    DeselectedPod::Exists {
+        ready: readiness(conditions.unwrap_or_default()) == Readiness::Ready,
+        ends_at: deletion.map(|at| at.0.as_duration().unsigned_abs()),
+    }
 }
 
 /// How agents probe; `None` if they do not.
@@ -214,10 +239,12 @@ fn readiness_is_probed(pod: &Pod) -> bool {
 }
 
 /// What controls the pod, and from which revision of its template the pod was made. Each template
-/// of a Deployment has a ReplicaSet of its own, whose name ends with the template's hash.
+/// of a Deployment or Rollout has a ReplicaSet of its own, whose name ends with the template's
+/// hash.
 pub(crate) fn made_from(pod: &Pod) -> (String, String) {
     let labels = pod.labels();
-    let template = labels.get(LABEL_TEMPLATE).map_or("", String::as_str);
+    let template = LABELS_TEMPLATE.iter().find_map(|name| labels.get(*name));
+    let template = template.map_or("", String::as_str);
     let revision = labels.get(LABEL_REVISION).map_or(template, String::as_str);
     let controller = pod
         .owner_references()

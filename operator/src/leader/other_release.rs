@@ -170,6 +170,7 @@ fn sample() -> GossipCell {
             replicas: None,
             disks: None,
             folders: None,
+            idle_owners: None,
             directory: Vec::new(),
             ownership: None,
             seal: "0".repeat(44),

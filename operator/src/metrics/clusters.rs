@@ -153,6 +153,8 @@ fn number(value: Option<i32>) -> i64 {
 pub struct Clusters {
     gauges: Vec<IntGaugeVec>,
     moved_slots: IntCounterVec,
+    /// It changes too often for the status, from which the other gauges are read.
+    slots_in_use: IntGaugeVec,
 }
 
 impl Clusters {
@@ -172,9 +174,16 @@ impl Clusters {
             &[namespace, cluster, "cause"],
         )?;
         registry.register(Box::new(moved_slots.clone()))?;
+        let slots_in_use = Opts::new(
+            "slotmesh_cluster_slots_in_use",
+            "Slots with a running or recent request at any router (keepSlotsInUse).",
+        );
+        let slots_in_use = IntGaugeVec::new(slots_in_use, &LABELS)?;
+        registry.register(Box::new(slots_in_use.clone()))?;
         Ok(Self {
             gauges,
             moved_slots,
+            slots_in_use,
         })
     }
 
@@ -183,6 +192,7 @@ impl Clusters {
         for cause in CAUSES {
             self.count(cluster, cause, 0);
         }
+        self.show_slots_in_use(cluster, 0);
         Series {
             all: self.clone(),
             cluster: cluster.clone(),
@@ -196,6 +206,13 @@ impl Clusters {
             self.count(cluster, &snake_case(cause), by_plan);
         }
         self.count(cluster, HANDOVER, inherited);
+    }
+
+    pub(crate) fn show_slots_in_use(&self, cluster: &ClusterKey, slots: u16) {
+        let labels = [&cluster.namespace, &cluster.name];
+        self.slots_in_use
+            .with_label_values(&labels)
+            .set(slots.into());
     }
 
     fn count(&self, cluster: &ClusterKey, cause: &str, slots: u16) {
@@ -245,7 +262,7 @@ impl Series {
 impl Drop for Series {
     fn drop(&mut self) {
         // What was never shown cannot be removed, and that is no error.
-        for gauge in &self.all.gauges {
+        for gauge in self.all.gauges.iter().chain([&self.all.slots_in_use]) {
             let _ = gauge.remove_label_values(&self.labels());
         }
         let [namespace, name] = self.labels();

@@ -135,6 +135,8 @@ pub(crate) fn set_protocol(facts: &Facts<'_>, draft: &mut Draft) {
     if version < WIRE_VERSION_WITH_FOLDERS {
         map.folders = None;
     }
+    // Placement lists them anew.
+    map.idle_owners.clear();
     map.protocol.heartbeat_interval_ms = facts.settings.heartbeat_interval_ms;
     map.protocol.mode = match facts.settings.lease_ms {
         Some(_) => Mode::Exclusive,

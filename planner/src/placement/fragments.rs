@@ -1,6 +1,8 @@
-//! Slots in use stay behind when their neighbours move, so maps get many short ranges, and many
-//! tokens. Both make the record larger. The number of slots limits what ranges can cost, and here
-//! they are joined again when they are idle. The number of tokens gets a limit of its own.
+//! Keeps the record small where slots in use stay.
+//!
+//! Such slots stay behind when their neighbours move, which leaves many short ranges, and each move
+//! adds a token. [`join`] moves idle slots so that ranges grow together again, and
+//! [`limit_tokens`] gives the slots of many tokens a single one.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -18,8 +20,11 @@ const RANGES_TOLERATED_PER_OWNER: usize = 4;
 const JOINED_MAX: u16 = 1024;
 /// Slots move only if that ends this share of the ranges. So the moves come to an end.
 const GAIN_PERCENT_MIN: usize = 5;
-/// Beyond so many tokens in a map, those of idle slots become one.
+/// Beyond so many tokens in a map, some are merged.
 const TOKENS_TOLERATED: usize = 512;
+/// So many are left out of a merge, so that it renews the tokens of few slots, and yet the next one
+/// is far away.
+const TOKENS_KEPT: usize = TOKENS_TOLERATED / 2;
 /// Most tokens of a map. Without a limit, one for each slot would take 600 KiB of the record.
 pub const TOKENS_MAX: usize = 2048;
 
@@ -48,65 +53,79 @@ fn runs(snapshot: &Snapshot) -> impl Iterator<Item = Run> {
     })
 }
 
-pub(super) fn are_many(snapshot: &Snapshot) -> bool {
+/// Whether joining ranges is worth a try.
+pub(super) fn has_many_ranges(snapshot: &Snapshot) -> bool {
     runs(snapshot).count() > RANGES_TOLERATED + RANGES_TOLERATED_PER_OWNER * snapshot.owners.len()
 }
 
 /// Moves of idle slots that leave fewer ranges and equally even shares; none if they gain little.
 pub(super) fn join(snapshot: &Snapshot, layout: &Layout) -> Result<Vec<Move>, PlanError> {
     let mut next = snapshot.clone();
-    apply(&mut next, &to_neighbours(snapshot));
+    apply(&mut next, &give_short_runs_to_neighbours(snapshot));
     let evening_out = plan_across(&next, Reach::Idle, layout);
     check(&next, Reach::Idle, &evening_out)?;
     apply(&mut next, &evening_out.moves);
     if runs(&next).count() * 100 > runs(snapshot).count() * (100 - GAIN_PERCENT_MIN) {
         return Ok(Vec::new());
     }
+    Ok(moves_between(snapshot, &next))
+}
+
+/// The moves that lead from one snapshot to another with the same owners. A slot that has moved
+/// twice in between moves once.
+fn moves_between(before: &Snapshot, after: &Snapshot) -> Vec<Move> {
     let mut moves = Vec::new();
-    for ((to, after), before) in next.owners.iter().zip(snapshot.owners.values()) {
-        let gained = after.slots.difference(&before.slots);
-        for (from, giver) in snapshot.owners.iter().filter(|_| !gained.is_empty()) {
+    for ((to, has), had) in after.owners.iter().zip(before.owners.values()) {
+        let gained = has.slots.difference(&had.slots);
+        if gained.is_empty() {
+            continue;
+        }
+        for (from, giver) in &before.owners {
             let slots = gained.intersection(&giver.slots);
-            moves.extend((!slots.is_empty()).then_some(Move {
-                from: Some(*from),
-                to: *to,
-                slots,
-            }));
+            if !slots.is_empty() {
+                moves.push(Move {
+                    from: Some(*from),
+                    to: *to,
+                    slots,
+                });
+            }
         }
     }
-    Ok(moves)
+    moves
 }
 
 /// Gives the shortest idle runs to the owner of the longer run beside each.
-fn to_neighbours(snapshot: &Snapshot) -> Vec<Move> {
+fn give_short_runs_to_neighbours(snapshot: &Snapshot) -> Vec<Move> {
     let mut all: Vec<Run> = runs(snapshot).collect();
     all.sort_unstable();
     let mut idle: Vec<(usize, Run)> = all.iter().copied().enumerate().collect();
     idle.retain(|(_, run)| !snapshot.in_use.overlaps_range(run.first, run.last));
     idle.sort_by_key(|(_, run)| run.len());
-    let takes = |run: &Run| {
-        snapshot
-            .owners
-            .get(&run.owner)
-            .is_some_and(|it| it.capacity > 0)
+    let owner_takes_slots = |run: &Run| {
+        let holding = snapshot.owners.get(&run.owner);
+        holding.is_some_and(|holding| holding.capacity > 0)
     };
+    // A run is either given away or extended: both together would join nothing.
     let (mut given, mut extended) = (BTreeSet::new(), BTreeSet::new());
-    let (mut routes, mut left) = (BTreeMap::<_, SlotSet>::new(), JOINED_MAX);
+    let (mut routes, mut slots_left) = (BTreeMap::<_, SlotSet>::new(), JOINED_MAX);
     for (place, run) in idle {
-        let beside = [place.checked_sub(1), Some(place + 1)].into_iter();
-        let neighbour = beside
-            .filter_map(|place| all.get(place?).copied())
-            .filter(|it| it.touches(run) && it.len() >= run.len())
-            .filter(|it| takes(it) && !given.contains(it))
-            .max_by_key(|it| it.len());
-        if let Some(neighbour) = neighbour.filter(|_| run.len() <= left && !extended.contains(&run))
-        {
-            left -= run.len();
-            given.insert(run);
-            extended.insert(neighbour);
-            let slots = routes.entry((run.owner, neighbour.owner)).or_default();
-            slots.insert_range(run.first, run.last);
+        if run.len() > slots_left || extended.contains(&run) {
+            continue;
         }
+        let neighbour = [place.checked_sub(1), Some(place + 1)]
+            .into_iter()
+            .filter_map(|place| all.get(place?).copied())
+            .filter(|other| other.touches(run) && other.len() >= run.len())
+            .filter(|other| owner_takes_slots(other) && !given.contains(other))
+            .max_by_key(|other| other.len());
+        let Some(neighbour) = neighbour else {
+            continue;
+        };
+        slots_left -= run.len();
+        given.insert(run);
+        extended.insert(neighbour);
+        let slots = routes.entry((run.owner, neighbour.owner)).or_default();
+        slots.insert_range(run.first, run.last);
     }
     let step = |((from, to), slots)| Move {
         from: Some(from),
@@ -127,25 +146,31 @@ fn apply(snapshot: &mut Snapshot, moves: &[Move]) {
     }
 }
 
-/// Gives the slots of many tokens one new token, in a map that is written anyway. They keep their
-/// owners. Routers close the streams of a slot whose token changes, so slots that are `in_use` get
-/// a new one only at the limit.
+/// Merges tokens in a map that is written anyway: their slots get the new map's token, and keep
+/// their owners.
+///
+/// 1. Up to [`TOKENS_TOLERATED`] tokens, none is merged.
+/// 2. Beyond that, tokens whose slots are all idle are merged, those with the fewest slots first,
+///    until [`TOKENS_KEPT`] are left.
+/// 3. Routers close the streams of a slot whose token changes. So tokens with slots that are
+///    `in_use` are merged only as far as [`TOKENS_MAX`] demands, those with the fewest first.
 pub(super) fn limit_tokens(draft: &mut Draft, in_use: &SlotSet) {
-    let tokens = draft
-        .before
-        .ownership
-        .iter()
-        .flat_map(|it| it.tokens.iter());
-    let mut tokens: Vec<&SlotSet> = tokens.map(|(_, slots)| slots).collect();
-    let count = tokens.len();
-    if count <= TOKENS_TOLERATED || !draft.is_changed() {
+    let Some(ownership) = &draft.before.ownership else {
+        return;
+    };
+    // The slots of each token.
+    let mut tokens: Vec<&SlotSet> = ownership.tokens.iter().map(|(_, slots)| slots).collect();
+    if tokens.len() <= TOKENS_TOLERATED || !draft.is_changed() {
         return;
     }
-    let used = |slots: &SlotSet| slots.intersection(in_use).len();
-    tokens.sort_by_cached_key(|slots| (used(slots), slots.len()));
-    let idle = tokens.partition_point(|slots| used(slots) == 0);
-    let at_least = (count + 2).saturating_sub(TOKENS_MAX);
-    tokens.truncate(idle.min(count - TOKENS_TOLERATED / 2).max(at_least));
+    let slots_in_use = |slots: &SlotSet| slots.intersection(in_use).len();
+    tokens.sort_by_cached_key(|slots| (slots_in_use(slots), slots.len()));
+
+    let idle = tokens.partition_point(|slots| slots_in_use(slots) == 0);
+    let harmless = idle.min(tokens.len() - TOKENS_KEPT);
+    // This map adds its own token, and the map that ends a transfer may add another.
+    let necessary = (tokens.len() + 2).saturating_sub(TOKENS_MAX);
+    tokens.truncate(harmless.max(necessary));
     let in_transfer = draft.before.outgoing().union(&draft.map.outgoing());
     let renewed = SlotSet::from_iter(tokens).difference(&in_transfer);
     draft.renewed = draft.renewed.union(&renewed);

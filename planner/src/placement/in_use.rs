@@ -1,224 +1,370 @@
-//! Slots in use stay with their living pods. This module says which slots have to stay in a round,
-//! and when the others may move.
+//! Slots in use stay with their living pods (`balancing.keepSlotsInUse`).
 //!
 //! | the owner | gives |
 //! |---|---|
 //! | has more than its share | idle slots, however long that takes |
-//! | terminates or is drained | idle slots, and all others when its time is over |
-//! | has failed, is not Ready, or is no longer selected | all slots at once |
+//! | terminates, is drained or has left the selector | idle slots, and all others at its deadline |
+//! | has failed, or is not Ready | all slots at once |
 //!
-//! Idle slots move only right after a poll of the routers, because a key that began since the poll
-//! would be interrupted. They move in batches, because each map costs every member.
+//! A slot leaves a living pod in two rounds, so that no router sends a request to the old pod
+//! while another one sends to the new:
+//!
+//! ```text
+//!   first round    all slots stay; a trial plan finds those that are due to move
+//!   poll           each router parks their new requests, and says which slots are in use
+//!   second round   the parked slots move, unless a key has begun there in the meantime
+//! ```
+//!
+//! Idle slots move in batches, because each map costs every member.
+
+mod departures;
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
 use slotmesh_mesh::identity::Uid;
+use slotmesh_mesh::limits::IDLE_OWNERS_MAX;
+use slotmesh_mesh::map::WIRE_VERSION_WITH_IDLE_OWNERS;
 use slotmesh_mesh::slot::SlotSet;
 use slotmesh_mesh::time::Instant;
 
 use crate::draft::Draft;
 use crate::facts::Facts;
-use crate::owners::{self, Judged, JudgedCell, Role};
-use crate::{UsePolicy, WaitCause, WaitingSlots};
+use crate::owners::{Judged, JudgedCell, Role};
+use crate::plan::Reach;
+use crate::{PlanError, WaitCause, WaitingSlots};
 
 use super::{Group, fragments};
+use departures::{DepartingSlots, Departures};
 
-/// Time between two maps that move idle slots, unless owners have come or gone.
+/// Time between two batches of idle slots, unless owners have come or gone.
 const BATCH_INTERVAL: Duration = Duration::from_secs(5);
-/// The last slots leave a pod this long before it is killed, so that running requests can finish.
-const BEFORE_KILL: Duration = Duration::from_secs(5);
+/// The same after a batch whose map was not recorded: requests have waited for it in vain, and
+/// would most likely do so again.
+const BATCH_INTERVAL_AFTER_FAILURE: Duration = Duration::from_secs(20);
 /// Time between two attempts to join ranges.
 const JOIN_INTERVAL: Duration = Duration::from_secs(300);
+/// If the routers cannot be asked, overdue slots move after this time without being parked. That is
+/// still before their pod is killed.
+const PARKING_WAIT_MAX: Duration = Duration::from_secs(3);
 
-/// What one round may move.
-pub(crate) struct Hold {
-    /// Slots that stay with their owners in this round, unless those have failed.
-    pub(crate) staying: SlotSet,
-    /// Idle slots may move in this round.
-    is_open: bool,
-    /// The pods that terminate or are drained, and may still keep slots.
-    leavers: Vec<(WaitingSlots, SlotSet)>,
-    /// Slots of pods that still work, and whose time is over.
-    overdue: SlotSet,
-    /// Idle slots may move for no other reason than to join ranges.
-    pub(crate) joins_ranges: bool,
+/// What the other stages allow in this round.
+pub(crate) struct Conditions<'a> {
+    /// Drained pods are to give their slots away.
+    pub(crate) drains: bool,
+    /// Shares are evened out.
+    pub(crate) balances: bool,
+    /// A transfer, split or merge is under way. Idle slots could move only within their cell, and
+    /// would soon move again.
+    pub(crate) in_transit: bool,
+    /// How many cells share their slots.
+    pub(crate) group_size: usize,
+    pub(crate) quarantined: &'a SlotSet,
 }
 
-impl Hold {
-    /// Counts the slots in use that the drafts move, and keeps their tokens few.
-    pub(crate) fn finish(&self, facts: &Facts<'_>, drafts: &mut [Draft]) {
-        let interrupted = self.overdue.intersection(facts.usage.reported());
+/// What placement must leave alone in one round.
+#[derive(Default)]
+pub(crate) struct PinnedSlots {
+    /// These slots stay with their owners, unless those have failed.
+    pub(crate) slots: SlotSet,
+    /// The other slots may move for no other reason than to join ranges.
+    pub(crate) joins_ranges: bool,
+    /// Slots that may have streams, which a new token would close.
+    busy: SlotSet,
+    /// Slots in use whose pods have reached their deadline.
+    interrupted: SlotSet,
+    /// See [`slotmesh_mesh::map::Map::idle_owners`].
+    idle_owners: Vec<Uid>,
+}
+
+impl PinnedSlots {
+    /// Completes the drafts after placement has moved slots.
+    pub(crate) fn finish(self, drafts: &mut [Draft]) {
         for draft in drafts {
-            draft.changes.interrupted = draft.moved.intersection(&interrupted).len();
-            fragments::limit_tokens(draft, &self.staying);
+            draft.changes.interrupted = draft.moved.intersection(&self.interrupted).len();
+            let map = &mut draft.map;
+            if map.protocol.wire_version >= WIRE_VERSION_WITH_IDLE_OWNERS {
+                let listed = map.owners().map(|(_, owner)| owner.uid);
+                let idle = listed.filter(|uid| self.idle_owners.binary_search(uid).is_ok());
+                map.idle_owners = idle.take(IDLE_OWNERS_MAX).collect();
+                map.idle_owners.sort_unstable();
+            }
+            fragments::limit_tokens(draft, &self.busy);
         }
     }
 }
 
-/// What is remembered about slots that wait for their users.
+/// What is remembered from round to round about the slots that wait for their users.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Waits {
-    /// Since when this planner knows that a pod terminates or is drained.
-    leaving_since: BTreeMap<Uid, Instant>,
+pub(crate) struct SlotsInUse {
+    departures: Departures,
     /// The owners of the last round, with their roles and capacities.
     owners: Vec<(Uid, Role, u16)>,
     next_batch: Instant,
     /// Set while the map has many ranges.
     next_join: Option<Instant>,
-    /// A plan is worth making when one of these slots is idle.
-    watched: SlotSet,
+    /// The slots of owners that have too many. A batch is due when one of them is idle.
+    movable_if_idle: SlotSet,
+    /// The slots of each terminating pod that nobody can relieve, and whether all were idle.
+    unrelieved: Vec<(SlotSet, bool)>,
+    /// What the last trial plan has found, until the planner asks the routers to park it.
+    to_park: SlotSet,
+    /// Overdue slots that a trial plan has found, and when they move even if they are not parked.
+    overdue: Option<(SlotSet, Instant)>,
+    /// For the status.
     pub(crate) waiting: Vec<WaitingSlots>,
 }
 
-impl Waits {
-    /// Whether a plan with fresh answers of the routers would move slots.
-    pub(crate) fn is_due(&self, facts: &Facts<'_>) -> bool {
-        let Some(policy) = facts.use_policy().filter(|_| facts.now >= self.next_batch) else {
+impl SlotsInUse {
+    /// Whether the routers' last answers call for a round.
+    pub(crate) fn needs_round(&self, facts: &Facts<'_>) -> bool {
+        let Some(policy) = facts.use_policy() else {
             return false;
         };
         let in_use = facts.usage.in_use(facts.now, policy);
-        !self.watched.difference(&in_use).is_empty()
+        let has_changed = |(slots, was_idle): &(SlotSet, bool)| {
+            slots.intersection(&in_use).is_empty() != *was_idle
+        };
+        self.is_batch_due(facts.now, &in_use) || self.unrelieved.iter().any(has_changed)
     }
 
-    /// Decides what this round may move; `None` if use does not count. `drains` says whether
-    /// drained pods are to give slots away.
-    pub(crate) fn hold(
+    fn is_batch_due(&self, now: Instant, in_use: &SlotSet) -> bool {
+        now >= self.next_batch && !self.movable_if_idle.difference(in_use).is_empty()
+    }
+
+    /// The slots that the routers have to park before the next round can move them.
+    pub(crate) fn take_slots_to_park(&mut self) -> SlotSet {
+        std::mem::take(&mut self.to_park)
+    }
+
+    /// The map that was to move parked slots has not been recorded.
+    pub(crate) fn move_has_failed(&mut self, now: Instant) {
+        self.next_batch = now + BATCH_INTERVAL_AFTER_FAILURE;
+    }
+
+    /// Decides which slots stay in this round, and which are parked for the next. Returns `None` if
+    /// use does not count.
+    pub(crate) fn pin(
         &mut self,
         facts: &Facts<'_>,
         cells: &[JudgedCell<'_>],
-        drains: bool,
-        in_transit: bool,
-    ) -> Option<Hold> {
+        conditions: &Conditions<'_>,
+    ) -> Result<Option<PinnedSlots>, PlanError> {
         let Some(policy) = facts.use_policy() else {
             *self = Self::default();
-            return None;
+            return Ok(None);
         };
-        self.follow_pods(facts, cells, drains);
-        let (mut leavers, mut overdue, mut stopped) = (Vec::new(), Vec::new(), Vec::new());
-        for cell in cells {
-            let outgoing = cell.map.outgoing();
-            for it in cell.owners.iter().filter(|it| !it.owner.slots.is_empty()) {
-                if it.role == Role::Ends && !owners::still_serves(facts, cell.map, it) {
-                    stopped.push(&it.owner.slots);
-                } else if let Some(wait) = self.wait_of(facts, policy, it) {
-                    match wait.until.is_some_and(|until| facts.has_passed(until)) {
-                        true => overdue.push(&it.owner.slots),
-                        false => leavers.push((wait, it.owner.slots.difference(&outgoing))),
-                    }
-                }
-            }
+        let owners: Vec<&Judged<'_>> = cells.iter().flat_map(|cell| &cell.owners).collect();
+        self.follow_owners(facts.now, &owners);
+        let departing = self
+            .departures
+            .sort(facts, policy, cells, conditions.drains);
+        let in_use = facts.usage.in_use(facts.now, policy);
+        let idle = if conditions.in_transit || facts.now < self.next_batch {
+            SlotSet::empty()
+        } else {
+            SlotSet::full().difference(&in_use)
+        };
+
+        // The trial plan may move all that is due, as if it were parked already.
+        let is_join_due = self.next_join.is_some_and(|at| facts.now >= at);
+        let due = idle.union(&departing.overdue).union(&departing.stopped);
+        let trial = PinnedSlots {
+            slots: SlotSet::full().difference(&due),
+            joins_ranges: is_join_due && !idle.is_empty(),
+            ..PinnedSlots::default()
+        };
+        let groups = cells.chunks(conditions.group_size);
+        let groups = groups.map(|cells| Group::of(cells, conditions.quarantined, Some(&trial)));
+        let groups: Vec<Group> = groups.collect();
+        self.note_waiting(&owners, &departing, &groups, conditions, &in_use);
+
+        // One parking ends before the next begins.
+        let is_first_round = !facts.usage.is_parking(facts.now);
+        if is_first_round {
+            let moving = trial_moves(&groups, conditions.balances)?;
+            self.choose_slots_to_park(facts, &moving, &departing, &in_use);
         }
-        // During a transfer slots could only move within their cell, and would soon move again.
-        let is_open =
-            !in_transit && facts.now >= self.next_batch && facts.usage.is_fresh(facts.now);
-        let staying = match is_open {
-            true => facts.usage.in_use(facts.now, policy),
-            false => SlotSet::full(),
-        };
-        let overdue: SlotSet = overdue.into_iter().collect();
-        Some(Hold {
-            staying: staying.difference(&overdue.union(&stopped.into_iter().collect())),
-            is_open,
-            leavers,
-            overdue,
-            joins_ranges: is_open && self.next_join.is_some_and(|at| facts.now >= at),
-        })
+        let parked = facts.usage.parked(facts.now, facts.records);
+        let has_tried_to_join =
+            !parked.is_empty() || is_first_round && trial.joins_ranges && self.to_park.is_empty();
+        self.schedule_join(facts, &groups, conditions, is_join_due && has_tried_to_join);
+
+        let mut free = departing
+            .stopped
+            .union(&self.overdue_without_parking(facts));
+        free = free.union(&parked.intersection(&departing.overdue));
+        if !conditions.in_transit {
+            free = free.union(&parked.difference(&in_use));
+        }
+        Ok(Some(PinnedSlots {
+            slots: SlotSet::full().difference(&free),
+            joins_ranges: is_join_due && !parked.is_empty() && !conditions.in_transit,
+            idle_owners: self.find_idle_owners(facts, &owners, &in_use),
+            interrupted: departing.overdue.intersection(facts.usage.reported()),
+            // Only the poll that has just parked is recent enough to show that a slot has no
+            // stream.
+            busy: if parked.is_empty() {
+                SlotSet::full()
+            } else {
+                in_use
+            },
+        }))
     }
 
-    fn follow_pods(&mut self, facts: &Facts<'_>, cells: &[JudgedCell<'_>], drains: bool) {
-        // The inventory also has the pods of a cell that is being split.
-        let pods = facts.inventory.selected.iter().flat_map(|it| &it.pods);
-        let leaving = pods.filter(|(_, pod)| pod.ending || drains && pod.capacity == 0);
-        let since = |uid: &Uid| self.leaving_since.get(uid).copied().unwrap_or(facts.now);
-        self.leaving_since = leaving.map(|(uid, _)| (*uid, since(uid))).collect();
-
-        let owners = cells.iter().flat_map(|cell| &cell.owners);
-        let owners = owners.map(|it| (it.owner.uid, it.role, it.owner.capacity));
-        let owners: Vec<_> = owners.collect();
+    /// A change of the owners does not wait for the next batch.
+    fn follow_owners(&mut self, now: Instant, owners: &[&Judged<'_>]) {
+        let describe =
+            |judged: &&Judged<'_>| (judged.owner.uid, judged.role, judged.owner.capacity);
+        let owners: Vec<_> = owners.iter().map(describe).collect();
         if owners != self.owners {
             self.owners = owners;
-            self.next_batch = facts.now;
+            self.next_batch = now;
         }
     }
 
-    /// Why and how long an owner that has to give all its slots may wait. The slots are not counted
-    /// yet.
-    fn wait_of(
-        &self,
-        facts: &Facts<'_>,
-        policy: UsePolicy,
-        it: &Judged<'_>,
-    ) -> Option<WaitingSlots> {
-        let cause = match it.role {
-            Role::Ends => WaitCause::Terminating,
-            Role::Takes | Role::StandsBy => WaitCause::Drained,
-            Role::Keeps | Role::Unready | Role::Fails | Role::Retires => return None,
-        };
-        let limit = *self.leaving_since.get(&it.owner.uid)? + policy.max_wait;
-        let killed_at = facts.inventory.selected_pod(it.owner.uid)?.ends_at;
-        Some(WaitingSlots {
-            pod: it.owner.name.clone(),
-            slots: 0,
-            cause,
-            until: Some(killed_at.map_or(limit, |at| limit.min(at - BEFORE_KILL))),
-        })
-    }
-
-    /// Notes which slots are left to move after this round, and when to look at them again.
-    /// `groups` are those in which shares are evened out.
-    pub(crate) fn note(
+    /// Notes which slots would move if they were idle.
+    fn note_waiting(
         &mut self,
-        facts: &Facts<'_>,
-        hold: &Hold,
-        cells: &[JudgedCell<'_>],
+        owners: &[&Judged<'_>],
+        departing: &DepartingSlots,
         groups: &[Group],
+        conditions: &Conditions<'_>,
+        in_use: &SlotSet,
     ) {
-        let Some(policy) = facts.use_policy() else {
+        if conditions.in_transit {
+            // A round follows anyway when the transit has ended.
+            self.movable_if_idle = SlotSet::empty();
             return;
-        };
-        let in_use = facts.usage.in_use(facts.now, policy);
-        let owners = || cells.iter().flat_map(|cell| &cell.owners);
-        let takes = |it: &Judged<'_>| matches!(it.role, Role::Takes | Role::StandsBy);
-        let anybody_takes = owners().any(|it| takes(it) && it.owner.capacity > 0);
-        let (mut watched, mut waiting) = (Vec::new(), Vec::new());
-        for (wait, held) in hold.leavers.iter().filter(|_| anybody_takes) {
-            watched.push(held);
-            waiting.push(WaitingSlots {
-                slots: held.intersection(&in_use).len(),
-                ..wait.clone()
-            });
         }
-        let excess: BTreeMap<Uid, u16> = groups.iter().flat_map(Group::excess).collect();
-        for Judged { owner, .. } in owners().filter(|it| it.owner.capacity > 0) {
-            if let Some(excess) = excess.get(&owner.uid) {
-                watched.push(&owner.slots);
+        let (mut movable, mut waiting) = (Vec::new(), Vec::new());
+        if anybody_takes(owners) {
+            for (wait, slots) in &departing.waiting {
+                movable.push(slots);
+                waiting.push(WaitingSlots {
+                    slots: slots.intersection(in_use).len(),
+                    ..wait.clone()
+                });
+            }
+        }
+        let balanced = groups.iter().filter(|_| conditions.balances);
+        let excess: BTreeMap<Uid, u16> = balanced.flat_map(Group::excess).collect();
+        for Judged { owner, .. } in owners {
+            if let Some(excess) = excess.get(&owner.uid).filter(|_| owner.capacity > 0) {
+                movable.push(&owner.slots);
                 waiting.push(WaitingSlots {
                     pod: owner.name.clone(),
-                    slots: excess.saturating_sub(owner.slots.difference(&in_use).len()),
+                    slots: excess.saturating_sub(owner.slots.difference(in_use).len()),
                     cause: WaitCause::Rebalance,
                     until: None,
                 });
             }
         }
-        waiting.retain(|it| it.slots > 0);
+        waiting.retain(|wait| wait.slots > 0);
         waiting.sort_by(|a, b| a.pod.cmp(&b.pod));
         self.waiting = waiting;
-        self.watched = watched.into_iter().collect();
+        self.movable_if_idle = movable.into_iter().collect();
+    }
 
-        let is_fragmented = groups.iter().any(|it| fragments::are_many(&it.snapshot));
-        let next_join = self.next_join.filter(|_| !hold.joins_ranges);
-        self.next_join = is_fragmented.then(|| next_join.unwrap_or(facts.now + JOIN_INTERVAL));
-        if self.next_join.is_some_and(|at| facts.has_passed(at)) {
-            self.watched = SlotSet::full();
+    /// Takes the slots that the trial plan moves away from living pods.
+    fn choose_slots_to_park(
+        &mut self,
+        facts: &Facts<'_>,
+        moving: &SlotSet,
+        departing: &DepartingSlots,
+        in_use: &SlotSet,
+    ) {
+        let overdue = moving.intersection(&departing.overdue);
+        (self.overdue).take_if(|(slots, _)| slots.intersection(&overdue).is_empty());
+        if self.overdue.is_none() && !overdue.is_empty() {
+            self.overdue = Some((overdue, facts.now + PARKING_WAIT_MAX));
         }
-        if hold.is_open && self.is_due(facts) {
+        let moves_now = departing
+            .stopped
+            .union(&self.overdue_without_parking(facts));
+        self.to_park = moving
+            .intersection(&departing.of_living)
+            .difference(&moves_now);
+
+        let parks_idle_slots = !self.to_park.difference(&departing.overdue).is_empty();
+        if parks_idle_slots || self.is_batch_due(facts.now, in_use) {
             self.next_batch = facts.now + BATCH_INTERVAL;
         }
     }
 
-    /// No idle slot moves until the transfer, split or merge has ended. A plan follows then.
-    pub(crate) fn pause(&mut self) {
-        self.watched = SlotSet::empty();
+    /// The overdue slots that have waited for the routers as long as they can.
+    fn overdue_without_parking(&self, facts: &Facts<'_>) -> SlotSet {
+        match &self.overdue {
+            Some((slots, limit)) if facts.has_passed(*limit) => slots.clone(),
+            _ => SlotSet::empty(),
+        }
     }
+
+    /// While a map has many ranges, a batch tries to join them from time to time.
+    fn schedule_join(
+        &mut self,
+        facts: &Facts<'_>,
+        groups: &[Group],
+        conditions: &Conditions<'_>,
+        has_tried: bool,
+    ) {
+        if conditions.in_transit {
+            return;
+        }
+        let is_fragmented = |group: &Group| fragments::has_many_ranges(&group.snapshot);
+        if !conditions.balances || !groups.iter().any(is_fragmented) {
+            self.next_join = None;
+        } else if has_tried || self.next_join.is_none() {
+            self.next_join = Some(facts.now + JOIN_INTERVAL);
+        }
+        if self.next_join.is_some_and(|at| facts.has_passed(at)) {
+            self.movable_if_idle = SlotSet::full();
+        }
+    }
+
+    /// The terminating pods that wait for nothing but a successor, sorted.
+    fn find_idle_owners(
+        &mut self,
+        facts: &Facts<'_>,
+        owners: &[&Judged<'_>],
+        in_use: &SlotSet,
+    ) -> Vec<Uid> {
+        self.unrelieved.clear();
+        if anybody_takes(owners) {
+            return Vec::new();
+        }
+        let mut idle_owners = Vec::new();
+        for Judged { owner, role, .. } in owners {
+            if *role != Role::Ends || owner.slots.is_empty() {
+                continue;
+            }
+            let is_idle = facts.usage.has_polled() && owner.slots.intersection(in_use).is_empty();
+            self.unrelieved.push((owner.slots.clone(), is_idle));
+            if is_idle {
+                idle_owners.push(owner.uid);
+            }
+        }
+        idle_owners.sort_unstable();
+        idle_owners
+    }
+}
+
+fn anybody_takes(owners: &[&Judged<'_>]) -> bool {
+    let takes = |judged: &&Judged<'_>| {
+        matches!(judged.role, Role::Takes | Role::StandsBy) && judged.owner.capacity > 0
+    };
+    owners.iter().any(takes)
+}
+
+/// The slots that placement would move in these groups.
+fn trial_moves(groups: &[Group], balances: bool) -> Result<SlotSet, PlanError> {
+    let mut moves = Vec::new();
+    for group in groups {
+        moves.extend(if balances {
+            group.of_idle_slots()?
+        } else {
+            group.by_count(Reach::Ownerless)?
+        });
+    }
+    Ok(moves.iter().map(|step| &step.slots).collect())
 }

@@ -48,7 +48,8 @@ impl Report {
             leases: leases.unwrap_or_default(),
             dead_nodes: dead_nodes(facts),
             restructuring: restructuring(facts),
-            waiting_slots: stages.waits.waiting.clone(),
+            waiting_slots: stages.slots_in_use.waiting.clone(),
+            slots_in_use: facts.usage.reported().len(),
             unknown_use: (facts.use_policy()).and_then(|it| facts.usage.unknown(facts.now, it)),
             ..Self::default()
         };

@@ -32,6 +32,8 @@ struct Cell {
     planner: Harness,
     inventory: Inventory,
     states: BTreeMap<Uid, OwnerState>,
+    /// The pods that exist, and that the inventory lacks.
+    deselected: BTreeMap<Uid, DeselectedPod>,
     policy: Policy,
     /// The slots that the one router finds in use; `None` while it does not answer.
     router: Option<SlotSet>,
@@ -51,6 +53,7 @@ impl Cell {
             planner: planner(),
             inventory,
             states: BTreeMap::new(),
+            deselected: BTreeMap::new(),
             policy: Policy::default(),
             router: Some(SlotSet::empty()),
             now: 0,
@@ -66,6 +69,10 @@ impl Cell {
     fn update_planner(&mut self) {
         let now = at(self.now);
         self.planner.set_inventory(now, &self.inventory);
+        for (uid, _) in self.planner.deselected_pods() {
+            let pod = self.deselected.get(&uid).copied();
+            (self.planner).set_deselected_pod(now, uid, pod.unwrap_or(DeselectedPod::Gone));
+        }
         self.planner.show(now, |it| it.owners = self.states.clone());
     }
 
@@ -93,9 +100,12 @@ impl Cell {
     }
 
     fn poll_router(&mut self) {
-        let Some(poll) = self.planner.begin_use_poll(at(self.now)) else {
-            return;
-        };
+        if let Some(poll) = self.planner.begin_use_poll(at(self.now)) {
+            self.answer(&poll);
+        }
+    }
+
+    fn answer(&mut self, poll: &UsePoll) {
         let report = self.router.clone().map(|slots| UseReport {
             slots,
             uptime: Duration::from_millis(self.now),
@@ -106,7 +116,7 @@ impl Cell {
             ready: true,
             report,
         };
-        (self.planner).end_use_poll(at(self.now), &poll, [(uid(200), answer)].into());
+        (self.planner).end_use_poll(at(self.now), poll, [(uid(200), answer)].into());
     }
 
     /// All maps of the next ten seconds.

@@ -30,7 +30,7 @@ fn says(slots: &str, uptime: u64, terminating: bool) -> Option<RouterAnswer> {
 impl Usage {
     /// Polls the one router, or none. Returns why the use is unknown.
     fn poll(&mut self, seconds: u64, answer: Option<RouterAnswer>) -> Option<UnknownUseCause> {
-        let poll = self.begin_poll(at(seconds), POLICY);
+        let poll = self.begin_poll(at(seconds), POLICY, &Records::default());
         let answers = answer.map(|answer| (ROUTER, answer));
         self.end_poll(at(seconds), &poll, answers.into_iter().collect());
         self.unknown(at(seconds), POLICY).map(|it| it.cause)
@@ -44,7 +44,12 @@ fn lost() -> Option<UnknownUseCause> {
 #[test]
 fn a_router_is_asked_for_the_time_since_its_last_answer() {
     let mut usage = Usage::default();
-    let within = |usage: &Usage, now| usage.begin_poll(at(now), POLICY).within_seconds(ROUTER);
+    let within = |usage: &Usage, now| {
+        usage
+            .clone()
+            .begin_poll(at(now), POLICY, &Records::default())
+            .within_seconds(ROUTER)
+    };
     assert_eq!(within(&usage, 0), 20);
     usage.poll(0, says("", 500, false));
     usage.poll(1, silent(true));
@@ -111,12 +116,14 @@ fn an_unready_router_may_still_serve_when_another_operator_begins_to_lead() {
 }
 
 #[test]
-fn answers_that_lay_unread_are_not_fresh() {
+fn parked_requests_do_not_wait_long_for_a_router_that_is_known_to_be_silent() {
     let mut usage = Usage::default();
-    for (ended, is_fresh) in [(1, true), (4, false)] {
-        let poll = usage.begin_poll(at(0), POLICY);
-        usage.end_poll(at(ended), &poll, BTreeMap::new());
-        assert_eq!(usage.is_fresh(at(ended)), is_fresh);
-        assert!(!usage.is_fresh(at(ended + 1)));
-    }
+    usage.poll(0, silent(true));
+    let timeout = |usage: &mut Usage| {
+        let poll = usage.begin_poll(at(1), POLICY, &Records::default());
+        poll.timeout(ROUTER)
+    };
+    assert_eq!(timeout(&mut usage), USE_POLL_TIMEOUT);
+    usage.request_parking(SlotSet::full());
+    assert_eq!(timeout(&mut usage), SILENT_ROUTER_TIMEOUT);
 }

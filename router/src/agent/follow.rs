@@ -2,6 +2,7 @@
 //! directly, so that neither DNS nor the endpoints of a Service are needed once the first map has
 //! come.
 
+use std::future::pending;
 use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -23,6 +24,8 @@ const PAUSE: Duration = Duration::from_millis(50);
 const PAUSE_MAX: Duration = Duration::from_millis(500);
 /// Time until the agent on the router's own node is tried again.
 const LOCAL_PAUSE: Duration = Duration::from_secs(30);
+/// After a stall, time to read the maps that have arrived meanwhile.
+const BACKLOG_WAIT: Duration = Duration::from_millis(20);
 
 struct Follower {
     router: Arc<Router>,
@@ -34,7 +37,7 @@ struct Follower {
 
 pub async fn run(router: Arc<Router>) {
     let mut follower = Follower {
-        router,
+        router: router.clone(),
         maps: Maps::default(),
         try_local_at: Instant::now(),
         failures: 0,
@@ -42,7 +45,15 @@ pub async fn run(router: Arc<Router>) {
     let mut agent = String::new();
     loop {
         agent = follower.choose(&agent);
-        if let Err(error) = follower.watch(&agent).await {
+        let outcome = tokio::select! {
+            outcome = follower.watch(&agent) => outcome,
+            () = after_stall(&router) => {
+                // A new watch confirms the map. The agent on this node may have stood still too.
+                follower.try_local_at = follower.try_local_at.max(Instant::now() + SILENCE_MAX);
+                continue;
+            }
+        };
+        if let Err(error) = outcome {
             if follower.local().as_ref() == Some(&agent) {
                 follower.try_local_at = Instant::now() + LOCAL_PAUSE;
             }
@@ -53,6 +64,15 @@ pub async fn run(router: Arc<Router>) {
         }
         sleep((PAUSE * follower.failures.max(1)).min(PAUSE_MAX)).await;
     }
+}
+
+/// Returns shortly after the router has stood still, where that matters.
+async fn after_stall(router: &Router) {
+    match &router.parked {
+        Some(parked) => parked.stalled().await,
+        None => pending().await,
+    }
+    sleep(BACKLOG_WAIT).await;
 }
 
 impl Follower {
@@ -86,6 +106,7 @@ impl Follower {
 
     /// Returns without an error if the watch has reached its end, or if there is a better agent.
     async fn watch(&mut self, agent: &str) -> io::Result<()> {
+        let requested_at = Instant::now();
         let response = request::ask(agent, Request::get(WATCH), Bytes::new()).await?;
         let (mut reader, began) = (Reader::new(response), Instant::now());
         self.maps.begin_watch(agent == self.router.config.url);
@@ -97,6 +118,14 @@ impl Follower {
                 continue;
             }
             self.router.metrics.confirm_map();
+            if let Some(parked) = self
+                .router
+                .parked
+                .as_ref()
+                .filter(|_| self.maps.is_complete())
+            {
+                parked.confirm_map(requested_at);
+            }
             if began.elapsed() > SILENCE_MAX {
                 self.failures = 0;
                 if self.local().is_some_and(|local| local != agent) {

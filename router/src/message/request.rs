@@ -86,9 +86,30 @@ impl Kind {
 
 /// Whether a kubelet or a cloud's load balancer has sent the request.
 pub fn is_health_check(request: &Parts) -> bool {
+    /// How the User-Agent of each begins.
+    const CHECKERS: [&str; 14] = [
+        "kube-probe/",
+        "GoogleHC/",
+        "GoogleStackdriverMonitoring-UptimeChecks",
+        "ELB-HealthChecker/",
+        "Amazon-Route53-Health-Check-Service",
+        "Load Balancer Agent",
+        "Edge Health Probe",
+        "Mozilla/5.0 (compatible; Cloudflare-Traffic-Manager/",
+        "Envoy/HC",
+        "Consul Health Check",
+        "Blackbox Exporter/",
+        "Blackbox-Exporter/",
+        "Uptime-Kuma/",
+        // For checkers whose User-Agent users can set.
+        "health-check",
+    ];
     let agent = request.headers.get(USER_AGENT).map(HeaderValue::as_bytes);
-    let mut checkers = ["kube-probe/", "GoogleHC/", "ELB-HealthChecker/"].into_iter();
-    agent.is_some_and(|agent| checkers.any(|it| agent.starts_with(it.as_bytes())))
+    agent.is_some_and(|agent| {
+        CHECKERS
+            .iter()
+            .any(|name| agent.starts_with(name.as_bytes()))
+    }) || request.uri.path().starts_with("/grpc.health.v1.Health/")
 }
 
 /// Checks a client's request, and removes what was meant for this hop only. Afterwards it has

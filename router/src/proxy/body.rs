@@ -12,10 +12,9 @@ use http_body_util::Full;
 use hyper::body::{Body, Frame, SizeHint};
 use tokio::time::{Instant, sleep_until};
 
-use super::exchange::Running;
+use super::exchange::{CountedStream, Running};
 use super::grpc;
 use crate::message::error::{Interruption, Reason};
-use crate::telemetry::metrics::Counted;
 
 /// Makes the client see that a body is incomplete.
 #[derive(Debug, thiserror::Error)]
@@ -144,7 +143,7 @@ impl Plain {
 pub struct Events {
     interrupted: BoxFuture<'static, Interruption>,
     running: Running,
-    _counted: Counted,
+    _counted: CountedStream,
 }
 
 impl Events {

@@ -6,7 +6,8 @@ use std::time::Duration;
 use hyper::Version;
 use tokio::time::{Instant, sleep, timeout};
 
-use super::prepare::Destination;
+use super::park;
+use super::prepare::{Destination, Prepared};
 use crate::agent;
 use crate::message::error::{Reason, Refusal};
 use crate::router::Router;
@@ -18,12 +19,13 @@ use crate::upstream::idle::Requester;
 
 pub async fn connect(
     router: &Router,
-    destination: Destination,
+    prepared: &Prepared,
     version: Version,
     requester: Requester,
     now: Instant,
 ) -> Result<(Connection, Route), Refusal> {
-    let route = pick(router, destination, now);
+    let destination = prepared.destination;
+    let route = unparked(router, destination, pick(router, destination, now)).await;
     if let Some(connection) = route
         .as_ref()
         .and_then(|it| it.upstream.reuse(version, requester, now))
@@ -32,7 +34,20 @@ pub async fn connect(
         return Ok((connection, route));
     }
     // Boxed, so that the many requests which find an open connection stay small.
-    Box::pin(wait(router, destination, version, requester, route)).await
+    Box::pin(wait(router, prepared, version, requester, route)).await
+}
+
+/// The route, or if its slot is parked, the one that the request has after waiting.
+async fn unparked(
+    router: &Router,
+    destination: Destination,
+    route: Option<Route>,
+) -> Option<Route> {
+    if park::parked_until(router, destination, route.as_ref()?).is_none() {
+        return route;
+    }
+    let pick_again = || pick(router, destination, Instant::now());
+    Box::pin(park::wait(router, destination, pick_again)).await
 }
 
 fn pick(router: &Router, destination: Destination, now: Instant) -> Option<Route> {
@@ -51,24 +66,37 @@ fn pick(router: &Router, destination: Destination, now: Instant) -> Option<Route
 /// The request's body stays unread meanwhile, so its size does not matter.
 async fn wait(
     router: &Router,
-    destination: Destination,
+    prepared: &Prepared,
     version: Version,
     requester: Requester,
     mut first: Option<Route>,
 ) -> Result<(Connection, Route), Refusal> {
     let (seconds, waiting_max) = (router.config.wait_seconds, router.config.max_waiting);
+    let destination = prepared.destination;
     let mut changes = router.routes.subscribe();
     let mut obstacle: Option<(String, io::Error)> = None;
     let mut waiting = None;
     let attempts = async {
         loop {
             changes.mark_unchanged();
-            match first
-                .take()
-                .or_else(|| pick(router, destination, Instant::now()))
-            {
+            let route = match first.take() {
+                Some(route) => Some(route),
+                None => {
+                    unparked(
+                        router,
+                        destination,
+                        pick(router, destination, Instant::now()),
+                    )
+                    .await
+                }
+            };
+            match route {
                 None => obstacle = None,
                 Some(route) => {
+                    // The slot must not be reported as idle while the request is on its way.
+                    let _in_use = prepared
+                        .keeps_slot()
+                        .then(|| router.usage.enter(route.slot));
                     let name = &route.upstream.name;
                     obstacle.take_if(|(pod, _)| pod != name);
                     let (_, cause) = obstacle

@@ -15,7 +15,7 @@ use super::client::Client;
 use super::connect::connect;
 use super::exchange::Exchange;
 use super::grpc::Cutoff;
-use super::prepare::{Destination, Prepared, broken_body};
+use super::prepare::{Prepared, broken_body};
 use crate::agent;
 use crate::message::error::{Interruption, Reason, Refusal};
 use crate::message::request::{self, Kind};
@@ -24,7 +24,7 @@ use crate::upstream::connection::{self, Connection};
 use crate::upstream::idle::Requester;
 use crate::upstream::upload::{RequestBody, Upload, UploadError};
 
-/// Attempts of one request, of which the owner has provably done nothing.
+/// How often a request is sent at most while the owner provably does not process it.
 const UNPROCESSED_MAX: u32 = 10;
 
 #[expect(clippy::large_enum_variant, reason = "nearly all are answers")]
@@ -67,7 +67,7 @@ pub async fn deliver(
     upload: &Upload,
     mut now: Instant,
 ) -> Result<Delivery, Refusal> {
-    let (destination, version) = (prepared.destination, head.version);
+    let version = head.version;
     let may_repeat = head.method.is_safe() && upload.length() == Some(0);
     let mut retries = Retries {
         head: (may_repeat || version == Version::HTTP_2).then(|| head.clone()),
@@ -80,8 +80,8 @@ pub async fn deliver(
             can_repeat: retries.may_repeat,
         };
         let (mut connection, route) =
-            connect(&client.router, destination, version, requester, now).await?;
-        let mut exchange = Exchange::begin(client, route, destination != Destination::AnyOwner);
+            connect(&client.router, prepared, version, requester, now).await?;
+        let mut exchange = Exchange::begin(client, route, prepared);
         if exchange.has_key {
             let (slot, assignment) = (exchange.route.slot, &exchange.route.assignment);
             let previous_owner = assignment.previous_owner();
@@ -186,7 +186,11 @@ impl Retries {
     }
 
     fn repeat(&mut self, exchange: &Exchange) -> Option<Parts> {
-        std::mem::take(&mut self.may_repeat).then(|| exchange.router().metrics.retries.inc())?;
+        if !self.may_repeat {
+            return None;
+        }
+        self.may_repeat = false;
+        exchange.router().metrics.retries.inc();
         self.head.clone()
     }
 }

@@ -8,11 +8,13 @@ use hyper::body::{Body, Incoming};
 use tokio::time::{Instant, sleep};
 
 use super::client::{Admission, Client};
+use super::prepare::{Destination, Prepared};
 use crate::message::error::{Interruption, Reason};
 use crate::random;
 use crate::router::{Phase, Router};
 use crate::routes::Route;
 use crate::telemetry::metrics::Counted;
+use crate::upstream::Upstream;
 use crate::upstream::connection::Connection;
 
 /// A draining router closes its streams over this time, so that their clients do not all reconnect
@@ -27,20 +29,23 @@ pub struct Exchange {
     pub route: Route,
     /// Without a key, the route's slot was picked at random and means nothing.
     pub has_key: bool,
+    /// Whether its slot counts as in use.
+    keeps_slot: bool,
     /// Set if the key has moved before the head of the response came.
     pub moved_at: Option<Instant>,
 }
 
 impl Exchange {
-    pub fn begin(client: &Arc<Client>, route: Route, has_key: bool) -> Self {
+    pub fn begin(client: &Arc<Client>, route: Route, prepared: &Prepared) -> Self {
         route.upstream.begin_request();
-        if has_key {
+        if prepared.keeps_slot() {
             client.router.usage.begin_request(route.slot);
         }
         Self {
             client: client.clone(),
             route,
-            has_key,
+            has_key: prepared.destination != Destination::AnyOwner,
+            keeps_slot: prepared.keeps_slot(),
             moved_at: None,
         }
     }
@@ -55,8 +60,12 @@ impl Exchange {
         }
     }
 
-    pub fn count_stream(&self) -> Counted {
-        Counted::new(&self.router().metrics.streams)
+    pub fn count_stream(&self) -> CountedStream {
+        self.route.upstream.begin_stream();
+        CountedStream {
+            upstream: self.route.upstream.clone(),
+            _in_total: Counted::new(&self.router().metrics.streams),
+        }
     }
 
     pub fn count_closed(&self, why: Interruption) {
@@ -103,10 +112,22 @@ impl Exchange {
 impl Drop for Exchange {
     fn drop(&mut self) {
         self.route.upstream.end_request();
-        if self.has_key {
+        if self.keeps_slot {
             let usage = &self.router().usage;
             usage.end_request(self.route.slot, Instant::now());
         }
+    }
+}
+
+/// Counts a stream for the metrics until it is dropped.
+pub struct CountedStream {
+    upstream: Arc<Upstream>,
+    _in_total: Counted,
+}
+
+impl Drop for CountedStream {
+    fn drop(&mut self) {
+        self.upstream.end_stream();
     }
 }
 

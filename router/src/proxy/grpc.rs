@@ -16,11 +16,10 @@ use hyper::body::{Body, Frame};
 use hyper::http::request::Parts;
 use tokio::time::{Instant, Sleep, sleep};
 
-use super::exchange::{Exchange, Running};
+use super::exchange::{CountedStream, Exchange, Running};
 use crate::message::error::Interruption;
 use crate::message::framing::Framing;
 use crate::message::grpc::{self, UNAVAILABLE};
-use crate::telemetry::metrics::Counted;
 use crate::upstream::connection::reset_code;
 use crate::upstream::upload::Progress;
 
@@ -117,7 +116,7 @@ pub struct Messages {
     cut: Option<Interruption>,
     cutoff: Cutoff,
     running: Running,
-    _counted: Counted,
+    _counted: CountedStream,
 }
 
 impl Messages {

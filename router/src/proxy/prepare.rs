@@ -35,8 +35,17 @@ pub struct Prepared {
     pub kind: Kind,
     pub destination: Destination,
     pub is_get: bool,
+    is_health_check: bool,
     /// The client's end of a WebSocket.
     pub upgrade: Option<OnUpgrade>,
+}
+
+impl Prepared {
+    /// Whether the request makes its slot count as in use. A health check can have a key, as in its
+    /// path or host, and yet it is no user that a pod has to wait for.
+    pub fn keeps_slot(&self) -> bool {
+        self.destination != Destination::AnyOwner && !self.is_health_check
+    }
 }
 
 pub async fn prepare(
@@ -57,6 +66,7 @@ pub async fn prepare(
         kind,
         destination,
         is_get: head.method == Method::GET,
+        is_health_check: request::is_health_check(head),
         upgrade: head.extensions.remove(),
     })
 }

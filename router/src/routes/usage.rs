@@ -52,6 +52,12 @@ impl Usage {
         }
     }
 
+    /// Counts the slot as in use until the result is dropped.
+    pub fn enter(&self, slot: Slot) -> Entered<'_> {
+        self.begin_request(slot);
+        Entered { usage: self, slot }
+    }
+
     /// Tells whether a slot has a running request or stream, or had one within that time.
     pub fn in_use(&self, within: Duration, now: Instant) -> impl Fn(Slot) -> bool {
         let since = self.clock(now).saturating_sub(within.as_millis() as u64);
@@ -82,6 +88,17 @@ impl Usage {
             .map(|it| it.cost.swap(0, Relaxed))
             .zip(0..);
         costs.filter_map(|(cost, number)| Some((Slot::new(number).filter(|_| cost > 0)?, cost)))
+    }
+}
+
+pub struct Entered<'a> {
+    usage: &'a Usage,
+    slot: Slot,
+}
+
+impl Drop for Entered<'_> {
+    fn drop(&mut self) {
+        self.usage.end_request(self.slot, Instant::now());
     }
 }
 

@@ -7,8 +7,8 @@ use hyper::StatusCode;
 use parking_lot::Mutex;
 use prometheus::core::Collector;
 use prometheus::{
-    Gauge, Histogram, HistogramOpts, IntCounter, IntCounterVec, IntGauge, Opts, Registry, Result,
-    TextEncoder,
+    Gauge, Histogram, HistogramOpts, IntCounter, IntCounterVec, IntGauge, IntGaugeVec, Opts,
+    Registry, Result, TextEncoder,
 };
 
 use crate::message::error::{Interruption, Reason};
@@ -17,6 +17,8 @@ const CODES: [&str; 5] = ["1xx", "2xx", "3xx", "4xx", "5xx"];
 const SECONDS: [f64; 13] = [
     0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0, 15.0,
 ];
+
+const PARKED_SECONDS: [f64; 11] = [0.01, 0.02, 0.05, 0.1, 0.15, 0.2, 0.3, 0.5, 1.0, 2.0, 3.5];
 
 pub struct Metrics {
     registry: Registry,
@@ -29,6 +31,11 @@ pub struct Metrics {
     pub with_key: IntCounter,
     pub without_key: IntCounter,
     pub retries: IntCounter,
+    pub parked: Histogram,
+    pub unparked: IntCounter,
+    pub late_moves: IntCounter,
+    running_by_owner: IntGaugeVec,
+    streams_by_owner: IntGaugeVec,
     pub connections: IntGauge,
     pub running: IntGauge,
     pub waiting: IntGauge,
@@ -48,6 +55,12 @@ impl Metrics {
         ))?;
         let named = |name: &str, help: &str| Opts::new(name, help).namespace("slotmesh_router");
         let gauge = |name, help| add(&registry, IntGauge::with_opts(named(name, help)));
+        let counter = |name, help| add(&registry, IntCounter::with_opts(named(name, help)));
+        let by_owner = |name, help| add(&registry, IntGaugeVec::new(named(name, help), &["owner"]));
+        let histogram = |name, buckets: &[f64], help| {
+            let options = HistogramOpts::from(named(name, help)).buckets(buckets.into());
+            add(&registry, Histogram::with_opts(options))
+        };
         let counters = |name, help, label, values: &[&str]| {
             let counters = add(&registry, IntCounterVec::new(named(name, help), &[label]))?;
             for value in values {
@@ -67,23 +80,16 @@ impl Metrics {
             "key",
             &[],
         )?;
-        let duration = named(
-            "request_duration_seconds",
-            "Time from a request to the head of its response.",
-        );
         let map_age = named(
             "map_age_seconds",
             "Time since an agent last confirmed the map.",
         );
-        let retries = named(
-            "retries_total",
-            "Requests that were repeated although a pod may have seen them.",
-        );
         Ok(Self {
             requests: CODES.map(|code| requests.with_label_values(&[code])),
-            duration: add(
-                &registry,
-                Histogram::with_opts(HistogramOpts::from(duration).buckets(SECONDS.into())),
+            duration: histogram(
+                "request_duration_seconds",
+                &SECONDS,
+                "Time from a request to the head of its response.",
             )?,
             errors: counters(
                 "errors_total",
@@ -101,7 +107,31 @@ impl Metrics {
             confirmed_at: Mutex::new(Instant::now()),
             with_key: by_key.with_label_values(&["present"]),
             without_key: by_key.with_label_values(&["missing"]),
-            retries: add(&registry, IntCounter::with_opts(retries))?,
+            retries: counter(
+                "retries_total",
+                "Requests that were repeated although a pod may have seen them.",
+            )?,
+            parked: histogram(
+                "parked_seconds",
+                &PARKED_SECONDS,
+                "Time for which requests waited because their slot was about to move.",
+            )?,
+            unparked: counter(
+                "unparked_requests_total",
+                "Requests that went on although their slot was still parked.",
+            )?,
+            late_moves: counter(
+                "late_moves_total",
+                "Moves whose map had not come when their slots had been parked for 3 s.",
+            )?,
+            running_by_owner: by_owner(
+                "owner_running_requests",
+                "Requests and streams that run at a pod.",
+            )?,
+            streams_by_owner: by_owner(
+                "owner_streams",
+                "Open WebSockets, event streams and gRPC responses of a pod.",
+            )?,
             connections: gauge("connections", "Open connections of clients.")?,
             running: gauge(
                 "running_requests",
@@ -140,7 +170,19 @@ impl Metrics {
         *self.confirmed_at.lock() = Instant::now();
     }
 
-    pub fn encode(&self) -> Result<String> {
+    /// `owners` has the name of each pod in the map, its running requests, and its streams.
+    pub fn encode<'a>(&self, owners: impl Iterator<Item = (&'a str, u32, u32)>) -> Result<String> {
+        // The series of a pod end when it leaves the map.
+        self.running_by_owner.reset();
+        self.streams_by_owner.reset();
+        for (name, running, streams) in owners {
+            self.running_by_owner
+                .with_label_values(&[name])
+                .add(running.into());
+            self.streams_by_owner
+                .with_label_values(&[name])
+                .add(streams.into());
+        }
         self.map_age
             .set(self.confirmed_at.lock().elapsed().as_secs_f64());
         TextEncoder::new().encode_to_string(&self.registry.gather())

@@ -131,6 +131,37 @@ async fn a_slot_is_in_use_while_a_request_runs_and_for_the_time_asked() {
 }
 
 #[tokio::test]
+async fn a_health_check_keeps_no_slot_although_it_has_a_key() {
+    let map = three_pods(|_, _| ("a", "b".into())).await;
+    let rig = Rig::start(map, "--key=host").await;
+    let check = get(rig.address, "user-agent: ELB-HealthChecker/2.0\n").await;
+    assert_has(&check, &[" 200 "]);
+    assert_eq!(slots_in_use(&rig, 600).await, "");
+    get(rig.address, "user-agent: Mozilla/5.0\n").await;
+    assert_eq!(slots_in_use(&rig, 600).await, slot("h"));
+}
+
+#[tokio::test]
+async fn requests_and_streams_are_counted_for_each_owner_in_the_map() {
+    let (pod, address) = pod().await;
+    let rig = Rig::start(map(1, address), "").await;
+    let _waiting = (rig.ask("GET /k").await, Wire::at(&pod).await);
+    let (_client, (mut events, _)) = (rig.ask("GET /k").await, Wire::at(&pod).await);
+    events
+        .send("HTTP/1.1 200 OK\ncontent-type: text/event-stream\n\n")
+        .await;
+    let owner = format!("{{owner=\"pod-{}\"}}", address.port());
+    rig.counts(&format!("owner_streams{owner} 1")).await;
+    rig.counts(&format!("owner_running_requests{owner} 2"))
+        .await;
+    let next = closed_port().1;
+    rig.publish(map(2, next));
+    rig.counts(&format!("owner_streams{{owner=\"pod-{}\"}} 0", next.port()))
+        .await;
+    assert!(!rig.admin("/metrics").await.contains(&owner));
+}
+
+#[tokio::test]
 async fn the_log_says_if_nearly_all_requests_lack_the_key() {
     let map = three_pods(|_, _| ("a", "b".into())).await;
     let rig = Rig::start(map, "--key=header:x_room").await;

@@ -13,6 +13,7 @@ mod keys;
 mod leftovers;
 mod limits;
 mod neighbours;
+mod parking;
 mod peers;
 mod rig;
 mod streams;

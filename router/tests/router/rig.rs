@@ -120,7 +120,7 @@ impl Agent {
 pub struct Process {
     pub child: Child,
     pub address: SocketAddr,
-    metrics: SocketAddr,
+    pub metrics: SocketAddr,
     log: watch::Receiver<String>,
 }
 

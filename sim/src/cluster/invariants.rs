@@ -12,6 +12,7 @@ use thiserror::Error;
 
 pub(super) use acting::Acting;
 pub(super) use ledger::Ledger;
+pub(super) use routed::PlannedMove;
 
 /// What must hold.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -36,6 +37,10 @@ pub enum Rule {
     /// Always, where the spec asks for it: a slot in use leaves a pod that is well only when the
     /// pod's time to terminate or drain is over, or routers have long been unheard.
     SlotsInUseStay,
+    /// Always, where slots in use stay: once an operator has decided to take a slot from a pod that
+    /// is well, no request for it reaches that pod. Excepted are a router whose map has not come
+    /// 3 s after the operator asked it to park, and one that the operator cannot reach.
+    MovesHaveNoWindow,
     /// Always: the slots of a primary that fails or terminates go to its ready replica.
     ReplicasTakeOver,
     /// Always: the slots of a failed pod with a disk go to nobody but a pod of its name or its

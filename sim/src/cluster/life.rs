@@ -228,7 +228,7 @@ impl Cluster {
         let nodes = self.some_nodes();
         let pods = self.pods_on(&nodes, false);
         let routers = Incident::Routers;
-        match self.rng.random_range(0..8) {
+        match self.rng.random_range(0..10) {
             0 => (routers(RouterIncident::Roll), None),
             1 => (routers(RouterIncident::Restart), None),
             2 => (routers(RouterIncident::Vanish), None),
@@ -236,7 +236,8 @@ impl Cluster {
                 routers(RouterIncident::Silence),
                 Some(routers(RouterIncident::EndSilence)),
             ),
-            4 | 5 => (Incident::DeletePods(pods), None),
+            4 | 5 => (routers(RouterIncident::Lag), None),
+            6 | 7 => (Incident::DeletePods(pods), None),
             _ => (
                 Incident::Drain(pods.clone(), true),
                 Some(Incident::Drain(pods, false)),

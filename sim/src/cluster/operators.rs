@@ -15,8 +15,8 @@ use slotmesh_mesh::map::{Map, Protocol};
 use slotmesh_mesh::owners::CopyReports;
 use slotmesh_mesh::time::Instant;
 use slotmesh_planner::{
-    Candidate, Inventory, Joining, Planner, Policy, Record, Report, RouterAnswer, Settings,
-    UsePoll, Write,
+    Candidate, DeselectedPod, Inventory, Joining, Planner, Policy, Record, Report, RouterAnswer,
+    Settings, UsePoll, Write,
 };
 
 use super::calls::SlowCalls;
@@ -80,6 +80,8 @@ struct Operator {
     inbox: Vec<Message>,
     /// The answers of the routers, and when they arrive.
     poll: Option<(Instant, UsePoll, BTreeMap<Uid, RouterAnswer>)>,
+    /// When it last asked the routers to park slots.
+    parked_at: Option<Instant>,
     must_list: bool,
     busy_until: Instant,
 }
@@ -91,6 +93,7 @@ impl Operator {
             return Some(self.busy_until);
         }
         let answered_at = self.poll.as_ref().map(|(at, ..)| *at);
+        let answered_at = answered_at.filter(|_| !self.planner.is_parking_due());
         let poll = answered_at.or_else(|| self.planner.next_use_poll());
         let next = self.planner.next_deadline().into_iter().chain(poll).min();
         Some(next?.max(self.busy_until))
@@ -248,6 +251,7 @@ impl Cluster {
             responses: Vec::new(),
             inbox: Vec::new(),
             poll: None,
+            parked_at: None,
             must_list: true,
             busy_until: self.now,
         };
@@ -364,10 +368,13 @@ impl Cluster {
         {
             let writes = self.trace.timed(|| operator.planner.plan(self.now));
             operator.round = writes.map_err(|error| Rule::PlansAreValid.broken(error))?;
+            if let Some(parking) = operator.planner.take_call_off() {
+                self.sessions.park(self.now, &parking);
+            }
             let known: Vec<&Map> = operator.planner.maps().map(AsRef::as_ref).collect();
             for write in &operator.round {
                 if self.setup.routed {
-                    self.check_decision(&known, write)?;
+                    self.check_decision(&known, write, operator.parked_at)?;
                 }
                 if self.setup.store.is_some() {
                     self.check_copies(&known, write)?;
@@ -384,11 +391,22 @@ impl Cluster {
         if let Some((_, poll, answers)) = operator.poll.take_if(|(at, ..)| *at <= self.now) {
             operator.planner.end_use_poll(self.now, &poll, answers);
         }
-        if operator.poll.is_none()
+        if (operator.poll.is_none() || operator.planner.is_parking_due())
             && let Some(poll) = operator.planner.begin_use_poll(self.now)
         {
-            let answers = self.sessions.answer(self.now, &poll);
-            operator.poll = Some((self.now + millis(&mut self.rng, 1..20), poll, answers));
+            let (ends, answers) = self.sessions.answer(self.now, &poll);
+            if let Some(parking) = &poll.parking {
+                operator.parked_at = Some(self.now);
+                self.trace.note(self.now, || {
+                    format!(
+                        "operator {} parks {} slots",
+                        operator.id,
+                        parking.all_slots().len()
+                    )
+                });
+                self.send_visitors(&parking.all_slots(), 1, 20);
+            }
+            operator.poll = Some((ends, poll, answers));
         }
     }
 
@@ -492,6 +510,9 @@ impl Cluster {
     fn publish(&mut self, operator: &Operator) {
         let maps: Vec<Arc<Map>> = operator.planner.maps().cloned().collect();
         self.mesh.publish(self.now, operator.id, &maps);
+        if self.setup.keeps_slots {
+            self.sessions.publish(self.now, &maps);
+        }
     }
 
     fn answer_requests(&mut self, operator: OperatorId, map: &Arc<Map>) {
@@ -584,6 +605,10 @@ impl Cluster {
             if !self.kubernetes.pods.get(&uid).is_some_and(|pod| pod.listed) {
                 operator.planner.pod_gone(self.now, uid);
             }
+        }
+        // No pod changes its labels here, so one that the selection lacks is gone.
+        for (uid, _) in operator.planner.deselected_pods() {
+            (operator.planner).set_deselected_pod(self.now, uid, DeselectedPod::Gone);
         }
     }
 }

@@ -90,6 +90,8 @@ pub enum Flaw {
     IgnoresReadiness,
     /// It does not say that slots in use are to stay.
     IgnoresUse,
+    /// Routers park nothing.
+    IgnoresParking,
     /// It does not tell the time, so deadlines in the maps mean nothing to it.
     IgnoresClock,
     /// It does not pass on what agents report about replicas and disks.

@@ -34,6 +34,8 @@ pub struct Counts {
     pub waiting_maps: u64,
     /// Maps that take slots in use from a pod whose time is over.
     pub overdue_maps: u64,
+    /// Moves away from a pod that is well, at which visitors came for the moving slots.
+    pub planned_moves: u64,
     /// Replicas that took over from a failed primary.
     pub failovers: u64,
     /// Replicas that took over from a living one.
@@ -66,6 +68,7 @@ impl std::iter::Sum for Counts {
             leases: a.leases + b.leases,
             waiting_maps: a.waiting_maps + b.waiting_maps,
             overdue_maps: a.overdue_maps + b.overdue_maps,
+            planned_moves: a.planned_moves + b.planned_moves,
             failovers: a.failovers + b.failovers,
             handovers: a.handovers + b.handovers,
             returns: a.returns + b.returns,

@@ -84,6 +84,7 @@ fn cell(count: u8) -> Cell {
         replicas: Vec::new(),
         disks: Vec::new(),
         folders: None,
+        idle_owners: Vec::new(),
         moves: Vec::new(),
         directory: Vec::new(),
         ownership: None,

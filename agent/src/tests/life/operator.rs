@@ -87,6 +87,7 @@ impl Operator {
             replicas: Vec::new(),
             disks: Vec::new(),
             folders: None,
+            idle_owners: Vec::new(),
             moves: Vec::new(),
             directory: Vec::new(),
             ownership: None,

@@ -128,6 +128,7 @@ impl Operator {
                 replicas: Vec::new(),
                 disks: Vec::new(),
                 folders: None,
+                idle_owners: Vec::new(),
                 moves: Vec::new(),
                 directory: Vec::new(),
                 ownership: None,

@@ -63,6 +63,7 @@ fn map() -> Map {
         replicas: Vec::new(),
         disks: Vec::new(),
         folders: None,
+        idle_owners: Vec::new(),
         moves: Vec::new(),
         directory: Vec::new(),
         ownership: None,

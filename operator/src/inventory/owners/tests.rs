@@ -170,3 +170,17 @@ fn probes_and_gates_make_readiness_mean_something() {
         assert_eq!(readiness_is_probed(&pod), is_probed, "{spec}");
     }
 }
+
+#[test]
+fn the_replica_sets_of_an_argo_rollout_are_revisions_of_one_workload() {
+    for hash in ["5d8f", "77c4"] {
+        let owner = json!({
+            "apiVersion": "apps/v1", "kind": "ReplicaSet", "name": format!("rooms-{hash}"),
+            "uid": "u", "controller": true,
+        });
+        let labels = json!({"rollouts-pod-template-hash": hash});
+        let pod = json!({"metadata": {"labels": labels, "ownerReferences": [owner]}});
+        let made = made_from(&serde_json::from_value(pod).unwrap());
+        assert_eq!(made, ("ReplicaSet/rooms".to_owned(), hash.to_owned()));
+    }
+}

@@ -32,6 +32,19 @@ impl Cell {
             .extend(pods.map(|n| (uid(n), pod(n, n % 4 + 1))));
     }
 
+    /// Plans until the routers are asked to park, and returns that poll unanswered.
+    fn until_parking(&mut self) -> UsePoll {
+        while !self.planner.is_parking_due() {
+            assert!(self.run_for(100).iter().all(|map| map.moves == 0));
+            assert!(self.now < 1_000_000, "nothing is parked");
+        }
+        self.planner.begin_use_poll(at(self.now)).unwrap()
+    }
+
+    fn idle_owners(&self) -> Vec<Uid> {
+        self.planner.map().unwrap().idle_owners.clone()
+    }
+
     /// The slots in use of each pod that has some.
     fn used(&self) -> BTreeMap<String, SlotSet> {
         let in_use = self.router.clone().unwrap();
@@ -95,6 +108,111 @@ fn a_key_that_began_after_the_last_poll_stays() {
     cell.router = Some(SlotSet::full());
     cell.pod(101).capacity = 0;
     assert!(cell.run().iter().all(|map| map.moves == 0));
+}
+
+#[test]
+fn only_parked_slots_move_and_one_in_which_a_key_has_begun_is_called_off() {
+    let mut cell = Cell::in_use(3, 0);
+    cell.scale_out(104..=104);
+    let poll = cell.until_parking();
+    let mut parked = poll.parking.as_ref().unwrap().all_slots();
+    assert_eq!(parked.len(), 4096);
+    cell.router = Some(parked.take_lowest(1));
+    cell.answer(&poll);
+    cell.run_for(100);
+    assert_eq!(cell.slots()["rooms-104"], parked);
+    assert_eq!(cell.planner.take_call_off().unwrap().all_slots(), parked);
+}
+
+#[test]
+fn no_write_begins_on_an_old_answer() {
+    let mut cell = Cell::in_use(3, 0);
+    cell.scale_out(104..=104);
+    let poll = cell.until_parking();
+    cell.answer(&poll);
+    cell.now += 1300;
+    assert!(cell.run_for(100).iter().all(|map| map.moves == 0));
+    assert!(cell.planner.take_call_off().unwrap().slots.is_empty());
+    cell.run();
+    assert!(cell.is_even());
+}
+
+#[test]
+fn requests_are_not_parked_again_and_again_for_maps_that_are_refused() {
+    let mut cell = Cell::in_use(3, 0);
+    cell.scale_out(104..=104);
+    let poll = cell.until_parking();
+    cell.answer(&poll);
+    cell.now += 100;
+    assert_eq!(
+        cell.planner.propose(at(cell.now)).unwrap().unwrap().moves,
+        4096
+    );
+    let (recorded, failed_at) = (cell.planner.map().cloned(), cell.now);
+    cell.planner.reload(recorded, at(cell.now));
+    cell.until_parking();
+    assert!(cell.now >= failed_at + 20_000);
+}
+
+#[test]
+fn a_deadline_parks_the_slots_in_use_and_does_not_wait_for_a_poll_that_never_ends() {
+    let mut cell = Cell::in_use(3, 300);
+    let ends_at = cell.now + 30_000;
+    (cell.pod(101).ending, cell.pod(101).ends_at) = (true, Some(at(ends_at)));
+    cell.run();
+    let parking = cell.until_parking().parking.unwrap();
+    assert_eq!(parking.all_slots(), cell.used()["rooms-101"]);
+    let next = cell.planner.next_deadline().unwrap();
+    assert!(next < at(ends_at - 1000));
+    let map = cell.planner.propose(next).unwrap().unwrap();
+    assert_eq!(map.interrupted, parking.all_slots().len());
+}
+
+#[test]
+fn a_terminating_pod_that_nobody_relieves_may_end_while_its_slots_are_idle() {
+    let mut cell = Cell::in_use(2, 1);
+    let busy = if cell.used().contains_key("rooms-101") {
+        101
+    } else {
+        102
+    };
+    (cell.pod(101).ending, cell.pod(102).ending) = (true, true);
+    cell.run();
+    assert_eq!(cell.idle_owners(), [uid(203 - busy)]);
+    cell.router = Some(SlotSet::empty());
+    cell.run_for(22_000);
+    assert_eq!(cell.idle_owners(), [uid(101), uid(102)]);
+    assert_eq!(cell.held(), [8192, 8192], "it may sleep for minutes yet");
+    cell.router = None;
+    cell.run_for(2000);
+    assert_eq!(cell.idle_owners(), []);
+}
+
+#[test]
+fn a_pod_that_leaves_the_selector_keeps_slots_in_use_until_its_deadline() {
+    let exists = |ends_at| DeselectedPod::Exists {
+        ready: true,
+        ends_at,
+    };
+    let mut cell = Cell::in_use(3, 300);
+    let used = cell.used()["rooms-101"].clone();
+    cell.pods().remove(&uid(101));
+    cell.deselected.insert(uid(101), exists(None));
+    cell.run();
+    assert_eq!(cell.report().waiting_slots[0].cause, WaitCause::Drained);
+    cell.take_over();
+    cell.run_for(30_000);
+    assert_eq!(cell.slots()["rooms-101"], used);
+
+    let ends_at = Duration::from_millis(cell.now + 15_000);
+    cell.planner
+        .set_wall_clock(at(cell.now), Duration::from_millis(cell.now));
+    cell.deselected.insert(uid(101), exists(Some(ends_at)));
+    assert!(cell.run_for(9500).is_empty());
+    assert_eq!(cell.run_for(1000)[0].interrupted, used.len());
+    cell.run();
+    assert!(!cell.slots().contains_key("rooms-101"));
+    assert_eq!(cell.planner.deselected_pods(), []);
 }
 
 #[test]

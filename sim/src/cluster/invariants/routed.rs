@@ -1,10 +1,13 @@
 //! What routers add to the rules: pods get slots only when they are Ready, and keep those that are
-//! in use. Both are checked when an operator decides, because a write can arrive much later.
+//! in use. Both are checked when an operator decides, because a write can arrive much later. And a
+//! planned move has no window in which requests still reach the old pod.
 
 use std::time::Duration;
 
+use slotmesh_mesh::identity::{Epoch, Uid};
 use slotmesh_mesh::map::{Map, Owner};
-use slotmesh_mesh::slot::SlotSet;
+use slotmesh_mesh::parking::PARKING_TIME;
+use slotmesh_mesh::slot::{Slot, SlotSet};
 use slotmesh_mesh::time::Instant;
 use slotmesh_planner::{Readiness, Write};
 
@@ -17,17 +20,28 @@ use crate::cluster::{Cluster, Defect, Link};
 const LEARNING: Duration = Duration::from_secs(45);
 /// The same for an operator that is not hindered.
 const WATCHING: Duration = Duration::from_secs(1);
-/// A key that is younger than this may have begun after the routers were last asked.
-const UNSEEN: Duration = Duration::from_millis(1250);
 /// Slots leave a pod this long before its grace period ends.
 const BEFORE_KILL: Duration = Duration::from_secs(5);
 
+/// Slots that an operator has decided to take from a pod that is well.
+#[derive(Debug)]
+pub(in crate::cluster) struct PlannedMove {
+    slots: SlotSet,
+    from: Uid,
+    /// The epoch of the last map that gives them to that pod.
+    epoch: Epoch,
+    /// When the operator asked the routers to park them, or should have.
+    began: Instant,
+}
+
 impl Cluster {
-    /// Checks a write against the maps that its operator knows.
+    /// Checks a write against the maps that its operator knows. `parked_at` is when that operator
+    /// last asked routers to park.
     pub(in crate::cluster) fn check_decision(
         &mut self,
         known: &[&Map],
         write: &Write,
+        parked_at: Option<Instant>,
     ) -> Result<(), Violation> {
         let before = known.iter().find(|map| map.cell == write.cell());
         let (Write::Put { map, changes }, Some(before)) = (write, before) else {
@@ -40,7 +54,59 @@ impl Cluster {
         let mut owners = map.owners().map(|(_, owner)| owner);
         let waits = self.setup.keeps_slots && owners.any(Owner::is_draining);
         self.trace.counts.waiting_maps += u64::from(waits);
+        if self.setup.keeps_slots {
+            self.note_planned_moves(before, map, parked_at);
+        }
         self.check_use(before, map)
+    }
+
+    fn note_planned_moves(&mut self, before: &Map, map: &Map, parked_at: Option<Instant>) {
+        let now = self.now;
+        (self.planned_moves).retain(|planned| now < planned.began + PARKING_TIME);
+        let parked_at = parked_at.filter(|at| now < *at + PARKING_TIME);
+        for (_, owner) in before.owners() {
+            let pod = self.kubernetes.pods.get(&owner.uid);
+            let Some(pod) = pod.filter(|pod| self.has_long_been_well(pod)) else {
+                continue;
+            };
+            let kept = slots_of(map, owner).difference(&map.outgoing());
+            let slots = owner.slots.difference(&before.outgoing()).difference(&kept);
+            if slots.is_empty() {
+                continue;
+            }
+            let deadline = deadline_of(pod).filter(|at| *at <= now);
+            self.trace.counts.planned_moves += 1;
+            self.send_visitors(&slots, 3, 300);
+            self.send_visitors(&slots, 3, 4000);
+            self.planned_moves.push(PlannedMove {
+                slots,
+                from: owner.uid,
+                epoch: before.epoch,
+                began: parked_at.or(deadline).unwrap_or(now),
+            });
+        }
+    }
+
+    /// Checks a request that a router sends to a pod. The operator last failed to reach that router
+    /// at `missed_poll_at`.
+    pub(in crate::cluster) fn check_delivery(
+        &self,
+        slot: Slot,
+        pod: Uid,
+        token: Epoch,
+        missed_poll_at: Option<Instant>,
+    ) -> Result<(), Violation> {
+        let is_broken = |planned: &PlannedMove| {
+            (planned.from == pod && token <= planned.epoch && planned.slots.contains(slot))
+                && self.now < planned.began + PARKING_TIME
+                && missed_poll_at.is_none_or(|at| at < planned.began)
+        };
+        Rule::MovesHaveNoWindow.demands(!self.planned_moves.iter().any(is_broken), || {
+            format!(
+                "a request for slot {} reaches its old pod {pod}",
+                slot.number()
+            )
+        })
     }
 
     fn check_readiness(&self, before: &Map, map: &Map) -> Result<(), Violation> {
@@ -76,8 +142,7 @@ impl Cluster {
             return Ok(());
         }
         let in_use = self.sessions.last_use.iter();
-        let in_use =
-            in_use.filter(|(_, at)| (**at + UNSEEN..**at + USE_POLICY.idle).contains(&self.now));
+        let in_use = in_use.filter(|(_, at)| self.now < **at + USE_POLICY.idle);
         let in_use: SlotSet = in_use.map(|(it, _)| (it.number(), it.number())).collect();
         let in_use = in_use.difference(&before.outgoing());
         for (_, owner) in before.owners() {
@@ -96,11 +161,7 @@ impl Cluster {
 
     /// Whether a pod has long been well, and its time is not over.
     fn is_owed_its_slots(&self, pod: &Pod) -> bool {
-        let limit = pod.leaving_since.map(|at| at + USE_POLICY.max_wait);
-        let mut limits = limit
-            .into_iter()
-            .chain(pod.ends_at.map(|at| at - BEFORE_KILL));
-        self.has_long_been_well(pod) && limits.all(|at| self.now < at)
+        self.has_long_been_well(pod) && deadline_of(pod).is_none_or(|at| self.now < at)
     }
 
     /// Whether every operator must know that a pod works and that an agent watches it.
@@ -129,6 +190,13 @@ impl Cluster {
             .unwrap_or(self.now - self.tick);
         self.ledger.use_unknown_since = is_unknown.then_some(since);
     }
+}
+
+/// When a pod that terminates or is drained loses the slots that are still in use.
+fn deadline_of(pod: &Pod) -> Option<Instant> {
+    let longest_wait = pod.leaving_since.map(|at| at + USE_POLICY.max_wait);
+    let before_kill = pod.ends_at.map(|at| at - BEFORE_KILL);
+    longest_wait.into_iter().chain(before_kill).min()
 }
 
 /// The slots that a map gives to the pod of an owner.

@@ -30,6 +30,21 @@ fn an_operator_that_ignores_what_routers_need_is_found() {
 }
 
 #[test]
+fn routers_whose_maps_lag_have_a_window_unless_they_park() {
+    for flaw in [None, Some(Flaw::IgnoresParking)] {
+        let mut cluster = Cluster::new(Setup { flaw, ..routed(1) }, false);
+        let outcome = cluster.run_for(2 * MINUTE).and_then(|()| {
+            cluster.inflict(Incident::Routers(RouterIncident::Lag));
+            cluster.inflict(Incident::Scale(18));
+            cluster.settle()
+        });
+        let broken = outcome.err().map(|violation| violation.rule);
+        assert_eq!(broken, flaw.map(|_| Rule::MovesHaveNoWindow));
+        assert!(cluster.trace.counts.planned_moves > 0);
+    }
+}
+
+#[test]
 fn sessions_stay_through_rollouts_of_pods_agents_and_routers_in_two_cells() {
     let mut cluster = settled(routed(1));
     cluster.run_for(MINUTE).unwrap();

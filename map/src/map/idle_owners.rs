@@ -1,0 +1,37 @@
+//! Terminating owners that may end although they have slots: nobody uses these, and no other pod
+//! can take them. Such a pod keeps its slots, because it may run for minutes yet, and is then
+//! better than no owner.
+
+use serde::{Deserializer, Serialize};
+
+use crate::identity::Uid;
+use crate::{bounded, limits};
+
+use super::{Map, MapError, inconsistent, limit};
+
+/// The first wire version whose agents let an idle owner's preStop hook end.
+pub const WIRE_VERSION_WITH_IDLE_OWNERS: u16 = 5;
+
+pub(crate) fn write(map: &Map) -> impl Serialize {
+    &map.idle_owners
+}
+
+pub(crate) fn read<'de, D: Deserializer<'de>>(from: D, _: &Map) -> Result<Vec<Uid>, D::Error> {
+    bounded::list::<_, _, { limits::IDLE_OWNERS_MAX }>(from)
+}
+
+/// Checks limit and order.
+pub(super) fn validate(map: &Map) -> Result<(), MapError> {
+    let owners = &map.idle_owners;
+    if owners.is_empty() {
+        return Ok(());
+    }
+    if map.protocol.wire_version < WIRE_VERSION_WITH_IDLE_OWNERS || map.ownership.is_none() {
+        let what = "idle owners need wire version 5, and tokens";
+        return Err(inconsistent(what, &map.cell));
+    }
+    if !owners.is_sorted_by(|a, b| a < b) {
+        return Err(inconsistent("idle owners are not sorted", &map.cell));
+    }
+    limit("idle owners", owners.len(), limits::IDLE_OWNERS_MAX)
+}

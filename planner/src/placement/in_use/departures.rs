@@ -1,0 +1,109 @@
+//! The pods that have to give all their slots away, and the deadline of each.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use slotmesh_mesh::identity::Uid;
+use slotmesh_mesh::slot::SlotSet;
+use slotmesh_mesh::time::Instant;
+
+use crate::facts::Facts;
+use crate::owners::{self, Judged, JudgedCell, Role};
+use crate::{UsePolicy, WaitCause, WaitingSlots};
+
+/// The last slots leave a pod this long before it is killed, so that running requests can finish.
+const BEFORE_KILL: Duration = Duration::from_secs(5);
+
+/// The slots of one round, by the state of their pods.
+pub(super) struct DepartingSlots {
+    /// The departing pods that still have time, each with its slots. [`WaitingSlots::slots`] is not
+    /// counted yet.
+    pub(super) waiting: Vec<(WaitingSlots, SlotSet)>,
+    /// Slots of departing pods that still serve, and whose deadline has come.
+    pub(super) overdue: SlotSet,
+    /// Slots of terminating pods that no longer serve. There is nothing to wait for.
+    pub(super) stopped: SlotSet,
+    /// Slots of all pods that have neither failed nor lost their readiness.
+    pub(super) of_living: SlotSet,
+}
+
+/// Since when this planner knows that a pod departs.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Departures(BTreeMap<Uid, Instant>);
+
+impl Departures {
+    /// Sorts the slots of all owners. Drained pods depart only with `drains`.
+    pub(super) fn sort(
+        &mut self,
+        facts: &Facts<'_>,
+        policy: UsePolicy,
+        cells: &[JudgedCell<'_>],
+        drains: bool,
+    ) -> DepartingSlots {
+        self.follow_pods(facts, drains);
+        let (mut waiting, mut overdue, mut stopped) = (Vec::new(), Vec::new(), Vec::new());
+        let mut of_living = Vec::new();
+        for cell in cells {
+            let outgoing = cell.map.outgoing();
+            for judged in &cell.owners {
+                let slots = &judged.owner.slots;
+                if slots.is_empty() || matches!(judged.role, Role::Fails | Role::Unready) {
+                    continue;
+                }
+                of_living.push(slots);
+                if judged.role == Role::Ends && !owners::still_serves(facts, cell.map, judged) {
+                    stopped.push(slots);
+                } else if let Some((cause, deadline)) = self.deadline(facts, policy, judged) {
+                    if facts.has_passed(deadline) {
+                        overdue.push(slots);
+                        continue;
+                    }
+                    let wait = WaitingSlots {
+                        pod: judged.owner.name.clone(),
+                        slots: 0,
+                        cause,
+                        until: Some(deadline),
+                    };
+                    waiting.push((wait, slots.difference(&outgoing)));
+                }
+            }
+        }
+        DepartingSlots {
+            waiting,
+            overdue: overdue.into_iter().collect(),
+            stopped: stopped.into_iter().collect(),
+            of_living: of_living.into_iter().collect(),
+        }
+    }
+
+    fn follow_pods(&mut self, facts: &Facts<'_>, drains: bool) {
+        // Unlike the drafts, the inventory also has the pods of a cell that is being split.
+        let selected = facts.inventory.selected.iter();
+        let pods = selected.flat_map(|selected| &selected.pods);
+        let departing = pods.filter(|(_, pod)| pod.ending || drains && pod.capacity == 0);
+        let since = |uid: &Uid| self.0.get(uid).copied().unwrap_or(facts.now);
+        self.0 = departing.map(|(uid, _)| (*uid, since(uid))).collect();
+    }
+
+    /// Why an owner departs, and when its last slots go. `None` for an owner that stays.
+    fn deadline(
+        &self,
+        facts: &Facts<'_>,
+        policy: UsePolicy,
+        judged: &Judged<'_>,
+    ) -> Option<(WaitCause, Instant)> {
+        let uid = judged.owner.uid;
+        let cause = match judged.role {
+            Role::Ends if facts.deselected.is_running(uid) => WaitCause::Drained,
+            Role::Ends => WaitCause::Terminating,
+            Role::Takes | Role::StandsBy => WaitCause::Drained,
+            Role::Keeps | Role::Unready | Role::Fails | Role::Retires => return None,
+        };
+        let longest_wait = *self.0.get(&uid)? + policy.max_wait;
+        let deadline = match facts.inventory.selected_pod(uid)?.ends_at {
+            Some(killed_at) => longest_wait.min(killed_at - BEFORE_KILL),
+            None => longest_wait,
+        };
+        Some((cause, deadline))
+    }
+}

@@ -1,0 +1,51 @@
+//! Lets a request wait while its slot is parked.
+
+use slotmesh_map::parking::PARKING_TIME;
+use tokio::time::{Instant, sleep_until};
+
+use super::prepare::Destination;
+use crate::router::Router;
+use crate::routes::Route;
+use crate::telemetry::metrics::Counted;
+
+/// Until when the request waits at most; `None` if it goes on.
+pub fn parked_until(router: &Router, destination: Destination, route: &Route) -> Option<Instant> {
+    // Without a key, the slot was picked at random and means nothing.
+    if destination == Destination::AnyOwner {
+        return None;
+    }
+    router.parked.as_ref()?.until(route, Instant::now())
+}
+
+/// Returns the first route from `pick` that is not parked. Delivery comes first: when time or room
+/// for waiting runs out, it returns a parked one.
+pub async fn wait(
+    router: &Router,
+    destination: Destination,
+    pick: impl Fn() -> Option<Route>,
+) -> Option<Route> {
+    let (parked, metrics) = (router.parked.as_ref()?, &router.metrics);
+    let Some(_waiting) = Counted::within(&metrics.waiting, router.config.max_waiting) else {
+        metrics.unparked.inc();
+        return pick();
+    };
+    let _timer = metrics.parked.start_timer();
+    let (mut maps, mut parkings) = (router.routes.subscribe(), parked.subscribe());
+    // One parking may follow another, and the request must not wait for all of them.
+    let limit = Instant::now() + PARKING_TIME;
+    loop {
+        let route = pick()?;
+        let Some(until) = parked_until(router, destination, &route) else {
+            return Some(route);
+        };
+        if Instant::now() >= limit {
+            metrics.unparked.inc();
+            return Some(route);
+        }
+        tokio::select! {
+            _ = maps.changed() => {}
+            _ = parkings.changed() => {}
+            () = sleep_until(until.min(limit)) => {}
+        }
+    }
+}
