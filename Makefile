@@ -167,7 +167,7 @@ bench-apps: build ## measure fail-over where pods own the slots, about 12 min (A
 	@$(E2E) bench apps $(ARGS)
 
 WITH_BASE = $(if $(BASE),base=$$(PROFILE=release e2e/released/build "$(BASE)" "$(TARGET)/bases") && SLOTMESH_UPGRADE_FROM=$$base)
-bench-router: build ## measure the router beside nginx and HAProxy, about 19 min (ARGS as above; BASE=COMMIT measures the parts cost, kills and nodes for that commit too)
+bench-router: build ## measure the router beside nginx and HAProxy, about 40 min (ARGS as above; BASE=COMMIT measures the parts cost, kills and nodes for that commit too)
 	@$(WITH_BASE) $(E2E) bench router $(ARGS)
 
 bench-balance: build ## measure the planner in a simulated day of an autoscaler, about 3 min (ARGS as above)

@@ -65,11 +65,12 @@ pub(super) const TABLE: Table = Table {
         .prepare(|| Box::pin(prepare_faults())),
         Part::new(
             "rooms",
-            "200 and 2,000 live rooms behind two proxies, with keepSlotsInUse and with stick \
-             tables (needs network namespaces)",
-            6,
-            |report, _| Box::pin(rooms::measure(report)),
+            "200 and 1,000 live rooms, also on busy cores, and browsers with cookies: with \
+             keepSlotsInUse and with HAProxy's affinity (needs network namespaces)",
+            27,
+            |report, runs| Box::pin(rooms::measure(report, runs)),
         )
+        .rounds(3)
         .prepare(|| Box::pin(PACKAGES.prepare())),
     ],
 };

@@ -1,6 +1,8 @@
 //! Live rooms. Each has two users, who come through different proxies and always ask at the same
-//! moment. No request is tried twice.
+//! moment. No request is tried twice. When they notice a move, they ask again at once, as a page
+//! that reloads.
 
+use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::ops::RangeInclusive;
 use std::time::{Duration, Instant};
@@ -49,6 +51,7 @@ pub struct Room(Vec<Visit>);
 #[derive(Debug)]
 struct Visit {
     at: Instant,
+    took: Duration,
     /// One for each user. `None` if the request failed.
     answers: [Option<Answer>; 2],
 }
@@ -118,6 +121,9 @@ impl Users {
                     break;
                 }
                 room.0.push(self.visit(&name).await);
+                if room.has_just_moved() {
+                    room.0.push(self.visit(&name).await);
+                }
                 due = Instant::now().max(due + self.traffic.pause);
             }
             rooms.push(room);
@@ -132,6 +138,7 @@ impl Users {
         let (first, second) = tokio::join!(self.ask(first, room), self.ask(second, room));
         Visit {
             at,
+            took: at.elapsed(),
             answers: [first.ok(), second.ok()],
         }
     }
@@ -147,7 +154,55 @@ impl Users {
     }
 }
 
+impl Visit {
+    fn pods(&self) -> impl Iterator<Item = &str> {
+        self.answers.iter().flatten().map(|answer| &*answer.pod)
+    }
+}
+
 impl Room {
+    /// Whether more than one pod has answered the last two visits.
+    fn has_just_moved(&self) -> bool {
+        let mut pods = self.0.iter().rev().take(2).flat_map(Visit::pods);
+        pods.next()
+            .is_some_and(|first| pods.any(|pod| pod != first))
+    }
+
+    /// When each request was sent that reached a pod, although a later pod of the room had already
+    /// answered. If two pods first answered the same visit, each counts as later than the other.
+    #[must_use]
+    pub fn requests_at_old_pods(&self) -> Vec<Instant> {
+        let mut first_visits = BTreeMap::<&str, usize>::new();
+        let mut late = Vec::new();
+        for (number, visit) in self.0.iter().enumerate() {
+            let is_old = |pod: &&str| {
+                let first = first_visits.get(pod);
+                let mut others = first_visits.iter().filter(|(other, _)| *other != pod);
+                first.is_some_and(|first| others.any(|(_, other)| other >= first))
+            };
+            // Of two pods that began together, the one that answers both users is the new one.
+            let mut pods = visit.pods();
+            let is_agreed = pods
+                .next()
+                .is_some_and(|first| pods.all(|pod| pod == first));
+            for pod in visit.pods().filter(is_old) {
+                let is_newest = first_visits.get(pod) == first_visits.values().max();
+                if !(is_newest && is_agreed) {
+                    late.push(visit.at);
+                }
+            }
+            for pod in visit.pods() {
+                first_visits.entry(pod).or_insert(number);
+            }
+        }
+        late
+    }
+
+    /// When each visit began, and how long its slower request took.
+    pub fn durations(&self) -> impl Iterator<Item = (Instant, Duration)> {
+        self.0.iter().map(|visit| (visit.at, visit.took))
+    }
+
     /// From the first visit to the last.
     #[must_use]
     pub fn life(&self) -> Option<RangeInclusive<Instant>> {
@@ -211,6 +266,7 @@ impl Room {
         };
         let visits = visits.iter().zip(0..).map(|(answers, second)| Visit {
             at: begun + Duration::from_secs(second),
+            took: Duration::ZERO,
             answers: answers.map(answer),
         });
         Self(visits.collect())
@@ -220,6 +276,20 @@ impl Room {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_request_is_late_only_if_it_was_sent_after_the_new_pod_had_answered() {
+        let late = |visits: &[[&str; 2]]| {
+            Room::seen(Instant::now(), visits)
+                .requests_at_old_pods()
+                .len()
+        };
+        assert_eq!(late(&[["a1", "a2"], ["a3", "b1"], ["b2", "b3"]]), 0);
+        assert_eq!(late(&[["a1", "a2"], ["a3", "b1"], ["a4", "b2"]]), 1);
+        assert_eq!(late(&[["a1", "a2"], ["b1", "b2"], ["a3", "a4"]]), 2);
+        assert_eq!(late(&[["a1", "b1"], ["b2", "b3"]]), 0);
+        assert_eq!(late(&[["a1", "b1"], ["a2", "b2"]]), 2);
+    }
 
     #[test]
     fn resets_splits_and_failures_are_told_apart() {

@@ -1,12 +1,16 @@
 //! Live rooms behind two proxies of each kind, while pods are added, replaced and lost. All proxies
 //! serve the same pods at once, each kind with rooms of its own.
 
+mod browsers;
 mod sticky;
 mod tally;
 
 use std::cell::RefCell;
+use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::ops::Range;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result};
@@ -14,6 +18,7 @@ use kube::Api;
 use kube::api::ListParams;
 use serde_json::json;
 use slotmesh_api::GossipCell;
+use slotmesh_api::names::PORT_METRICS;
 use slotmesh_report::Report;
 use tokio::time::{sleep, sleep_until, timeout};
 
@@ -25,7 +30,7 @@ use crate::rooms::Pod;
 use crate::routed::{DEADLINE, Workload};
 use crate::test_cluster::{NAMESPACE, TestCluster};
 use crate::{http, wait};
-use sticky::StickyPair;
+use sticky::{Affinity, StickyPair};
 use tally::{OLD, Tally, time_to_share};
 
 const WORKLOAD: Workload = Workload("counters");
@@ -38,6 +43,9 @@ const GRACE_SECONDS: u64 = 45;
 /// So long before the end of its grace period, a pod loses the slots that are still in use.
 const LAST_MOVE_SECONDS: u64 = 5;
 const SHARE_AIM_SECONDS: f64 = 30.0;
+const PARKED_AIM_SECONDS: f64 = 0.2;
+/// With more rooms, two cores no longer start new pods in time, behind any proxy.
+const MANY_ROOMS: u32 = 1000;
 /// Time until there are old rooms, and the operator knows what is idle.
 const WARM_UP: Duration = Duration::from_secs(15);
 
@@ -62,6 +70,48 @@ struct Phase {
     span: Range<Instant>,
     pods_before: Vec<Pod>,
     largest: Sizes,
+    parked: Parked,
+}
+
+/// What one comparison asks of the machine.
+#[derive(Clone, Copy)]
+struct Load {
+    rooms: u32,
+    /// A loop runs on each core meanwhile.
+    is_busy: bool,
+    /// Counted from 1.
+    run: u32,
+}
+
+/// What the routers' metrics say about the moves of one change.
+struct Parked {
+    /// The bound of the highest bucket that has a request, in seconds.
+    longest: f64,
+    late_moves: f64,
+}
+
+/// Keeps every core busy until it is dropped.
+struct BusyLoops(Arc<AtomicBool>);
+
+impl BusyLoops {
+    fn start() -> Self {
+        let is_over = Arc::new(AtomicBool::new(false));
+        for _ in 0..std::thread::available_parallelism().map_or(2, usize::from) {
+            let is_over = is_over.clone();
+            std::thread::spawn(move || {
+                while !is_over.load(Relaxed) {
+                    std::hint::spin_loop();
+                }
+            });
+        }
+        Self(is_over)
+    }
+}
+
+impl Drop for BusyLoops {
+    fn drop(&mut self) {
+        self.0.store(true, Relaxed);
+    }
 }
 
 /// In bytes.
@@ -72,10 +122,21 @@ struct Sizes {
     json_map: usize,
 }
 
-pub(super) async fn measure(report: &mut Report) -> Result<()> {
-    for live in [200, 2000] {
+pub(super) async fn measure(report: &mut Report, runs: u32) -> Result<()> {
+    for run in 1..=runs {
+        for (rooms, is_busy) in [(200, false), (MANY_ROOMS, false), (MANY_ROOMS, true)] {
+            let load = Load {
+                rooms,
+                is_busy,
+                run,
+            };
+            with_isolated_nodes(NODES, async |test_cluster, nodes| {
+                compare(report, test_cluster, nodes, load).await
+            })
+            .await?;
+        }
         with_isolated_nodes(NODES, async |test_cluster, nodes| {
-            compare(report, test_cluster, nodes, live).await
+            browsers::measure(report, test_cluster, nodes, run).await
         })
         .await?;
     }
@@ -86,7 +147,7 @@ async fn compare(
     report: &mut Report,
     test_cluster: &TestCluster,
     nodes: &Nodes,
-    live: u32,
+    load: Load,
 ) -> Result<()> {
     let counters = Counters {
         workload: WORKLOAD,
@@ -104,9 +165,9 @@ async fn compare(
         Proxy::reloadable(Kind::Nginx, &ready, run).await?,
         Proxy::reloadable(Kind::Nginx, &ready, run).await?,
     ];
-    let mut haproxy = StickyPair::start(&pods, run).await?;
+    let mut haproxy = StickyPair::start(Affinity::Table, &pods, run).await?;
     let traffic = Traffic {
-        live,
+        live: load.rooms,
         visits: 3..=8,
         pause: PAUSE,
     };
@@ -120,15 +181,19 @@ async fn compare(
 
     let largest = RefCell::default();
     let phases = tokio::select! {
-        phases = change_pods(test_cluster, nodes, live, &largest) => phases?,
+        phases = change_pods(test_cluster, nodes, load, &largest) => phases?,
         Err(error) = follow_pods(&client, &nginx, &mut haproxy, ready) => return Err(error),
         Err(error) = watch_sizes(test_cluster, &largest) => return Err(error),
     };
     let seen = futures::future::join_all(rooms.into_iter().map(Rooms::close)).await;
     for phase in phases {
-        for (kind, rooms) in PROXIES.into_iter().zip(&seen) {
-            phase.add_rooms(report, kind, rooms);
+        let by_kind = || PROXIES.into_iter().zip(&seen);
+        let of_haproxy = by_kind().find(|(kind, _)| *kind == Kind::HaProxy);
+        let of_haproxy = phase.tally(of_haproxy.context("no HAProxy")?.1);
+        for (kind, rooms) in by_kind() {
+            phase.add_rooms(report, kind, rooms, &of_haproxy);
         }
+        phase.add_parked(report);
         phase.add_sizes(report);
     }
     Ok(())
@@ -137,14 +202,26 @@ async fn compare(
 async fn change_pods(
     test_cluster: &TestCluster,
     nodes: &Nodes,
-    live: u32,
+    load: Load,
     largest: &RefCell<Sizes>,
 ) -> Result<Vec<Phase>> {
     let client = test_cluster.plane.client();
+    let _loops = load.is_busy.then(BusyLoops::start);
     sleep(WARM_UP).await;
     let mut phases = Vec::new();
     for (name, change, seconds) in CHANGES {
-        let case = format!("{live} rooms, {name}");
+        let Load {
+            rooms,
+            is_busy,
+            run,
+        } = load;
+        // A lost node is no planned move, so once is enough.
+        if change == Change::LostNode && (is_busy || run > 1) {
+            continue;
+        }
+        let cores = if is_busy { ", busy cores" } else { "" };
+        let case = format!("{rooms} rooms{cores}, run {run}, {name}");
+        let metrics_before = router_metrics(&client).await?;
         println!("  {case}");
         let (pods_before, begun) = (WORKLOAD.pods(&client).await?, Instant::now());
         match change {
@@ -169,9 +246,45 @@ async fn change_pods(
             span: begun..end,
             pods_before,
             largest: largest.take(),
+            parked: Parked::between(&metrics_before, &router_metrics(&client).await?),
         });
     }
     Ok(phases)
+}
+
+/// The sum of each series over the routers.
+async fn router_metrics(client: &kube::Client) -> Result<BTreeMap<String, f64>> {
+    let mut sums = BTreeMap::new();
+    for router in WORKLOAD.routers(client).await? {
+        let address = SocketAddr::new(router.address.ip(), PORT_METRICS);
+        for (series, value) in http::metrics(&format!("http://{address}/metrics")).await? {
+            *sums.entry(series).or_default() += value;
+        }
+    }
+    Ok(sums)
+}
+
+impl Parked {
+    fn between(before: &BTreeMap<String, f64>, after: &BTreeMap<String, f64>) -> Self {
+        let increase = |series: &str| {
+            let value = |metrics: &BTreeMap<String, f64>| metrics.get(series).copied();
+            value(after).unwrap_or_default() - value(before).unwrap_or_default()
+        };
+        let all = increase("slotmesh_router_parked_seconds_count");
+        let bounds = after.keys().filter_map(|series| {
+            let bound = series.strip_prefix("slotmesh_router_parked_seconds_bucket{le=\"")?;
+            let bound: f64 = bound.strip_suffix("\"}")?.parse().ok()?;
+            (increase(series) == all).then_some(bound)
+        });
+        Self {
+            longest: if all > 0.0 {
+                bounds.fold(f64::INFINITY, f64::min)
+            } else {
+                0.0
+            },
+            late_moves: increase("slotmesh_router_late_moves_total"),
+        }
+    }
 }
 
 async fn kubectl(test_cluster: &TestCluster, verb: [&str; 2]) -> Result<()> {
@@ -234,9 +347,23 @@ async fn watch_sizes(test_cluster: &TestCluster, largest: &RefCell<Sizes>) -> Re
 }
 
 impl Phase {
-    fn add_rooms(&self, report: &mut Report, kind: Kind, rooms: &[Room]) {
+    fn tally(&self, rooms: &[Room]) -> Tally {
         let deadline = self.span.start + Duration::from_secs(GRACE_SECONDS - LAST_MOVE_SECONDS);
-        let tally = Tally::of(rooms, &self.span, deadline);
+        Tally::of(rooms, &self.span, deadline)
+    }
+
+    fn add_parked(&self, report: &mut Report) {
+        if self.change == Change::LostNode {
+            return;
+        }
+        let case = format!("{}: longest wait that a move adds, at most", self.case);
+        report.at_most(case, self.parked.longest, "s", PARKED_AIM_SECONDS);
+        let case = format!("{}: maps that came too late", self.case);
+        report.at_most(case, self.parked.late_moves, "", 0.0);
+    }
+
+    fn add_rooms(&self, report: &mut Report, kind: Kind, rooms: &[Room], of_haproxy: &Tally) {
+        let tally = self.tally(rooms);
         let mut row = |what: &str, value: f64, unit, aim: Option<f64>, note: String| {
             let case = format!("{}: {what}: {}", self.case, kind.name());
             match aim.filter(|_| kind == Kind::SlotMesh) {
@@ -247,11 +374,12 @@ impl Phase {
                 report.note(note);
             }
         };
-        let percent = 100.0 * f64::from(tally.interrupted) / f64::from(tally.live.max(1));
-        let aim = (self.change == Change::ScaleOut).then_some(1.0);
+        let percent =
+            |tally: &Tally| 100.0 * f64::from(tally.interrupted) / f64::from(tally.live.max(1));
+        let aim = (self.change != Change::LostNode).then(|| percent(of_haproxy));
         row(
             "interrupted",
-            percent,
+            percent(&tally),
             "%",
             aim,
             format!("{} of {}", tally.interrupted, tally.live),
@@ -284,6 +412,21 @@ impl Phase {
         row("split", tally.split.into(), "", None, String::new());
         // A request that fails sees no reset, so the rows above count only if none does.
         let aim = (self.change != Change::LostNode).then_some(0.0);
+        let late = tally.requests_at_old_pods as f64;
+        row(
+            "requests at the old pod after the new one",
+            late,
+            "",
+            aim,
+            String::new(),
+        );
+        row(
+            "slowest request",
+            tally.slowest_request.as_secs_f64(),
+            "s",
+            None,
+            String::new(),
+        );
         let failed = tally.failed_requests as f64;
         row("failed requests", failed, "", aim, String::new());
         if let Some(share) = share {

@@ -1,4 +1,4 @@
-//! Two HAProxies that share a stick table, and learn of pods over their runtime API.
+//! Two HAProxies that keep users on their pods, and learn of pods over their runtime API.
 
 use std::net::SocketAddr;
 use std::path::PathBuf;
@@ -15,10 +15,18 @@ use crate::rooms::Pod;
 use crate::run_folder::RunFolder;
 use crate::wait;
 
-const CONFIGURATION: &str = include_str!("../../../../peers/haproxy-sticky.cfg");
+const WITH_TABLE: &str = include_str!("../../../../peers/haproxy-sticky.cfg");
+const WITH_COOKIE: &str = include_str!("../../../../peers/haproxy-cookies.cfg");
 /// More than all pods of one run. No place is used twice, because the table may still name it.
 const PLACES: usize = 32;
 const DEADLINE: Duration = Duration::from_secs(30);
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Affinity {
+    /// By the path, in a stick table that both share as peers.
+    Table,
+    Cookie,
+}
 
 pub(super) struct StickyPair {
     pub(super) addresses: [SocketAddr; 2],
@@ -37,10 +45,14 @@ enum State {
 }
 
 impl StickyPair {
-    /// Starts both proxies, and waits until they are each other's peers.
-    pub(super) async fn start(pods: &[Pod], run: &RunFolder) -> Result<Self> {
+    /// Starts both proxies, and waits until they work together.
+    pub(super) async fn start(affinity: Affinity, pods: &[Pod], run: &RunFolder) -> Result<Self> {
         let addresses = [free_address()?, free_address()?];
-        let shared = CONFIGURATION
+        let configuration = match affinity {
+            Affinity::Table => WITH_TABLE,
+            Affinity::Cookie => WITH_COOKIE,
+        };
+        let shared = configuration
             .replace("@FIRST@", &free_address()?.to_string())
             .replace("@SECOND@", &free_address()?.to_string())
             .replace("@CONNECTIONS@", &websockets_max()?.to_string())
@@ -74,7 +86,7 @@ impl StickyPair {
         wait::until("the HAProxies to be peers", DEADLINE, async || {
             let answers = pair.tell("show peers").await?;
             let are_peers = answers.iter().all(|it| it.contains("last_status=ESTA"));
-            Ok(are_peers.then_some(()))
+            Ok((are_peers || affinity == Affinity::Cookie).then_some(()))
         })
         .await?;
         pair.follow(pods).await?;

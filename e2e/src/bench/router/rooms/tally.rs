@@ -20,7 +20,9 @@ pub(super) struct Tally {
     /// Interrupted, although their last visit came before the deadline.
     pub(super) interrupted_before_deadline: u32,
     pub(super) split: u32,
+    pub(super) requests_at_old_pods: usize,
     pub(super) failed_requests: usize,
+    pub(super) slowest_request: Duration,
 }
 
 impl Tally {
@@ -36,6 +38,11 @@ impl Tally {
             tally.interrupted_before_deadline +=
                 u32::from(is_interrupted && *life.end() < deadline);
             tally.split += u32::from(room.splits().any(|at| span.contains(&at)));
+            let late = room.requests_at_old_pods();
+            tally.requests_at_old_pods += late.iter().filter(|at| span.contains(*at)).count();
+            for (_, took) in room.durations().filter(|(at, _)| span.contains(at)) {
+                tally.slowest_request = tally.slowest_request.max(took);
+            }
             tally.failed_requests += room.failures().filter(|at| span.contains(at)).count();
         }
         tally
@@ -88,6 +95,7 @@ mod tests {
             interrupted_before_deadline: 1,
             split: 1,
             failed_requests: 1,
+            ..Tally::default()
         };
         assert_eq!(Tally::of(&rooms, &(at(5)..at(20)), at(10)), expected);
     }
