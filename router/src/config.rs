@@ -1,5 +1,7 @@
 //! Flags and environment.
 
+pub mod cookie;
+
 use std::net::{IpAddr, Ipv4Addr};
 
 use clap::error::ErrorKind;
@@ -7,6 +9,7 @@ use clap::{CommandFactory, Parser, ValueEnum, value_parser};
 use hyper::Uri;
 use hyper::header::HeaderValue;
 
+use self::cookie::CookieConfig;
 use crate::message::key::KeySource;
 
 /// Sends each HTTP request to the pod that owns its key. The operator runs it for a GossipCluster
@@ -77,10 +80,13 @@ pub struct Config {
     pub drain_seconds: u64,
 
     /// How long a slot counts as in use after a request. If set, the keys that the router makes
-    /// share a few slots, so that the others stay idle.
+    /// share a few slots, so that the others stay idle, and visitors are placed one by one.
     #[arg(long, env = "SLOTMESH_ROUTER_IDLE_SECONDS")]
     #[arg(value_parser = value_parser!(u64).range(1..=u32::MAX.into()))]
     pub idle_seconds: Option<u64>,
+
+    #[command(flatten)]
+    pub cookie: CookieConfig,
 
     /// SHA-256 of the token with which the operator parks slots before it moves them, in hex.
     #[arg(long, env = "SLOTMESH_ROUTER_OPERATOR_TOKEN_SHA256", value_parser = sha256)]
@@ -103,15 +109,27 @@ impl Config {
     /// Exits with a message if the flags are wrong.
     pub fn from_command_line() -> Self {
         let config = Self::parse();
-        let can_assign = matches!(config.key, KeySource::Header(_) | KeySource::Cookie(_));
-        if config.missing_key == MissingKey::Assign && !can_assign {
-            let message = "--missing-key=Assign needs --key=header:NAME or --key=cookie:NAME, \
-                           because only those can be set in a response";
+        if let Some(message) = config.conflict() {
             Self::command()
                 .error(ErrorKind::ArgumentConflict, message)
                 .exit();
         }
         config
+    }
+
+    fn conflict(&self) -> Option<&'static str> {
+        match &self.key {
+            _ if self.missing_key != MissingKey::Assign => None,
+            KeySource::Cookie(key) if self.cookie.name.as_ref() == Some(key) => Some(
+                "--cookie-name must differ from the cookie in --key; choose another name, or leave \
+                 it out",
+            ),
+            KeySource::Cookie(_) | KeySource::Header(_) => None,
+            _ => Some(
+                "--missing-key=Assign needs --key=header:NAME or --key=cookie:NAME, because only \
+                 those can be set in a response",
+            ),
+        }
     }
 }
 

@@ -7,10 +7,12 @@
 //! * [`agent`] gets the maps, reports the load and requests probes.
 //! * [`router`] is the state that those share: [`config`], [`telemetry`] and [`routes`].
 //! * [`upstream`] has the connections to one pod.
-//! * [`table`] (who owns what) and [`message`] (the rules of HTTP) decide without I/O.
+//! * [`visitor`] (where a browser goes), [`table`] (who owns what) and [`message`] (the rules of
+//!   HTTP) decide without I/O.
 
 mod agent;
 mod config;
+mod hash;
 mod limits;
 mod message;
 mod proxy;
@@ -22,6 +24,7 @@ mod sockets;
 mod table;
 mod telemetry;
 mod upstream;
+mod visitor;
 
 use std::io;
 use std::process::ExitCode;

@@ -1,5 +1,7 @@
 //! The rules for HTTP messages, without I/O.
 
+pub mod caching;
+pub mod cookie;
 pub mod error;
 pub mod framing;
 pub mod grpc;

@@ -5,16 +5,20 @@ use std::sync::Arc;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
-use crate::config::Config;
+use crate::config::{Config, MissingKey};
 use crate::message::error::Refusal;
+use crate::message::key::KeySource;
 use crate::routes::Routes;
 use crate::routes::parking::ParkedSlots;
 use crate::routes::usage::Usage;
 use crate::telemetry::log::ErrorLog;
 use crate::telemetry::metrics::Metrics;
+use crate::visitor::cookies::Cookies;
 
 pub struct Router {
     pub config: Config,
+    /// Set if the router gives cookies to visitors.
+    pub cookies: Option<Cookies>,
     pub routes: watch::Sender<Arc<Routes>>,
     pub phase: watch::Sender<Phase>,
     pub usage: Usage,
@@ -37,8 +41,15 @@ pub enum Phase {
 impl Router {
     pub fn new(config: Config) -> prometheus::Result<Self> {
         let parks = config.operator_token_sha256.is_some();
+        let cookies = match &config.key {
+            KeySource::Cookie(key) if config.missing_key == MissingKey::Assign => Some(
+                Cookies::new(key, config.cookie.clone(), config.idle_seconds),
+            ),
+            _ => None,
+        };
         Ok(Self {
             config,
+            cookies,
             parked: parks.then(|| ParkedSlots::new(Instant::now())),
             routes: watch::Sender::default(),
             phase: watch::Sender::new(Phase::Serving),

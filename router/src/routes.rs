@@ -1,8 +1,8 @@
 //! The table, with the connections to its pods.
 
-mod assign;
 pub mod parking;
 pub mod usage;
+mod visitors;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -24,8 +24,6 @@ pub struct Routes {
     pub table: Table,
     /// One for each pod of the table.
     upstreams: Vec<Arc<Upstream>>,
-    /// The pods that take new keys, as indexes into `upstreams`.
-    accepting: Vec<usize>,
     /// The maps of all cells have come at least once.
     pub is_ready: bool,
 }
@@ -60,10 +58,7 @@ impl Routes {
         known
             .values()
             .for_each(|upstream| upstream.forget_connections());
-        let pods = table.pods.iter().enumerate();
-        let accepting = pods.filter(|(_, pod)| !pod.draining && !pod.slots.is_empty());
         Self {
-            accepting: accepting.map(|(index, _)| index).collect(),
             table,
             upstreams,
             is_ready: self.is_ready || is_complete,
@@ -94,27 +89,6 @@ impl Routes {
         let mut usable = routes.clone().filter(|route| route.upstream.is_usable(now));
         let best = usable.clone().find(|route| !is_draining(route));
         best.or_else(|| usable.next()).or_else(|| routes.next())
-    }
-
-    /// The route for a key that the router makes. With `is_in_use`, such keys share slots. If all
-    /// pods are draining, one of them is still better than an error.
-    pub fn for_new_key(
-        &self,
-        is_in_use: Option<impl Fn(Slot) -> bool>,
-        now: Instant,
-    ) -> Option<Route> {
-        let cost = |index: &usize| {
-            let upstream = self.upstreams.get(*index);
-            upstream.map(|it| (!it.is_usable(now), it.load()))
-        };
-        let Some(index) = assign::better_of_two(&self.accepting, cost) else {
-            return self.any(now);
-        };
-        let slots = &self.table.pods.get(*index)?.slots;
-        self.get(match is_in_use {
-            Some(is_in_use) => assign::shared_slot(slots, is_in_use)?,
-            None => assign::any_slot(slots)?,
-        })
     }
 
     pub fn upstreams(&self) -> impl Iterator<Item = &Upstream> {

@@ -31,6 +31,7 @@ pub struct Pod {
     pub unhealthy: bool,
     /// It terminates or is drained, and keeps only slots that are in use.
     pub draining: bool,
+    pub capacity: u16,
     pub slots: SlotSet,
     /// Index into [`Table::agents`].
     pub cell: usize,
@@ -41,6 +42,10 @@ pub struct Assignment {
     /// Index into [`Table::pods`].
     pub pod: usize,
     pub token: u64,
+    /// Fingerprint of the cluster and its era. Only tokens of one history can be compared.
+    pub history: u32,
+    /// Agents have chosen this owner in place of a dead one, and may take that back.
+    pub is_provisional: bool,
     predecessor: Predecessor,
 }
 
@@ -60,6 +65,11 @@ impl Assignment {
             Predecessor::Alive(address) => Some(address),
             _ => None,
         }
+    }
+
+    /// For a visitor who has come from another slot, and so from another pod than the slot has.
+    pub fn set_previous_owner(&mut self, address: SocketAddr) {
+        self.predecessor = Predecessor::Alive(address);
     }
 }
 
@@ -92,6 +102,7 @@ impl Table {
                     node: owner.node.clone(),
                     unhealthy: owner.unhealthy,
                     draining: owner.draining,
+                    capacity: owner.capacity,
                     slots: SlotSet::empty(),
                     cell,
                 };
@@ -110,10 +121,17 @@ impl Table {
         let mut won_by_cell = vec![Vec::new(); maps.len()];
         let mut won_by_pod = vec![Vec::new(); table.pods.len()];
         for ((precedence, _, pod, cell), slots) in claims.into_iter().zip(&shares) {
+            let map = maps.get(cell);
+            let history = map.map_or(0, |map| map.history());
+            // The tokens of provisional owners lie above the epoch.
+            let is_provisional =
+                map.is_some_and(|map| map.provisional && precedence.token > map.epoch);
             for range in slots.ranges() {
                 run(&mut table.slots, range).fill(Some(Assignment {
                     pod,
                     token: precedence.token,
+                    history,
+                    is_provisional,
                     predecessor: Predecessor::Unknown,
                 }));
             }
@@ -143,6 +161,9 @@ impl Table {
             for range in moved.slots.intersection(won).ranges() {
                 for assignment in run(&mut self.slots, range).iter_mut().flatten() {
                     assignment.predecessor = predecessor;
+                    // Such a token can be carried over into a map whose epoch has passed it.
+                    assignment.is_provisional |=
+                        map.provisional && predecessor == Predecessor::Failed;
                 }
             }
         }

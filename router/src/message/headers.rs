@@ -83,3 +83,45 @@ pub fn join(headers: &mut HeaderMap, name: HeaderName, separator: &[u8]) {
         }
     }
 }
+
+/// Replaces each line of a header for which `change` returns something, and removes the line if
+/// that is empty.
+pub fn edit(headers: &mut HeaderMap, name: &HeaderName, change: impl Fn(&[u8]) -> Option<Vec<u8>>) {
+    let Entry::Occupied(entry) = headers.entry(name) else {
+        return;
+    };
+    let lines = entry
+        .iter()
+        .filter_map(|line| match change(line.as_bytes()) {
+            None => Some(line.clone()),
+            Some(changed) if changed.is_empty() => None,
+            Some(changed) => changed.try_into().ok(),
+        });
+    let lines: Vec<HeaderValue> = lines.collect();
+    entry.remove();
+    for line in lines {
+        headers.append(name, line);
+    }
+}
+
+/// Headers as lines of `name: value`, for tests.
+#[cfg(test)]
+pub mod text {
+    use super::*;
+
+    pub fn parse(lines: &str) -> HeaderMap {
+        let pairs = lines.lines().map(|line| line.split_once(": ").unwrap());
+        pairs
+            .map(|(name, value)| (name.parse().unwrap(), value.parse().unwrap()))
+            .collect()
+    }
+
+    /// Sorted by name.
+    pub fn print(headers: &HeaderMap) -> String {
+        let mut pairs = Vec::from_iter(headers);
+        pairs.sort_by_key(|(name, _)| name.as_str());
+        let lines = pairs.iter();
+        let lines = lines.map(|(name, value)| format!("{name}: {}", value.to_str().unwrap()));
+        lines.collect::<Vec<_>>().join("\n")
+    }
+}

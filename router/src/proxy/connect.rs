@@ -55,9 +55,9 @@ fn pick(router: &Router, destination: Destination, now: Instant) -> Option<Route
     match destination {
         Destination::Slot(slot) => routes.get(slot),
         Destination::AnyOwner => routes.any(now),
-        Destination::NewKey(_) => {
-            let idle = router.config.idle_seconds.map(Duration::from_secs);
-            routes.for_new_key(idle.map(|idle| router.usage.in_use(idle, now)), now)
+        Destination::NewKey => routes.for_new_key(&router.config, now),
+        Destination::Visitor { visit, arrived_at } => {
+            routes.for_visitor(&visit, arrived_at, &router.config, now)
         }
     }
 }

@@ -7,16 +7,17 @@ use hyper::http::request::Parts;
 use hyper::upgrade::OnUpgrade;
 use hyper::{Method, Version};
 use slotmesh_map::slot::Slot;
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout};
 
 use super::client::Client;
 use crate::config::{MissingKey, OwnerProtocol};
 use crate::message::error::{Reason, Refusal};
 use crate::message::request::{self, Kind};
-use crate::message::tag::{self, NewCookie};
+use crate::message::tag;
 use crate::random;
 use crate::router::Router;
 use crate::upstream::upload::Upload;
+use crate::visitor::Visit;
 
 /// How long a request of HTTP/2 without a length waits for the end of its body.
 const LENGTH_WAIT: Duration = Duration::from_millis(100);
@@ -26,8 +27,13 @@ const LENGTH_WAIT: Duration = Duration::from_millis(100);
 pub enum Destination {
     Slot(Slot),
     AnyOwner,
-    /// The router chooses a slot, and the response gets a key that leads there.
-    NewKey(Option<NewCookie>),
+    /// The router chooses a slot, and tags an id in the response so that it leads there.
+    NewKey,
+    /// The visitor's cookies and the map decide, and the response gets the cookies that are due.
+    Visitor {
+        visit: Visit,
+        arrived_at: Instant,
+    },
 }
 
 /// What the later steps need to know of a request.
@@ -59,6 +65,9 @@ pub async fn prepare(
     if router.config.missing_key == MissingKey::Assign {
         tag::remove(&router.config.key, &mut head.headers);
     }
+    if let Some(cookies) = &router.cookies {
+        cookies.remove(&mut head.headers);
+    }
     request::add_hop(head, &client.address);
     request::fill_in_host(head);
     translate(head, kind, router.config.owner_protocol, upload).await?;
@@ -73,6 +82,18 @@ pub async fn prepare(
 
 fn destination(router: &Router, head: &Parts) -> Result<Destination, Refusal> {
     let key = &router.config.key;
+    let visit = router
+        .cookies
+        .as_ref()
+        .and_then(|cookies| cookies.read(head));
+    let visitor = |visit| Destination::Visitor {
+        visit,
+        arrived_at: Instant::now(),
+    };
+    if let Some(visit) = visit.filter(|visit| visit.slot().is_some()) {
+        router.metrics.with_key.inc();
+        return Ok(visitor(visit));
+    }
     if let Some(slot) = key.slot(head)? {
         router.metrics.with_key.inc();
         return Ok(Destination::Slot(slot));
@@ -87,9 +108,7 @@ fn destination(router: &Router, head: &Parts) -> Result<Destination, Refusal> {
         router.metrics.without_key.inc();
     }
     match router.config.missing_key {
-        MissingKey::Assign if !is_health_check => {
-            Ok(Destination::NewKey(NewCookie::for_request(head)))
-        }
+        MissingKey::Assign if !is_health_check => Ok(visit.map_or(Destination::NewKey, visitor)),
         MissingKey::Assign | MissingKey::AnyOwner => Ok(Destination::AnyOwner),
         MissingKey::Reject => {
             Err(Reason::MissingKey.because(format!("the request has no key; put it into {key}")))

@@ -2,6 +2,7 @@
 
 use hyper::body::Body;
 use hyper::header::CONTENT_TYPE;
+use hyper::http::response::Parts;
 use hyper::upgrade::OnUpgrade;
 use hyper::{Response, StatusCode};
 
@@ -14,6 +15,9 @@ use super::{grpc, websocket};
 use crate::config::MissingKey;
 use crate::message::error::{Reason, Refusal};
 use crate::message::{headers, response, tag};
+use crate::random;
+use crate::visitor::cookies::Served;
+use crate::visitor::{Holder, unix_seconds};
 
 pub fn respond(
     prepared: Prepared,
@@ -26,7 +30,8 @@ pub fn respond(
         let pod = &answer.exchange.route.upstream.name;
         Reason::OwnerFailed.because(format!("the owner {pod} {what}"))
     })?;
-    add_key(&mut head.headers, &answer.exchange, prepared.destination);
+    let has_length = body.size_hint().exact().is_some();
+    add_key(&mut head, has_length, &answer.exchange, &prepared);
     let running = Running {
         body,
         exchange: answer.exchange,
@@ -40,7 +45,7 @@ pub fn respond(
         ResponseBody::default()
     } else if let Some(cutoff) = answer.cutoff.filter(|_| headers::is_grpc(&head.headers)) {
         ResponseBody::Grpc(Box::new(grpc::Messages::new(running, *cutoff)))
-    } else if is_events && prepared.is_get && running.body.size_hint().exact().is_none() {
+    } else if is_events && prepared.is_get && !has_length {
         // Only for GET: clients do not reconnect to events that answer a POST.
         ResponseBody::Events(Box::new(Events::new(running)))
     } else {
@@ -57,13 +62,26 @@ fn is_reusable(status: StatusCode, had_body: bool) -> bool {
     !(status.is_server_error() || (status.is_client_error() && had_body))
 }
 
-fn add_key(headers: &mut hyper::HeaderMap, exchange: &Exchange, destination: Destination) {
-    let config = &exchange.router().config;
-    let cookie = match destination {
-        Destination::NewKey(cookie) => cookie,
-        Destination::Slot(_) | Destination::AnyOwner => None,
-    };
-    if config.missing_key == MissingKey::Assign {
-        tag::add(&config.key, headers, exchange.route.slot, cookie);
+/// Gives the client what leads it back to the route that the request has taken.
+fn add_key(head: &mut Parts, has_length: bool, exchange: &Exchange, prepared: &Prepared) {
+    let (router, route) = (exchange.router(), &exchange.route);
+    if router.config.missing_key == MissingKey::Assign {
+        tag::add(&router.config.key, &mut head.headers, route.slot);
+    }
+    if let Destination::Visitor { visit, arrived_at } = &prepared.destination
+        && let Some(cookies) = &router.cookies
+    {
+        let idle_seconds = router.config.idle_seconds;
+        let is_long_poll = idle_seconds.is_some_and(|idle| arrived_at.elapsed().as_secs() >= idle);
+        let served = Served {
+            slot: route.slot,
+            owner: Holder::of(&route.assignment, &route.upstream.uid),
+            is_provisional: route.assignment.is_provisional,
+            is_stream: is_long_poll
+                || response::may_be_stream(&head.headers, prepared.kind, has_length),
+            now: unix_seconds(),
+            random: random::number,
+        };
+        cookies.write(visit, &served, head);
     }
 }

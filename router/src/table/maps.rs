@@ -8,6 +8,8 @@ use slotmesh_map::slot::SlotSet;
 use slotmesh_watch::claims::Held;
 use slotmesh_watch::text;
 
+use crate::hash;
+
 /// Far more than 5,000 nodes in the smallest cells make.
 const CELLS_MAX: usize = 4096;
 
@@ -19,6 +21,8 @@ pub struct Map {
     pub era: u32,
     pub epoch: u64,
     stale: bool,
+    #[serde(default)]
+    pub provisional: bool,
     pub members: Vec<Member>,
     pub owners: Vec<Owner>,
     #[serde(default)]
@@ -51,6 +55,12 @@ pub struct Owner {
     pub unhealthy: bool,
     #[serde(default)]
     pub draining: bool,
+    #[serde(default = "usual_capacity")]
+    pub capacity: u16,
+}
+
+fn usual_capacity() -> u16 {
+    100
 }
 
 #[derive(Debug, Deserialize)]
@@ -159,6 +169,11 @@ impl Maps {
 }
 
 impl Map {
+    /// See [`super::Assignment::history`].
+    pub fn history(&self) -> u32 {
+        hash::fingerprint(format!("{}/{}", self.cluster, self.era).as_bytes())
+    }
+
     pub fn version(&self) -> (u32, u64) {
         (self.era, self.epoch)
     }

@@ -112,7 +112,7 @@ async fn new_keys_avoid_a_draining_pod_and_leave_most_slots_idle() {
         assert_ne!(after(&get(rig.address, "").await, "pod="), "1");
     }
     let in_use: SlotSet = slots_in_use(&rig, 600).await.parse().unwrap();
-    assert_eq!(in_use.len(), 2 * 32);
+    assert!((32..=2 * 32).contains(&in_use.len()), "{in_use}");
 }
 
 #[tokio::test]

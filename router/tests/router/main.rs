@@ -17,4 +17,5 @@ mod parking;
 mod peers;
 mod rig;
 mod streams;
+mod visitors;
 mod wire;

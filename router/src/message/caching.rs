@@ -1,0 +1,160 @@
+//! Keeps responses that carry the router's cookies out of shared caches. Those may store
+//! `Set-Cookie` (RFC 9111 section 7.3), and would give one visitor's place to all others.
+
+use hyper::header::{CACHE_CONTROL, EXPIRES, HeaderName, HeaderValue, LAST_MODIFIED};
+use hyper::{HeaderMap, StatusCode};
+
+const SURROGATE_CONTROL: HeaderName = HeaderName::from_static("surrogate-control");
+
+/// Whether a shared cache could use the response for others, so that [`make_private`] would cost
+/// the application something.
+pub fn is_for_shared_caches(response: &HeaderMap) -> bool {
+    let forbids_it = directives(response, CACHE_CONTROL).any(|directive| {
+        let mut forbidding = ["private", "no-store", "no-cache"].into_iter();
+        forbidding.any(|word| directive.eq_ignore_ascii_case(word.as_bytes()))
+    });
+    response.keys().any(|name| {
+        let allows_it = [CACHE_CONTROL, EXPIRES, LAST_MODIFIED].contains(name) && !forbids_it;
+        allows_it || overrides_cache_control(name)
+    })
+}
+
+/// Forbids shared caches to store the response. The browser may keep it for as long as before.
+pub fn make_private(response: &mut HeaderMap, status: StatusCode) {
+    // `private="Name"` forbids only that header, and so allows the rest.
+    let mut kept: Vec<&[u8]> = directives(response, CACHE_CONTROL)
+        .filter(|directive| !is_one_of(directive, &["public", "private", "s-maxage"]))
+        .collect();
+    // The header of a 304 replaces the stored one, which may have demanded this.
+    if status == StatusCode::NOT_MODIFIED && !response.contains_key(CACHE_CONTROL) {
+        kept.push(b"no-cache");
+    }
+    kept.insert(0, b"private");
+    let cache_control = joined(&kept, "private");
+
+    // `content` asks a CDN to process the body, as for Edge Side Includes.
+    let surrogate_control = response.contains_key(SURROGATE_CONTROL).then(|| {
+        let mut kept: Vec<&[u8]> = directives(response, SURROGATE_CONTROL)
+            .filter(|directive| is_one_of(directive, &["content"]))
+            .collect();
+        kept.insert(0, b"no-store");
+        joined(&kept, "no-store")
+    });
+
+    let overriding = response.keys().filter(|name| overrides_cache_control(name));
+    for name in overriding.cloned().collect::<Vec<_>>() {
+        response.remove(name);
+    }
+    response.insert(CACHE_CONTROL, cache_control);
+    response.extend(surrogate_control.map(|value| (SURROGATE_CONTROL, value)));
+}
+
+/// Whether some caches obey this header instead of `Cache-Control`: `CDN-Cache-Control` and its
+/// kin (RFC 9213), and those of Fastly, Akamai and nginx. `Expires` yields to `private` everywhere.
+fn overrides_cache_control(name: &HeaderName) -> bool {
+    let name = name.as_str();
+    name.ends_with("-cache-control")
+        || matches!(
+            name,
+            "surrogate-control" | "edge-control" | "x-accel-expires"
+        )
+}
+
+/// The items of a list whose arguments may have commas inside quotes.
+fn directives(headers: &HeaderMap, name: HeaderName) -> impl Iterator<Item = &[u8]> {
+    let items = headers.get_all(name).into_iter().flat_map(|line| {
+        let mut is_quoted = false;
+        line.as_bytes().split(move |byte| {
+            is_quoted ^= *byte == b'"';
+            *byte == b',' && !is_quoted
+        })
+    });
+    items
+        .map(<[u8]>::trim_ascii)
+        .filter(|item| !item.is_empty())
+}
+
+fn is_one_of(directive: &[u8], names: &[&str]) -> bool {
+    let found = directive.split(|byte| *byte == b'=').next();
+    let found = found.unwrap_or_default().trim_ascii();
+    names
+        .iter()
+        .any(|name| found.eq_ignore_ascii_case(name.as_bytes()))
+}
+
+fn joined(directives: &[&[u8]], otherwise: &'static str) -> HeaderValue {
+    let value = HeaderValue::try_from(directives.join(&b", "[..]));
+    value.unwrap_or(HeaderValue::from_static(otherwise))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::message::headers::text::{parse, print};
+
+    #[test]
+    fn no_shared_cache_may_store_a_private_response_and_the_browser_still_may() {
+        for (before, after) in [
+            ("", "cache-control: private"),
+            ("expires: 0", "cache-control: private\nexpires: 0"),
+            (
+                "cache-control: PUBLIC,max-age=60\ncache-control: S-MaxAge=9, immutable",
+                "cache-control: private, max-age=60, immutable",
+            ),
+            (
+                "cache-control: private=\"a, b\", no-cache=\"c, public\"",
+                "cache-control: private, no-cache=\"c, public\"",
+            ),
+            (
+                "cache-control: no-store, private",
+                "cache-control: private, no-store",
+            ),
+            (
+                "cdn-cache-control: max-age=9\ncloudflare-cdn-cache-control: max-age=9\n\
+                 edge-control: cache-maxage=9s\nx-accel-expires: 9",
+                "cache-control: private",
+            ),
+            (
+                "surrogate-control: max-age=9;edge, content=\"ESI/1.0\"",
+                "cache-control: private\nsurrogate-control: no-store, content=\"ESI/1.0\"",
+            ),
+        ] {
+            let mut response = parse(before);
+            make_private(&mut response, StatusCode::OK);
+            assert_eq!(print(&response), after);
+        }
+    }
+
+    #[test]
+    fn a_304_gives_the_browser_no_longer_lifetime_than_it_had() {
+        for (before, after) in [
+            ("", "cache-control: private, no-cache"),
+            (
+                "cache-control: public, max-age=9",
+                "cache-control: private, max-age=9",
+            ),
+        ] {
+            let mut response = parse(before);
+            make_private(&mut response, StatusCode::NOT_MODIFIED);
+            assert_eq!(print(&response), after);
+        }
+    }
+
+    #[test]
+    fn a_response_is_for_shared_caches_if_its_headers_let_them_reuse_it() {
+        for (headers, expected) in [
+            ("content-type: text/html", false),
+            ("cache-control: max-age=9", true),
+            ("last-modified: x", true),
+            ("expires: x", true),
+            ("expires: x\ncache-control: No-Cache", false),
+            ("cache-control: private, max-age=9", false),
+            (
+                "cache-control: no-store\ncdn-cache-control: max-age=9",
+                true,
+            ),
+        ] {
+            assert_eq!(is_for_shared_caches(&parse(headers)), expected, "{headers}");
+        }
+    }
+}

@@ -1,0 +1,73 @@
+//! `missingKey: Assign`: gives each visitor a place, without I/O and without state that routers
+//! would have to share. A browser carries up to three cookies for that:
+//!
+//! | cookie | holds | why it is apart |
+//! |---|---|---|
+//! | the one in `router.key` | a [tag](crate::message::tag), alone or before the application's id | routers of 0.3.0 read only this one, and some CDNs forward no other |
+//! | `KEY-slotmesh`, or `router.cookie.name` | the visitor's [`Record`] | those routers would pass anything after the tag to the pod |
+//! | the same with `-stream` | nothing; it says that a stream was opened | a slow answer may overwrite the record with one from before the stream |
+//!
+//! [`cookies`] reads and writes them, and [`place`] decides where a visitor goes.
+
+pub mod cookies;
+pub mod place;
+mod record;
+
+use std::time::{SystemTime, UNIX_EPOCH};
+
+use percent_encoding::percent_decode;
+use slotmesh_map::slot::{Slot, slot_of_key};
+
+pub use self::record::{Holder, Record};
+use crate::hash;
+use crate::message::cookie::Context;
+use crate::message::tag;
+
+/// What a request says about its visitor.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Visit {
+    key: Option<TaggedKey>,
+    /// Missing if it was made for another key.
+    pub record: Option<Record>,
+    has_stream_cookie: bool,
+    context: Context,
+}
+
+impl Visit {
+    /// The visitor's slot so far; `None` for a new visitor.
+    pub fn slot(&self) -> Option<Slot> {
+        let recorded = self.record.map(|record| record.slot);
+        recorded.or(self.key.map(|key| key.slot))
+    }
+}
+
+/// A value of the cookie in `router.key` that begins with a tag.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+struct TaggedKey {
+    slot: Slot,
+    /// The tag is all of it, so the cookie is the router's and not the application's.
+    is_bare: bool,
+    fingerprint: u32,
+}
+
+impl TaggedKey {
+    fn parse(value: &[u8]) -> Option<Self> {
+        let is_bare = tag::untagged(value)?.is_empty();
+        let decoded: std::borrow::Cow<[u8]> = percent_decode(value).into();
+        Some(Self {
+            slot: slot_of_key(&decoded),
+            is_bare,
+            fingerprint: hash::fingerprint(&decoded),
+        })
+    }
+
+    fn is_bare_tag_of(self, slot: Slot) -> bool {
+        self.is_bare && self.slot == slot
+    }
+}
+
+/// Seconds since 1970, the only clock that routers have in common.
+pub fn unix_seconds() -> u64 {
+    let elapsed = SystemTime::now().duration_since(UNIX_EPOCH);
+    elapsed.unwrap_or_default().as_secs()
+}

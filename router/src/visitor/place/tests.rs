@@ -1,0 +1,263 @@
+use std::collections::BTreeSet;
+
+use serde_json::{Value, json};
+
+use super::*;
+use crate::table::maps::Maps;
+
+const NOW: u64 = 1_800_000_000;
+const IDLE_SECONDS: u64 = 60;
+const VISITORS: u32 = 3000;
+
+/// Pods named by their indexes. All slots have the epoch as their token.
+fn map(epoch: u64, shares: &[&str]) -> Value {
+    let owners = shares.iter().enumerate().map(|(index, slots)| {
+        let (name, address) = (index.to_string(), format!("10.0.0.{index}:80"));
+        json!({"name": name, "uid": name, "address": address, "slots": slots})
+    });
+    json!({
+        "cluster": "c", "cell": "a", "era": 0, "epoch": epoch, "stale": false,
+        "members": [], "owners": Vec::from_iter(owners),
+    })
+}
+
+fn four_pods() -> Value {
+    map(5, &["0-4095", "4096-8191", "8192-12287", "12288-16383"])
+}
+
+/// Pod 1 has got all slots of pod 0.
+fn after_loss() -> Value {
+    map(6, &["", "0-8191", "8192-12287", "12288-16383"])
+}
+
+fn table(map: Value) -> Table {
+    let mut maps = Maps::default();
+    maps.insert(serde_json::from_value(map).unwrap()).unwrap();
+    Table::of(&maps)
+}
+
+fn view(table: &Table) -> View<'_> {
+    View {
+        table,
+        load: &|_| Some(0),
+        idle_seconds: Some(IDLE_SECONDS),
+        now: NOW,
+    }
+}
+
+/// An active visitor whom a router with that table has served in the slot.
+fn visitor(id: u32, slot: Slot, table: &Table) -> Record {
+    let (assignment, pod) = table.get(slot).unwrap();
+    Record {
+        id,
+        slot,
+        key: None,
+        seen_at: NOW,
+        has_opened_stream: false,
+        holder: Some(Holder::of(assignment, &pod.uid)),
+        former: None,
+    }
+}
+
+fn visitor_of_pod_0(id: u32) -> Record {
+    visitor(id, Slot::new(7).unwrap(), &table(four_pods()))
+}
+
+fn pod(table: &Table, slot: Slot) -> usize {
+    table.get(slot).unwrap().0.pod
+}
+
+fn new_slot(view: &View<'_>, record: &Record) -> Slot {
+    match view.place(record) {
+        Place::New(slot) => slot,
+        other => panic!("{other:?}"),
+    }
+}
+
+#[track_caller]
+fn assert_shares(table: &Table, slots: impl Iterator<Item = Slot>, percents: [u32; 4]) {
+    let mut counts = [0_u32; 4];
+    slots.for_each(|slot| counts[pod(table, slot)] += 1);
+    for (count, percent) in counts.into_iter().zip(percents) {
+        let expected = VISITORS * percent / 100;
+        assert!(count.abs_diff(expected) <= expected / 10, "{counts:?}");
+    }
+}
+
+#[test]
+fn the_visitors_of_one_lost_slot_are_spread_by_capacity() {
+    let mut map = after_loss();
+    map["owners"][3]["capacity"] = 200.into();
+    let (table, crowd) = (table(map), visitor_of_pod_0(0));
+    let slots = (0..VISITORS).map(|id| new_slot(&view(&table), &Record { id, ..crowd }));
+    assert_shares(&table, slots, [0, 25, 25, 50]);
+}
+
+#[test]
+fn newcomers_are_spread_by_capacity_over_the_pods_that_stay() {
+    let mut map = four_pods();
+    map["owners"][0]["draining"] = true.into();
+    map["owners"][1]["unhealthy"] = true.into();
+    map["owners"][3]["capacity"] = 300.into();
+    let table = table(map);
+    // Loads in proportion to the capacities favour nobody.
+    let view = View {
+        load: &|pod| Some(if pod == 3 { 300 } else { 100 }),
+        ..view(&table)
+    };
+    let slots = (0..VISITORS).map(|draw| view.place_newcomer([draw, !draw]).unwrap());
+    assert_shares(&table, slots, [0, 0, 25, 75]);
+}
+
+#[test]
+fn newcomers_prefer_the_less_busy_pod_and_avoid_those_out_of_reach() {
+    let table = table(four_pods());
+    let view = View {
+        load: &|pod| [Some(9), Some(1), None, None][pod],
+        ..view(&table)
+    };
+    let slots = (0..VISITORS).map(|draw| view.place_newcomer([draw, !draw]).unwrap());
+    assert_shares(&table, slots, [25, 75, 0, 0]);
+}
+
+#[test]
+fn visitors_leave_most_slots_idle_only_where_slots_in_use_are_kept() {
+    for (slots, idle_seconds, expected) in [
+        ("0-99,200-4999", Some(60), 24..=32),
+        ("5,10-24", Some(60), 1..=2),
+        ("16383", Some(60), 1..=1),
+        ("0-99,200-4999", None, 400..=500),
+    ] {
+        let table = table(map(1, &[slots]));
+        let view = View {
+            idle_seconds,
+            ..view(&table)
+        };
+        let used = (0..500).map(|draw| view.place_newcomer([draw, draw]).unwrap());
+        let used = used.collect::<BTreeSet<_>>().len();
+        assert!(expected.contains(&used), "{used} of {slots}");
+    }
+}
+
+#[test]
+fn routers_agree_on_a_new_place_whatever_their_loads_and_a_further_pod() {
+    let first = table(after_loss());
+    let second = map(7, &["", "0-8191", "8192-12287", "12288-16382", "16383"]);
+    let (second, crowd) = (table(second), visitor_of_pod_0(0));
+    let busy = View {
+        load: &|pod| (pod != 2).then_some(pod as u32 * 100),
+        ..view(&second)
+    };
+    let mut agreed = 0;
+    for id in 0..100 {
+        let record = Record { id, ..crowd };
+        let slot = new_slot(&busy, &record);
+        if pod(&second, slot) != 4 {
+            assert_eq!(slot, new_slot(&view(&first), &record));
+            agreed += 1;
+        }
+    }
+    assert!(agreed > 60, "{agreed}");
+}
+
+#[test]
+fn a_router_whose_map_lags_waits_and_places_nobody() {
+    let lagging = table(four_pods());
+    let with_new_pod = map(
+        6,
+        &["8-4095", "4096-8191", "8192-12287", "12288-16383", "0-7"],
+    );
+    for newer in [after_loss(), with_new_pod] {
+        let mut record = visitor(1, Slot::new(7).unwrap(), &table(newer));
+        assert_eq!(view(&lagging).place(&record), Place::AwaitMap);
+        record.seen_at -= MAP_LAG_SECONDS_MAX + 1;
+        assert_eq!(view(&lagging).place(&record), Place::Same);
+    }
+}
+
+#[test]
+fn a_visitor_keeps_the_slot_unless_the_pod_has_lost_it_for_good() {
+    let with = |mut map: Value, field: &str, value: Value| {
+        map[field] = value;
+        map
+    };
+    let mut provisional = with(after_loss(), "provisional", true.into());
+    provisional["tokens"] = json!([{"slots": "0-4095", "token": 7}]);
+    for (case, map) in [
+        ("a new token", with(four_pods(), "epoch", 9.into())),
+        ("an older token", with(four_pods(), "epoch", 2.into())),
+        ("a provisional owner", provisional),
+        ("another cluster", with(after_loss(), "cluster", "d".into())),
+        ("no owner", map(6, &["", "4096-8191"])),
+    ] {
+        let place = view(&table(map)).place(&visitor_of_pod_0(1));
+        assert_eq!(place, Place::Same, "{case}");
+    }
+    let table = table(after_loss());
+    let without_keeping = View {
+        idle_seconds: None,
+        ..view(&table)
+    };
+    assert_eq!(without_keeping.place(&visitor_of_pod_0(1)), Place::Same);
+}
+
+#[test]
+fn nobody_is_placed_in_a_slot_that_may_go_back() {
+    let mut map = after_loss();
+    map["provisional"] = true.into();
+    map["tokens"] = json!([{"slots": "0-4095", "token": 7}]);
+    let table = table(map);
+    for draw in 0..200 {
+        let slot = view(&table).place_newcomer([draw, draw]).unwrap();
+        assert!(slot.number() > 4095);
+    }
+}
+
+#[test]
+fn only_an_idle_visitor_leaves_a_pod_that_drains_or_is_much_busier() {
+    // A record is up to 6 s older than the last request.
+    for (case, is_draining, load, silence, has_opened_stream, leaves) in [
+        ("draining", true, 100, 66, false, true),
+        ("maybe active", true, 100, 65, false, false),
+        ("stream", true, 100, 9999, true, false),
+        ("much busier", false, 200, 66, false, true),
+        ("much busier, active", false, 200, 65, false, false),
+        ("a little busier", false, 150, 9999, false, false),
+    ] {
+        let mut map = four_pods();
+        map["owners"][0]["draining"] = is_draining.into();
+        let table = table(map);
+        let view = View {
+            load: &|pod| Some(if pod == 0 { load } else { 100 }),
+            ..view(&table)
+        };
+        let record = Record {
+            seen_at: NOW - silence,
+            has_opened_stream,
+            ..visitor_of_pod_0(1)
+        };
+        let has_left = matches!(view.place(&record), Place::New(slot) if pod(&table, slot) != 0);
+        assert_eq!(has_left, leaves, "{case}");
+    }
+}
+
+#[test]
+fn the_former_pod_is_named_while_it_lives_and_for_some_minutes() {
+    let former = visitor_of_pod_0(1).left(NOW).unwrap();
+    let address = "10.0.0.0:80".parse().ok();
+    let mut planned = after_loss();
+    planned["moves"] = json!([{"slots": "0-4095", "reason": "OwnersEnded", "previousOwner": {"address": address}}]);
+    for (map, later, expected) in [
+        (four_pods(), 0, address),
+        (planned.clone(), 300, address),
+        (planned, 301, None),
+        (after_loss(), 0, None),
+    ] {
+        let table = table(map);
+        let view = View {
+            now: NOW + later,
+            ..view(&table)
+        };
+        assert_eq!(view.previous_owner(former), expected);
+    }
+}

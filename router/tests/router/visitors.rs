@@ -1,0 +1,261 @@
+//! `missingKey: Assign` with a cookie: where visitors go when maps change and differ, and what pods
+//! and caches see of it.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use futures::StreamExt;
+use serde_json::{Value, json};
+use slotmesh_map::slot::{SlotSet, slot_of_key};
+
+use crate::rig::{Rig, closed_port, map, owner, pod};
+use crate::wire::{self, Wire, assert_has, soon};
+
+const KEEP: &str = "--key=cookie:id --missing-key=Assign --idle-seconds=600";
+const EVEN: [&str; 3] = ["0-5460", "5461-10922", "10923-16383"];
+/// Pod 1 has got all slots of pod 0.
+const WITHOUT_FIRST: [&str; 3] = ["", "0-10922", "10923-16383"];
+const ONLY_FIRST: [&str; 3] = ["0-16383", "", ""];
+/// A tag as 0.3.0 sets it. Its slot is one of pod 0.
+const TAG: &str = "{sm.00000}";
+
+/// Three pods. Each answers with its number and the request's headers.
+struct Pods(Vec<Value>);
+
+impl Pods {
+    async fn start() -> Self {
+        let mut owners = Vec::new();
+        for number in 0..3 {
+            let (listener, address) = pod().await;
+            tokio::spawn(wire::serve(listener).for_each(move |call| async move {
+                let (name, value) = match call.0.uri().path() {
+                    "/events" => ("content-type", "text/event-stream"),
+                    "/script" => ("cache-control", "public, max-age=60"),
+                    _ => ("content-type", "text/html"),
+                };
+                let seen = format!("pod={number} {:?}\n", call.0.headers());
+                call.answer(name, value).0.data(seen);
+            }));
+            owners.push(owner(address, ""));
+        }
+        Self(owners)
+    }
+
+    /// All slots have the epoch as their token.
+    fn map(&self, epoch: u64, shares: [&str; 3]) -> Value {
+        let mut map = map(epoch, closed_port().1);
+        map["owners"] = self.0.clone().into();
+        for (number, slots) in shares.into_iter().enumerate() {
+            map["owners"][number]["slots"] = slots.into();
+        }
+        map
+    }
+}
+
+/// Publishes a map, and returns when the router goes by it.
+async fn switch(rig: &Rig, map: Value) {
+    let tokens = map["tokens"][0]["token"].as_u64();
+    let token = tokens.or(map["epoch"].as_u64()).unwrap();
+    let expected = format!("\"slotmesh-token\": \"{token}\"");
+    rig.publish(map);
+    soon(async { while !Browser::with(TAG).get(rig, "/").await.contains(&expected) {} }).await;
+}
+
+#[derive(Clone, Default)]
+struct Browser(BTreeMap<String, String>);
+
+impl Browser {
+    fn with(key: &str) -> Self {
+        Self([("id".into(), key.into())].into())
+    }
+
+    async fn get(&mut self, rig: &Rig, path: &str) -> String {
+        let cookies = self.0.iter();
+        let cookies: String = cookies
+            .map(|(name, value)| format!("; {name}={value}"))
+            .collect();
+        let request =
+            format!("GET {path} HTTP/1.1\nhost: h\nconnection: close\ncookie: a=1{cookies}\n\n");
+        let answer = Wire::to(rig.address, &request).await.rest().await;
+        for line in answer
+            .lines()
+            .filter_map(|line| line.strip_prefix("set-cookie: "))
+        {
+            let (name, value) = line.split(';').next().unwrap().split_once('=').unwrap();
+            self.0.insert(name.into(), value.into());
+        }
+        answer
+    }
+
+    async fn pod(&mut self, rig: &Rig) -> usize {
+        let answer = self.get(rig, "/").await;
+        let seen = answer.split_once("pod=").unwrap().1;
+        seen.split(' ').next().unwrap().parse().unwrap()
+    }
+}
+
+/// Visitors who share one slot of pod 0.
+async fn crowd(rig: &Rig) -> Vec<Browser> {
+    let mut crowd = vec![Browser::with(TAG); 30];
+    for browser in &mut crowd {
+        assert_eq!(browser.pod(rig).await, 0);
+    }
+    crowd
+}
+
+#[tokio::test]
+async fn a_crowd_whose_pod_loses_the_slot_disperses_alike_through_all_routers() {
+    let pods = Pods::start().await;
+    let first = Rig::start(pods.map(1, EVEN), KEEP).await;
+    let crowd = crowd(&first).await;
+    let mut moved = pods.map(2, WITHOUT_FIRST);
+    moved["moves"] =
+        json!([{"slots": EVEN[0], "reason": "OwnersEnded", "previousOwner": pods.0[0]}]);
+    let second = Rig::start(moved.clone(), KEEP).await;
+    switch(&first, moved).await;
+
+    let previous = format!("\"slotmesh-previous-owner\": {}", pods.0[0]["address"]);
+    let mut reached = BTreeSet::new();
+    for mut browser in crowd {
+        let mut parallel = browser.clone();
+        assert_has(&parallel.get(&second, "/").await, &[&previous]);
+        let pod = browser.pod(&first).await;
+        assert_eq!(browser.0["id"], parallel.0["id"]);
+        let later = browser.get(&second, "/").await;
+        assert_has(
+            &later,
+            &[&format!("pod={pod}"), &previous, "\"cookie\": \"a=1\""],
+        );
+        // This is all that a router of 0.3.0 reads, and all that some CDNs forward.
+        assert_eq!(Browser::with(&browser.0["id"]).pod(&second).await, pod);
+        reached.insert(pod);
+    }
+    assert_eq!(reached, [1, 2].into());
+}
+
+#[tokio::test]
+async fn a_router_waits_for_the_map_that_a_cookie_knows_but_not_for_ever() {
+    let pods = Pods::start().await;
+    let informed = Rig::start(pods.map(2, WITHOUT_FIRST), KEEP).await;
+    let lagging = Rig::start(pods.map(1, EVEN), KEEP).await;
+    let mut browser = Browser::with(TAG);
+    assert_eq!(browser.pod(&informed).await, 1);
+
+    let cut_off = Rig::start(pods.map(1, EVEN), &format!("{KEEP} --wait-seconds=2")).await;
+    assert_has(
+        &browser.get(&cut_off, "/").await,
+        &["pod=0", "no set-cookie"],
+    );
+
+    let catch_up = async {
+        lagging.counts("waiting_requests 1").await;
+        lagging.publish(pods.map(2, WITHOUT_FIRST));
+    };
+    assert_eq!(tokio::join!(browser.pod(&lagging), catch_up).0, 1);
+}
+
+#[tokio::test]
+async fn visitors_go_back_from_a_provisional_owner_or_stay_with_it() {
+    for (outcome, last_pod) in [(EVEN, 0), (WITHOUT_FIRST, 1)] {
+        let pods = Pods::start().await;
+        let rig = Rig::start(pods.map(1, EVEN), KEEP).await;
+        let mut crowd = crowd(&rig).await;
+        let mut provisional = pods.map(1, WITHOUT_FIRST);
+        provisional["provisional"] = true.into();
+        provisional["tokens"] = json!([{"slots": EVEN[0], "token": 2}]);
+        for (map, pod) in [(provisional, 1), (pods.map(9, outcome), last_pod)] {
+            switch(&rig, map).await;
+            for browser in &mut crowd {
+                assert_eq!(browser.pod(&rig).await, pod);
+            }
+        }
+    }
+}
+
+#[tokio::test]
+async fn an_idle_visitor_leaves_a_draining_pod_unless_a_stream_may_be_open() {
+    let pods = Pods::start().await;
+    let rig = Rig::start(pods.map(1, ONLY_FIRST), &KEEP.replace("600", "1")).await;
+    let (mut listener, mut reader) = (Browser::default(), Browser::default());
+    listener.get(&rig, "/events").await;
+    reader.get(&rig, "/").await;
+    let mut only_key = Browser::with(&reader.0["id"]);
+
+    let mut own = SlotSet::empty();
+    for browser in [&listener, &reader] {
+        own.insert(slot_of_key(browser.0["id"].as_bytes()));
+    }
+    let others = SlotSet::full().difference(&own).to_string();
+    let mut map = pods.map(2, [&own.to_string(), &others, ""]);
+    map["owners"][0]["draining"] = true.into();
+    switch(&rig, map).await;
+
+    // Each try is made with a copy, so the reader stays silent.
+    soon(async {
+        while reader.clone().pod(&rig).await == 0 {
+            tokio::time::sleep(Duration::from_millis(100)).await;
+        }
+    })
+    .await;
+    assert_eq!(listener.pod(&rig).await, 0);
+    assert_eq!(only_key.pod(&rig).await, 0);
+}
+
+#[tokio::test]
+async fn keys_of_an_earlier_release_keep_their_pod_however_a_front_end_writes_them() {
+    let pods = Pods::start().await;
+    let encoded = TAG.replace('{', "%7B").replace('}', "%7D");
+    for flags in [KEEP, &format!("{KEEP} --cookie-name=route")] {
+        let rig = Rig::start(pods.map(1, EVEN), flags).await;
+        for (key, seen) in [
+            (TAG.to_owned(), "a=1"),
+            (format!("\"{TAG}\""), "a=1"),
+            (encoded.clone(), "a=1"),
+            (format!("{TAG}ada"), "a=1; id=ada"),
+            (format!("{encoded}s%3Aada"), "a=1; id=s%3Aada"),
+        ] {
+            let (mut browser, seen) = (Browser::with(&key), format!("\"cookie\": \"{seen}\""));
+            for path in ["/", "/events", "/"] {
+                assert_has(&browser.get(&rig, path).await, &["pod=0", &seen]);
+            }
+            assert_eq!((&browser.0["id"], browser.0.len()), (&key, 3));
+        }
+    }
+}
+
+#[tokio::test]
+async fn only_an_answer_with_a_cookie_is_kept_from_shared_caches() {
+    let rig = Rig::start(Pods::start().await.map(1, EVEN), KEEP).await;
+    let mut browser = Browser::default();
+    let first = browser.get(&rig, "/script").await;
+    assert_has(
+        &first,
+        &["set-cookie", "cache-control: private, max-age=60\n"],
+    );
+    for mut browser in [Browser::with(&browser.0["id"]), browser] {
+        let next = browser.get(&rig, "/script").await;
+        assert_has(
+            &next,
+            &["no set-cookie", "cache-control: public, max-age=60\n"],
+        );
+    }
+}
+
+#[test]
+fn settings_that_would_spoil_a_cookie_are_refused() {
+    for (flag, advice) in [
+        ("--cookie-name=id", "must differ"),
+        ("--cookie-name=a=b", "without ="),
+        ("--cookie-path=/a;b", "percent-encode"),
+        ("--cookie-domain=https://a.test", "a DNS name"),
+    ] {
+        let output = std::process::Command::new(env!("CARGO_BIN_EXE_slotmesh-router"))
+            .args(KEEP.split(' '))
+            .args(["--url=http://127.0.0.1:1", flag])
+            .output();
+        assert_has(
+            &String::from_utf8(output.unwrap().stderr).unwrap(),
+            &[advice],
+        );
+    }
+}
