@@ -28,7 +28,8 @@ pub use owners::{
 pub use quantity::Quantity;
 pub use replication::{AwaitedPod, HeldSlots, ReplicationStatus};
 pub use router::{
-    MissingKey, OwnerProtocol, RouterKey, RouterServiceSpec, RouterSpec, RouterStatus,
+    MissingKey, OwnerProtocol, RouterCookieSpec, RouterKey, RouterServiceSpec, RouterSpec,
+    RouterStatus, SameSite,
 };
 pub use slots_in_use::{KeepSlotsInUseSpec, WAITING_PODS_MAX, WaitingPod, WaitingSlots};
 pub use status::{AgentVersion, CellSummary, GossipClusterStatus, MapConvergence, PlanSummary};

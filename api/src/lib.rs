@@ -25,9 +25,9 @@ pub use cluster::{
     HeldSlots, HttpProbeSpec, ImagePullPolicy, ImagePullSecret, KeepSlotsInUseSpec,
     LEASE_SECONDS_DEFAULT, MAX_SURGE_DEFAULT, MAX_UNHEALTHY_PERCENT_DEFAULT, MapConvergence,
     MissingKey, OwnerProbeSpec, OwnerProbeType, OwnerProtocol, OwnersSpec, OwnershipMode,
-    OwnershipSpec, PlanSummary, Quantity, ReplicationStatus, RouterKey, RouterServiceSpec,
-    RouterSpec, RouterStatus, SecretKeyRef, ServiceFailoverSpec, UpdateSpec, UpdateType,
-    ValkeySpec, ValkeyTlsSpec, WAITING_PODS_MAX, WaitingPod, WaitingSlots,
+    OwnershipSpec, PlanSummary, Quantity, ReplicationStatus, RouterCookieSpec, RouterKey,
+    RouterServiceSpec, RouterSpec, RouterStatus, SameSite, SecretKeyRef, ServiceFailoverSpec,
+    UpdateSpec, UpdateType, ValkeySpec, ValkeyTlsSpec, WAITING_PODS_MAX, WaitingPod, WaitingSlots,
 };
 
 /// API group of every kind.

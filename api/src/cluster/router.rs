@@ -14,6 +14,24 @@ use super::agent::{AgentResources, any_object};
     has(self.key.cookie)")
     .message("router.missingKey Assign needs key.header or key.cookie: only these can be handed \
               to the client in an answer"))]
+#[x_kube(validation = Rule::new("!has(self.cookie) || self.missingKey == 'Assign' && \
+    has(self.key.cookie)")
+    .message("router.cookie needs missingKey Assign and key.cookie, because routers set no cookie \
+              otherwise; add them, or remove router.cookie"))]
+#[x_kube(validation = Rule::new("!has(self.cookie) || !has(self.cookie.name) || \
+    !has(self.key.cookie) || self.cookie.name != self.key.cookie")
+    .message("router.cookie.name must differ from key.cookie; choose another name, or leave it \
+              out if the application sets no cookie of that name"))]
+#[x_kube(validation = Rule::new("!has(self.cookie) || !has(self.key.cookie) || \
+    !(has(self.cookie.name) ? self.cookie.name : self.key.cookie).matches('^(?i)__host-') || \
+    !has(self.cookie.domain) && (!has(self.cookie.path) || self.cookie.path == '/')")
+    .message("browsers drop a cookie named __Host-... that has a domain, or a path other than /; \
+              remove router.cookie.domain and path, or begin the name with __Secure-"))]
+#[x_kube(validation = Rule::new("!has(self.cookie) || !has(self.key.cookie) || \
+    !has(self.cookie.secure) || self.cookie.secure || !(has(self.cookie.name) ? self.cookie.name \
+    : self.key.cookie).matches('^(?i)__(host|http|secure)-')")
+    .message("browsers drop a cookie named __Host-..., __Http-... or __Secure-... that is not \
+              Secure; remove router.cookie.secure, or choose a name without the prefix"))]
 #[serde(rename_all = "camelCase")]
 pub struct RouterSpec {
     /// Where a request has its key. Set exactly one field.
@@ -24,6 +42,11 @@ pub struct RouterSpec {
     /// that cookie, and it puts a tag before an id that the pod returns in that header or cookie.
     #[serde(default)]
     pub missing_key: MissingKey,
+
+    /// Name and attributes of the cookies that routers set with `missingKey: Assign` and
+    /// `key.cookie`. The attributes of the application's own cookies stay as they are.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub cookie: Option<RouterCookieSpec>,
 
     /// Auto sends gRPC to the owners by HTTP/2, and all else by HTTP/1.1. HTTP2 is for owners that
     /// speak only HTTP/2, and also tells Gateways to use it (`appProtocol: kubernetes.io/h2c`).
@@ -60,6 +83,76 @@ pub struct RouterSpec {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(schema_with = "any_object")]
     pub pod_overrides: Option<serde_json::Value>,
+}
+
+/// The cookies that routers set. They are always HttpOnly.
+#[derive(KubeSchema, Serialize, Deserialize, Clone, Debug, Default, PartialEq, Eq)]
+#[x_kube(validation = Rule::new("!has(self.secure) || self.secure || \
+    !(has(self.sameSite) && self.sameSite == 'None' || has(self.partitioned) && self.partitioned)")
+    .message("browsers drop a cookie with sameSite None or partitioned that is not Secure; remove \
+              router.cookie.secure, and serve the application by HTTPS"))]
+#[serde(rename_all = "camelCase")]
+pub struct RouterCookieSpec {
+    /// Name of the routers' own cookie. Set it if `key.cookie` is a cookie of the application:
+    /// routers then never set that one, and so cannot replace a login. If unset, they set the
+    /// cookie in `key.cookie` for a visitor who lacks it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(length(min = 1, max = 256))]
+    #[x_kube(validation = Rule::new(IS_TOKEN)
+        .message("router.cookie.name must be the name of a cookie, such as route, \
+                  without =, ; or spaces"))]
+    pub name: Option<String>,
+
+    /// The attribute Path (`/` if unset). It must cover every path that leads to these routers, as
+    /// the browser sees it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(length(min = 1, max = 1024))]
+    #[x_kube(validation = Rule::new("self.matches('^/[!-:<-~]*$')")
+        .message("router.cookie.path must begin with /, such as /shop; percent-encode ;, spaces \
+                  and what is not ASCII"))]
+    pub path: Option<String>,
+
+    /// The attribute Domain, with which subdomains share the cookie. If unset, only the host that
+    /// has set the cookie gets it back.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(length(min = 1, max = 253))]
+    #[x_kube(validation = Rule::new("self.matches('^[.]?[-A-Za-z0-9]+([.][-A-Za-z0-9]+)*$')")
+        .message("router.cookie.domain must be a DNS name, such as example.com, without scheme, \
+                  port or *"))]
+    pub domain: Option<String>,
+
+    /// The attribute SameSite (Lax if unset). Choose None if the application runs in a frame of
+    /// another site, or if another site posts a form to it, as in a login by SAML.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub same_site: Option<SameSite>,
+
+    /// The attribute Secure. If unset, the cookie has it when the request came by HTTPS, and when
+    /// browsers demand it: with `sameSite: None`, `partitioned`, or a name such as `__Host-route`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub secure: Option<bool>,
+
+    /// The attribute Partitioned. With it and `sameSite: None`, a frame gets its cookie also in
+    /// browsers that block third-party cookies.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub partitioned: Option<bool>,
+
+    /// The attribute Max-Age, in seconds (1 to 34560000, which is the 400 days that browsers
+    /// allow). Routers renew the cookie while its visitor is active. If unset, it lasts until the
+    /// browser is closed.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(range(min = 1, max = 34_560_000))]
+    pub max_age_seconds: Option<i32>,
+}
+
+/// Which requests from other sites carry a cookie.
+#[derive(Serialize, Deserialize, JsonSchema, Clone, Copy, Debug, PartialEq, Eq)]
+pub enum SameSite {
+    /// No such request does.
+    Strict,
+    /// Those that follow a link.
+    Lax,
+    /// All.
+    None,
 }
 
 /// The routers' Service.

@@ -7,7 +7,9 @@ use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use hmac::{Hmac, KeyInit, Mac};
 use serde_json::{Value, json};
 use sha2::{Digest, Sha256};
-use slotmesh_api::{KeepSlotsInUseSpec, MissingKey, OwnerProtocol, RouterKey, RouterSpec, names};
+use slotmesh_api::{
+    KeepSlotsInUseSpec, MissingKey, OwnerProtocol, RouterCookieSpec, RouterKey, RouterSpec, names,
+};
 use slotmesh_mesh::seal::SealKey;
 
 use super::overrides::{self, PodOverridesError};
@@ -55,7 +57,12 @@ pub fn children(
     in_use: Option<&KeepSlotsInUseSpec>,
     release: Option<Release>,
 ) -> Result<Vec<Child>, PodOverridesError> {
-    let container = container(parent, router, in_use, release == Some(Release::Current));
+    let container = container(
+        parent,
+        router,
+        in_use,
+        release.is_some_and(Release::is_after_0_2),
+    );
     let deployment = deployment(parent, router, &container)?;
     let budget = json!({
         "selector": {"matchLabels": labels::of_routers(parent.name)},
@@ -171,12 +178,12 @@ fn deployment(
     }))
 }
 
-/// Unless the image `is_current`, the container gets only what a router of 0.2.0 can run with.
+/// Unless the image `is_after_0_2`, the container gets only what a router of 0.2.0 can run with.
 fn container(
     parent: &Parent<'_>,
     router: &RouterSpec,
     in_use: Option<&KeepSlotsInUseSpec>,
-    is_current: bool,
+    is_after_0_2: bool,
 ) -> Value {
     // A router that is merely busy must stay: without it the others would be busier still.
     let probe = |path: &str, seconds: u32| {
@@ -204,14 +211,14 @@ fn container(
         "image": parent.agent_image,
         "imagePullPolicy": parent.agent.image_pull_policy.unwrap_or_default(),
         "command": [format!("/{}", names::ROUTER_NAME)],
-        "env": environment(parent, router, in_use, is_current),
+        "env": environment(parent, router, in_use, is_after_0_2),
         "ports": [
             {"name": "http", "containerPort": names::PORT_ROUTER, "protocol": "TCP"},
             {"name": "metrics", "containerPort": names::PORT_METRICS, "protocol": "TCP"},
         ],
         "resources": resources,
         "livenessProbe": probe("/livez", 10),
-        "readinessProbe": if is_current { on_serving_port } else { probe("/readyz", 1) },
+        "readinessProbe": if is_after_0_2 { on_serving_port } else { probe("/readyz", 1) },
         "securityContext": container_security(),
     })
 }
@@ -220,7 +227,7 @@ fn environment(
     parent: &Parent<'_>,
     router: &RouterSpec,
     in_use: Option<&KeepSlotsInUseSpec>,
-    is_current: bool,
+    is_after_0_2: bool,
 ) -> Vec<Value> {
     let agents = format!(
         "http://{}:{}",
@@ -228,7 +235,7 @@ fn environment(
         names::PORT_HTTP
     );
     let missing_key = match router.missing_key {
-        MissingKey::Assign if !is_current => MissingKey::AnyOwner,
+        MissingKey::Assign if !is_after_0_2 => MissingKey::AnyOwner,
         asked => asked,
     };
     let mut variables = vec![
@@ -254,15 +261,44 @@ fn environment(
     ] {
         variables.extend(seconds.map(|it| json!({"name": name, "value": it.to_string()})));
     }
+    variables.extend(router.cookie.iter().flat_map(cookie_settings));
     variables
+}
+
+/// Routers of 0.3.0 and older ignore these.
+fn cookie_settings(cookie: &RouterCookieSpec) -> impl Iterator<Item = Value> {
+    let settings = [
+        ("NAME", cookie.name.as_deref().map(literal)),
+        ("PATH", cookie.path.as_deref().map(literal)),
+        ("DOMAIN", cookie.domain.clone()),
+        (
+            "SAME_SITE",
+            cookie.same_site.map(|rule| format!("{rule:?}")),
+        ),
+        ("SECURE", cookie.secure.as_ref().map(bool::to_string)),
+        (
+            "PARTITIONED",
+            cookie.partitioned.as_ref().map(bool::to_string),
+        ),
+        (
+            "MAX_AGE_SECONDS",
+            cookie.max_age_seconds.as_ref().map(i32::to_string),
+        ),
+    ];
+    settings.into_iter().filter_map(|(name, value)| {
+        Some(json!({"name": format!("SLOTMESH_ROUTER_COOKIE_{name}"), "value": value?}))
+    })
+}
+
+/// A kubelet expands `$(NAME)` and `$$` in the environment.
+fn literal(text: &str) -> String {
+    text.replace('$', "$$")
 }
 
 /// The schema ensures that exactly one source is set.
 fn key_setting(key: &RouterKey) -> Option<String> {
-    // A kubelet expands `$(NAME)` and `$$` in the environment.
-    let named = |source: &str, name: &Option<String>| {
-        Some(format!("{source}:{}", name.as_ref()?.replace('$', "$$")))
-    };
+    let named =
+        |source: &str, name: &Option<String>| Some(format!("{source}:{}", literal(name.as_ref()?)));
     let whole = |source: &str, is_set: Option<bool>| is_set?.then(|| source.to_owned());
     named("header", &key.header)
         .or_else(|| named("query", &key.query))

@@ -636,6 +636,88 @@ spec:
                   use the agents' image and pull secrets.
                 nullable: true
                 properties:
+                  cookie:
+                    description: |-
+                      Name and attributes of the cookies that routers set with `missingKey: Assign` and
+                      `key.cookie`. The attributes of the application's own cookies stay as they are.
+                    nullable: true
+                    properties:
+                      domain:
+                        description: |-
+                          The attribute Domain, with which subdomains share the cookie. If unset, only the host that
+                          has set the cookie gets it back.
+                        maxLength: 253
+                        minLength: 1
+                        nullable: true
+                        type: string
+                        x-kubernetes-validations:
+                        - message: >-
+                            router.cookie.domain must be a DNS name, such as example.com, without scheme,
+                            port or *
+                          rule: self.matches('^[.]?[-A-Za-z0-9]+([.][-A-Za-z0-9]+)*$')
+                      maxAgeSeconds:
+                        description: |-
+                          The attribute Max-Age, in seconds (1 to 34560000, which is the 400 days that browsers
+                          allow). Routers renew the cookie while its visitor is active. If unset, it lasts until the
+                          browser is closed.
+                        format: int32
+                        maximum: 34560000.0
+                        minimum: 1.0
+                        nullable: true
+                        type: integer
+                      name:
+                        description: |-
+                          Name of the routers' own cookie. Set it if `key.cookie` is a cookie of the application:
+                          routers then never set that one, and so cannot replace a login. If unset, they set the
+                          cookie in `key.cookie` for a visitor who lacks it.
+                        maxLength: 256
+                        minLength: 1
+                        nullable: true
+                        type: string
+                        x-kubernetes-validations:
+                        - message: >-
+                            router.cookie.name must be the name of a cookie, such as route, without =, ; or
+                            spaces
+                          rule: self.matches("^[-A-Za-z0-9!#$%&'*+.^_`|~]+$")
+                      partitioned:
+                        description: |-
+                          The attribute Partitioned. With it and `sameSite: None`, a frame gets its cookie also in
+                          browsers that block third-party cookies.
+                        nullable: true
+                        type: boolean
+                      path:
+                        description: |-
+                          The attribute Path (`/` if unset). It must cover every path that leads to these routers, as
+                          the browser sees it.
+                        maxLength: 1024
+                        minLength: 1
+                        nullable: true
+                        type: string
+                        x-kubernetes-validations:
+                        - message: >-
+                            router.cookie.path must begin with /, such as /shop; percent-encode ;, spaces
+                            and what is not ASCII
+                          rule: self.matches('^/[!-:<-~]*$')
+                      sameSite:
+                        description: Which requests from other sites carry a cookie.
+                        enum:
+                        - Strict
+                        - Lax
+                        - None
+                        nullable: true
+                        type: string
+                      secure:
+                        description: |-
+                          The attribute Secure. If unset, the cookie has it when the request came by HTTPS, and when
+                          browsers demand it: with `sameSite: None`, `partitioned`, or a name such as `__Host-route`.
+                        nullable: true
+                        type: boolean
+                    type: object
+                    x-kubernetes-validations:
+                    - message: >-
+                        browsers drop a cookie with sameSite None or partitioned that is not Secure;
+                        remove router.cookie.secure, and serve the application by HTTPS
+                      rule: "!has(self.secure) || self.secure || !(has(self.sameSite) && self.sameSite == 'None' || has(self.partitioned) && self.partitioned)"
                   drainSeconds:
                     description: |-
                       How long a running request may stay at the former owner after a planned move of its key, in
@@ -803,6 +885,22 @@ spec:
                 x-kubernetes-validations:
                 - message: "router.missingKey Assign needs key.header or key.cookie: only these can be handed to the client in an answer"
                   rule: self.missingKey != 'Assign' || has(self.key.header) || has(self.key.cookie)
+                - message: >-
+                    router.cookie needs missingKey Assign and key.cookie, because routers set no
+                    cookie otherwise; add them, or remove router.cookie
+                  rule: "!has(self.cookie) || self.missingKey == 'Assign' && has(self.key.cookie)"
+                - message: >-
+                    router.cookie.name must differ from key.cookie; choose another name, or leave
+                    it out if the application sets no cookie of that name
+                  rule: "!has(self.cookie) || !has(self.cookie.name) || !has(self.key.cookie) || self.cookie.name != self.key.cookie"
+                - message: >-
+                    browsers drop a cookie named __Host-... that has a domain, or a path other than
+                    /; remove router.cookie.domain and path, or begin the name with __Secure-
+                  rule: "!has(self.cookie) || !has(self.key.cookie) || !(has(self.cookie.name) ? self.cookie.name : self.key.cookie).matches('^(?i)__host-') || !has(self.cookie.domain) && (!has(self.cookie.path) || self.cookie.path == '/')"
+                - message: >-
+                    browsers drop a cookie named __Host-..., __Http-... or __Secure-... that is not
+                    Secure; remove router.cookie.secure, or choose a name without the prefix
+                  rule: "!has(self.cookie) || !has(self.key.cookie) || !has(self.cookie.secure) || self.cookie.secure || !(has(self.cookie.name) ? self.cookie.name : self.key.cookie).matches('^(?i)__(host|http|secure)-')"
               serviceFailover:
                 description: |-
                   Pods that leave their Services as soon as their node is dead. Needs the chart's value

@@ -43,13 +43,37 @@ const TRIED: [&str; 12] = [
     "additionalProperties",
 ];
 /// Rules that cannot be tried with generated values: where they are, and which test tries them.
-const BY_HAND: [(&str, &str, &str, &str); 20] = [
+const BY_HAND: [(&str, &str, &str, &str); 24] = [
     // Kind, place, rule, and where it is tried.
     (
         "GossipCluster",
         "/spec/router",
         "x-kubernetes-validations",
         "assigned keys",
+    ),
+    (
+        "GossipCluster",
+        "/spec/router/cookie",
+        "x-kubernetes-validations",
+        "cookies",
+    ),
+    (
+        "GossipCluster",
+        "/spec/router/cookie/name",
+        "x-kubernetes-validations",
+        "cookies",
+    ),
+    (
+        "GossipCluster",
+        "/spec/router/cookie/path",
+        "x-kubernetes-validations",
+        "cookies",
+    ),
+    (
+        "GossipCluster",
+        "/spec/router/cookie/domain",
+        "x-kubernetes-validations",
+        "cookies",
     ),
     (
         "GossipCluster",
@@ -386,9 +410,8 @@ impl Walk<'_> {
 
     fn texts(&mut self, schema: &Value, at: &str) -> Result<()> {
         // A text that must begin with a slash does.
-        let is_path = schema["pattern"]
-            .as_str()
-            .is_some_and(|it| it.starts_with("^/"));
+        let pattern = schema["pattern"].as_str().unwrap_or_default();
+        let is_path = pattern.starts_with("^/") || at == "/spec/router/cookie/path";
         let letter = |index| if is_path && index == 0 { '/' } else { 'x' };
         let text = |length: usize| json!((0..length).map(letter).collect::<String>());
         if let Some(limit) = size(schema, "minLength") {

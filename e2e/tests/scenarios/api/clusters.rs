@@ -80,6 +80,7 @@ pub fn cases() -> Vec<Case> {
     cases.extend(probes());
     cases.extend(routers());
     cases.extend(assigned_keys());
+    cases.extend(cookies());
     cases.extend(slots_in_use());
     cases.extend(replicas());
     cases
@@ -333,6 +334,42 @@ fn assigned_keys() -> Vec<Case> {
     ]
 }
 
+fn cookies() -> Vec<Case> {
+    let with_key = |key: Value, cookie: Value| {
+        routed(&json!({"key": key, "missingKey": "Assign", "cookie": cookie}))
+    };
+    let of = |cookie: Value| with_key(json!({"cookie": "sid"}), cookie);
+    let prefixed = |cookie: Value| with_key(json!({"cookie": "__Host-sid"}), cookie);
+    let unassigned = routed(&json!({"key": {"cookie": "sid"}, "cookie": {}}));
+    let needs = Some("router.cookie needs missingKey Assign and key.cookie");
+    let scope = Some("remove router.cookie.domain and path");
+    let insecure = Some("remove router.cookie.secure");
+    let path = Some("router.cookie.path must begin with /");
+    #[rustfmt::skip]
+    let cases = vec![
+        ("a cookie by defaults", of(json!({})), None),
+        ("a cookie for frames", of(json!({"sameSite": "None", "partitioned": true})), None),
+        ("a cookie for a shop", of(json!({"path": "/shop", "domain": ".a-b.test"})), None),
+        ("a cookie that is never Secure", of(json!({"secure": false, "sameSite": "Lax"})), None),
+        ("a cookie without Assign", unassigned, needs),
+        ("a cookie beside a header", with_key(json!({"header": "a"}), json!({})), needs),
+        ("a cookie named as the key", of(json!({"name": "sid"})), Some("must differ")),
+        ("a cookie's name with =", of(json!({"name": "a=b"})), Some("the name of a cookie")),
+        ("a cookie's relative path", of(json!({"path": "shop"})), path),
+        ("a cookie's path with ;", of(json!({"path": "/;Secure"})), path),
+        ("a cookie's domain with *", of(json!({"domain": "*.a.test"})), Some("a DNS name")),
+        ("__Host- with the root", prefixed(json!({"path": "/", "secure": true})), None),
+        ("__Host- with a path", prefixed(json!({"path": "/a"})), scope),
+        ("__Host- with a domain", of(json!({"name": "__host-a", "domain": "a.test"})), scope),
+        ("__Host- only in the key", prefixed(json!({"name": "a", "path": "/a"})), None),
+        ("__Host- without Secure", prefixed(json!({"secure": false})), insecure),
+        ("__Secure- without Secure", of(json!({"name": "__Secure-a", "secure": false})), insecure),
+        ("None without Secure", of(json!({"sameSite": "None", "secure": false})), insecure),
+        ("partitioned without Secure", of(json!({"partitioned": true, "secure": false})), insecure),
+    ];
+    cases
+}
+
 fn slots_in_use() -> Vec<Case> {
     let of = |balancing: Value| {
         let mut spec = routed(&json!({"key": {"path": true}}));
@@ -398,6 +435,12 @@ pub fn make_room_for(cluster: &mut Value, at: &str) {
             "resources": spec["agent"]["resources"], "podOverrides": {},
         });
         spec["balancing"] = json!({"keepSlotsInUse": {"idleSeconds": 60, "maxWaitSeconds": 600}});
+    } else if at == "/spec/router/cookie" {
+        spec["router"]["missingKey"] = "Assign".into();
+        spec["router"]["cookie"] = json!({
+            "name": "route", "path": "/a", "domain": "a.test", "sameSite": "None", "secure": true,
+            "partitioned": true, "maxAgeSeconds": 3600,
+        });
     } else if at == "/spec/ownership/mode" {
         spec["owners"]["primaries"] = Value::Null;
     } else if let Some(source) = at.strip_prefix("/spec/router/key/") {

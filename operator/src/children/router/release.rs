@@ -1,18 +1,20 @@
-//! Whether a cluster's routers are newer than 0.2.0, whose routers exit on `missingKey: Assign`,
-//! and pass the paths that later ones answer themselves on to the application.
+//! What a cluster's routers can do. Those of 0.2.0 exit on `missingKey: Assign`, and pass the paths
+//! that later ones answer themselves on to the application. Those of 0.3.0 ignore `router.cookie`.
 //!
 //! The name of an image does not tell its version. But routers run the image of the agents, and the
 //! wire version of the map tells theirs.
 
 use serde_json::Value;
 use slotmesh_api::{GossipCluster, MissingKey};
-use slotmesh_mesh::map::WIRE_VERSION_WITH_SESSIONS;
+use slotmesh_mesh::map::{WIRE_VERSION_WITH_FOLDERS, WIRE_VERSION_WITH_SESSIONS};
 
 /// What is known about the program in the routers' image.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Release {
     /// It does all that the spec can ask for.
     Current,
+    /// Some agents are of 0.3.0, so it may be too.
+    WithoutCookieSettings,
     /// Some agents are of 0.2.0 or older, so it may be too.
     Older,
     /// `podOverrides` give routers and agents different images, so it may be of any release.
@@ -36,27 +38,37 @@ impl Release {
                 Self::Unknown
             } else if wire_version < WIRE_VERSION_WITH_SESSIONS {
                 Self::Older
+            } else if wire_version < WIRE_VERSION_WITH_FOLDERS {
+                Self::WithoutCookieSettings
             } else {
                 Self::Current
             },
         )
     }
+
+    #[must_use]
+    pub fn is_after_0_2(self) -> bool {
+        matches!(self, Self::Current | Self::WithoutCookieSettings)
+    }
 }
 
-/// The settings of the spec that a router of 0.2.0 cannot carry out.
+/// The settings of the spec that a router of that release may not carry out.
 #[must_use]
-pub fn newer_settings(cluster: &GossipCluster) -> Vec<&'static str> {
+pub fn newer_settings(cluster: &GossipCluster, release: Release) -> Vec<&'static str> {
     let router = cluster.spec.router.as_ref();
     let assigns = router.is_some_and(|it| it.missing_key == MissingKey::Assign);
     let drains = router.is_some_and(|it| it.drain_seconds.is_some());
-    let settings = [
+    let after_0_2 = [
         assigns.then_some("router.missingKey: Assign"),
         drains.then_some("router.drainSeconds"),
         cluster
             .keep_slots_in_use()
             .map(|_| "balancing.keepSlotsInUse"),
     ];
-    settings.into_iter().flatten().collect()
+    let after_0_2 = after_0_2.into_iter().filter(|_| !release.is_after_0_2());
+    let has_cookie = router.is_some_and(|router| router.cookie.is_some());
+    let after_0_3 = (has_cookie && release != Release::Current).then_some("router.cookie");
+    after_0_2.chain([after_0_3]).flatten().collect()
 }
 
 fn image_in<'a>(overrides: &'a Value, container: &str) -> Option<&'a str> {
@@ -82,8 +94,9 @@ mod tests {
     fn the_maps_decide_and_until_they_are_read_the_status() {
         for (reported, recorded, expected) in [
             (None, 0, None),
-            (None, 4, Some(Release::Current)),
-            (Some(4), 0, Some(Release::Current)),
+            (None, 5, Some(Release::Current)),
+            (Some(5), 0, Some(Release::Current)),
+            (Some(5), 4, Some(Release::WithoutCookieSettings)),
             (Some(3), 0, Some(Release::Older)),
             (Some(4), 3, Some(Release::Older)),
         ] {
@@ -110,7 +123,7 @@ mod tests {
             (json!({}), with("sidecar", "other:1"), Release::Current),
         ] {
             let spec = json!({"agent": agent, "router": router});
-            assert_eq!(release(spec, None, 4), Some(expected));
+            assert_eq!(release(spec, None, 5), Some(expected));
         }
     }
 }

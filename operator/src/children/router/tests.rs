@@ -33,6 +33,7 @@ fn with_newer_settings(release: Option<Release>) -> Vec<Child> {
 fn a_router_gets_only_settings_that_its_release_can_run_with() {
     for (release, missing_key, probed_port) in [
         (Release::Current, "Assign", "http"),
+        (Release::WithoutCookieSettings, "Assign", "http"),
         (Release::Older, "AnyOwner", "metrics"),
         (Release::Unknown, "AnyOwner", "metrics"),
     ] {
@@ -88,6 +89,27 @@ fn each_key_has_its_setting() {
         let key = serde_json::from_value(key).unwrap();
         assert_eq!(key_setting(&key).unwrap(), setting);
     }
+}
+
+#[test]
+fn each_field_of_the_cookie_has_its_setting() {
+    let cookie = json!({
+        "name": "a$$", "path": "/$(b)", "domain": "c.test", "sameSite": "None", "secure": true,
+        "partitioned": false, "maxAgeSeconds": 9,
+    });
+    let [_, routers, _] = specs(&parent(&AgentSpec::default()), json!({"cookie": cookie})).unwrap();
+    let variables = routers["template"]["spec"]["containers"][0]["env"].as_array();
+    let settings = variables.unwrap().iter().filter_map(|variable| {
+        let name = variable["name"]
+            .as_str()?
+            .strip_prefix("SLOTMESH_ROUTER_COOKIE_")?;
+        Some(format!("{name}={}", variable["value"].as_str()?))
+    });
+    assert_eq!(
+        settings.collect::<Vec<_>>().join(" "),
+        "NAME=a$$$$ PATH=/$$(b) DOMAIN=c.test SAME_SITE=None SECURE=true PARTITIONED=false \
+         MAX_AGE_SECONDS=9"
+    );
 }
 
 #[test]

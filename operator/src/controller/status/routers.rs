@@ -106,19 +106,26 @@ impl Routers {
     /// What to add to the message of Ready. Only some load balancers need the path, so its absence
     /// does not degrade a cluster.
     pub(super) fn remark(&self) -> Option<String> {
-        self.release.filter(|it| *it != Release::Current).map(|_| {
-            format!(
-                "; the routers may be of 0.2.0, which lacks {}",
-                names::ROUTER_HEALTH_PATH
-            )
-        })
+        self.release
+            .filter(|release| !release.is_after_0_2())
+            .map(|_| {
+                format!(
+                    "; the routers may be of 0.2.0, which lacks {}",
+                    names::ROUTER_HEALTH_PATH
+                )
+            })
     }
 
     /// The spec asks for something that the routers' image may not have.
     pub(super) fn outdated(&self, cluster: &GossipCluster) -> Option<(&'static str, String)> {
         let (namespace, name) = place(cluster);
-        let cause = match self.release? {
+        let release = self.release?;
+        let cause = match release {
             Release::Current => return None,
+            Release::WithoutCookieSettings => {
+                "routers run the agents' image, and some agents are of 0.3.0; unless a roll-out is \
+                 under way, raise agent.image here or in the chart"
+            }
             Release::Older => {
                 "routers run the agents' image, and some agents are of 0.2.0 or older; unless a \
                  roll-out is under way, raise agent.image here or in the chart"
@@ -128,11 +135,16 @@ impl Routers {
                  known; give both the same"
             }
         };
-        let settings = newer_settings(cluster);
+        let settings = newer_settings(cluster, release);
+        let version = if release.is_after_0_2() {
+            "0.3.0"
+        } else {
+            "0.2.0"
+        };
         (!settings.is_empty()).then(|| {
             let message = format!(
-                "waiting for routers newer than 0.2.0: {}; {cause}: kubectl -n {namespace} edit \
-                 gossip {name}",
+                "waiting for routers newer than {version}: {}; {cause}: kubectl -n {namespace} \
+                 edit gossip {name}",
                 settings.join(", ")
             );
             (reasons::ROUTERS_OUTDATED, message)
@@ -217,10 +229,16 @@ mod tests {
             "router": {"key": {"cookie": "sid"}, "missingKey": "Assign", "drainSeconds": 9},
             "balancing": {"keepSlotsInUse": {}},
         });
-        let asking = GossipCluster::new("docs", serde_json::from_value(spec).unwrap());
+        let mut asking = GossipCluster::new("docs", serde_json::from_value(spec).unwrap());
         let (_, message) = routers.outdated(&asking).unwrap();
         let all = "router.missingKey: Assign, router.drainSeconds, balancing.keepSlotsInUse;";
         assert!(message.contains(all), "{message}");
+        routers.release = Some(Release::WithoutCookieSettings);
+        assert_eq!(routers.outdated(&asking), None);
+
+        asking.spec.router.as_mut().unwrap().cookie = Some(Default::default());
+        let (_, message) = routers.outdated(&asking).unwrap();
+        assert!(message.contains("than 0.3.0: router.cookie;"), "{message}");
         routers.release = Some(Release::Current);
         assert_eq!(routers.outdated(&asking), None);
     }
