@@ -12,6 +12,8 @@ spec:
     # The router sets this cookie at the first visit. Streamlit does not know it.
     key: {cookie: visitor}
     missingKey: Assign
+    # To show the app in a frame of another site, by HTTPS (docs/cookies.md):
+    # cookie: {sameSite: None, partitioned: true}
   balancing:
     # A slot stays on its pod while a tab is open, and for a minute after that.
     keepSlotsInUse: {idleSeconds: 60}
