@@ -94,7 +94,8 @@ impl ParkedSlots {
         state.running_at = now;
     }
 
-    /// Notices stalls, and calls `on_late` with the number of parkings that ended without their map.
+    /// Notices stalls, and calls `on_late` with the number of parkings that ended without their
+    /// map.
     pub async fn tick(&self, routes: &watch::Sender<Arc<Routes>>, on_late: impl Fn(usize)) {
         loop {
             sleep(TICK).await;
