@@ -331,7 +331,8 @@ impl Cluster {
 
     fn is_handover_in_split(&self) -> bool {
         let mut maps = self.records.maps.values();
-        self.operators.handover.is_some() && maps.any(|map| map.delegation.len() > 1)
+        let is_handover = self.operators.handover.is_some() || self.operators.leader().is_none();
+        is_handover && maps.any(|map| map.delegation.len() > 1)
     }
 
     fn hinder_operator(&mut self) -> (Incident, Option<Incident>) {

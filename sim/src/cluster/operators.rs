@@ -13,6 +13,7 @@ use slotmesh_mesh::identity::{PublicKey, Uid};
 use slotmesh_mesh::machine::Event;
 use slotmesh_mesh::map::{Map, Protocol};
 use slotmesh_mesh::owners::CopyReports;
+use slotmesh_mesh::slot::SlotSet;
 use slotmesh_mesh::time::Instant;
 use slotmesh_planner::{
     Candidate, DeselectedPod, Inventory, Joining, Planner, Policy, Record, Report, RouterAnswer,
@@ -80,8 +81,8 @@ struct Operator {
     inbox: Vec<Message>,
     /// The answers of the routers, and when they arrive.
     poll: Option<(Instant, UsePoll, BTreeMap<Uid, RouterAnswer>)>,
-    /// When it last asked the routers to park slots.
-    parked_at: Option<Instant>,
+    /// When it last asked the routers to park slots, and which.
+    parked: Option<(Instant, SlotSet)>,
     must_list: bool,
     busy_until: Instant,
 }
@@ -251,7 +252,7 @@ impl Cluster {
             responses: Vec::new(),
             inbox: Vec::new(),
             poll: None,
-            parked_at: None,
+            parked: None,
             must_list: true,
             busy_until: self.now,
         };
@@ -374,7 +375,7 @@ impl Cluster {
             let known: Vec<&Map> = operator.planner.maps().map(AsRef::as_ref).collect();
             for write in &operator.round {
                 if self.setup.routed {
-                    self.check_decision(&known, write, operator.parked_at)?;
+                    self.check_decision(&known, write, operator.parked.as_ref())?;
                 }
                 if self.setup.store.is_some() {
                     self.check_copies(&known, write)?;
@@ -396,7 +397,7 @@ impl Cluster {
         {
             let (ends, answers) = self.sessions.answer(self.now, &poll);
             if let Some(parking) = &poll.parking {
-                operator.parked_at = Some(self.now);
+                operator.parked = Some((self.now, parking.all_slots()));
                 self.trace.note(self.now, || {
                     format!(
                         "operator {} parks {} slots",

@@ -46,11 +46,13 @@ impl Departures {
         for cell in cells {
             let outgoing = cell.map.outgoing();
             for judged in &cell.owners {
-                let slots = &judged.owner.slots;
+                // A slot in transfer may have its owner in the other cell by now, whose state
+                // counts.
+                let slots = judged.owner.slots.difference(&outgoing);
                 if slots.is_empty() || matches!(judged.role, Role::Fails | Role::Unready) {
                     continue;
                 }
-                of_living.push(slots);
+                of_living.push(slots.clone());
                 if judged.role == Role::Ends && !owners::still_serves(facts, cell.map, judged) {
                     stopped.push(slots);
                 } else if let Some((cause, deadline)) = self.deadline(facts, policy, judged) {
@@ -64,15 +66,15 @@ impl Departures {
                         cause,
                         until: Some(deadline),
                     };
-                    waiting.push((wait, slots.difference(&outgoing)));
+                    waiting.push((wait, slots));
                 }
             }
         }
         DepartingSlots {
             waiting,
-            overdue: overdue.into_iter().collect(),
-            stopped: stopped.into_iter().collect(),
-            of_living: of_living.into_iter().collect(),
+            overdue: overdue.iter().collect(),
+            stopped: stopped.iter().collect(),
+            of_living: of_living.iter().collect(),
         }
     }
 

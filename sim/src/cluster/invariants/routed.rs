@@ -35,13 +35,13 @@ pub(in crate::cluster) struct PlannedMove {
 }
 
 impl Cluster {
-    /// Checks a write against the maps that its operator knows. `parked_at` is when that operator
-    /// last asked routers to park.
+    /// Checks a write against the maps that its operator knows. `parked` is when that operator
+    /// last asked routers to park, and which slots.
     pub(in crate::cluster) fn check_decision(
         &mut self,
         known: &[&Map],
         write: &Write,
-        parked_at: Option<Instant>,
+        parked: Option<&(Instant, SlotSet)>,
     ) -> Result<(), Violation> {
         let before = known.iter().find(|map| map.cell == write.cell());
         let (Write::Put { map, changes }, Some(before)) = (write, before) else {
@@ -54,16 +54,20 @@ impl Cluster {
         let mut owners = map.owners().map(|(_, owner)| owner);
         let waits = self.setup.keeps_slots && owners.any(Owner::is_draining);
         self.trace.counts.waiting_maps += u64::from(waits);
+        // The API server refuses a write that follows another map than the recorded one.
+        let recorded = self.records.maps.get(&before.cell);
+        if recorded.is_none_or(|recorded| recorded.version() != before.version()) {
+            return Ok(());
+        }
         if self.setup.keeps_slots {
-            self.note_planned_moves(before, map, parked_at);
+            self.note_planned_moves(before, map, parked);
         }
         self.check_use(before, map)
     }
 
-    fn note_planned_moves(&mut self, before: &Map, map: &Map, parked_at: Option<Instant>) {
+    fn note_planned_moves(&mut self, before: &Map, map: &Map, parked: Option<&(Instant, SlotSet)>) {
         let now = self.now;
         (self.planned_moves).retain(|planned| now < planned.began + PARKING_TIME);
-        let parked_at = parked_at.filter(|at| now < *at + PARKING_TIME);
         for (_, owner) in before.owners() {
             let pod = self.kubernetes.pods.get(&owner.uid);
             let Some(pod) = pod.filter(|pod| self.has_long_been_well(pod)) else {
@@ -74,6 +78,10 @@ impl Cluster {
             if slots.is_empty() {
                 continue;
             }
+            let parked = parked.filter(|(at, parked)| {
+                now < *at + PARKING_TIME && slots.difference(parked).is_empty()
+            });
+            // If no write has succeeded for 3 s after the deadline, the next one parks nothing.
             let deadline = deadline_of(pod).filter(|at| *at <= now);
             self.trace.counts.planned_moves += 1;
             self.send_visitors(&slots, 3, 300);
@@ -82,7 +90,7 @@ impl Cluster {
                 slots,
                 from: owner.uid,
                 epoch: before.epoch,
-                began: parked_at.or(deadline).unwrap_or(now),
+                began: parked.map(|(at, _)| *at).or(deadline).unwrap_or(now),
             });
         }
     }
