@@ -14,11 +14,14 @@ use crate::routes::usage::Usage;
 use crate::telemetry::log::ErrorLog;
 use crate::telemetry::metrics::Metrics;
 use crate::visitor::cookies::Cookies;
+use crate::visitor::presence::Presence;
 
 pub struct Router {
     pub config: Config,
     /// Set if the router gives cookies to visitors.
     pub cookies: Option<Cookies>,
+    /// Set if those visitors can fall idle.
+    pub presence: Option<Presence>,
     pub routes: watch::Sender<Arc<Routes>>,
     pub phase: watch::Sender<Phase>,
     pub usage: Usage,
@@ -47,8 +50,10 @@ impl Router {
             ),
             _ => None,
         };
+        let can_fall_idle = cookies.is_some() && config.idle_seconds.is_some();
         Ok(Self {
             config,
+            presence: can_fall_idle.then(Presence::new),
             cookies,
             parked: parks.then(|| ParkedSlots::new(Instant::now())),
             routes: watch::Sender::default(),

@@ -20,6 +20,7 @@ use self::idle::{Idle, Pooled, Requester};
 use self::socket::PodSocket;
 use crate::sockets;
 use crate::table::Pod;
+use crate::visitor::presence::Headcount;
 
 /// While a pod takes no connections, only one connection is attempted in this time, however many
 /// requests wait.
@@ -51,6 +52,7 @@ struct State {
     /// When a connection may be tried again, and why the last one failed.
     unreachable: Option<(Instant, io::ErrorKind)>,
     probe_requested_at: Option<Instant>,
+    visitors: Headcount,
 }
 
 impl Upstream {
@@ -107,6 +109,15 @@ impl Upstream {
 
     pub fn end_request(&self) {
         self.running.fetch_sub(1, Relaxed);
+    }
+
+    /// Counts a visitor, at that Unix time.
+    pub fn add_visitor(&self, now: u64) {
+        self.state.lock().visitors.add(now);
+    }
+
+    pub fn visitors(&self, now: u64) -> u32 {
+        self.state.lock().visitors.get(now)
     }
 
     pub fn begin_stream(&self) {

@@ -11,6 +11,7 @@
 
 pub mod cookies;
 pub mod place;
+pub mod presence;
 mod record;
 
 use std::time::{SystemTime, UNIX_EPOCH};

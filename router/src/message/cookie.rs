@@ -27,6 +27,7 @@ pub enum Purpose {
     Page,
     /// A script reads it: `fetch`, a WebSocket, events.
     Call,
+    Script,
     /// It is an image, a style sheet or the like.
     Asset,
 }
@@ -50,6 +51,7 @@ impl Context {
         let purpose = match headers::items(headers, DESTINATION).next() {
             Some(b"document" | b"iframe" | b"frame" | b"embed" | b"object") => Purpose::Page,
             Some(b"empty" | b"websocket") => Purpose::Call,
+            Some(b"script") => Purpose::Script,
             Some(_) => Purpose::Asset,
             // Browsers send `Sec-Fetch-*` only by HTTPS and to localhost.
             None => match headers::items(headers, ACCEPT).next() {

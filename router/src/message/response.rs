@@ -42,24 +42,27 @@ pub fn pass_back(response: &mut Parts, kind: Kind) -> Result<(), &'static str> {
 
 /// Whether the response may go on for as long as the client likes. Of a body without a length,
 /// only the media type tells that it will end by itself.
-pub fn may_be_stream(response: &HeaderMap, kind: Kind, has_length: bool) -> bool {
-    const FINITE: [&str; 7] = [
+pub fn may_be_stream(response: &Parts, kind: Kind, has_length: bool) -> bool {
+    const FINITE: [&str; 9] = [
         "text/html",
         "text/css",
         "text/javascript",
         "application/javascript",
         "application/json",
+        "application/xml",
+        "text/xml",
         "image/",
         "font/",
     ];
-    let media_type = headers::items(response, CONTENT_TYPE).next();
+    let media_type = headers::items(&response.headers, CONTENT_TYPE).next();
     let media_type = media_type.and_then(|value| value.split(|byte| *byte == b';').next());
     let media_type = media_type.unwrap_or_default().trim_ascii();
     let is_finite = FINITE.iter().any(|finite| {
         media_type.eq_ignore_ascii_case(finite.as_bytes())
             || (finite.ends_with('/') && media_type.starts_with(finite.as_bytes()))
     });
-    kind.is_websocket() || !(has_length || is_finite)
+    let is_finite = is_finite || media_type.ends_with(b"+json") || media_type.ends_with(b"+xml");
+    kind.is_websocket() || (response.status.is_success() && !has_length && !is_finite)
 }
 
 /// Some servers repeat the length, which clients of HTTP/2 refuse. The parser has already refused

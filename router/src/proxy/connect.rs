@@ -56,9 +56,13 @@ fn pick(router: &Router, destination: Destination, now: Instant) -> Option<Route
         Destination::Slot(slot) => routes.get(slot),
         Destination::AnyOwner => routes.any(now),
         Destination::NewKey => routes.for_new_key(&router.config, now),
-        Destination::Visitor { visit, arrived_at } => {
-            routes.for_visitor(&visit, arrived_at, &router.config, now)
-        }
+        Destination::Visitor { visit, arrived_at } => routes.for_visitor(
+            &visit,
+            arrived_at,
+            router.presence.as_ref(),
+            &router.config,
+            now,
+        ),
     }
 }
 

@@ -16,6 +16,8 @@ use crate::routes::Route;
 use crate::telemetry::metrics::Counted;
 use crate::upstream::Upstream;
 use crate::upstream::connection::Connection;
+use crate::visitor::presence::Seat;
+use crate::visitor::unix_seconds;
 
 /// A draining router closes its streams over this time, so that their clients do not all reconnect
 /// at once.
@@ -31,6 +33,8 @@ pub struct Exchange {
     pub has_key: bool,
     /// Whether its slot counts as in use.
     keeps_slot: bool,
+    /// Set if the request's visitor counts as present.
+    seat: Option<Seat>,
     /// Set if the key has moved before the head of the response came.
     pub moved_at: Option<Instant>,
 }
@@ -41,8 +45,19 @@ impl Exchange {
         if prepared.keeps_slot() {
             client.router.usage.begin_request(route.slot);
         }
+        let mut seat = None;
+        if let Some(presence) = &client.router.presence
+            && let Destination::Visitor { visit, .. } = &prepared.destination
+            && let Some(record) = visit.record
+        {
+            let now = unix_seconds();
+            if presence.begin_request(*seat.insert(Seat::of(record.id, route.slot)), now) {
+                route.upstream.add_visitor(now);
+            }
+        }
         Self {
             client: client.clone(),
+            seat,
             route,
             has_key: prepared.destination != Destination::AnyOwner,
             keeps_slot: prepared.keeps_slot(),
@@ -112,6 +127,9 @@ impl Exchange {
 impl Drop for Exchange {
     fn drop(&mut self) {
         self.route.upstream.end_request();
+        if let Some((presence, seat)) = self.router().presence.as_ref().zip(self.seat) {
+            presence.end_request(seat, unix_seconds());
+        }
         if self.keeps_slot {
             let usage = &self.router().usage;
             usage.end_request(self.route.slot, Instant::now());

@@ -77,8 +77,7 @@ fn add_key(head: &mut Parts, has_length: bool, exchange: &Exchange, prepared: &P
             slot: route.slot,
             owner: Holder::of(&route.assignment, &route.upstream.uid),
             is_provisional: route.assignment.is_provisional,
-            is_stream: is_long_poll
-                || response::may_be_stream(&head.headers, prepared.kind, has_length),
+            is_stream: is_long_poll || response::may_be_stream(head, prepared.kind, has_length),
             now: unix_seconds(),
             random: random::number,
         };

@@ -8,7 +8,8 @@ use tokio::time::Instant;
 use super::{Route, Routes};
 use crate::config::Config;
 use crate::random;
-use crate::visitor::place::{Place, View};
+use crate::visitor::place::{Local, Place, View};
+use crate::visitor::presence::{Presence, Seat};
 use crate::visitor::{Visit, unix_seconds};
 
 /// How long a request waits for a map that its cookie knows and this router does not. After that it
@@ -31,6 +32,7 @@ impl Routes {
         &self,
         visit: &Visit,
         arrived_at: Instant,
+        presence: Option<&Presence>,
         config: &Config,
         now: Instant,
     ) -> Option<Route> {
@@ -43,7 +45,14 @@ impl Routes {
         let load = |pod| self.load(pod, now);
         let view = self.view(config, &load);
         let patience = MAP_WAIT.min(Duration::from_secs(config.wait_seconds) / 2);
-        let (slot, former) = match view.place(record) {
+        let seat = Seat::of(record.id, record.slot);
+        let local = Local {
+            is_present: presence
+                .zip(config.idle_seconds)
+                .is_some_and(|(presence, seconds)| presence.is_present(seat, seconds, view.now)),
+            visitors: &|pod| Some(self.upstreams.get(pod)?.visitors(view.now)),
+        };
+        let (slot, former) = match view.place(record, &local) {
             Place::AwaitMap if now < arrived_at + patience => return None,
             Place::AwaitMap | Place::Same => (record.slot, record.former),
             Place::New(slot) => (slot, record.left(view.now)),

@@ -146,10 +146,17 @@ impl Cookies {
             };
             return record.slot == served.slot && record.holder.is_some_and(knows_next_owner);
         }
-        // An image that begins no session needs no place, and may arrive after a login has got one.
-        let is_mere_asset = visit.context.purpose == Purpose::Asset
-            && !served.is_stream
-            && !response.contains_key(SET_COOKIE);
+        // The pod has begun a session, so any other that the browser holds back is over.
+        if response.contains_key(SET_COOKIE) {
+            return false;
+        }
+        let is_mere_asset = match visit.context.purpose {
+            // An image needs no place, and may arrive after a login has got one.
+            Purpose::Asset => !served.is_stream,
+            // If the browser has cached the page, its script is the last request before the calls.
+            Purpose::Script => caching::is_for_shared_caches(response),
+            Purpose::Page | Purpose::Call => false,
+        };
         is_mere_asset || visit.context.holds_back(self.config.same_site)
     }
 
@@ -170,7 +177,10 @@ impl Cookies {
 
         // The request's key counts before a new tag: the browser may hold it under another domain.
         let known_key = from_pod.flatten().or(visit.key).or(new_key);
-        let record = self.next_record(visit, served, known_key);
+        let mut record = self.next_record(visit, served, known_key);
+        if from_pod == Some(None) && visit.key.is_some() && self.idle_seconds.is_some() {
+            record.seen_at = Record::LOGGED_OUT;
+        }
         let is_tag_enough = self.timeout_seconds().is_none()
             && from_pod.is_none()
             && new_key

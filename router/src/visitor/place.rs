@@ -18,10 +18,11 @@ const SHARED_SLOTS: u16 = 32;
 /// Near the golden section of the ring, so that successive slots lie far apart. It is odd, so the
 /// steps reach every slot.
 const STRIDE: u64 = 10_127;
-/// A pod is much busier than another if it has this many times the load for its capacity.
+/// A pod is much busier than another if it has this many times the visitors for its capacity.
+/// Requests would be the wrong measure: one user can send most of them.
 const MUCH_BUSIER: f64 = 1.5;
-/// Added to the load of the other pod, because a few requests say nothing.
-const LOAD_MARGIN: u32 = 10;
+/// Added to the visitors of the other pod, because a few say nothing.
+const VISITORS_MARGIN: u32 = 10;
 /// No map that is on its way takes so long. An older record is not worth waiting for.
 const MAP_LAG_SECONDS_MAX: u64 = 60;
 /// As long as maps name the previous owner of a slot.
@@ -36,6 +37,14 @@ pub struct View<'a> {
     pub idle_seconds: Option<u64>,
     /// Unix time.
     pub now: u64,
+}
+
+/// What this router has seen itself of the visitors that have a record.
+pub struct Local<'a> {
+    /// It is serving the visitor in question, or has within `idleSeconds`.
+    pub is_present: bool,
+    /// The recent visitors of the pod with that index.
+    pub visitors: &'a dyn Fn(usize) -> Option<u32>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -59,13 +68,13 @@ impl View<'_> {
     pub fn place_newcomer(&self, draws: [u32; 2]) -> Option<Slot> {
         let drawn = draws.into_iter().filter_map(|draw| {
             let pod = self.pod_for(draw, |pod| (self.load)(pod).is_some())?;
-            Some((self.load_by_capacity(pod, 0)?, pod, draw))
+            Some((self.by_capacity(pod, (self.load)(pod)?)?, pod, draw))
         });
         let (_, pod, draw) = drawn.min_by(|first, second| first.0.total_cmp(&second.0))?;
         self.slot_for(draw, pod)
     }
 
-    pub fn place(&self, record: &Record) -> Place {
+    pub fn place(&self, record: &Record, local: &Local<'_>) -> Place {
         // Without `keepSlotsInUse` visitors are spread over all slots, which the planner balances.
         let (Some(idle_seconds), Some(holder), Some((assignment, pod))) = (
             self.idle_seconds,
@@ -75,10 +84,14 @@ impl View<'_> {
             return Place::Same;
         };
         let owner = Holder::of(assignment, &pod.uid);
-        let next_pod = if owner.pod == holder.pod {
-            self.is_idle(record, idle_seconds)
-                .then(|| self.pod_to_relieve(assignment.pod, record.id))
+        let is_idle = self.is_idle(record, idle_seconds, local);
+        let better_pod = |pod| {
+            is_idle
+                .then(|| self.pod_to_relieve(pod, record.id, local))
                 .flatten()
+        };
+        let next_pod = if owner.pod == holder.pod {
+            better_pod(assignment.pod)
         } else if holder.is_newer_than(owner) {
             if self.now.abs_diff(record.seen_at) <= MAP_LAG_SECONDS_MAX {
                 return Place::AwaitMap;
@@ -87,6 +100,9 @@ impl View<'_> {
         } else if holder.history != owner.history || assignment.is_provisional {
             // The record is of another cluster behind the same host, or the pod may come back.
             None
+        } else if let Some(pod) = self.taking_pod(holder.pod) {
+            // It may still have the session, as after a moment in which it was not Ready.
+            better_pod(pod).or(Some(pod))
         } else {
             self.pod_for(record.id, |_| true)
         };
@@ -107,23 +123,39 @@ impl View<'_> {
     }
 
     /// An open stream renews no cookie, so whoever has opened one may still be there.
-    fn is_idle(&self, record: &Record, idle_seconds: u64) -> bool {
+    fn is_idle(&self, record: &Record, idle_seconds: u64, local: &Local<'_>) -> bool {
         let silence = self.now.saturating_sub(record.seen_at);
-        !record.has_opened_stream && silence >= idle_seconds + renewal_seconds(idle_seconds)
+        let is_silent =
+            silence >= idle_seconds + renewal_seconds(idle_seconds) && !local.is_present;
+        !record.has_opened_stream && (is_silent || record.seen_at == Record::LOGGED_OUT)
     }
 
     /// Where an idle visitor of this pod is to go, if the pod is better off without it.
-    fn pod_to_relieve(&self, pod: usize, id: u32) -> Option<usize> {
+    fn pod_to_relieve(&self, pod: usize, id: u32, local: &Local<'_>) -> Option<usize> {
         let other = self.pod_for(id, |other| other != pod)?;
-        let should_leave = self.table.pods.get(pod)?.draining
-            || self.load_by_capacity(pod, 0)?
-                > MUCH_BUSIER * self.load_by_capacity(other, LOAD_MARGIN)?;
-        should_leave.then_some(other)
+        if self.table.pods.get(pod)?.draining {
+            return Some(other);
+        }
+        // Without a load, this router cannot reach the other pod.
+        (self.load)(other)?;
+        let here = self.by_capacity(pod, (local.visitors)(pod)?)?;
+        let there = self.by_capacity(
+            other,
+            (local.visitors)(other)?.saturating_add(VISITORS_MARGIN),
+        )?;
+        (here > MUCH_BUSIER * there).then_some(other)
     }
 
-    fn load_by_capacity(&self, pod: usize, margin: u32) -> Option<f64> {
-        let load = (self.load)(pod)?.saturating_add(margin);
-        Some(f64::from(load) / f64::from(self.table.pods.get(pod)?.capacity))
+    fn by_capacity(&self, pod: usize, count: u32) -> Option<f64> {
+        Some(f64::from(count) / f64::from(self.table.pods.get(pod)?.capacity))
+    }
+
+    /// The pod whose UID has this fingerprint, if it takes visitors.
+    fn taking_pod(&self, fingerprint: u32) -> Option<usize> {
+        let mut pods = self.table.pods.iter();
+        pods.position(|pod| {
+            hash::fingerprint(pod.uid.as_bytes()) == fingerprint && takes_visitors(pod)
+        })
     }
 
     /// Weighted rendezvous hashing. Maps that differ in one pod disagree only about the visitors

@@ -21,7 +21,7 @@ pub struct Record {
     /// Fingerprint of the key cookie that the browser had when this was written. The record
     /// overrides the slot of that key, and of no other.
     pub key: Option<u32>,
-    /// Unix time of a recent request.
+    /// Unix time of a recent request, or [`Record::LOGGED_OUT`].
     pub seen_at: u64,
     pub has_opened_stream: bool,
     /// If it is missing, the visitor stays in the slot whoever owns it.
@@ -64,6 +64,9 @@ impl Holder {
 }
 
 impl Record {
+    /// The pod has deleted its session cookie, so the visitor counts as idle at once.
+    pub const LOGGED_OUT: u64 = 0;
+
     /// The place of this record, for a visitor who leaves it now.
     pub fn left(&self, now: u64) -> Option<FormerPlace> {
         Some(FormerPlace {

@@ -34,7 +34,12 @@ impl Pods {
                     _ => ("content-type", "text/html"),
                 };
                 let seen = format!("pod={number} {:?}\n", call.0.headers());
-                call.answer(name, value).0.data(seen);
+                let never_ends = call.0.uri().path() == "/download";
+                let (body, _) = call.answer(name, value);
+                body.data(seen);
+                if never_ends {
+                    std::mem::forget(body);
+                }
             }));
             owners.push(owner(address, ""));
         }
@@ -69,14 +74,18 @@ impl Browser {
         Self([("id".into(), key.into())].into())
     }
 
-    async fn get(&mut self, rig: &Rig, path: &str) -> String {
+    async fn send(&self, rig: &Rig, path: &str) -> Wire {
         let cookies = self.0.iter();
         let cookies: String = cookies
             .map(|(name, value)| format!("; {name}={value}"))
             .collect();
         let request =
             format!("GET {path} HTTP/1.1\nhost: h\nconnection: close\ncookie: a=1{cookies}\n\n");
-        let answer = Wire::to(rig.address, &request).await.rest().await;
+        Wire::to(rig.address, &request).await
+    }
+
+    async fn get(&mut self, rig: &Rig, path: &str) -> String {
+        let answer = self.send(rig, path).await.rest().await;
         for line in answer
             .lines()
             .filter_map(|line| line.strip_prefix("set-cookie: "))
@@ -181,8 +190,13 @@ async fn an_idle_visitor_leaves_a_draining_pod_unless_a_stream_may_be_open() {
     reader.get(&rig, "/").await;
     let mut only_key = Browser::with(&reader.0["id"]);
 
+    let mut downloader = Browser::default();
+    downloader.get(&rig, "/").await;
+    let _download = downloader.send(&rig, "/download").await;
+    rig.counts("running_requests 1").await;
+
     let mut own = SlotSet::empty();
-    for browser in [&listener, &reader] {
+    for browser in [&listener, &reader, &downloader] {
         own.insert(slot_of_key(browser.0["id"].as_bytes()));
     }
     let others = SlotSet::full().difference(&own).to_string();
@@ -190,13 +204,10 @@ async fn an_idle_visitor_leaves_a_draining_pod_unless_a_stream_may_be_open() {
     map["owners"][0]["draining"] = true.into();
     switch(&rig, map).await;
 
-    // Each try is made with a copy, so the reader stays silent.
-    soon(async {
-        while reader.clone().pod(&rig).await == 0 {
-            tokio::time::sleep(Duration::from_millis(100)).await;
-        }
-    })
-    .await;
+    // Any request would end the silence, so there is no condition to wait on.
+    tokio::time::sleep(Duration::from_millis(2100)).await;
+    assert_ne!(reader.pod(&rig).await, 0);
+    assert_eq!(downloader.pod(&rig).await, 0);
     assert_eq!(listener.pod(&rig).await, 0);
     assert_eq!(only_key.pod(&rig).await, 0);
 }

@@ -303,3 +303,29 @@ fn a_tag_alone_gets_a_record_but_not_at_the_cost_of_a_cache() {
     browser.ask(&router, "", &served(1), "");
     assert_eq!(browser.record(&router).holder, Some(served(1).owner));
 }
+
+#[test]
+fn a_visit_begins_with_a_script_or_with_a_session_that_another_site_has_caused() {
+    const SCRIPT: &str = "sec-fetch-dest: script";
+    let router = router("route", "--cookie-same-site=Strict");
+    for (headers, from_pod, slot) in [
+        (SCRIPT, "", Some(7)),
+        (SCRIPT, "cache-control: max-age=60", None),
+        (LINK, LOGIN, Some(7)),
+        (LINK, "", None),
+    ] {
+        let mut browser = Browser::default();
+        browser.ask(&router, headers, &served(7), from_pod);
+        assert_eq!(browser.slot(&router), slot, "{headers}, {from_pod}");
+    }
+}
+
+#[test]
+fn a_logout_is_noted_until_the_next_request() {
+    let (router, mut browser) = (router("id", KEEP), Browser::default());
+    browser.ask(&router, "", &served(7), LOGIN);
+    browser.ask(&router, "", &served(7), "set-cookie: id=; Max-Age=0");
+    assert_eq!(browser.record(&router).seen_at, Record::LOGGED_OUT);
+    browser.ask(&router, "", &served(7), "");
+    assert_eq!(browser.record(&router).seen_at, 1000);
+}

@@ -8,6 +8,10 @@ use crate::table::maps::Maps;
 const NOW: u64 = 1_800_000_000;
 const IDLE_SECONDS: u64 = 60;
 const VISITORS: u32 = 3000;
+const UNSEEN: Local<'static> = Local {
+    is_present: false,
+    visitors: &|_| Some(0),
+};
 
 /// Pods named by their indexes. All slots have the epoch as their token.
 fn map(epoch: u64, shares: &[&str]) -> Value {
@@ -68,7 +72,7 @@ fn pod(table: &Table, slot: Slot) -> usize {
 }
 
 fn new_slot(view: &View<'_>, record: &Record) -> Slot {
-    match view.place(record) {
+    match view.place(record, &UNSEEN) {
         Place::New(slot) => slot,
         other => panic!("{other:?}"),
     }
@@ -169,9 +173,9 @@ fn a_router_whose_map_lags_waits_and_places_nobody() {
     );
     for newer in [after_loss(), with_new_pod] {
         let mut record = visitor(1, Slot::new(7).unwrap(), &table(newer));
-        assert_eq!(view(&lagging).place(&record), Place::AwaitMap);
+        assert_eq!(view(&lagging).place(&record, &UNSEEN), Place::AwaitMap);
         record.seen_at -= MAP_LAG_SECONDS_MAX + 1;
-        assert_eq!(view(&lagging).place(&record), Place::Same);
+        assert_eq!(view(&lagging).place(&record, &UNSEEN), Place::Same);
     }
 }
 
@@ -190,7 +194,7 @@ fn a_visitor_keeps_the_slot_unless_the_pod_has_lost_it_for_good() {
         ("another cluster", with(after_loss(), "cluster", "d".into())),
         ("no owner", map(6, &["", "4096-8191"])),
     ] {
-        let place = view(&table(map)).place(&visitor_of_pod_0(1));
+        let place = view(&table(map)).place(&visitor_of_pod_0(1), &UNSEEN);
         assert_eq!(place, Place::Same, "{case}");
     }
     let table = table(after_loss());
@@ -198,7 +202,10 @@ fn a_visitor_keeps_the_slot_unless_the_pod_has_lost_it_for_good() {
         idle_seconds: None,
         ..view(&table)
     };
-    assert_eq!(without_keeping.place(&visitor_of_pod_0(1)), Place::Same);
+    assert_eq!(
+        without_keeping.place(&visitor_of_pod_0(1), &UNSEEN),
+        Place::Same
+    );
 }
 
 #[test]
@@ -219,6 +226,8 @@ fn only_an_idle_visitor_leaves_a_pod_that_drains_or_is_much_busier() {
     for (case, is_draining, load, silence, has_opened_stream, leaves) in [
         ("draining", true, 100, 66, false, true),
         ("maybe active", true, 100, 65, false, false),
+        ("served here", true, 100, 9999, false, false),
+        ("logged out", true, 100, NOW, false, true),
         ("stream", true, 100, 9999, true, false),
         ("much busier", false, 200, 66, false, true),
         ("much busier, active", false, 200, 65, false, false),
@@ -227,16 +236,22 @@ fn only_an_idle_visitor_leaves_a_pod_that_drains_or_is_much_busier() {
         let mut map = four_pods();
         map["owners"][0]["draining"] = is_draining.into();
         let table = table(map);
+        // Requests do not count.
         let view = View {
-            load: &|pod| Some(if pod == 0 { load } else { 100 }),
+            load: &|pod| Some(if pod == 0 { 9999 } else { 0 }),
             ..view(&table)
+        };
+        let local = Local {
+            is_present: case == "served here",
+            visitors: &|pod| Some(if pod == 0 { load } else { 100 }),
         };
         let record = Record {
             seen_at: NOW - silence,
             has_opened_stream,
             ..visitor_of_pod_0(1)
         };
-        let has_left = matches!(view.place(&record), Place::New(slot) if pod(&table, slot) != 0);
+        let has_left =
+            matches!(view.place(&record, &local), Place::New(slot) if pod(&table, slot) != 0);
         assert_eq!(has_left, leaves, "{case}");
     }
 }
@@ -259,5 +274,16 @@ fn the_former_pod_is_named_while_it_lives_and_for_some_minutes() {
             ..view(&table)
         };
         assert_eq!(view.previous_owner(former), expected);
+    }
+}
+
+#[test]
+fn a_visitor_whose_slot_has_moved_stays_with_a_pod_that_has_others() {
+    let table = table(map(6, &["8-4095", "0-7,4096-8191", "8192-16383"]));
+    for id in 0..20 {
+        assert_eq!(
+            pod(&table, new_slot(&view(&table), &visitor_of_pod_0(id))),
+            0
+        );
     }
 }
