@@ -28,6 +28,10 @@ pub enum BodyError {
 
 type Piece = Result<Frame<Bytes>, BodyError>;
 
+#[expect(
+    clippy::large_enum_variant,
+    reason = "nearly every response is `Plain`, and a box would cost each an allocation"
+)]
 pub enum ResponseBody {
     /// An answer of the router itself.
     Own(Full<Bytes>),

@@ -44,7 +44,7 @@ const GRACE_SECONDS: u64 = 45;
 const LAST_MOVE_SECONDS: u64 = 5;
 const SHARE_AIM_SECONDS: f64 = 30.0;
 const PARKED_AIM_SECONDS: f64 = 0.2;
-/// With more rooms, two cores no longer start new pods in time, behind any proxy.
+/// With twice as many, two cores no longer start new pods in time, behind any proxy.
 const MANY_ROOMS: u32 = 1000;
 /// Time until there are old rooms, and the operator knows what is idle.
 const WARM_UP: Duration = Duration::from_secs(15);
