@@ -24,7 +24,7 @@ pub struct Config {
     #[arg(long, env = "SLOTMESH_OPERATOR_NAMESPACE", value_parser = non_empty)]
     pub namespace: String,
 
-    /// Name of this pod; part of the holder's identity in the Lease and in events.
+    /// Name of this pod: the holder's identity in the Lease and in events.
     #[arg(long, env = "SLOTMESH_OPERATOR_POD_NAME", value_parser = non_empty)]
     pub pod_name: String,
 

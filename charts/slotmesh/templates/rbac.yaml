@@ -46,6 +46,9 @@ rules:
     resources: [leases]
     resourceNames: [{{ $operator }}]
     verbs: [get, update]
+  - apiGroups: [""]
+    resources: [pods]
+    verbs: [get]
   {{- if (.Values.serviceFailover).enabled }}
   - apiGroups: [slotmesh.dev]
     resources: [gossipclusters]

@@ -189,14 +189,15 @@ fn replicas_synced(
     odd.map_or(Ok(()), |it| Err(format!("{it:?}")))
 }
 
-/// Names a key that nobody served since then, although its cluster was Ready all the time.
+/// Names a key that nobody served since then, although all the time an operator ran and its cluster
+/// was Ready.
 fn falsely_ready(history: &History, since: f64) -> Option<String> {
     // The condition Ready is about owners, not about routers.
     let mut sources = history.sources().filter(|it| *it != Source::Router);
     sources.find_map(|source| {
         let ready = (history.statuses.iter())
             .filter(|it| it.workload == source.workload() && it.at >= since)
-            .map(|it| it.ready)
+            .map(|status| status.ready && status.operator_runs)
             .min()?;
         let silent = silent_key(history, source, since).filter(|_| ready)?;
         Some(format!("{silent}, and the cluster is Ready"))

@@ -104,6 +104,8 @@ pub struct Role {
 pub struct Status {
     pub workload: Workload,
     pub at: f64,
+    /// Without an operator nobody updates the status.
+    pub operator_runs: bool,
     pub ready: bool,
     pub members: usize,
     pub owners: usize,

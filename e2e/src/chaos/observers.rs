@@ -204,6 +204,7 @@ async fn statuses(shared: Shared, clusters: Api<GossipCluster>, workloads: Vec<W
             let status = Status {
                 workload,
                 at: boot_seconds(),
+                operator_runs: !shared.pods(Target::Operators).is_empty(),
                 ready: conditions().any(|it| it.type_ == "Ready" && it.status == "True"),
                 members: count(status.members),
                 owners: count(status.owners),

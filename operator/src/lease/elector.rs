@@ -8,6 +8,7 @@ use futures::StreamExt;
 use futures::future::BoxFuture;
 use futures::stream::FuturesUnordered;
 use k8s_openapi::api::coordination::v1::{Lease, LeaseSpec};
+use k8s_openapi::api::core::v1::Pod;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{MicroTime, ObjectMeta};
 use kube::api::PostParams;
 use kube::{Api, Client};
@@ -41,6 +42,8 @@ struct Call {
     steps_left: usize,
     /// The Lease; `None` if a read finds none.
     result: Result<Option<Lease>, CallError>,
+    /// The holder of the Lease that was read has no pod any more.
+    holder_is_deleted: bool,
 }
 
 /// A candidate's identity and addresses.
@@ -50,7 +53,7 @@ pub struct Candidacy {
     pub namespace: String,
     /// Name of the Lease.
     pub lease: String,
-    /// The identity of this process; no other process has it.
+    /// The identity of this process; no other process has it. In a pod it is the pod's name.
     pub identity: String,
     /// Address at which it answers joins. The others read it from the Lease.
     pub join_address: SocketAddr,
@@ -64,6 +67,7 @@ pub struct Candidacy {
 #[derive(Debug)]
 pub struct Elector {
     api: Api<Lease>,
+    pods: Api<Pod>,
     namespace: String,
     name: String,
     identity: String,
@@ -96,7 +100,8 @@ impl Elector {
     pub fn new(client: Client, candidacy: Candidacy, times: Times) -> Self {
         let identity = candidacy.identity;
         Self {
-            api: Api::namespaced(client, &candidacy.namespace),
+            api: Api::namespaced(client.clone(), &candidacy.namespace),
+            pods: Api::namespaced(client, &candidacy.namespace),
             namespace: candidacy.namespace,
             name: candidacy.lease,
             election: Election::new(identity.clone(), times),
@@ -252,12 +257,23 @@ impl Elector {
                 Some(lease) => api.create(&parameters, &lease).await.map(Some),
             }
         };
+        // A holder that is heard lives, and its death would be noticed without the API server.
+        let checks_pod = intent.is_none() && !self.holder.is_heard() && !self.holder.is_gone();
+        let (pods, identity) = (self.pods.clone(), self.identity.clone());
         self.calls.push(Box::pin(async move {
+            let result = call::with_timeout(request).await;
+            let holder_is_deleted = match &result {
+                Ok(Some(lease)) if checks_pod => {
+                    is_deleted(&pods, &view(lease).holder, &identity).await
+                }
+                _ => false,
+            };
             Call {
                 intent,
                 sent,
                 steps_left,
-                result: call::with_timeout(request).await,
+                result,
+                holder_is_deleted,
             }
         }));
     }
@@ -279,7 +295,8 @@ impl Elector {
             (_, Ok(lease)) => {
                 self.note(lease.as_ref());
                 let view = lease.as_ref().map(view);
-                let step = self.election.on_read(now, view, self.holder.is_gone());
+                let is_gone = self.holder.is_gone() || call.holder_is_deleted;
+                let step = self.election.on_read(now, view, is_gone);
                 self.send(step, call.steps_left);
             }
             (Some(_), Err(error)) if matches!(error.code(), Some(404 | 409)) => {
@@ -373,6 +390,16 @@ impl Elector {
             self.logged_holder = holder.to_owned();
         }
     }
+}
+
+/// Whether the API server says that the holder's pod does not exist. Operators that run outside
+/// the cluster have no pods, so that counts only for a candidate whose own pod exists.
+async fn is_deleted(pods: &Api<Pod>, holder: &str, candidate: &str) -> bool {
+    let find = |name| call::with_timeout(pods.get_metadata_opt(name));
+    !holder.is_empty()
+        && holder != candidate
+        && matches!(find(holder).await, Ok(None))
+        && matches!(find(candidate).await, Ok(Some(_)))
 }
 
 fn view(lease: &Lease) -> LeaseView {

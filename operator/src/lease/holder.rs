@@ -98,6 +98,10 @@ impl HolderWatch {
         *self.contact.borrow() == Contact::Lost
     }
 
+    pub(super) fn is_heard(&self) -> bool {
+        *self.contact.borrow() == Contact::Heard
+    }
+
     /// Whether the holder can be watched but was not heard yet, so that its death would not be
     /// noticed.
     pub(super) fn is_unheard(&self) -> bool {

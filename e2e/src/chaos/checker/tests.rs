@@ -63,6 +63,7 @@ fn healthy(at: f64) -> History {
     let status = |workload: Workload| Status {
         workload,
         at,
+        operator_runs: true,
         ready: true,
         members: workload.nodes().count(),
         owners: 1,
@@ -127,6 +128,11 @@ fn silence_is_no_success_and_ready_must_admit_it() {
     };
     assert_eq!(verdict(100.0, admitted), []);
     assert_eq!(verdict(200.0, admitted), [NotServed]);
+    let unattended = |history: &mut History, now| {
+        silent(history, now);
+        (history.statuses.iter_mut()).for_each(|status| status.operator_runs = false);
+    };
+    assert_eq!(verdict(100.0, unattended), []);
 }
 
 #[test]

@@ -64,6 +64,7 @@ const OWN: Rules = &[
         "leases=slotmesh-operator",
         "get update",
     ),
+    ("", "pods", "get"),
     ("", "services=slotmesh-join", "get"),
 ];
 

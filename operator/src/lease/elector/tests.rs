@@ -34,8 +34,8 @@ fn handle(stored: &mut Option<Value>, method: &Method, body: &[u8]) -> (u16, Val
 
 /// An elector whose n-th call takes `latency(n)` milliseconds: half before the API server handles
 /// it, and half after that.
-fn elector(latency: fn(usize) -> u64) -> Elector {
-    let stored = Arc::new(Mutex::new(None));
+fn elector(latency: fn(usize) -> u64, lease: Option<Value>) -> Elector {
+    let stored = Arc::new(Mutex::new(lease));
     let mut calls = 0..;
     let service = tower::service_fn(move |request: Request<Body>| {
         let half = Duration::from_millis(latency(calls.next().unwrap())) / 2;
@@ -44,7 +44,12 @@ fn elector(latency: fn(usize) -> u64) -> Elector {
             let (head, body) = request.into_parts();
             let body = body.collect_bytes().await?;
             tokio::time::sleep(half).await;
-            let (code, answer) = handle(&mut stored.lock(), &head.method, &body);
+            let (code, answer) = match head.uri.path().split_once("/pods/") {
+                Some((_, "running" | "me")) => (200, json!({"metadata": {}})),
+                Some((_, "hidden")) => (403, json!({"code": 403, "reason": "Forbidden"})),
+                Some(_) => (404, json!({"code": 404, "reason": "NotFound"})),
+                None => handle(&mut stored.lock(), &head.method, &body),
+            };
             tokio::time::sleep(half).await;
             let body = Body::from(answer.to_string().into_bytes());
             Ok::<_, kube::Error>(Response::builder().status(code).body(body).unwrap())
@@ -64,7 +69,7 @@ fn elector(latency: fn(usize) -> u64) -> Elector {
 
 /// Leads for ten minutes. Returns how often the tenure ended, or `None` if the elector gave up.
 async fn lapses(latency: fn(usize) -> u64) -> Option<usize> {
-    let mut elector = elector(latency);
+    let mut elector = elector(latency, None);
     elector.acquire(|| ()).await.unwrap();
     let lapses = AtomicUsize::new(0);
     let keep = elector.keep(|is_valid| {
@@ -97,4 +102,14 @@ async fn a_leader_with_slower_calls_pauses_its_writes_and_stays() {
 async fn a_leader_without_any_answer_gives_up() {
     let latency = |call| if call < 10 { 10 } else { 60_000 };
     assert_eq!(lapses(latency).await, None);
+}
+
+#[tokio::test(start_paused = true)]
+async fn only_the_lease_of_a_pod_that_no_longer_exists_is_taken_at_once() {
+    for (pod, waits) in [("deleted", false), ("running", true), ("hidden", true)] {
+        let lease = json!({"metadata": {"resourceVersion": "1"}, "spec": {"holderIdentity": pod}});
+        let (mut elector, began) = (elector(|_| 10, Some(lease)), Instant::now());
+        elector.acquire(|| ()).await.unwrap();
+        assert_eq!(began.elapsed() >= Times::default().lease, waits, "{pod}");
+    }
 }
