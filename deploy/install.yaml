@@ -128,6 +128,21 @@ spec:
                 - name
                 - uid
                 type: object
+              delaysSuccessors:
+                description: |-
+                  Set while pods die one after another. Agents then wait for the operator before they name
+                  successors.
+                nullable: true
+                properties:
+                  seal:
+                    description: HMAC-SHA256 over this mark and the record's seal,
+                      base64.
+                    maxLength: 44
+                    minLength: 44
+                    type: string
+                required:
+                - seal
+                type: object
               delegation:
                 description: |-
                   Where members and slots went: to two new cells in a split, or to one existing cell in a
@@ -2371,6 +2386,9 @@ rules:
     resources: [leases]
     resourceNames: [slotmesh-operator]
     verbs: [get, update]
+  - apiGroups: [""]
+    resources: [pods]
+    verbs: [get]
   - apiGroups: [""]
     resources: [services]
     resourceNames: [slotmesh-join]

@@ -21,7 +21,6 @@ mod member;
 mod mesh_port;
 mod metrics;
 mod probe;
-mod provisional_owners;
 mod renewal;
 mod reset_secret;
 mod run;

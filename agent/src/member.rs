@@ -15,6 +15,7 @@ use slotmesh_mesh::load::LoadReport;
 use slotmesh_mesh::machine::{Event, Input};
 use slotmesh_mesh::map::Map;
 use slotmesh_mesh::member::{Health, MemberConfig, MemberHealth, MemberMachine};
+use slotmesh_mesh::owners::provisional::{Findings, ProvisionalOwners, ShownMap};
 use slotmesh_mesh::owners::{OwnerHealth, OwnerState, PodState};
 use slotmesh_mesh::signed::SignedMap;
 use slotmesh_transport::clock;
@@ -29,7 +30,6 @@ use crate::join::Joined;
 use crate::mesh_port::MeshPort;
 use crate::metrics::Metrics;
 use crate::probe::Prober;
-use crate::provisional_owners::{ProvisionalOwners, ShownMap};
 use crate::renewal::Renewal;
 use crate::shared::Shared;
 use crate::snapshot::{Degraded, Departures, MapFreshness, Snapshot};
@@ -87,6 +87,7 @@ struct View {
     evicted: bool,
     health: Vec<MemberHealth>,
     failed: BTreeSet<MemberId>,
+    verdict_may_grow: bool,
     owners: BTreeMap<Uid, OwnerState>,
     degraded: Degraded,
     counters: Counters,
@@ -352,6 +353,7 @@ impl Member {
             evicted: mesh.is_evicted(),
             health: mesh.members(),
             failed: mesh.failed().clone(),
+            verdict_may_grow: mesh.verdict_may_grow(),
             owners: mesh.owner_states(),
             degraded: Degraded::of(mesh.degraded_links()),
             counters: mesh.counters().clone(),
@@ -363,10 +365,14 @@ impl Member {
             permits: mesh.permits(clock::now()),
         });
         let view = view.await.ok()?;
-        let (now, map) = (tokio::time::Instant::now(), view.signed.map());
+        let findings = Findings {
+            failed: &view.failed,
+            states: &view.owners,
+            verdict_may_grow: view.verdict_may_grow,
+        };
         let shown = self
             .provisional_owners
-            .update(now, map, &view.failed, &view.owners);
+            .update(clock::now(), view.signed.map(), &findings);
         let snapshot = Arc::new(self.snapshot(&view, shown));
         self.prober.set_snapshot(&snapshot);
         self.shared.publish(snapshot);
@@ -437,9 +443,9 @@ impl Member {
     }
 }
 
-async fn sleep_until(due: Option<tokio::time::Instant>) {
+async fn sleep_until(due: Option<slotmesh_mesh::time::Instant>) {
     match due {
-        Some(due) => tokio::time::sleep_until(due).await,
+        Some(due) => tokio::time::sleep(due.saturating_since(clock::now())).await,
         None => std::future::pending().await,
     }
 }

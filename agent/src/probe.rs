@@ -21,6 +21,7 @@ use slotmesh_mesh::limits;
 use slotmesh_mesh::machine::Input;
 use slotmesh_mesh::map::OwnerProbe;
 use slotmesh_mesh::member::MemberMachine;
+use slotmesh_mesh::owners::provisional::outdated_tokens;
 use slotmesh_mesh::owners::{ProbeResult, probed_owners};
 use slotmesh_transport::clock;
 use slotmesh_transport::driver::Handle;
@@ -28,7 +29,6 @@ use tokio::sync::{mpsc, watch};
 use tokio::time::Instant;
 use tokio_util::task::AbortOnDropHandle;
 
-use crate::provisional_owners::outdated_tokens;
 use crate::shared::Shared;
 use crate::snapshot::Snapshot;
 use attempt::Outcome;

@@ -3,6 +3,7 @@
 
 #![allow(clippy::duplicated_attributes)] // the lint takes the columns' types for repetition
 
+mod delays_successors;
 mod disks;
 mod folders;
 mod idle_owners;
@@ -15,6 +16,7 @@ use kube::{CustomResource, KubeSchema};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
+pub use delays_successors::CellDelaysSuccessors;
 pub use disks::{CellDisk, CellDisks};
 pub use folders::{CellFolder, CellFolders};
 pub use idle_owners::CellIdleOwners;
@@ -131,6 +133,11 @@ pub struct GossipCellSpec {
     /// Terminating pods that may end although they have slots; unset if there are none.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub idle_owners: Option<CellIdleOwners>,
+
+    /// Set while pods die one after another. Agents then wait for the operator before they name
+    /// successors.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub delays_successors: Option<CellDelaysSuccessors>,
 
     /// HMAC-SHA256 over the canonical map without the parts that have a seal of their own, base64;
     /// its key is stored in the operator's namespace only.

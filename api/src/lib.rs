@@ -12,8 +12,8 @@ pub mod crds;
 pub mod names;
 
 pub use cell::{
-    CellDelegation, CellDirectoryEntry, CellDisk, CellDisks, CellFolder, CellFolders,
-    CellIdleOwners, CellLeases, CellMember, CellMode, CellMove, CellMoves, CellOwner,
+    CellDelaysSuccessors, CellDelegation, CellDirectoryEntry, CellDisk, CellDisks, CellFolder,
+    CellFolders, CellIdleOwners, CellLeases, CellMember, CellMode, CellMove, CellMoves, CellOwner,
     CellOwnerProbe, CellOwnership, CellPreviousOwner, CellProtocol, CellReplica, CellReplicas,
     CellToken, CellTransfer, CellTransfers, CellVoter, ClusterReference, GossipCell,
     GossipCellSpec,

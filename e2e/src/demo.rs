@@ -116,7 +116,7 @@ async fn run_steps(
     println!(
         "  from here on {PER_SECOND} requests a second through the router, none of them tried twice"
     );
-    process(&test_cluster, &nodes, report).await?;
+    process(&test_cluster, &nodes, &router, report).await?;
     agent_alone(&test_cluster, &nodes, report).await?;
     rollout(&test_cluster, &router, report).await?;
     sessions::scale_out(&test_cluster, report).await?;
@@ -219,19 +219,31 @@ async fn the_owner_answers(test_cluster: &TestCluster, router: &Service) -> Resu
     Ok(())
 }
 
-async fn process(test_cluster: &TestCluster, nodes: &Nodes, report: &mut Report) -> Result<()> {
+async fn process(
+    test_cluster: &TestCluster,
+    nodes: &Nodes,
+    router: &Service,
+    report: &mut Report,
+) -> Result<()> {
     let before = Record::whole(test_cluster, NAME).await?;
     let (agents, owner) = owner(test_cluster, KEY).await?;
     let died = Instant::now();
     nodes.hold(NAMESPACE, &owner.name)?;
-    let (_, seconds) = rooms::replaced(&agents, KEY, &owner, died).await?;
-    let moved = Record::whole(test_cluster, NAME)
-        .await?
-        .since(&before)
-        .moved;
+    let named = rooms::replaced(&agents, KEY, &owner, died);
+    let answered = async {
+        // The first request can still be faster than the end of the process.
+        while room(router, KEY).await?.pod == owner.name {}
+        Ok(died.elapsed().as_secs_f64())
+    };
+    let ((_, seconds), waited) = tokio::try_join!(named, answered)?;
+    let after = Record::without(test_cluster, NAME, &owner.uid).await?;
+    let moved = after.since(&before).moved;
     let held = before.held_by(&owner.uid) as u64;
-    println!("{seconds:>8.2} s  kill -9 of its process: all agents name another owner");
+    println!(
+        "{waited:>8.2} s  kill -9 of its process: a request for the room is answered by its next owner"
+    );
     println!("            {moved} slots moved, the pod held {held}");
+    report.plain("a pod's process dies: a request waited", waited, "s");
     report.at_most(
         "a pod's process dies: all agents name another owner",
         seconds,

@@ -213,6 +213,20 @@ impl Record {
             .collect()
     }
 
+    /// Waits until no slot is recorded for this owner (a pod's UID). Agents name its successors
+    /// before that.
+    ///
+    /// # Errors
+    /// When the deadline passes.
+    pub async fn without(test_cluster: &TestCluster, cluster: &str, owner: &str) -> Result<Self> {
+        let what = "the operator to record the successors";
+        wait::until(what, crate::rooms::DEADLINE, async || {
+            let record = Self::whole(test_cluster, cluster).await?;
+            Ok((record.held_by(owner) == 0).then_some(record))
+        })
+        .await
+    }
+
     /// Slots without an owner.
     #[must_use]
     pub fn unserved(&self) -> usize {

@@ -17,10 +17,36 @@ use std::collections::BTreeMap;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
-use crate::map::{Leases, Map, MapError, disks, folders, idle_owners, moves, replicas, transfers};
+use crate::map::{
+    Leases, Map, MapError, delays_successors, disks, folders, idle_owners, moves, replicas,
+    transfers,
+};
 
 /// Distinguishes sections from leases, which begin with a duration that is never zero.
 const SECTIONS_MARK: u8 = 0;
+
+/// A field of the map that is encoded only if it says something.
+trait Optional {
+    fn is_present(&self) -> bool;
+}
+
+impl<T> Optional for Vec<T> {
+    fn is_present(&self) -> bool {
+        !self.is_empty()
+    }
+}
+
+impl<T> Optional for Option<T> {
+    fn is_present(&self) -> bool {
+        self.is_some()
+    }
+}
+
+impl Optional for bool {
+    fn is_present(&self) -> bool {
+        *self
+    }
+}
 
 macro_rules! sections {
     ($($tag:literal: $name:ident = $field:ident;)+) => {
@@ -37,7 +63,7 @@ macro_rules! sections {
             fn body(self, map: &Map) -> Option<Vec<u8>> {
                 match self {
                     $(Self::$name => {
-                        (map.$field.iter().next()).map(|_| encode(&$field::write(map)))
+                        (map.$field.is_present()).then(|| encode(&$field::write(map)))
                     })+
                 }
             }
@@ -64,6 +90,7 @@ sections! {
     4: Disks = disks;
     5: Folders = folders;
     6: IdleOwners = idle_owners;
+    7: DelaysSuccessors = delays_successors;
 }
 
 /// Encoded sections by their tags.
@@ -182,13 +209,18 @@ pub(crate) fn encode_map(map: &Map, unknown: &Sections) -> Vec<u8> {
     Trailer::new(ownership, map, unknown).after(version_1(map, ownership.is_some()))
 }
 
-/// The bytes that distinguish two maps of one epoch: everything except the [`moves`], the
-/// [`folders`] and the [`idle_owners`]. An earlier operator drops these from a record and signs
-/// that epoch anew, and members must not take the result for a second map.
+/// The bytes that distinguish two maps of one epoch: everything except the [`moves`] and the
+/// sections of wire version 5. An earlier operator drops these from a record and signs that epoch
+/// anew, and members must not take the result for a second map.
 pub(crate) fn encode_identity(map: &Map, unknown: &Sections) -> Vec<u8> {
     let ownership = map.ownership.as_ref();
     let mut trailer = Trailer::new(ownership, map, unknown);
-    for section in [Section::Moves, Section::Folders, Section::IdleOwners] {
+    for section in [
+        Section::Moves,
+        Section::Folders,
+        Section::IdleOwners,
+        Section::DelaysSuccessors,
+    ] {
         trailer.sections.0.remove(&(section as u8));
     }
     trailer.after(version_1(map, ownership.is_some()))

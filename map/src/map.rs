@@ -1,6 +1,7 @@
 //! The map: the members of a cell and the slots of each owner, at one epoch.
 
 mod cells;
+pub(crate) mod delays_successors;
 pub(crate) mod disks;
 pub(crate) mod folders;
 pub(crate) mod idle_owners;
@@ -24,6 +25,7 @@ use crate::limits;
 use crate::slot::{Claims, Slot, SlotSet};
 
 pub use cells::{Delegation, DirectoryEntry};
+pub use delays_successors::WIRE_VERSION_WITH_FIRST_SUCCESSORS;
 pub use disks::Disk;
 pub use folders::{
     Folder, Folders, HOLD_DEFAULT, ServerId, ServerIdError, WIRE_VERSION_WITH_FOLDERS,
@@ -196,6 +198,10 @@ pub struct Map {
     /// other pod can take them.
     #[serde(skip)]
     pub idle_owners: Vec<Uid>,
+    /// Agents do not name the successors of a dead pod at once, because pods have died one after
+    /// another.
+    #[serde(skip)]
+    pub delays_successors: bool,
 }
 
 /// Why bytes, or a map, are refused.
@@ -268,7 +274,7 @@ impl Map {
         Ok(map)
     }
 
-    /// SHA-256 of the canonical form without the moves, the folders and the idle owners.
+    /// SHA-256 of the canonical form without the sections that an earlier operator may drop.
     #[must_use]
     pub fn sha256(&self) -> [u8; 32] {
         Sha256::digest(codec::encode_identity(self, &Sections::default())).into()
@@ -369,6 +375,7 @@ impl Map {
         replicas::validate(self)?;
         folders::validate(self)?;
         idle_owners::validate(self)?;
+        delays_successors::validate(self)?;
         cells::validate(self)
     }
 

@@ -61,11 +61,12 @@ impl SignedMap {
 
     /// `signed` is the hash that the signature covers.
     fn new(map: Map, unknown: Sections, signed: [u8; 32], signature: Signature) -> Self {
-        let sha256 = if map.moves.is_empty() && map.folders.is_none() && map.idle_owners.is_empty()
-        {
-            signed
-        } else {
+        let has_version_5 =
+            map.folders.is_some() || !map.idle_owners.is_empty() || map.delays_successors;
+        let sha256 = if has_version_5 || !map.moves.is_empty() {
             Sha256::digest(codec::encode_identity(&map, &unknown)).into()
+        } else {
+            signed
         };
         Self {
             map: Arc::new(map),
@@ -81,7 +82,7 @@ impl SignedMap {
         &self.map
     }
 
-    /// SHA-256 of the canonical map without its moves, folders and idle owners.
+    /// SHA-256 of the canonical map without the sections that an earlier operator may drop.
     #[must_use]
     pub fn sha256(&self) -> &[u8; 32] {
         &self.sha256

@@ -26,6 +26,7 @@ pub mod member;
 pub mod operator;
 pub mod owners;
 pub mod pace;
+pub mod plan;
 pub mod statement;
 pub mod time;
 pub mod verdict;

@@ -367,6 +367,12 @@ impl MemberMachine {
         &self.verdict.failed
     }
 
+    /// Whether the statements leave room for more deaths than [`Self::failed`] has.
+    #[must_use]
+    pub fn verdict_may_grow(&self) -> bool {
+        crate::owners::may_grow(&self.statements, &self.verdict.failed)
+    }
+
     /// The state of each owner, according to the probe results in the statements.
     #[must_use]
     pub fn owner_states(&self) -> BTreeMap<Uid, OwnerState> {

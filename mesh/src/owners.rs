@@ -11,7 +11,9 @@
 //! answer keep their slots.
 
 mod copies;
+mod first_successors;
 mod health;
+pub mod provisional;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::hash::Hasher;
@@ -26,10 +28,13 @@ use crate::slot::SlotSet;
 use crate::statement::{StatementStore, Tag};
 
 pub use copies::CopyReports;
+pub use first_successors::{
+    FIRST_TOKENS, Succession, first_successors, has_first_successors, is_single_death,
+};
 pub use health::{OwnerHealth, PodState};
 
 /// A dead owner's slots get provisional owners if no map has replaced it after this time, or after
-/// this many heartbeats if that is longer.
+/// this many heartbeats if that is longer. A single death need not wait ([`is_single_death`]).
 const PROVISIONAL_AFTER: Duration = Duration::from_secs(1);
 const PROVISIONAL_AFTER_BEATS: u32 = 5;
 /// Provisional owners get tokens up to this much above the epoch of the map. The operator's next
@@ -250,10 +255,10 @@ fn take_in(member: &Member, tags: &[Tag], is_gone: bool, states: &mut BTreeMap<U
 }
 
 /// The provisional owners of dead owners' slots until there is a new map. A ready replica gets all
-/// slots of its primary, and slots whose data is on a disk get nobody. Each other slot goes to the
-/// living owner with the highest hash of slot and owner. All members that know of the same deaths
-/// get the same result. If too many owners are dead, the network is more likely at fault, and there
-/// are no provisional owners.
+/// slots of its primary, and slots whose data is on a disk get nobody. Each other slot goes to its
+/// [first successor](first_successors()), or else to the living owner with the highest hash of slot
+/// and owner. All members that know of the same deaths get the same result. If too many owners are
+/// dead, the network is more likely at fault, and there are no provisional owners.
 ///
 /// `dead` has the dead among the owners that are [in service](Map::is_in_service).
 #[must_use]
@@ -263,21 +268,11 @@ pub fn provisional_owners(map: &Map, dead: &BTreeSet<Uid>) -> BTreeMap<Uid, Slot
         return BTreeMap::new();
     }
     let owners = || map.owners().map(|(_, owner)| owner);
-    let percent = map
-        .ownership
-        .as_ref()
-        .map_or(0, |it| it.settings.max_unhealthy_percent);
-    let share = owners().count() * usize::from(percent);
-    if dead.len() > 1 && dead.len() * 100 > share {
+    if has_too_many_dead(map, dead) {
         return BTreeMap::new();
     }
-    // Candidates must hold slots and be on an active member. A pod without slots may be starting or
-    // long dead, and only a few members know whether a pod beside a failed agent is alive.
-    let fit: Vec<Uid> = (map.active().flat_map(|member| &member.owners))
-        .filter(|owner| !owner.slots.is_empty())
-        .filter(|owner| owner.capacity > 0 && !dead.contains(&owner.uid))
-        .map(|owner| owner.uid)
-        .collect();
+    let fit = may_take_over(map).map(|owner| owner.uid);
+    let fit: Vec<Uid> = fit.filter(|uid| !dead.contains(uid)).collect();
     let mut provisional_owners: BTreeMap<Uid, SlotSet> = BTreeMap::new();
     let mut lost = SlotSet::empty();
     for owner in owners().filter(|it| dead.contains(&it.uid) && !it.slots.is_empty()) {
@@ -287,6 +282,11 @@ pub fn provisional_owners(map: &Map, dead: &BTreeSet<Uid>) -> BTreeMap<Uid, Slot
             lost = lost.union(&owner.slots);
         }
     }
+    for Succession { owner, slots, .. } in first_successors(map, dead) {
+        lost.remove(&slots);
+        let gained = provisional_owners.entry(owner).or_default();
+        *gained = gained.union(&slots);
+    }
     // Another cell may already have given a slot in transfer to its next owner.
     for slot in lost.difference(&map.outgoing()).iter() {
         let number = slot.number().to_be_bytes();
@@ -295,6 +295,20 @@ pub fn provisional_owners(map: &Map, dead: &BTreeSet<Uid>) -> BTreeMap<Uid, Slot
         }
     }
     provisional_owners
+}
+
+fn has_too_many_dead(map: &Map, dead: &BTreeSet<Uid>) -> bool {
+    let ownership = map.ownership.as_ref();
+    let percent = ownership.map_or(0, |ownership| ownership.settings.max_unhealthy_percent);
+    dead.len() > 1 && dead.len() * 100 > map.owners().count() * usize::from(percent)
+}
+
+/// The owners that may become provisional owners. They must hold slots and be on an active member:
+/// a pod without slots may be starting or long dead, and only a few members know whether a pod
+/// beside a failed agent is alive.
+fn may_take_over(map: &Map) -> impl Iterator<Item = &Owner> {
+    let owners = map.active().flat_map(|member| &member.owners);
+    owners.filter(|owner| !owner.slots.is_empty() && owner.capacity > 0)
 }
 
 /// The map in which the [provisional owners](provisional_owners) have their slots, and replicas

@@ -145,6 +145,7 @@ fn map(members: usize, owners: usize) -> Map {
         disks: Vec::new(),
         folders: None,
         idle_owners: Vec::new(),
+        delays_successors: false,
         moves: Vec::new(),
         directory: Vec::new(),
         ownership: None,

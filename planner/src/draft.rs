@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use slotmesh_mesh::identity::{Epoch, Uid};
 use slotmesh_mesh::map::{Map, MapError, Owner, Tokens};
-use slotmesh_mesh::owners::PROVISIONAL_TOKENS;
+use slotmesh_mesh::owners::{PROVISIONAL_TOKENS, Succession};
 use slotmesh_mesh::slot::SlotSet;
 
 use crate::{Changes, Write};
@@ -26,6 +26,8 @@ pub(crate) struct Draft {
     pub(crate) moved: SlotSet,
     /// Slots that get a new token even if they keep their owner.
     pub(crate) renewed: SlotSet,
+    /// The successors that agents may have named. Those that get these slots keep their tokens.
+    pub(crate) successions: Vec<Succession>,
 }
 
 impl Draft {
@@ -39,6 +41,7 @@ impl Draft {
             inherited: SlotSet::empty(),
             moved: SlotSet::empty(),
             renewed: SlotSet::empty(),
+            successions: Vec::new(),
         }
     }
 
@@ -113,6 +116,21 @@ impl Draft {
                     let all = tokens.entry(token).or_default();
                     *all = all.union(&slots.difference(&self.renewed));
                 }
+            }
+        }
+        for Succession {
+            owner,
+            slots,
+            token,
+        } in &self.successions
+        {
+            let successor = self.map.owners().find(|(_, listed)| listed.uid == *owner);
+            if let Some((_, successor)) = successor {
+                let adopted = slots
+                    .intersection(&successor.slots)
+                    .difference(&self.renewed);
+                let all = tokens.entry(*token).or_default();
+                *all = all.union(&adopted);
             }
         }
         let new = self.map.owned().difference(&tokens.values().collect());

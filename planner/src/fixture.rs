@@ -68,6 +68,7 @@ pub fn map(holders: u16, idle: u16, zones: u16, run: u16) -> Map {
         disks: Vec::new(),
         folders: None,
         idle_owners: Vec::new(),
+        delays_successors: false,
         moves: Vec::new(),
         directory: Vec::new(),
         ownership: None,

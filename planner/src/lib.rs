@@ -21,7 +21,6 @@ mod moves;
 mod observation;
 mod owners;
 mod placement;
-pub mod plan;
 mod planner;
 mod policy;
 mod records;
@@ -49,6 +48,7 @@ pub use report::{
     CellReport, DeadOwners, FrozenCause, Isolation, LeaseProblems, OwnerProblems, PlanPreview,
     Report, Restructuring, WaitCause, WaitingSlots, some,
 };
+pub use slotmesh_mesh::plan;
 pub use usage::{RouterAnswer, USE_POLL_TIMEOUT, UnknownUse, UnknownUseCause, UsePoll, UseReport};
 pub use write::{Changes, KeyChange, KeyOutcome, LoadGain, PlanError, Write};
 

@@ -12,6 +12,7 @@ use std::time::Duration;
 
 use slotmesh_mesh::identity::Epoch;
 use slotmesh_mesh::map::{Map, WIRE_VERSION_WITH_TRANSFERS};
+use slotmesh_mesh::owners::{PROVISIONAL_TOKENS, has_first_successors};
 use slotmesh_mesh::slot::SlotSet;
 use slotmesh_mesh::time::Instant;
 
@@ -229,6 +230,9 @@ impl Records {
                     .and_then(RecordFaults::newest_seen);
                 (map.era, map.epoch) = map.version().max(seen.unwrap_or_default());
                 map.epoch += 1;
+                if has_first_successors(&map) {
+                    map.epoch += PROVISIONAL_TOKENS;
+                }
             }
             Write::put(map)
         })

@@ -61,15 +61,23 @@ impl Sequence {
 
 /// The recent fail-overs.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct DeathSequences(Vec<Sequence>);
+pub(crate) struct DeathSequences {
+    sequences: Vec<Sequence>,
+    /// When several pods on living nodes last failed together.
+    failed_together: Option<Instant>,
+}
 
 impl DeathSequences {
     /// Updates the sequences for a recorded map.
     pub(crate) fn follow(&mut self, now: Instant, map: &Map, changes: &Changes) {
-        self.0.retain(|it| now <= it.last_death + SEQUENCE_WINDOW);
-        for sequence in &mut self.0 {
+        self.sequences
+            .retain(|it| now <= it.last_death + SEQUENCE_WINDOW);
+        for sequence in &mut self.sequences {
             sequence.slots.remove(&changes.rebalanced);
             (sequence.victims).retain(|(uid, _)| map.member(*uid).is_none_or(|it| it.failed));
+        }
+        if changes.victims.len() > 1 && changes.dead().is_empty() {
+            self.failed_together = Some(now);
         }
         let mut fresh = Vec::new();
         for (victim, slots) in &changes.victims {
@@ -78,7 +86,7 @@ impl DeathSequences {
                 victims: vec![victim.clone()],
                 last_death: now,
             };
-            for sequence in &mut self.0 {
+            for sequence in &mut self.sequences {
                 if !sequence.slots.intersection(slots).is_empty() {
                     fresh.push(sequence.lengthened(now, victim, slots));
                     first.slots.remove(&sequence.slots);
@@ -87,10 +95,20 @@ impl DeathSequences {
             }
             fresh.push(first);
         }
-        self.0.extend(fresh);
-        self.0
+        self.sequences.extend(fresh);
+        self.sequences
             .retain(|it| !it.slots.is_empty() && !it.victims.is_empty());
-        self.0.drain(..self.0.len().saturating_sub(SEQUENCES_MAX));
+        self.sequences
+            .drain(..self.sequences.len().saturating_sub(SEQUENCES_MAX));
+    }
+
+    /// Until when the next death may be the third in a chain. Pods that failed together count as a
+    /// chain too: one may have been the other's first successor, which no map shows.
+    pub(crate) fn suspected_until(&self) -> Option<Instant> {
+        let chains = self.sequences.iter();
+        let chains = chains.filter(|sequence| sequence.victims.len() + 1 >= SEQUENCE_DEATHS);
+        let last_death = chains.map(|sequence| sequence.last_death).max();
+        Some(last_death.max(self.failed_together)? + SEQUENCE_WINDOW)
     }
 
     /// The slots for which this death is the third, if there are any.
@@ -100,7 +118,7 @@ impl DeathSequences {
         victim: &Victim,
         slots: &SlotSet,
     ) -> Option<Sequence> {
-        let recent = self.0.iter().filter(|it| {
+        let recent = self.sequences.iter().filter(|it| {
             now <= it.last_death + SEQUENCE_WINDOW
                 && it.victims.len() + 1 >= SEQUENCE_DEATHS
                 && it.victims.last() != Some(victim)
@@ -117,10 +135,10 @@ impl DeathSequences {
     /// Lets the slots of a stopped sequence move again. The next death of one of their owners stops
     /// it anew.
     pub(crate) fn resume(&mut self, now: Instant, sequence: Sequence) {
-        for known in &mut self.0 {
+        for known in &mut self.sequences {
             known.slots.remove(&sequence.slots);
         }
-        self.0.push(Sequence {
+        self.sequences.push(Sequence {
             last_death: now,
             ..sequence
         });

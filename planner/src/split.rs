@@ -108,6 +108,7 @@ pub fn first_maps(parent: &Map) -> Result<Vec<Map>, MapError> {
             disks: Vec::new(),
             folders: parent.folders.clone(),
             idle_owners: Vec::new(),
+            delays_successors: false,
             moves: parent.moves_within(&part.slots),
             directory: Vec::new(),
             ownership: parent.ownership.as_ref().map(|ownership| Ownership {

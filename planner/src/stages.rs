@@ -33,9 +33,10 @@ use std::time::Duration;
 
 use slotmesh_api::Automation;
 use slotmesh_mesh::identity::Uid;
+use slotmesh_mesh::lease::Terms;
 use slotmesh_mesh::load::LoadReport;
 use slotmesh_mesh::map::{Map, Protocol, WIRE_VERSION_WITH_TRANSFERS};
-use slotmesh_mesh::owners::provisional_owners;
+use slotmesh_mesh::owners::{first_successors, has_first_successors, provisional_owners};
 use slotmesh_mesh::slot::SlotSet;
 use slotmesh_mesh::time::Instant;
 
@@ -64,6 +65,9 @@ use crate::{Changes, LoadGain, PlanError, Policy, Write};
 /// Time after the first join for which the first map waits for agents that are still missing.
 const FIRST_MAP_WAIT: Duration = Duration::from_secs(10);
 
+/// Time in which a pod that has got a lease answers the requests that waited for it.
+const WAITING_REQUESTS_TIME: Duration = Duration::from_secs(1);
+
 /// What the stages remember from round to round. None of it is needed for safety: a new operator
 /// starts with empty state.
 #[derive(Clone, Debug, Default)]
@@ -82,6 +86,9 @@ pub(crate) struct Stages {
     sizing: Sizing,
     directories: Directories,
     moves: RecentMoves,
+    /// In mode Exclusive, when the successors of the last dead owner have got their leases and
+    /// answered the requests that waited for them.
+    failover_settles: Instant,
 }
 
 /// What the step "owner health" passes to the step "shares and placement".
@@ -118,6 +125,7 @@ impl Stages {
         if let Some(round) = round {
             self.copies.after_placement(facts, round, &mut drafts);
         }
+        self.delay_successors(facts, &mut drafts);
         self.servers.record(facts, &mut drafts);
         self.elect_voters(facts, drafts.iter_mut());
         self.directories.update_due(facts, &mut drafts);
@@ -148,6 +156,11 @@ impl Stages {
     /// Updates the state from a map that this planner has recorded.
     pub(crate) fn follow(&mut self, now: Instant, map: &Map, changes: &Changes) {
         self.sequences.follow(now, map, changes);
+        if let Some(terms) = Terms::of(map)
+            && !(changes.owners_failed.is_empty() && changes.dead().is_empty())
+        {
+            self.failover_settles = now + terms.grant_duration + WAITING_REQUESTS_TIME;
+        }
         self.history.follow(now, changes);
         self.load.follow(now, changes);
         self.election.follow(now, map);
@@ -264,7 +277,10 @@ impl Stages {
 
     /// Whether slots may leave living owners that stay.
     fn may_balance(&self, facts: &Facts<'_>, in_transit: bool) -> bool {
-        facts.policy.balancing.mode == Automation::Automatic && !self.is_frozen() && !in_transit
+        facts.policy.balancing.mode == Automation::Automatic
+            && !self.is_frozen()
+            && !in_transit
+            && facts.has_passed(self.failover_settles)
     }
 
     /// Gives each owner its role, and groups the cells that share their slots.
@@ -330,9 +346,15 @@ impl Stages {
     ) -> Result<(), PlanError> {
         let groups = placement.groups.into_iter();
         for (mut group, drafts) in groups.zip(drafts.chunks_mut(placement.group_size)) {
-            for Draft { before, .. } in &*drafts {
+            for Draft {
+                before,
+                successions,
+                ..
+            } in &mut *drafts
+            {
                 let replaced = provisional::replaced(facts, before);
                 if !replaced.is_empty() {
+                    *successions = first_successors(before, &replaced);
                     let mut owners = provisional_owners(before, &replaced);
                     // Leave out quarantined slots: the hash would send them to the same pod again,
                     // and the harmful one could never be isolated.
@@ -355,6 +377,22 @@ impl Stages {
             self.quarantine.place(draft);
         }
         Ok(())
+    }
+
+    /// Agents know nothing of quarantine. So while a key may be killing pods, they leave the choice
+    /// of successors to the operator.
+    fn delay_successors(&self, facts: &Facts<'_>, drafts: &mut [Draft]) {
+        for draft in drafts
+            .iter_mut()
+            .filter(|draft| has_first_successors(&draft.map))
+        {
+            let mut sequences = self.sequences.clone();
+            sequences.follow(facts.now, &draft.map, &draft.changes);
+            let is_suspected = sequences
+                .suspected_until()
+                .is_some_and(|until| !facts.has_passed(until));
+            draft.map.delays_successors = is_suspected || !self.quarantine.slots().is_empty();
+        }
     }
 
     /// Chooses the voters. Members with owners are preferred, so stale owners are pruned first.
@@ -458,6 +496,7 @@ fn first_draft(facts: &Facts<'_>) -> Option<Draft> {
             disks: Vec::new(),
             folders: None,
             idle_owners: Vec::new(),
+            delays_successors: false,
             moves: Vec::new(),
         }))
     })

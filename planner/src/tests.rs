@@ -6,6 +6,7 @@ mod freeze;
 mod harness;
 mod loads;
 mod owners;
+mod plan;
 mod sequence;
 mod successors;
 mod verdict_time;

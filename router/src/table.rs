@@ -164,6 +164,11 @@ impl Table {
                     // Such a token can be carried over into a map whose epoch has passed it.
                     assignment.is_provisional |=
                         map.provisional && predecessor == Predecessor::Failed;
+                    // Agents have found a closed port, and cannot know whether the pod terminates
+                    // and is finishing its requests. If it has crashed, they end by themselves.
+                    if assignment.is_provisional && moved.reason == "OwnersFailed" {
+                        assignment.predecessor = Predecessor::Ended;
+                    }
                 }
             }
         }

@@ -43,7 +43,7 @@ use agenda::Agenda;
 use agents::Request;
 use gossip::{Gossip, Notice, OperatorId};
 use incidents::Incident;
-use invariants::{Acting, Ledger, PlannedMove};
+use invariants::{Acting, Ledger, PlannedMove, TokenHolders};
 pub use invariants::{Rule, Violation};
 use kubernetes::Kubernetes;
 pub use life::{Life, live};
@@ -125,6 +125,7 @@ struct Cluster {
     planned_moves: Vec<PlannedMove>,
     ledger: Ledger,
     acting: Acting,
+    token_holders: TokenHolders,
     trace: Trace,
 }
 
@@ -153,6 +154,7 @@ impl Cluster {
             planned_moves: Vec::new(),
             ledger: Ledger::default(),
             acting: Acting::default(),
+            token_holders: TokenHolders::default(),
             trace: Trace::new(traced),
         }
     }
@@ -198,6 +200,10 @@ impl Cluster {
                 self.trace
                     .event(self.now, operator, &cell, &event, &self.kubernetes);
                 self.operators.send(operator, Message::Event(cell, event));
+            }
+            Notice::Shows(map) => {
+                self.trace.counts.provisional_maps += 1;
+                self.token_holders.follow(&map)?;
             }
             Notice::Evicted(uid) => self.on_evicted(uid),
             Notice::Alone(uid) => self.request(uid, None),

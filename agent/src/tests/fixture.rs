@@ -56,6 +56,7 @@ pub(crate) fn map(epoch: u64) -> Map {
         disks: Vec::new(),
         folders: None,
         idle_owners: Vec::new(),
+        delays_successors: false,
         moves: Vec::new(),
         directory: Vec::new(),
         ownership: None,

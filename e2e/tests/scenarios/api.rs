@@ -56,6 +56,7 @@ pub fn cell(change: impl FnOnce(&mut Value)) -> Value {
                 "heldSlots": "7", "replicaOf": uid,
             },
         ]},
+        "delaysSuccessors": {"seal": key},
         "idleOwners": {"uids": ["00000000-0000-0000-0000-000000000001"], "seal": key},
         "folders": {"holdSeconds": 600, "everyPodHasDisk": true, "seal": key, "known": [
             {"pod": "p", "server": "3f9a1c2e00000002", "lost": "3f9a1c2e00000001"},

@@ -77,8 +77,17 @@ async fn a_process_dies(test_cluster: &TestCluster, nodes: &Nodes, agents: &[Age
     let owner = rooms::owner_of(test_cluster, &agents[0], KEY).await?;
     let begun = Instant::now();
     nodes.hold(NAMESPACE, &owner.name)?;
-    let (_, seconds) = rooms::replaced(agents, KEY, &owner, begun).await?;
-    let moves = Record::whole(test_cluster, NAME).await?.since(&before);
+    let (named, seconds) = rooms::replaced(agents, KEY, &owner, begun).await?;
+    let after = Record::without(test_cluster, NAME, &owner.uid).await?;
+    let slot = slotmesh_mesh::slot::slot_of_key(KEY.as_bytes());
+    for answer in &named {
+        let recorded = after.owner_of(slot);
+        ensure!(
+            recorded == Some(&answer.owner.uid),
+            "{recorded:?} is recorded, and an agent had named {answer:?}"
+        );
+    }
+    let moves = after.since(&before);
     println!(
         "  a process died: all agents name another owner after {seconds:.2} s; {} slots moved",
         moves.moved

@@ -90,6 +90,14 @@ impl Tokens {
         found.map(|(token, _)| token)
     }
 
+    /// Gives these slots this token.
+    pub fn set(&mut self, token: Epoch, slots: &SlotSet) {
+        let others = self
+            .iter()
+            .map(|(token, all)| (token, all.difference(slots)));
+        *self = others.chain([(token, slots.clone())]).collect();
+    }
+
     /// The tokens of some slots.
     #[must_use]
     pub fn within(&self, slots: &SlotSet) -> Self {

@@ -172,6 +172,7 @@ impl Difference {
             disks: Vec::new(),
             folders: None,
             idle_owners: Vec::new(),
+            delays_successors: false,
             moves: Vec::new(),
         };
         let (ownership, unknown) = self.trailer.read_into(&mut map)?;

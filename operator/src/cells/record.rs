@@ -17,12 +17,12 @@ use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{ObjectMeta, OwnerReference};
 use slotmesh_api::{
-    CellDelegation, CellDirectoryEntry, CellMember, CellMode, CellOwner, CellProtocol,
-    ClusterReference, GossipCell, GossipCellSpec,
+    CellDelaysSuccessors, CellDelegation, CellDirectoryEntry, CellMember, CellMode, CellOwner,
+    CellProtocol, ClusterReference, GossipCell, GossipCellSpec,
 };
 use slotmesh_mesh::identity::{PublicKey, Uid};
 use slotmesh_mesh::map::{Delegation, DirectoryEntry, Map, Member, Mode, Owner, Protocol};
-use slotmesh_mesh::seal::{Part, SealKey, seal, seal_matches};
+use slotmesh_mesh::seal::{Part, SealKey, Section, seal, seal_matches};
 use slotmesh_mesh::slot::SlotSet;
 
 use crate::children::labels;
@@ -72,6 +72,9 @@ pub fn to_object(
         disks: disks::out(map, key)?,
         folders: folders::out(map, key)?,
         idle_owners: idle_owners::out(map, key),
+        delays_successors: map.delays_successors.then(|| CellDelaysSuccessors {
+            seal: seal_out(map, DELAYS_SUCCESSORS, key),
+        }),
         seal: seal_out(map, Part::Core, key),
     };
     Ok(GossipCell {
@@ -149,6 +152,8 @@ pub fn is_shortened(sent: &GossipCell, stored: &GossipCell) -> bool {
     parts(stored) < parts(sent)
 }
 
+const DELAYS_SUCCESSORS: Part = Part::Section(Section::DelaysSuccessors);
+
 /// The parts that a record has, each with its seal.
 fn seals(spec: &GossipCellSpec) -> impl Iterator<Item = (Part, &String)> {
     [
@@ -160,6 +165,7 @@ fn seals(spec: &GossipCellSpec) -> impl Iterator<Item = (Part, &String)> {
         (spec.disks.as_ref()).map(|it| (disks::PART, &it.seal)),
         (spec.folders.as_ref()).map(|folders| (folders::PART, &folders.seal)),
         (spec.idle_owners.as_ref()).map(|owners| (idle_owners::PART, &owners.seal)),
+        (spec.delays_successors.as_ref()).map(|mark| (DELAYS_SUCCESSORS, &mark.seal)),
     ]
     .into_iter()
     .flatten()
@@ -205,6 +211,7 @@ fn parse(name: &str, spec: &GossipCellSpec) -> Result<Map, RecordFailure> {
         disks: disks::read(spec.disks.as_ref())?,
         folders: spec.folders.as_ref().map(folders::read).transpose()?,
         idle_owners: idle_owners::read(spec.idle_owners.as_ref())?,
+        delays_successors: spec.delays_successors.is_some(),
     };
     map.validate()
         .map_err(|error| RecordFailure::Invalid(error.to_string()))?;

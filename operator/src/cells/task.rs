@@ -451,7 +451,7 @@ impl<K: Kubernetes> Task<K> {
 /// The wire version to try after the CRD has dropped a part of this map: the last one without the
 /// map's newest part.
 fn earlier_wire_version(map: &Map) -> u16 {
-    if map.folders.is_some() || !map.idle_owners.is_empty() {
+    if map.folders.is_some() || !map.idle_owners.is_empty() || map.delays_successors {
         WIRE_VERSION_WITH_REPLICAS
     } else if !map.replicas.is_empty() || !map.disks.is_empty() {
         WIRE_VERSION_WITH_TRANSFERS

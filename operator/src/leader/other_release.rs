@@ -171,6 +171,7 @@ fn sample() -> GossipCell {
             disks: None,
             folders: None,
             idle_owners: None,
+            delays_successors: None,
             directory: Vec::new(),
             ownership: None,
             seal: "0".repeat(44),

@@ -135,8 +135,9 @@ pub(crate) fn set_protocol(facts: &Facts<'_>, draft: &mut Draft) {
     if version < WIRE_VERSION_WITH_FOLDERS {
         map.folders = None;
     }
-    // Placement lists them anew.
+    // Placement sets both anew.
     map.idle_owners.clear();
+    map.delays_successors = false;
     map.protocol.heartbeat_interval_ms = facts.settings.heartbeat_interval_ms;
     map.protocol.mode = match facts.settings.lease_ms {
         Some(_) => Mode::Exclusive,

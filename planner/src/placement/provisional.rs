@@ -1,10 +1,12 @@
-//! The provisional owners that agents name by themselves when no new map follows a death.
+//! The provisional owners that agents name by themselves after a death.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use slotmesh_mesh::identity::Uid;
 use slotmesh_mesh::map::Map;
-use slotmesh_mesh::owners::{OwnerHealth, PodState, provisional_after};
+use slotmesh_mesh::owners::{
+    OwnerHealth, PodState, has_first_successors, is_single_death, provisional_after,
+};
 
 use crate::draft::Draft;
 use crate::facts::Facts;
@@ -16,23 +18,35 @@ pub(crate) fn replaced(facts: &Facts<'_>, map: &Map) -> BTreeSet<Uid> {
     if map.leases.is_some() || observed.failed.is_empty() && observed.owners.is_empty() {
         return BTreeSet::new();
     }
-    let dead = map.owners().filter(|(member, owner)| {
+    let mut died_at = BTreeMap::new();
+    for (member, owner) in map.owners() {
         let verdict = observed.failed.get(&member.id()).copied();
         let (probe, probed) = observed.owners.get(&owner.uid).copied().unzip();
         let health = OwnerHealth::of(map, owner, verdict.is_some(), probe, PodState::Running);
-        let is_long_ago = |since| facts.now >= since + after || since < observed.began + after;
-        !member.failed
-            && map.is_in_service(owner)
-            && health == OwnerHealth::Dead
-            && verdict.or(probed).is_some_and(is_long_ago)
-    });
-    dead.map(|(_, owner)| owner.uid).collect()
+        if !member.failed && map.is_in_service(owner) && health == OwnerHealth::Dead {
+            died_at.extend(verdict.or(probed).map(|since| (owner.uid, since)));
+        }
+    }
+    if !is_single_death(map, &died_at.keys().copied().collect()) {
+        died_at.retain(|_, since| facts.now >= *since + after || *since < observed.began + after);
+    }
+    died_at.into_keys().collect()
 }
 
-/// Raises the epoch of each draft above the provisional tokens that agents may have issued.
+/// Raises the epoch of each draft above the provisional tokens that agents may have issued. They
+/// name first successors before the operator hears of a death. So wherever the last map has those,
+/// or the next one may, the epoch rises by that much with every map.
 pub(crate) fn outrank_tokens(facts: &Facts<'_>, drafts: &mut [Draft]) {
+    let selected = facts.inventory.selected.as_ref();
+    let may_have_first_successors = selected.is_some_and(|selected| selected.probe.is_some())
+        && facts.settings.lease_ms.is_none()
+        && !facts.policy.servers_follow;
     for draft in drafts {
-        if !replaced(facts, &draft.before).is_empty() {
+        let before = &draft.before;
+        if may_have_first_successors
+            || has_first_successors(before)
+            || !replaced(facts, before).is_empty()
+        {
             draft.outrank(draft.before.epoch);
         }
     }

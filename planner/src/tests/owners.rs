@@ -1,3 +1,4 @@
+mod first_successors;
 mod in_use;
 mod moves;
 mod readiness;
@@ -213,7 +214,7 @@ fn pods_own_slots_once_they_answer_their_agents() {
         .as_ref()
         .unwrap()
         .tokens;
-    assert_eq!(tokens.iter().next().unwrap(), (1001, &SlotSet::full()));
+    assert_eq!(tokens.iter().next().unwrap(), (1016, &SlotSet::full()));
 }
 
 #[test]
@@ -679,4 +680,25 @@ fn a_crashed_pod_waits_for_others_only_if_there_is_a_sign_of_them() {
             .show(at(cell.now), |it| it.verdict_is_complete = false);
     };
     assert_eq!(wait_after_a_crash(missed_beats), 300);
+}
+
+#[test]
+fn in_mode_exclusive_a_restarted_pod_waits_until_its_successors_had_their_leases() {
+    for (lease_ms, waits) in [(None, false), (Some(3000), true)] {
+        let mut cell = Cell::new(4);
+        cell.planner = planner_with(lease_ms);
+        cell.update_planner();
+        for node in 1..=4 {
+            cell.planner.join(at(0), candidate(node, node));
+        }
+        cell.run();
+        cell.states.insert(uid(101), OwnerState::Refuses);
+        cell.run_for(500);
+        assert_eq!(cell.held()[0], 0);
+        cell.states.insert(uid(101), OwnerState::Answers);
+        cell.run_for(3000);
+        assert_eq!(cell.held()[0] == 0, waits);
+        cell.run();
+        assert_eq!(cell.held(), [4096; 4]);
+    }
 }

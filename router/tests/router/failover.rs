@@ -86,18 +86,23 @@ async fn a_request_that_kills_its_owner_is_repeated_once() {
 
 #[tokio::test]
 async fn requests_finish_at_a_terminating_pod() {
-    let ((old, first), (new, next)) = (pod().await, pod().await);
-    let rig = Rig::start(map(1, first), "").await;
-    let slow = rig.ask("POST /k").await;
-    let (working, _) = Wire::at(&old).await;
-    drop(old);
-    let mut moved = map(2, next);
-    moved["moves"] = json!([{"slots": "0-16383", "reason": "OwnersEnded"}]);
-    rig.publish(moved);
-    let _later = rig.ask("POST /k").await;
-    Wire::at(&new).await;
-    working.ok("finished").await;
-    assert_has(&slow.rest().await, &["finished"]);
+    // Agents may find its port closed before the operator knows that it terminates.
+    for (reason, is_provisional) in [("OwnersEnded", false), ("OwnersFailed", true)] {
+        let ((old, first), (new, next)) = (pod().await, pod().await);
+        let rig = Rig::start(map(1, first), "").await;
+        let slow = rig.ask("POST /k").await;
+        let (working, _) = Wire::at(&old).await;
+        drop(old);
+        let mut moved = map(if is_provisional { 1 } else { 2 }, next);
+        moved["provisional"] = json!(is_provisional);
+        moved["tokens"] = json!([{"slots": "0-16383", "token": 2}]);
+        moved["moves"] = json!([{"slots": "0-16383", "reason": reason}]);
+        rig.publish(moved);
+        let _later = rig.ask("POST /k").await;
+        Wire::at(&new).await;
+        working.ok("finished").await;
+        assert_has(&slow.rest().await, &["finished"]);
+    }
 }
 
 #[tokio::test]

@@ -29,6 +29,8 @@ pub(super) enum Notice {
     Heard(Uid),
     /// The agent checks in with its present key.
     CheckIn(Uid, PublicKey),
+    /// An agent shows this map, which has provisional owners.
+    Shows(Arc<Map>),
     /// The pods on a member act with a lease.
     Acts(MemberId, Permit),
     /// The pods on a member have stopped acting.

@@ -7,12 +7,14 @@ mod moves;
 mod recovery;
 mod rest;
 mod routed;
+mod successors;
 
 use thiserror::Error;
 
 pub(super) use acting::Acting;
 pub(super) use ledger::Ledger;
 pub(super) use routed::PlannedMove;
+pub(super) use successors::TokenHolders;
 
 /// What must hold.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -25,6 +27,8 @@ pub enum Rule {
     OneOwner,
     /// Always: a new owner has a higher token, in the records and when it acts.
     TokensNeverFall,
+    /// Always: no other owner has a slot with the token of its first successor.
+    FirstSuccessorsAreUnique,
     /// Always, in mode Exclusive: the pods of at most one member act for a slot.
     OneActs,
     /// Always: a merge moves no slot from a living pod.

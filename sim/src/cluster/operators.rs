@@ -472,6 +472,10 @@ impl Cluster {
         self.trace.counts.late_writes += u64::from(is_stored && is_late);
         if is_stored {
             self.ledger.record(self.now, &write, &self.kubernetes)?;
+            // Only the agents of the real mesh name provisional owners.
+            if let (Write::Put { map, .. }, true) = (&write, self.setup.real_mesh) {
+                self.token_holders.follow(map)?;
+            }
         }
         if let Some((writes, _)) = &mut self.operators.handover {
             *writes = writes.saturating_sub(1);

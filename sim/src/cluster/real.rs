@@ -74,6 +74,7 @@ enum Due {
     Probe(HostId),
     ProbeLate(HostId, Uid),
     PodsStop(HostId, Permit),
+    NameProvisionalOwners(HostId),
 }
 
 #[derive(Debug)]
@@ -337,6 +338,7 @@ impl Gossip for Real {
                 Due::AgentTick(id) => self.agent_tick(now, id, kubernetes),
                 Due::Probe(id) => self.probe_owners(now, id, kubernetes),
                 Due::ProbeLate(id, uid) => self.probe_late(now, id, uid, kubernetes),
+                Due::NameProvisionalOwners(id) => self.name_provisional_owners(now, id),
                 Due::PodsStop(id, permit) => self.pods_stop(now, id, permit),
             }
         }

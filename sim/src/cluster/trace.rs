@@ -36,6 +36,8 @@ pub struct Counts {
     pub overdue_maps: u64,
     /// Moves away from a pod that is well, at which visitors came for the moving slots.
     pub planned_moves: u64,
+    /// Maps with provisional owners that an agent showed.
+    pub provisional_maps: u64,
     /// Replicas that took over from a failed primary.
     pub failovers: u64,
     /// Replicas that took over from a living one.
@@ -69,6 +71,7 @@ impl std::iter::Sum for Counts {
             waiting_maps: a.waiting_maps + b.waiting_maps,
             overdue_maps: a.overdue_maps + b.overdue_maps,
             planned_moves: a.planned_moves + b.planned_moves,
+            provisional_maps: a.provisional_maps + b.provisional_maps,
             failovers: a.failovers + b.failovers,
             handovers: a.handovers + b.handovers,
             returns: a.returns + b.returns,

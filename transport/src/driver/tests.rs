@@ -85,6 +85,7 @@ fn cell(count: u8) -> Cell {
         disks: Vec::new(),
         folders: None,
         idle_owners: Vec::new(),
+        delays_successors: false,
         moves: Vec::new(),
         directory: Vec::new(),
         ownership: None,

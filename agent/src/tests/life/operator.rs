@@ -88,6 +88,7 @@ impl Operator {
             disks: Vec::new(),
             folders: None,
             idle_owners: Vec::new(),
+            delays_successors: false,
             moves: Vec::new(),
             directory: Vec::new(),
             ownership: None,

@@ -38,6 +38,7 @@ fn map(members: &[u8]) -> Map {
         disks: Vec::new(),
         folders: None,
         idle_owners: Vec::new(),
+        delays_successors: false,
         moves: Vec::new(),
         directory: Vec::new(),
         ownership: None,

@@ -2,6 +2,7 @@
 //! them, and notices when it has to ask the operator.
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
 use std::time::Duration;
 
 use slotmesh_mesh::identity::{PublicKey, Uid};
@@ -10,6 +11,7 @@ use slotmesh_mesh::limits;
 use slotmesh_mesh::machine::{Event, Input};
 use slotmesh_mesh::map::{Map, Owner};
 use slotmesh_mesh::member::{Health, MemberMachine};
+use slotmesh_mesh::owners::provisional::{Findings, ProvisionalOwners};
 use slotmesh_mesh::owners::{OwnerState, ProbeResult, indirect_probers, probed_owners};
 use slotmesh_mesh::time::Instant;
 
@@ -32,6 +34,8 @@ pub(super) struct Agent {
     results: Vec<ProbeResult>,
     probing: bool,
     alone: bool,
+    provisional_owners: ProvisionalOwners,
+    shown: Option<Arc<Map>>,
 }
 
 /// Whether an agent reports this result for a pod on its node. An answer is reported only for a pod
@@ -49,7 +53,24 @@ impl Agent {
             results: Vec::new(),
             probing: false,
             alone: false,
+            provisional_owners: ProvisionalOwners::default(),
+            shown: None,
         }
+    }
+
+    /// The map that it shows now, if that is new and has provisional owners.
+    fn name_provisional_owners(&mut self, now: Instant) -> Option<Notice> {
+        let findings = Findings {
+            failed: self.machine.failed(),
+            states: &self.machine.owner_states(),
+            verdict_may_grow: self.machine.verdict_may_grow(),
+        };
+        let shown = self
+            .provisional_owners
+            .update(now, self.machine.signed_map().map(), &findings);
+        let before = self.shown.replace(shown.map.clone());
+        let is_new = before.is_none_or(|before| !Arc::ptr_eq(&before, &shown.map));
+        (is_new && shown.revision > 0).then_some(Notice::Shows(shown.map))
     }
 
     fn probe(&self, kubernetes: &Kubernetes) -> Vec<ProbeResult> {
@@ -92,6 +113,15 @@ impl Agent {
 
 impl Real {
     pub(super) fn on_agent_event(&mut self, now: Instant, id: HostId, event: &Event) {
+        if matches!(
+            event,
+            Event::MapApplied { .. }
+                | Event::Verdict { .. }
+                | Event::VerdictWithdrawn { .. }
+                | Event::OwnersJudged { .. }
+        ) {
+            self.agenda.push(now, Due::NameProvisionalOwners(id));
+        }
         let Some(agent) = self.agent(id) else {
             return;
         };
@@ -120,6 +150,20 @@ impl Real {
                 }
             }
             _ => {}
+        }
+    }
+
+    pub(super) fn name_provisional_owners(&mut self, now: Instant, id: HostId) {
+        let Some(agent) = self.agent(id) else {
+            return;
+        };
+        let (notice, due) = (
+            agent.name_provisional_owners(now),
+            agent.provisional_owners.due(),
+        );
+        self.notices.extend(notice);
+        if let Some(due) = due {
+            self.agenda.push(due, Due::NameProvisionalOwners(id));
         }
     }
 

@@ -1,11 +1,10 @@
-//! Provisional owners take the slots of dead owners while no newer map does so, because the
-//! operator or the API server is unavailable.
+//! Provisional owners take the slots of dead owners until a newer map does so.
 //!
 //! ```text
-//!   owner found dead ── 1 s without a newer map ──▶ provisional owner
-//!                                                        │ newer map, or the owner is alive
-//!                                                        ▼
-//!                                                   recorded owner
+//!   owner found dead ─┬─ at once after a single death ──┬─▶ provisional owner
+//!                     └─ else 1 s without a newer map ──┘        │ a newer map,
+//!                                                                ▼ or the owner is alive
+//!                                                           recorded owner
 //! ```
 //!
 //! The operator may never have heard of the death. Then its maps still have the owner's old token,
@@ -14,24 +13,48 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
-use std::time::Duration;
 
-use slotmesh_mesh::identity::{Epoch, MemberId, Uid};
-use slotmesh_mesh::map::{Map, Move, MoveReason, Tokens};
-use slotmesh_mesh::owners::{
-    OwnerHealth, OwnerState, PROVISIONAL_TOKENS, PodState, ProbeResult, provisional_after,
+use crate::identity::{Epoch, MemberId, Uid};
+use crate::map::{Map, Move, MoveReason, Tokens};
+use crate::slot::SlotSet;
+use crate::time::Instant;
+
+use super::{
+    FIRST_TOKENS, OwnerHealth, OwnerState, PROVISIONAL_TOKENS, PodState, ProbeResult, Succession,
+    first_successors, has_first_successors, is_single_death, provisional_after,
     replace_dead_owners,
 };
-use slotmesh_mesh::slot::SlotSet;
-use tokio::time::Instant;
+
+/// What a member knows of deaths.
+#[derive(Clone, Copy, Debug)]
+pub struct Findings<'a> {
+    /// The members that its verdict finds failed.
+    pub failed: &'a BTreeSet<MemberId>,
+    /// How owners answer probes.
+    pub states: &'a BTreeMap<Uid, OwnerState>,
+    /// See [`super::may_grow`].
+    pub verdict_may_grow: bool,
+}
+
+impl Findings<'_> {
+    /// Whether these dead owners get successors without waiting: one pod refuses connections, or
+    /// one node is dead and nothing hints at more.
+    fn are_conclusive(&self, map: &Map, dead: &BTreeSet<Uid>) -> bool {
+        let refuses = |uid: &Uid| self.states.get(uid) == Some(&OwnerState::Refuses);
+        let is_one_process = dead.len() == 1 && dead.iter().all(refuses);
+        let is_one_node = self.failed.len() == 1 && !self.verdict_may_grow;
+        (is_one_process || is_one_node) && !map.delays_successors && is_single_death(map, dead)
+    }
+}
 
 /// The map as readers see it.
 #[derive(Clone, Debug)]
-pub(crate) struct ShownMap {
-    pub(crate) map: Arc<Map>,
+pub struct ShownMap {
+    /// The map with its provisional owners.
+    pub map: Arc<Map>,
     /// Grows with each change of provisional owners. It is 0 for the map as the operator recorded
     /// it.
-    pub(crate) revision: u32,
+    pub revision: u32,
 }
 
 impl ShownMap {
@@ -50,18 +73,18 @@ impl ShownMap {
 
 /// Tracks dead owners, and assigns their slots to provisional owners.
 #[derive(Debug, Default)]
-pub(crate) struct ProvisionalOwners {
+pub struct ProvisionalOwners {
     version: (u32, Epoch),
-    /// Time that the operator has for its next map.
-    after: Duration,
-    dead_since: BTreeMap<Uid, Instant>,
+    /// When each dead owner is replaced, unless a newer map has come.
+    replaced_at: BTreeMap<Uid, Instant>,
     replaced: BTreeSet<Uid>,
     seen: Option<ShownMap>,
 }
 
 impl ProvisionalOwners {
     /// For an agent that joins again. `seen` is the map that it last showed to readers.
-    pub(crate) fn after(seen: Option<ShownMap>) -> Self {
+    #[must_use]
+    pub fn after(seen: Option<ShownMap>) -> Self {
         Self {
             seen,
             ..Self::default()
@@ -69,26 +92,25 @@ impl ProvisionalOwners {
     }
 
     /// Takes the newest state of the mesh; returns the map with its provisional owners.
-    pub(crate) fn update(
-        &mut self,
-        now: Instant,
-        map: &Arc<Map>,
-        failed: &BTreeSet<MemberId>,
-        states: &BTreeMap<Uid, OwnerState>,
-    ) -> ShownMap {
+    pub fn update(&mut self, now: Instant, map: &Arc<Map>, findings: &Findings<'_>) -> ShownMap {
+        let Findings { failed, states, .. } = *findings;
         let is_new = self.version != map.version();
         if is_new {
             self.version = map.version();
-            self.after = provisional_after(map);
             self.seen.take_if(|it| !it.outlasts(map));
         }
         let dead = dead_owners(map, failed, states);
-        self.dead_since.retain(|uid, _| dead.contains(uid));
+        self.replaced_at.retain(|uid, _| dead.contains(uid));
+        let due = if !dead.is_empty() && findings.are_conclusive(map, &dead) {
+            now
+        } else {
+            now + provisional_after(map)
+        };
         for uid in dead {
-            self.dead_since.entry(uid).or_insert(now);
+            let at = self.replaced_at.entry(uid).or_insert(due);
+            *at = due.min(*at);
         }
-        let late = self.dead_since.iter();
-        let late = late.filter(|(_, since)| now >= **since + self.after);
+        let late = self.replaced_at.iter().filter(|(_, at)| now >= **at);
         let late: BTreeSet<Uid> = late.map(|(uid, _)| *uid).collect();
         let seen = match self.seen.take() {
             Some(before) if !is_new && late == self.replaced => before,
@@ -117,16 +139,18 @@ impl ProvisionalOwners {
     }
 
     /// When the next dead owner is replaced provisionally, if nothing else happens.
-    pub(crate) fn due(&self) -> Option<Instant> {
-        let waiting = self.dead_since.iter();
+    #[must_use]
+    pub fn due(&self) -> Option<Instant> {
+        let waiting = self.replaced_at.iter();
         let waiting = waiting.filter(|(uid, _)| !self.replaced.contains(uid));
-        waiting.map(|(_, since)| *since + self.after).min()
+        waiting.map(|(_, at)| *at).min()
     }
 }
 
 /// Asks for a new token for each recorded owner that readers see with a higher one than the record
 /// has.
-pub(crate) fn outdated_tokens(recorded: &Map, seen: &Map) -> Vec<ProbeResult> {
+#[must_use]
+pub fn outdated_tokens(recorded: &Map, seen: &Map) -> Vec<ProbeResult> {
     let known = tokens(recorded);
     let outdated = higher(&tokens(seen), &known).difference(&recorded.outgoing());
     let outdated = known.within(&outdated);
@@ -175,7 +199,12 @@ fn tokens_after(before: &Map, recorded: &Map, next: &Map, revision: u32) -> Toke
         )
         .within(&slots)
     };
-    let new = unused.max(recorded.epoch + u64::from(revision));
+    let reserved = if has_first_successors(recorded) {
+        FIRST_TOKENS
+    } else {
+        0
+    };
+    let new = unused.max(recorded.epoch + reserved + u64::from(revision));
     let carried = before
         .owned()
         .difference(&higher(&tokens(recorded), &shown));
@@ -218,7 +247,16 @@ fn dead_owners(
 /// operator leaves room for these tokens below its next epoch.
 fn with_provisional_owners(map: &Map, before: &Map, dead: &BTreeSet<Uid>, revision: u32) -> Map {
     let mut next = replace_dead_owners(map, dead);
-    let tokens = tokens_after(before, map, &next, revision);
+    let mut tokens = tokens_after(before, map, &next, revision);
+    let shown = self::tokens(before);
+    for Succession { slots, token, .. } in first_successors(map, dead) {
+        // A slot that has had another owner since the death needs a higher token than that one's.
+        let later = shown.iter().filter(|(shown, _)| *shown > token);
+        tokens.set(
+            token,
+            &slots.difference(&later.map(|(_, slots)| slots).collect()),
+        );
+    }
     if let Some(ownership) = &mut next.ownership {
         ownership.tokens = tokens;
     }

@@ -1,5 +1,6 @@
-//! Decides which owner gets which slots, by their number. [`crate::checker`] checks each plan
-//! before it is written.
+//! Decides which owner gets which slots, by their number. The operator plans with it,
+//! and agents find [first successors](crate::owners::first_successors). So what it does with
+//! ownerless slots belongs to the wire version.
 //!
 //! Each owner's quota is its share of the slots by capacity (Hamilton's largest remainder). Of
 //! owners with equal remainders, one that holds more than its share rounded down gets the extra
@@ -20,8 +21,8 @@ mod shares;
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, VecDeque};
 
-use slotmesh_mesh::identity::{Epoch, Uid};
-use slotmesh_mesh::slot::SlotSet;
+use crate::identity::{Epoch, Uid};
+use crate::slot::SlotSet;
 
 use shares::quotas;
 
@@ -119,7 +120,9 @@ pub struct Layout {
 }
 
 impl Layout {
-    pub(crate) fn home(&self, owner: Uid) -> usize {
+    /// The index of an owner's cell.
+    #[must_use]
+    pub fn home(&self, owner: Uid) -> usize {
         self.homes.get(&owner).copied().unwrap_or(0)
     }
 }
@@ -176,7 +179,8 @@ pub fn plan_across(snapshot: &Snapshot, reach: Reach, layout: &Layout) -> Plan {
 }
 
 /// The owners above their quota, each with the number of slots by which it is.
-pub(crate) fn excess(snapshot: &Snapshot, layout: &Layout) -> Vec<(Uid, u16)> {
+#[must_use]
+pub fn excess(snapshot: &Snapshot, layout: &Layout) -> Vec<(Uid, u16)> {
     let quotas = quotas(snapshot, layout);
     let mut excess = given(snapshot, &quotas, Reach::Everything);
     excess.retain(|(_, count)| *count > 0 && !quotas.is_empty());
@@ -282,6 +286,3 @@ fn surplus(held: &SlotSet, in_use: &SlotSet, count: u16) -> SlotSet {
     }
     given
 }
-
-#[cfg(test)]
-mod tests;

@@ -3,7 +3,7 @@
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
-use slotmesh_mesh::identity::Uid;
+use crate::identity::Uid;
 
 use super::{Layout, Snapshot};
 

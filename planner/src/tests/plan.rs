@@ -1,8 +1,12 @@
+use std::collections::BTreeMap;
+
 use proptest::prelude::*;
+use slotmesh_mesh::identity::Uid;
+use slotmesh_mesh::slot::SlotSet;
 
 use crate::checker::{PlanError, check};
 
-use super::*;
+use crate::plan::*;
 
 fn uid(n: usize) -> Uid {
     Uid::from_bytes([u8::try_from(n).unwrap(); 16])

@@ -1,0 +1,13 @@
+//! What a record says while pods die one after another, once all members speak wire version 5.
+
+use kube::KubeSchema;
+use serde::{Deserialize, Serialize};
+
+/// Agents wait for the operator before they name the successors of a dead pod, because a key may be
+/// what kills the pods.
+#[derive(KubeSchema, Serialize, Deserialize, Clone, Debug, PartialEq, Eq)]
+pub struct CellDelaysSuccessors {
+    /// HMAC-SHA256 over this mark and the record's seal, base64.
+    #[schemars(length(min = 44, max = 44))]
+    pub seal: String,
+}

@@ -1,0 +1,110 @@
+//! The *first successors* of a dead pod: the owners that the planner would give its slots to. They
+//! follow from the map alone, so agents name them without waiting for the operator, and the
+//! operator later records the same owners with the same tokens.
+//!
+//! Each dead pod's slots are dealt as if it alone had died, or alone with the other pods of its
+//! node. The two cases have a token each. So a slot has exactly one owner for each of these tokens,
+//! whatever deaths an agent knows of.
+//!
+//! | token | for |
+//! |---|---|
+//! | epoch + 1 | the first successors of one pod |
+//! | epoch + 2 | those of all pods of a node that has several |
+//! | up to epoch + 15 | any later change of provisional owners |
+//! | from epoch + 16 | the operator's next map |
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use crate::identity::{Epoch, Uid};
+use crate::map::{Map, Owner, WIRE_VERSION_WITH_FIRST_SUCCESSORS};
+use crate::plan::{Holding, Reach, Snapshot, plan};
+use crate::slot::SlotSet;
+
+use super::{has_too_many_dead, may_take_over, probed_owners};
+
+/// So many tokens above the epoch of a map are kept for first successors.
+pub const FIRST_TOKENS: u64 = 2;
+
+/// Slots of a dead pod, with their first successor.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Succession {
+    /// UID of the successor.
+    pub owner: Uid,
+    /// The slots.
+    pub slots: SlotSet,
+    /// Their token.
+    pub token: Epoch,
+}
+
+/// Whether dead pods of this map have first successors. With several cells the shares depend on
+/// other maps, and where pods have data, the data decides.
+#[must_use]
+pub fn has_first_successors(map: &Map) -> bool {
+    let is_probed = (map.ownership.as_ref()).is_some_and(|owners| owners.settings.probe.is_some());
+    let is_only_cell =
+        map.directory.is_empty() && map.delegation.is_empty() && map.transfers.is_empty();
+    let has_data = map.folders.is_some() || !map.replicas.is_empty() || !map.disks.is_empty();
+    map.protocol.wire_version >= WIRE_VERSION_WITH_FIRST_SUCCESSORS
+        && is_probed
+        && is_only_cell
+        && map.leases.is_none()
+        && !has_data
+}
+
+/// Whether the map has first successors, and these dead owners are one pod, or all pods of one
+/// node.
+#[must_use]
+pub fn is_single_death(map: &Map, dead: &BTreeSet<Uid>) -> bool {
+    has_first_successors(map) && deaths(map, dead).len() == 1
+}
+
+/// The first successors of these dead owners. A successor that is dead itself is left out.
+#[must_use]
+pub fn first_successors(map: &Map, dead: &BTreeSet<Uid>) -> Vec<Succession> {
+    if !has_first_successors(map) || has_too_many_dead(map, dead) {
+        return Vec::new();
+    }
+    let deaths = deaths(map, dead);
+    let mut successions: Vec<_> = deaths.iter().flat_map(|pods| deal(map, pods)).collect();
+    successions.retain(|succession| !dead.contains(&succession.owner));
+    successions
+}
+
+/// The dead pods, each by itself, unless all pods of its node are dead.
+fn deaths<'a>(map: &'a Map, dead: &BTreeSet<Uid>) -> Vec<Vec<&'a Owner>> {
+    let mut deaths = Vec::new();
+    for member in map.active() {
+        let (died, living): (Vec<_>, Vec<_>) =
+            probed_owners(map, member).partition(|pod| dead.contains(&pod.uid));
+        if living.is_empty() && !died.is_empty() {
+            deaths.push(died);
+        } else {
+            deaths.extend(died.into_iter().map(|pod| vec![pod]));
+        }
+    }
+    deaths
+}
+
+fn deal(map: &Map, dead: &[&Owner]) -> Vec<Succession> {
+    let living = may_take_over(map).filter(|owner| dead.iter().all(|pod| pod.uid != owner.uid));
+    let holding = |owner: &Owner| Holding {
+        capacity: owner.capacity,
+        slots: owner.slots.clone(),
+    };
+    let owners: BTreeMap<Uid, Holding> = living.map(|owner| (owner.uid, holding(owner))).collect();
+    let held = owners.values().map(|holding| &holding.slots);
+    let snapshot = Snapshot {
+        parent_epoch: map.epoch,
+        slots: held.chain(dead.iter().map(|pod| &pod.slots)).collect(),
+        owners,
+        in_use: SlotSet::empty(),
+    };
+    let token = map.epoch + if dead.len() == 1 { 1 } else { FIRST_TOKENS };
+    let moves = plan(&snapshot, Reach::Ownerless).moves.into_iter();
+    let succession = |step: crate::plan::Move| Succession {
+        owner: step.to,
+        slots: step.slots,
+        token,
+    };
+    moves.map(succession).collect()
+}

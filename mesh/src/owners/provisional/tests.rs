@@ -1,0 +1,323 @@
+use std::time::Duration;
+
+use slotmesh_map::fixture;
+
+use crate::map::{OwnerProbe, OwnerSettings, Ownership, Transfer, WIRE_VERSION};
+
+use super::*;
+
+/// Two agents that own 8000 slots each.
+fn of_version_1(epoch: u64) -> Map {
+    let mut members = vec![
+        fixture::member(0, "0-7999"),
+        fixture::member(1, "8000-15999"),
+    ];
+    members.iter_mut().for_each(|member| member.incarnation = 7);
+    Map {
+        epoch,
+        members,
+        ..fixture::map(2)
+    }
+}
+
+impl ProvisionalOwners {
+    fn follow(
+        &mut self,
+        now: Instant,
+        map: &Arc<Map>,
+        failed: &BTreeSet<MemberId>,
+        states: &BTreeMap<Uid, OwnerState>,
+    ) -> ShownMap {
+        self.update(
+            now,
+            map,
+            &Findings {
+                failed,
+                states,
+                verdict_may_grow: false,
+            },
+        )
+    }
+}
+
+/// The same as members of wire version 2 get it.
+fn map(epoch: u64) -> Arc<Map> {
+    let mut map = of_version_1(epoch);
+    let tokens = Tokens::following(&map, &map);
+    let settings = OwnerSettings::default();
+    map.ownership = Some(Ownership { settings, tokens });
+    Arc::new(map)
+}
+
+fn nobody() -> BTreeMap<Uid, OwnerState> {
+    BTreeMap::new()
+}
+
+#[test]
+fn a_provisional_owner_takes_over_after_a_second_and_until_the_next_map() {
+    let (map, start) = (map(7), Instant::ZERO);
+    let dead = map.members[1].id();
+    let at = |milliseconds| start + Duration::from_millis(milliseconds);
+    let mut provisional_owners = ProvisionalOwners::default();
+    let seen = provisional_owners.follow(start, &map, &[dead].into(), &nobody());
+    assert!(Arc::ptr_eq(&seen.map, &map));
+    assert_eq!(
+        (seen.revision, provisional_owners.due()),
+        (0, Some(at(1000)))
+    );
+    let seen = provisional_owners.follow(at(1000), &map, &[dead].into(), &nobody());
+    assert_eq!((seen.revision, provisional_owners.due()), (1, None));
+    assert_eq!(seen.map.members[0].slots().len(), 16_000);
+    assert!(seen.map.members[1].slots().is_empty());
+    let tokens = &seen.map.ownership.as_ref().unwrap().tokens;
+    let tokens: Vec<(u64, u16)> = tokens
+        .iter()
+        .map(|(token, slots)| (token, slots.len()))
+        .collect();
+    assert_eq!(tokens, [(7, 8000), (8, 8000)]);
+    let again = provisional_owners.follow(at(1500), &map, &[dead].into(), &nobody());
+    assert!(Arc::ptr_eq(&again.map, &seen.map));
+    let next = self::map(9);
+    let seen = provisional_owners.follow(at(1600), &next, &BTreeSet::new(), &nobody());
+    assert!(Arc::ptr_eq(&seen.map, &next));
+    assert_eq!(seen.revision, 0);
+}
+
+#[test]
+fn a_withdrawn_verdict_ends_provisional_ownership() {
+    let (map, start) = (map(7), Instant::ZERO);
+    let dead = map.members[1].id();
+    let mut provisional_owners = ProvisionalOwners::default();
+    provisional_owners.follow(start, &map, &[dead].into(), &nobody());
+    let late = start + Duration::from_secs(1);
+    provisional_owners.follow(late, &map, &[dead].into(), &nobody());
+    let seen = provisional_owners.follow(late, &map, &BTreeSet::new(), &nobody());
+    assert_eq!(seen.revision, 2, "watchers get a line");
+    assert_eq!(seen.map.members, map.members);
+    let tokens = &seen.map.ownership.as_ref().unwrap().tokens;
+    let tokens: Vec<(u64, u16)> = tokens
+        .iter()
+        .map(|(token, slots)| (token, slots.len()))
+        .collect();
+    assert_eq!(
+        tokens,
+        [(7, 8000), (9, 8000)],
+        "higher than that of the provisional owner"
+    );
+}
+
+#[test]
+fn no_token_falls_with_a_map_whose_operator_knows_of_no_death() {
+    let (map, start) = (map(7), Instant::ZERO);
+    let (dead, owner) = (map.members[1].id(), &map.members[1].owners[0]);
+    let late = start + Duration::from_secs(1);
+    let token = |seen: &ShownMap| {
+        tokens(&seen.map)
+            .within(&owner.slots)
+            .iter()
+            .next()
+            .unwrap()
+            .0
+    };
+    let unaware = |epoch| {
+        Arc::new(Map {
+            epoch,
+            ..Map::clone(&map)
+        })
+    };
+    for joins_again in [false, true] {
+        let mut provisional_owners = ProvisionalOwners::default();
+        provisional_owners.follow(start, &map, &[dead].into(), &nobody());
+        provisional_owners.follow(late, &map, &[dead].into(), &nobody());
+        let seen = provisional_owners.follow(late, &unaware(8), &[dead].into(), &nobody());
+        assert_eq!(token(&seen), 8, "the provisional owner keeps its token");
+        assert_eq!(outdated_tokens(&unaware(8), &seen.map), []);
+        if joins_again {
+            provisional_owners = ProvisionalOwners::after(Some(seen));
+        }
+        for epoch in [9, 10] {
+            let seen =
+                provisional_owners.follow(late, &unaware(epoch), &BTreeSet::new(), &nobody());
+            assert_eq!((token(&seen), &seen.map.members), (10, &map.members));
+            let asked = outdated_tokens(&unaware(epoch), &seen.map);
+            assert_eq!(asked, [ProbeResult::OutdatedToken(owner.uid, 7)]);
+        }
+        let renewed = self::map(26);
+        let seen = provisional_owners.follow(late, &renewed, &BTreeSet::new(), &nobody());
+        assert!(Arc::ptr_eq(&seen.map, &renewed));
+    }
+}
+
+#[test]
+fn no_provisional_owner_for_pods_that_answer_or_under_an_earlier_wire_version() {
+    let (map, start) = (map(7), Instant::ZERO);
+    let dead = map.members[1].id();
+    let late = start + Duration::from_secs(1);
+    let answers = BTreeMap::from([(dead.uid, OwnerState::Answers)]);
+    let old = Arc::new(of_version_1(7));
+    for (map, states) in [(&map, answers), (&old, nobody())] {
+        let mut provisional_owners = ProvisionalOwners::default();
+        provisional_owners.follow(start, map, &[dead].into(), &states);
+        let seen = provisional_owners.follow(late, map, &[dead].into(), &states);
+        assert_eq!((seen.revision, provisional_owners.due()), (0, None));
+    }
+}
+
+#[test]
+fn slots_in_transfer_keep_their_dead_owner_and_their_token() {
+    let mut map = Map::clone(&map(7));
+    let slots = map.members[1].slots().lowest(100);
+    map.transfers = vec![Transfer {
+        cell: "other".into(),
+        owner: Uid::from_bytes([9; 16]),
+        slots: slots.clone(),
+    }];
+    let next = with_provisional_owners(&map, &map, &[map.members[1].owners[0].uid].into(), 1);
+    assert_eq!(next.members[1].slots(), slots);
+    assert_eq!(next.members[0].slots().len(), 15_900);
+    assert_eq!(
+        next.ownership.unwrap().tokens.within(&slots),
+        Tokens::new(vec![(7, slots)])
+    );
+}
+
+#[test]
+fn provisional_moves_name_no_dead_owner_and_the_way_back_names_the_provisional_one() {
+    let mut map = Map::clone(&map(7));
+    let [living, dead] = [0, 1].map(|n| map.members[n].clone());
+    let moved = |slots: &str, reason, previous_owner| Move {
+        slots: slots.parse().unwrap(),
+        reason,
+        previous_owner,
+    };
+    map.moves = vec![
+        moved("0", MoveReason::Load, Some((&dead.owners[0]).into())),
+        moved("8000", MoveReason::Load, Some((&living.owners[0]).into())),
+    ];
+    let (map, start) = (Arc::new(map), Instant::ZERO);
+    let late = start + Duration::from_secs(1);
+    for (reason, failed, states) in [
+        (MoveReason::MembersFailed, [dead.id()].into(), nobody()),
+        (
+            MoveReason::OwnersFailed,
+            BTreeSet::new(),
+            [(dead.uid, OwnerState::Refuses)].into(),
+        ),
+    ] {
+        let mut provisional_owners = ProvisionalOwners::default();
+        provisional_owners.follow(start, &map, &failed, &states);
+        let seen = provisional_owners.follow(late, &map, &failed, &states);
+        assert_eq!(
+            seen.map.moves,
+            [
+                moved("8000-15999", reason, None),
+                moved("0", MoveReason::Load, None)
+            ]
+        );
+        let seen = provisional_owners.follow(late, &map, &BTreeSet::new(), &nobody());
+        let provisional = Some((&living.owners[0]).into());
+        assert_eq!(
+            seen.map.moves[0],
+            moved("8000-15999", MoveReason::Rebalance, provisional)
+        );
+    }
+}
+
+/// Six pods with equal shares and the token 100, two on each node. Their UIDs count from 10.
+fn with_pods() -> Arc<Map> {
+    let (mut map, mut left) = (fixture::map(3), SlotSet::full());
+    for (pod, share) in (0..6).zip((1..=6).rev()) {
+        let mut owner = fixture::member(10 + pod, "").owners.remove(0);
+        owner.slots = left.take_lowest(left.len() / share);
+        let member = &mut map.members[usize::from(pod / 2)];
+        member.owners.retain(|owner| owner.uid != member.uid);
+        member.owners.push(owner);
+    }
+    let probe = Some(OwnerProbe {
+        http: None,
+        period_ms: 500,
+        failure_threshold: 3,
+    });
+    map.protocol.wire_version = WIRE_VERSION;
+    map.ownership = Some(Ownership {
+        settings: OwnerSettings {
+            probe,
+            max_unhealthy_percent: 40,
+        },
+        tokens: Tokens::following(&map, &map),
+    });
+    Arc::new(map)
+}
+
+fn refusing(pods: &[u16]) -> BTreeMap<Uid, OwnerState> {
+    pods.iter()
+        .map(|pod| (fixture::uid(10 + pod), OwnerState::Refuses))
+        .collect()
+}
+
+/// The tokens of the slots that pod 0 has in the record.
+fn tokens_of_first_pod(shown: &ShownMap) -> Vec<Epoch> {
+    let tokens = tokens(&shown.map).within(&"0-2729".parse().unwrap());
+    tokens.iter().map(|(token, _)| token).collect()
+}
+
+#[test]
+fn only_a_single_certain_death_has_successors_at_once() {
+    let node = || BTreeSet::from([with_pods().members[0].id()]);
+    let answers = BTreeMap::from([10, 11].map(|pod| (fixture::uid(pod), OwnerState::Answers)));
+    for (case, failed, states, verdict_may_grow, token) in [
+        ("a pod", BTreeSet::new(), refusing(&[0]), true, 101),
+        ("a node", node(), nobody(), false, 102),
+        ("perhaps more nodes", node(), nobody(), true, 100),
+        ("only an agent", node(), answers, false, 100),
+        ("two pods", BTreeSet::new(), refusing(&[0, 2]), false, 100),
+        ("a node and a pod", node(), refusing(&[2]), false, 100),
+    ] {
+        let findings = Findings {
+            failed: &failed,
+            states: &states,
+            verdict_may_grow,
+        };
+        let shown = ProvisionalOwners::default().update(Instant::ZERO, &with_pods(), &findings);
+        assert_eq!(tokens_of_first_pod(&shown), [token], "{case}");
+    }
+}
+
+/// Agents of different releases must agree on this.
+#[test]
+fn first_successors_are_the_same_in_every_release() {
+    let successions = first_successors(&with_pods(), &[fixture::uid(10)].into());
+    let dealt = successions
+        .iter()
+        .map(|part| (part.owner.as_bytes()[1], part.slots.to_string()));
+    let dealt: Vec<_> = dealt.map(|(pod, slots)| format!("{pod}:{slots}")).collect();
+    assert_eq!(
+        dealt.join(" "),
+        "11:0-546 12:547-1092 13:1093-1638 14:1639-2184 15:2185-2729"
+    );
+}
+
+#[test]
+fn a_second_death_moves_only_what_the_dead_successor_had() {
+    let (map, mut agent, none) = (with_pods(), ProvisionalOwners::default(), BTreeSet::new());
+    let first = agent.follow(Instant::ZERO, &map, &none, &refusing(&[0]));
+    let waiting = agent.follow(Instant::ZERO, &map, &none, &refusing(&[0, 2]));
+    assert!(Arc::ptr_eq(&waiting.map, &first.map));
+    let second = agent.follow(agent.due().unwrap(), &map, &none, &refusing(&[0, 2]));
+    assert_eq!(tokens_of_first_pod(&second), [101, 104]);
+    for ((_, before), (_, after)) in first.map.owners().zip(second.map.owners()) {
+        let has_kept_all = before.slots.difference(&after.slots).is_empty();
+        assert_eq!(has_kept_all, before.uid != fixture::uid(12));
+    }
+}
+
+#[test]
+fn no_token_falls_when_a_pod_returns_and_dies_again() {
+    let (map, mut agent) = (with_pods(), ProvisionalOwners::default());
+    let steps = [refusing(&[0]), nobody(), refusing(&[0])];
+    let shown = steps.map(|states| agent.follow(Instant::ZERO, &map, &BTreeSet::new(), &states));
+    assert_eq!(
+        shown.each_ref().map(tokens_of_first_pod),
+        [[101], [104], [105]]
+    );
+}

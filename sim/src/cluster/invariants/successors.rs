@@ -1,0 +1,57 @@
+//! A first successor shares its token with no other owner of the same slot, in no record and in no
+//! map that an agent shows.
+
+use std::collections::BTreeMap;
+
+use slotmesh_mesh::identity::{Epoch, Uid};
+use slotmesh_mesh::map::Map;
+use slotmesh_mesh::owners::{FIRST_TOKENS, PROVISIONAL_TOKENS, has_first_successors};
+use slotmesh_mesh::slot::SlotSet;
+
+use super::{Rule, Violation};
+
+/// Who has had which slots with each token.
+#[derive(Debug, Default)]
+pub(in crate::cluster) struct TokenHolders(BTreeMap<(u32, Epoch), Holders>);
+
+#[derive(Debug, Default)]
+struct Holders {
+    is_of_first_successors: bool,
+    slots: BTreeMap<Uid, SlotSet>,
+}
+
+impl TokenHolders {
+    /// Takes a map that is recorded, or that an agent shows.
+    pub(in crate::cluster) fn follow(&mut self, map: &Map) -> Result<(), Violation> {
+        if has_first_successors(map) {
+            for token in map.epoch + 1..=map.epoch + FIRST_TOKENS {
+                let holders = self.0.entry((map.era, token)).or_default();
+                holders.is_of_first_successors = true;
+            }
+        }
+        let tokens = map.ownership.iter().flat_map(|owners| owners.tokens.iter());
+        // Older tokens were taken with an earlier map.
+        let recent = tokens.filter(|(token, _)| token + PROVISIONAL_TOKENS >= map.epoch);
+        for (token, slots) in recent {
+            let holders = self.0.entry((map.era, token)).or_default();
+            for (_, owner) in map.owners() {
+                let held = owner.slots.intersection(slots);
+                if !held.is_empty() {
+                    let known = holders.slots.entry(owner.uid).or_default();
+                    *known = known.union(&held);
+                }
+            }
+            let sum: usize = holders
+                .slots
+                .values()
+                .map(|held| usize::from(held.len()))
+                .sum();
+            let is_shared = sum > SlotSet::from_iter(holders.slots.values()).len().into();
+            Rule::FirstSuccessorsAreUnique
+                .demands(!(is_shared && holders.is_of_first_successors), || {
+                    format!("two owners have had one slot with the token {token}")
+                })?;
+        }
+        Ok(())
+    }
+}
