@@ -195,6 +195,7 @@ bench-nodes: build ## measure power cuts of real nodes, about 18 min (root); wit
 model: ## explore what members can do with leases: at most one may act for a slot (STATES=5000000 of each setting, SEEDS=10000 of random faults)
 	SLOTMESH_MODEL_STATES=$(or $(STATES),5000000) $(CARGO) test --release --locked -p slotmesh-mesh --lib lease::model -- --nocapture
 	SLOTMESH_LEASE_SEEDS=$(or $(SEEDS),10000) $(CARGO) test --release --locked -p slotmesh-mesh --lib lease::faults
+	$(CARGO) test --locked -p slotmesh-agent --lib leases::tests
 
 mesh-sim: ## build the simulator's tool; ARGS runs it, e.g. ARGS="sweep crash-100", ARGS="bench --only crash" (ARGS="--help")
 	$(SIM) $(or $(ARGS),list)

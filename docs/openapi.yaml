@@ -78,6 +78,7 @@ paths:
         - {$ref: "#/components/parameters/timeoutSeconds"}
         - {name: owner, in: query, schema: {type: string}, description: "UID, name or address. By default that of the request."}
         - {name: holder, in: query, schema: {$ref: "#/components/schemas/Holder"}, description: Asks for leases. Needs watch and the mode Exclusive.}
+        - {name: longestStepMilliseconds, in: query, schema: {type: integer, minimum: 0, maximum: 60000}, description: The holder gets short grants.}
       responses:
         "200":
           description: Lines with watch, otherwise one answer.

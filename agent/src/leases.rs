@@ -5,6 +5,9 @@
 //! another process, or releases it to the voters, only when the holder has reported that it
 //! stopped, or its lease has expired.
 //!
+//! A holder that declares its longest step of work gets *short grants*: only that step and a little
+//! more at a time. If it dies, its slots can be released that much sooner.
+//!
 //! The name of a holder is its secret: anyone who knows the name can end the holder's leases. So
 //! the name is in no answer and no log.
 
@@ -25,6 +28,11 @@ use tokio::sync::{Notify, watch};
 /// A holder's lease expires this much earlier than the agent's.
 const MARGIN: Duration = Duration::from_millis(20);
 
+/// A short grant lasts this much longer than the holder's step.
+const SHORT_GRANT_SLACK: Duration = Duration::from_millis(300);
+/// Time between two short grants. The rest of the slack is for stalls of agent and holder.
+const SHORT_GRANT_RENEWAL: Duration = Duration::from_millis(100);
+
 /// The leases of this agent, and the holders to which it has granted them.
 #[derive(Debug, Default)]
 pub(crate) struct Leases {
@@ -41,6 +49,8 @@ struct Table {
     /// their grants expire.
     holders: BTreeMap<u64, Holder>,
     last_number: u64,
+    /// When the first grant expires that keeps an ending lease from being released.
+    next_release: Option<Instant>,
 }
 
 /// A process that acts for an owner.
@@ -159,6 +169,8 @@ pub(crate) struct Acting {
     holder: u64,
     terms: Terms,
     changes: watch::Receiver<()>,
+    /// Set if the holder gets short grants.
+    longest_step: Option<Duration>,
 }
 
 impl Leases {
@@ -174,6 +186,10 @@ impl Leases {
         let mut table = self.table.lock();
         table.forget(now);
         let granted = table.granted_to_others(None);
+        let ending_slots: SlotSet = ending.iter().map(|permit| &permit.slots).collect();
+        let grants = table.holders.values().flat_map(|holder| &holder.granted);
+        let blocking = grants.filter(|grant| !grant.slots.intersection(&ending_slots).is_empty());
+        table.next_release = blocking.map(|grant| grant.until).min();
         let free = ending.iter().map(|permit| Permit {
             slots: permit.slots.difference(&granted),
             ..permit.clone()
@@ -191,6 +207,11 @@ impl Leases {
             self.changes.send_replace(());
         }
         free
+    }
+
+    /// When [`Leases::take`] can release more, even if no holder reports that it has stopped.
+    pub(crate) fn next_release(&self) -> Option<Instant> {
+        self.table.lock().next_release
     }
 
     /// Registers a process as the holder for an owner. A caller from the owner's address displaces
@@ -214,6 +235,7 @@ impl Leases {
             holder,
             terms,
             changes: self.changes.subscribe(),
+            longest_step: None,
         })
     }
 
@@ -276,15 +298,24 @@ impl Leases {
 }
 
 impl Acting {
+    /// With a step the next grants are short, and without one as long as the leases allow.
+    pub(crate) fn set_longest_step(&mut self, step: Option<Duration>) {
+        self.longest_step = step;
+    }
+
     /// Grants the holder what it may act for now; `slots` are those that the map gives to its
     /// owner. `None` if the holder was displaced or has stopped for good.
     pub(crate) fn grant(&self, now: Instant, slots: &SlotSet) -> Option<Vec<Permit>> {
         let mut table = self.leases.table.lock();
         table.forget(now);
         let free = slots.difference(&table.granted_to_others(Some(self.holder)));
+        // The holder may rely on a deadline that it has, so no later grant ends before that.
+        let sent = table.holders.get(&self.holder)?.granted.iter();
+        let short = self.longest_step.map(|step| now + step + SHORT_GRANT_SLACK);
+        let limit = short.map(|short| sent.map(|grant| grant.until).fold(short, Instant::max));
         let grants = table.permits.iter().map(|permit| Permit {
             slots: permit.slots.intersection(&free),
-            until: permit.until - MARGIN,
+            until: limit.into_iter().fold(permit.until - MARGIN, Instant::min),
             ..permit.clone()
         });
         let grants = grants.filter(|grant| !grant.slots.is_empty() && grant.until > now);
@@ -345,8 +376,11 @@ impl Acting {
 
     /// Returns when the holder's grants may have changed.
     pub(crate) async fn changed(&mut self) {
-        // The leases hold the sender, so the channel is open.
-        let _ = self.changes.changed().await;
+        tokio::select! {
+            // The leases hold the sender, so the channel is open.
+            _ = self.changes.changed() => {}
+            () = tokio::time::sleep(SHORT_GRANT_RENEWAL), if self.longest_step.is_some() => {}
+        }
     }
 }
 

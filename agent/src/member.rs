@@ -190,6 +190,9 @@ impl Member {
                 () = sleep_until(self.provisional_owners.due()) => {
                     self.publish().await;
                 }
+                () = sleep_until(self.shared.leases.next_release()) => {
+                    self.publish().await;
+                }
                 () = self.shared.leases.is_stopped() => {
                     self.publish().await;
                 }
@@ -400,7 +403,8 @@ impl Member {
             && let (_, ending) = &view.permits
             && let Some(last) = ending.iter().map(|permit| permit.until).max()
         {
-            let wait = last.saturating_since(clock::now());
+            let until = self.shared.leases.next_release().unwrap_or(last);
+            let wait = until.saturating_since(clock::now());
             let stopped = tokio::time::timeout(wait, self.shared.leases.is_stopped());
             // If no holder reports that it stopped, the leases expire.
             let _ = stopped.await;

@@ -58,6 +58,8 @@ class Play:
     def start(self, step: Step) -> None:
         urls = ", ".join(self._agents[name].url + "/" for name in step.get("urls", ["first"]))
         environment = {**os.environ, "SLOTMESH_URL": urls, "POD_UID": step["start"]}
+        if "longestStep" in step:
+            environment["LONGEST_STEP"] = str(step["longestStep"])
         self._driver = self._cleanup.enter_context(subprocess.Popen(
             self._command, env=environment, stdin=subprocess.PIPE, stdout=subprocess.PIPE, encoding="utf-8"))
         self._cleanup.callback(self._driver.kill)
@@ -99,7 +101,7 @@ class Play:
 
     def asked(self, step: Step) -> None:
         def count() -> int:
-            return sum(path.startswith(step["asked"]) for path in self._agent.asked)
+            return sum(path.startswith(step["asked"]) and step.get("with", "") in path for path in self._agent.asked)
 
         until(lambda: count() >= step.get("atLeast", 0))
         if "atMost" in step:

@@ -74,6 +74,9 @@ func (c *Client) followLeases(holder, boot string) (grantor *url.URL) {
 		agent, began := c.urls[attempt%len(c.urls)], time.Now()
 		watch := agent.JoinPath("v1/self")
 		watch.RawQuery = "watch=true&owner=" + url.QueryEscape(c.config.Me) + "&holder=" + url.QueryEscape(holder)
+		if step := c.config.LongestStep; step > 0 {
+			watch.RawQuery += fmt.Sprintf("&longestStepMilliseconds=%d", (step + time.Millisecond - 1).Milliseconds())
+		}
 		err := errors.New("the cluster is not of mode Exclusive any more")
 		if c.table.Load().isExclusive {
 			err = c.watch(watch, func(from *url.URL, line []byte) error {

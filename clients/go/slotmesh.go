@@ -43,6 +43,9 @@ type Config struct {
 	// another pod owned in between is in both lists, so handle lost first. Calls come one at a time, on a goroutine of
 	// their own. Changes during a call are combined in the next call.
 	OnChange func(gained, lost []int, token uint64)
+	// LongestStep promises, in mode Exclusive, that no piece of work takes longer. Leases then last only a little longer
+	// than that, so another pod acts sooner if this process dies. At most a minute; the default 0 promises nothing.
+	LongestStep time.Duration
 
 	silenceMax time.Duration
 	loadPause  time.Duration
@@ -115,6 +118,9 @@ func New(ctx context.Context, config Config) (*Client, error) {
 	config.Me = cmp.Or(config.Me, os.Getenv("POD_UID"))
 	if config.OnChange != nil && config.Me == "" {
 		return nil, errors.New("slotmesh: OnChange needs to know this pod: set POD_UID by the downward API (metadata.uid), or Config.Me")
+	}
+	if config.LongestStep < 0 || config.LongestStep > time.Minute {
+		return nil, fmt.Errorf("slotmesh: LongestStep is from 0 to a minute, not %v", config.LongestStep)
 	}
 	config.silenceMax = cmp.Or(config.silenceMax, 20*time.Second)
 	config.loadPause = cmp.Or(config.loadPause, 5*time.Second)

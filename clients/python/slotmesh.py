@@ -225,6 +225,8 @@ class _Leases:
     def _watch(self) -> None:
         pause = 0.05
         path = f"/v1/self?watch=true&owner={quote(self._mesh.me)}&holder={quote(self.holder)}"
+        if step := self._mesh._longest_step:
+            path += f"&longestStepMilliseconds={math.ceil(step * 1000)}"
         while not self._closed.is_set():
             for agent in self._mesh._agents:
                 began = time.monotonic()
@@ -356,7 +358,13 @@ class SlotMesh:
     """Follows the map of a cluster. One for the whole process is enough."""
 
     def __init__(self, url: str | None = None, me: str | None = None,
-                 on_change: Callable[[set[int], set[int], int], object] | None = None, timeout: float = 20) -> None:
+                 on_change: Callable[[set[int], set[int], int], object] | None = None, timeout: float = 20,
+                 longest_step: float | None = None) -> None:
+        """In mode Exclusive, `longest_step` promises that no piece of work takes more seconds. Leases then last only a
+        little longer than that, so another pod acts sooner if this process dies."""
+        if longest_step is not None and not 0 < longest_step <= 60:
+            raise ValueError(f"longest_step is a number of seconds above 0 and up to 60, not {longest_step!r}")
+        self._longest_step = longest_step
         self._agents = []
         for part in (url or os.environ.get("SLOTMESH_URL", "")).split(","):
             match = re.fullmatch(r"http://(\[[^]]+]|[^][/:\s]+)(?::(\d{1,5}))?/?", part.strip())

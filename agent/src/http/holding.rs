@@ -23,6 +23,9 @@ use crate::snapshot::Snapshot;
 use crate::table::cell_map::{self, CellMap};
 use crate::table::{Table, follow};
 
+/// No lease is longer.
+const STEP_MILLISECONDS_MAX: u64 = 60_000;
+
 /// How an owner names itself: by UID, name or address.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct OwnerName(pub(super) String);
@@ -94,6 +97,8 @@ pub(super) async fn holding(
     let named = query::text(&query, "owner").map_err(wrong)?;
     let name = OwnerName(named.or_else(caller).unwrap_or_default());
     let holder = query::text(&query, "holder").map_err(wrong)?;
+    let step =
+        query::number(&query, "longestStepMilliseconds", STEP_MILLISECONDS_MAX).map_err(wrong)?;
     wait_for_other_cells(&api, &name, &query).await?;
     let (snapshot, table) = (api.current()?, api.shared.table());
     let (member, owner) = match name.find(&snapshot.map) {
@@ -113,7 +118,7 @@ pub(super) async fn holding(
     if api.shared.subscribe().borrow().closing {
         return Err(shutting_down());
     }
-    let acting = match holder {
+    let mut acting = match holder {
         Some(holder) => Some(act(
             &api,
             &snapshot,
@@ -123,6 +128,11 @@ pub(super) async fn holding(
         )?),
         None => None,
     };
+    if let Some(granting) = &mut acting {
+        granting
+            .acting
+            .set_longest_step(step.map(Duration::from_millis));
+    }
     let permit = api.permits.take(connection)?;
     let timeout = Duration::from_secs(seconds.unwrap_or(SECONDS_MAX));
     let subject = Subject::Owner {

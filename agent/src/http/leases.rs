@@ -9,6 +9,7 @@ use axum::body::{Body, to_bytes};
 use axum::extract::State;
 use axum::http::StatusCode;
 use serde::{Deserialize, Serialize};
+use slotmesh_mesh::identity::Uid;
 use slotmesh_mesh::lease::Terms;
 use slotmesh_mesh::lease::owner::Permit;
 use slotmesh_mesh::map::{Member, Owner};
@@ -19,6 +20,7 @@ use super::Api;
 use super::connection::Connection;
 use super::problem::{Problem, Refusal};
 use crate::leases::{Acting, Caller};
+use crate::shared::Shared;
 use crate::snapshot::Snapshot;
 
 /// Longest body: the longest list of slots.
@@ -59,6 +61,15 @@ pub(super) struct Granting {
     pub(super) acting: Acting,
     /// This agent's own address: through the Service, an acknowledgement could reach another agent.
     pub(super) acknowledge_at: SocketAddr,
+    shared: Shared,
+    owner: Uid,
+}
+
+impl Drop for Granting {
+    /// A watch also closes when its process dies. The next regular probe may be half a second away.
+    fn drop(&mut self) {
+        self.shared.probe_requests.add([self.owner]);
+    }
 }
 
 /// Registers the client as the holder that acts for an owner.
@@ -101,6 +112,8 @@ pub(super) fn act(
     Ok(Granting {
         acting,
         acknowledge_at,
+        shared: api.shared.clone(),
+        owner: owner.uid,
     })
 }
 

@@ -172,6 +172,15 @@ impl Watch {
         tokio::pin!(silence);
         loop {
             let closing = self.status.borrow_and_update().closing;
+            if closing
+                && let Subject::Owner {
+                    acting: Some(granting),
+                    ..
+                } = &mut self.subject
+            {
+                // This is the last grant, and it has to last until another agent takes over.
+                granting.acting.set_longest_step(None);
+            }
             if let Some(next) = self.shared.snapshot().and_then(|it| self.next_line(&it)) {
                 return next;
             }
@@ -300,6 +309,7 @@ fn holds(
     if let Some(Granting {
         acting,
         acknowledge_at,
+        ..
     }) = acting
     {
         let (_, owner) = name.find(&snapshot.map)?;

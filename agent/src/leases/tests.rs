@@ -203,3 +203,50 @@ fn a_client_that_never_acknowledges_is_left_to_the_probes() {
         assert!(leases.silent(at(ms)).is_empty());
     }
 }
+
+#[test]
+fn a_dead_holders_slots_are_released_when_its_last_grant_has_expired() {
+    for (step, released_at) in [(None, 2500), (Some(Duration::from_millis(500)), 800)] {
+        let leases = Arc::new(Leases::default());
+        let mut holder = act(&leases, 0, 1, ("dies", 1)).unwrap();
+        holder.set_longest_step(step);
+        assert_eq!(renew(&holder, 0), Some(at(released_at)));
+        drop(holder);
+        let lease = || vec![permit(7, "0-9", 2520)];
+        assert_eq!(leases.take(at(released_at - 1), lease(), lease()), []);
+        assert_eq!(leases.next_release(), Some(at(released_at)));
+        assert_eq!(leases.take(at(released_at), lease(), lease()), lease());
+        assert_eq!(leases.next_release(), None);
+    }
+}
+
+/// Tries every sequence of six events. The voters' model (`mesh/src/lease/model.rs`) assumes that a
+/// member releases a lease only when nobody acts under it, and this shows that it does.
+#[test]
+fn no_order_of_grants_shortens_a_deadline_or_releases_a_lease_before_it() {
+    const EVENTS: u32 = 6;
+    for sequence in 0..EVENTS.pow(6) {
+        let leases = Arc::new(Leases::default());
+        let mut holder = act(&leases, 0, 1, ("holder", 1)).unwrap();
+        let (mut now, mut lease, mut is_ending) = (0, permit(7, "0-9", 2520), false);
+        let mut deadline = at(0);
+        for position in 0..6 {
+            match sequence / EVENTS.pow(position) % EVENTS {
+                0 => now += 400,
+                1 if !is_ending => lease.until = at(now + 2520),
+                2 => is_ending = true,
+                3 => holder.set_longest_step(Some(Duration::from_millis(100))),
+                4 => holder.set_longest_step(None),
+                _ => {
+                    for grant in holder.grant(at(now), &SlotSet::full()).unwrap() {
+                        assert!((deadline..lease.until).contains(&grant.until), "{sequence}");
+                        deadline = grant.until;
+                    }
+                }
+            }
+            let ending = Vec::from_iter(is_ending.then(|| lease.clone()));
+            let released = leases.take(at(now), vec![lease.clone()], ending);
+            assert!(released.is_empty() || at(now) >= deadline, "{sequence}");
+        }
+    }
+}

@@ -3,6 +3,7 @@ from __future__ import annotations
 
 import contextlib
 import logging
+import os
 import pathlib
 import random
 import sys
@@ -22,7 +23,7 @@ class Driver:
         self._lease: Lease | None = None
         self._waited: int | str | None = None
         self._work = contextlib.ExitStack()
-        self._mesh = SlotMesh(on_change=self._changed)
+        self._mesh = SlotMesh(on_change=self._changed, longest_step=float(os.environ.get("LONGEST_STEP", 0)) or None)
         self._closing = threading.Thread(target=self._mesh.close, daemon=True)
 
     def _changed(self, gained: set[int], lost: set[int], epoch: int) -> None:

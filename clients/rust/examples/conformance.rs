@@ -9,7 +9,13 @@ use std::time::Duration;
 use slotmesh_client::{Client, Hold, Lease, Move, Options, slot};
 
 fn main() -> io::Result<()> {
-    let mesh = Arc::new(Client::start(Options::default())?);
+    let mesh = Arc::new(match std::env::var("LONGEST_STEP") {
+        Ok(seconds) => {
+            let step = Duration::from_secs_f64(seconds.parse().map_err(std::io::Error::other)?);
+            Client::start_with_longest_step(Options::default(), step)?
+        }
+        Err(_) => Client::start(Options::default())?,
+    });
     let (changed, changes) = channel();
     let gate = Arc::new(Mutex::new(()));
     let passage = gate.clone();

@@ -72,12 +72,17 @@ impl LeaseClient {
             return Err(io::Error::new(io::ErrorKind::InvalidInput, WHICH_POD));
         }
         let (owner, holder) = (encoded(&options.me), encoded(shared.leases.holder()));
+        let mut path = format!("/v1/self?watch=true&owner={owner}&holder={holder}");
+        if let Some(step) = shared.longest_step {
+            let milliseconds = step.as_micros().div_ceil(1000);
+            path = format!("{path}&longestStepMilliseconds={milliseconds}");
+        }
         let (unacknowledged, waiting) = sync_channel(1);
         let client = Self {
             unacknowledged,
             shared: shared.clone(),
             agents: agents.to_vec(),
-            path: format!("/v1/self?watch=true&owner={owner}&holder={holder}"),
+            path,
             boot: boot::id()?,
             silence: options.silence,
         };

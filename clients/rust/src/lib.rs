@@ -62,8 +62,29 @@ impl Client {
     /// # Errors
     /// If a URL is missing or wrong, or the system starts no thread.
     pub fn start(options: Options) -> io::Result<Self> {
+        Self::start_watch(options, None)
+    }
+
+    /// Like [`Client::start`], with the promise for mode Exclusive that no piece of work takes
+    /// longer than `step`. Leases then last only a little longer than that, so another pod acts
+    /// sooner if this process dies.
+    ///
+    /// # Errors
+    /// Also if the step is zero, or longer than a minute.
+    pub fn start_with_longest_step(options: Options, step: Duration) -> io::Result<Self> {
+        if step.is_zero() || step > Duration::from_secs(60) {
+            let message = format!("the longest step is above 0 and up to a minute, not {step:?}");
+            return Err(io::Error::new(io::ErrorKind::InvalidInput, message));
+        }
+        Self::start_watch(options, Some(step))
+    }
+
+    fn start_watch(options: Options, longest_step: Option<Duration>) -> io::Result<Self> {
         let agents: io::Result<Vec<Agent>> = options.url.split(',').map(Agent::parse).collect();
-        let shared = Arc::new(Shared::default());
+        let shared = Arc::new(Shared {
+            longest_step,
+            ..Shared::default()
+        });
         let knows_itself = !options.me.is_empty();
         let watch = Watch::new(shared.clone(), agents?, options);
         spawn("slotmesh-watch", move || watch.run())?;
@@ -255,6 +276,7 @@ impl Hold {
 /// What the threads share. Locks are held for moments only, never while the network or a caller's
 /// function is at work.
 struct Shared {
+    longest_step: Option<Duration>,
     table: RwLock<Arc<Table>>,
     stale: AtomicBool,
     link: Mutex<Link>,
@@ -288,6 +310,7 @@ impl Default for Shared {
                 problem: "no agent has answered yet".to_owned(),
             }),
             costs: Mutex::default(),
+            longest_step: None,
             leases: Leases::default(),
             changed: Condvar::new(),
         }

@@ -19,8 +19,9 @@ use crate::rig::{Process, pod};
 use crate::wire::{self, Wire};
 
 /// Files and cases that are not about maps.
-const SKIPPED: [&str; 4] = [
+const SKIPPED: [&str; 5] = [
     "leases.json",
+    "short-grants.json",
     "keys have the slots of Redis Cluster",
     "a pod is known by UID, name or address",
     "changes come one at a time and never hold up the map",

@@ -31,7 +31,8 @@ type driver struct {
 func main() {
 	rand.Seed(0)
 	d := driver{changes: make(chan string, 100)}
-	mesh, err := slotmesh.New(context.Background(), slotmesh.Config{OnChange: func(gained, lost []int, epoch uint64) {
+	step, _ := time.ParseDuration(os.Getenv("LONGEST_STEP") + "s") // 0 if it is unset
+	mesh, err := slotmesh.New(context.Background(), slotmesh.Config{LongestStep: step, OnChange: func(gained, lost []int, epoch uint64) {
 		d.changes <- fmt.Sprint(gained, lost, epoch)
 		d.gate.Lock()
 		defer d.gate.Unlock()
