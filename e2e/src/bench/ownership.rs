@@ -14,6 +14,7 @@ use slotmesh_report::Report;
 use super::figures::{Aim, add_times, count};
 use super::fixture::{Death, Release, with_isolated_nodes};
 use super::table::{Part, Table};
+use crate::control_plane::Component;
 use crate::jobs::{self, Jobs, NAME};
 use crate::node::Nodes;
 use crate::rooms::Pod;
@@ -47,6 +48,19 @@ pub(super) const TABLE: Table = Table {
         )
         .rounds(40),
         Part::new(
+            "short-grants",
+            "a process is killed that has declared steps of 0.5 s: until another pod acts",
+            2,
+            |report, rounds| Box::pin(faults(report, &[Fault::DiesWithShortGrants], rounds)),
+        )
+        .rounds(20),
+        Part::new(
+            "outage",
+            "the API server is away for 10 s: the longest time in which no pod acts",
+            1,
+            |report, _| Box::pin(outage(report)),
+        ),
+        Part::new(
             "frozen",
             "a pod's process is frozen: until another pod acts",
             6,
@@ -55,8 +69,8 @@ pub(super) const TABLE: Table = Table {
         .rounds(40),
         Part::new(
             "leases",
-            "for comparison, a process dies that has a Kubernetes Lease for each shard (needs Go)",
-            2,
+            "for comparison, a Kubernetes Lease for each shard, of 15 s and of 3 s: a process dies, or the API server is away (needs Go)",
+            3,
             |report, _| Box::pin(peer::measure(report)),
         )
         .prepare(|| Box::pin(async { peer::build().await.map(drop) })),
@@ -81,6 +95,7 @@ pub(super) const TABLE: Table = Table {
 #[derive(Clone, Copy, Debug)]
 enum Fault {
     Dies(Death),
+    DiesWithShortGrants,
     Deleted,
     Frozen,
 }
@@ -89,7 +104,8 @@ impl Fault {
     fn name_and_aims(self) -> (&'static str, &'static [Aim]) {
         match self {
             Self::Dies(Death::Node) => (Death::Node.name(), &[Aim::Slowest(3.5)]),
-            Self::Dies(Death::Process) => (Death::Process.name(), &[]),
+            Self::Dies(Death::Process) => (Death::Process.name(), &[Aim::Median(2.3)]),
+            Self::DiesWithShortGrants => ("process killed, steps of 0.5 s", &[Aim::Median(0.8)]),
             Self::Deleted => ("pod deleted", &[Aim::Median(0.3)]),
             Self::Frozen => ("process frozen", &[Aim::Slowest(6.0)]),
         }
@@ -98,6 +114,7 @@ impl Fault {
     async fn inject(self, test_cluster: &TestCluster, nodes: &Nodes, pod: &Pod) -> Result<()> {
         match self {
             Self::Dies(death) => death.inject(nodes, pod),
+            Self::DiesWithShortGrants => Death::Process.inject(nodes, pod),
             Self::Frozen => nodes.freeze(NAMESPACE, &pod.name),
             Self::Deleted => {
                 let pods: Api<k8s_openapi::api::core::v1::Pod> =
@@ -111,19 +128,24 @@ impl Fault {
     async fn undo(self, nodes: &Nodes, pod: &Pod) -> Result<()> {
         match self {
             Self::Dies(death) => death.undo(nodes, pod).await,
-            Self::Frozen => nodes.return_pod(NAMESPACE, &pod.name),
+            Self::DiesWithShortGrants | Self::Frozen => nodes.return_pod(NAMESPACE, &pod.name),
             Self::Deleted => Ok(()),
         }
     }
 }
 
 async fn faults(report: &mut Report, faults: &[Fault], rounds: u32) -> Result<()> {
-    for fault in faults {
+    let cases = faults
+        .iter()
+        .flat_map(|fault| Release::all().map(move |release| (fault, release)));
+    for (fault, release) in cases {
         let (name, aims) = fault.name_and_aims();
+        let has_short_grants = matches!(fault, Fault::DiesWithShortGrants);
         with_jobs(
             report,
-            Release::Ours,
+            release,
             name,
+            has_short_grants,
             async |report, test_cluster, nodes, jobs| {
                 let mut times = Vec::new();
                 for round in 1..=rounds {
@@ -139,13 +161,39 @@ async fn faults(report: &mut Report, faults: &[Fault], rounds: u32) -> Result<()
                     settled(test_cluster, jobs).await?;
                 }
                 let case = format!("{name}, leases of 3 s, until another pod acts");
-                add_times(report, &case, times, aims);
+                add_times(report, &release.case(&case), times, release.aims(aims));
                 Ok(())
             },
         )
         .await?;
     }
     Ok(())
+}
+
+async fn outage(report: &mut Report) -> Result<()> {
+    let case = "API server away for 10 s";
+    with_jobs(
+        report,
+        Release::Ours,
+        case,
+        false,
+        async |report, test_cluster, _, jobs| {
+            let since = jobs::boot_seconds();
+            interrupt_api_server(test_cluster).await?;
+            settled(test_cluster, jobs).await?;
+            let case = format!("{case}, leases of 3 s: longest time in which no pod ran a job");
+            report.plain(case, jobs.longest_gap(since).await?, "s");
+            Ok(())
+        },
+    )
+    .await
+}
+
+/// Lets all calls to the API server hang for 10 s.
+async fn interrupt_api_server(test_cluster: &TestCluster) -> Result<()> {
+    test_cluster.plane.pause(Component::ApiServer).await?;
+    tokio::time::sleep(Duration::from_secs(10)).await;
+    test_cluster.plane.resume(Component::ApiServer)
 }
 
 async fn rollouts(report: &mut Report, rounds: u32) -> Result<()> {
@@ -161,6 +209,7 @@ async fn rollouts(report: &mut Report, rounds: u32) -> Result<()> {
             report,
             release,
             "rollouts",
+            false,
             async |report, test_cluster, _, jobs| {
                 let case = |what| {
                     release.case(&format!(
@@ -207,12 +256,19 @@ async fn with_jobs(
     report: &mut Report,
     release: Release,
     case: &str,
+    has_short_grants: bool,
     body: impl AsyncFnOnce(&mut Report, &TestCluster, &Nodes, &Jobs) -> Result<()>,
 ) -> Result<()> {
     ensure!(python().is_some(), "python3 is missing on PATH");
     with_isolated_nodes(NODES, async |test_cluster, nodes| {
         release.install(test_cluster, &[]).await?;
-        let jobs = Jobs::apply(test_cluster, NODES.into(), JOBS).await?;
+        let mut manifest = std::fs::read_to_string(jobs::MANIFEST)?;
+        if has_short_grants {
+            manifest = manifest.replace("= SlotMesh()", "= SlotMesh(longest_step=LONGEST_RUN)");
+        }
+        let file = test_cluster.run().path().join("jobs.yaml");
+        std::fs::write(&file, manifest)?;
+        let jobs = Jobs::apply_file(test_cluster, &file, NODES.into(), JOBS).await?;
         let result = body(report, test_cluster, nodes, &jobs).await;
         let runs = jobs.runs().await?;
         let violations = count(runs.overlaps + runs.tokens_that_went_back);

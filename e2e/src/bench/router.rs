@@ -12,7 +12,16 @@ use anyhow::Result;
 use super::fixture::{Death, with_run};
 use super::table::{Part, Table};
 use crate::routed::YJS;
+use failover::Operators;
 use proxies::PACKAGES;
+
+const DEATHS_IN_OUTAGES: [(Death, Operators); 5] = [
+    (Death::Node, Operators::LeaderDiesToo),
+    (Death::Process, Operators::SlowApiServer),
+    (Death::Node, Operators::SlowApiServer),
+    (Death::Process, Operators::Away),
+    (Death::Node, Operators::Away),
+];
 
 pub(super) const TABLE: Table = Table {
     name: "router",
@@ -51,7 +60,7 @@ pub(super) const TABLE: Table = Table {
             "a pod is killed under traffic: each stage until its keys are answered; also with BASE \
              (needs what faults needs)",
             3,
-            |report, rounds| Box::pin(failover::measure(report, Death::Process, rounds)),
+            |report, rounds| Box::pin(failover::measure(report, &[(Death::Process, Operators::Well)], rounds)),
         )
         .rounds(10)
         .prepare(|| Box::pin(prepare_faults())),
@@ -59,9 +68,17 @@ pub(super) const TABLE: Table = Table {
             "nodes",
             "the same for a node that falls silent",
             3,
-            |report, rounds| Box::pin(failover::measure(report, Death::Node, rounds)),
+            |report, rounds| Box::pin(failover::measure(report, &[(Death::Node, Operators::Well)], rounds)),
         )
         .rounds(6)
+        .prepare(|| Box::pin(prepare_faults())),
+        Part::new(
+            "outages",
+            "both deaths while the leading operator dies too, the API server is slow, or no operator runs",
+            8,
+            |report, rounds| Box::pin(failover::measure(report, &DEATHS_IN_OUTAGES, rounds)),
+        )
+        .rounds(5)
         .prepare(|| Box::pin(prepare_faults())),
         Part::new(
             "rooms",

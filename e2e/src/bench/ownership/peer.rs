@@ -1,15 +1,17 @@
 //! Fail-over without SlotMesh: each shard has a Kubernetes Lease, and client-go's leader election.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::{Context, Result};
+use jiff::Timestamp;
 use k8s_openapi::api::coordination::v1::Lease;
 use kube::Api;
 use slotmesh_report::Report;
 use tokio::time::Instant;
 
-use crate::bench::figures::add_times;
+use crate::bench::figures::{add_times, count};
 use crate::bench::fixture::with_test_cluster;
 use crate::bench::go;
 use crate::control_plane::Options;
@@ -29,21 +31,35 @@ pub(super) async fn build() -> Result<PathBuf> {
 
 pub(super) async fn measure(report: &mut Report) -> Result<()> {
     let binary = build().await?;
-    let times = with_test_cluster(Options::default(), async |test_cluster| {
-        deaths(test_cluster, &binary).await
-    });
-    let times = times.await?;
-    let case = "process killed, Kubernetes Leases (client-go's defaults), until another leads";
-    add_times(report, case, times, &[]);
+    for (seconds, settings) in [(15, "client-go's defaults"), (3, "tuned to 3 s")] {
+        let (times, gap) = with_test_cluster(Options::default(), async |test_cluster| {
+            faults(test_cluster, &binary, seconds).await
+        })
+        .await?;
+        let case = format!("process killed, Kubernetes Leases ({settings}), until another leads");
+        add_times(report, &case, times, &[]);
+        let case = format!("API server away for 10 s, Kubernetes Leases ({settings})");
+        report.plain(
+            format!("{case}: longest time in which nobody led"),
+            gap,
+            "s",
+        );
+    }
     Ok(())
 }
 
-async fn deaths(test_cluster: &TestCluster, binary: &Path) -> Result<Vec<f64>> {
+/// Returns the time after each death, and the longest gap in an outage of the API server.
+async fn faults(
+    test_cluster: &TestCluster,
+    binary: &Path,
+    lease_seconds: u8,
+) -> Result<(Vec<f64>, f64)> {
     let start = |pod: usize| {
         let arguments = [
             format!("-kubeconfig={}", test_cluster.plane.kubeconfig().display()),
             format!("-namespace={NAMESPACE}"),
             format!("-shards={SHARDS}"),
+            format!("-lease={lease_seconds}s"),
             format!("-name=pod-{pod}"),
         ];
         let program = Program {
@@ -88,5 +104,30 @@ async fn deaths(test_cluster: &TestCluster, binary: &Path) -> Result<Vec<f64>> {
             *pod = start(index)?;
         }
     }
-    Ok(times)
+    let since = Timestamp::now().as_millisecond();
+    super::interrupt_api_server(test_cluster).await?;
+    let gap = wait::until("all shards to be led again", DEADLINE, async || {
+        let logs = pods.iter().map(|pod| std::fs::read_to_string(pod.log()));
+        Ok(longest_gap(&logs.collect::<Result<String, _>>()?, since))
+    });
+    Ok((times, gap.await?))
+}
+
+/// The longest time in seconds for which a shard had no leader; `None` while one has none. The
+/// pods log lines of the form `MILLISECONDS starts|stops SHARD`.
+fn longest_gap(logs: &str, since: i64) -> Option<f64> {
+    let events = logs.lines().filter_map(|line| {
+        let (at, event) = line.split_once(' ')?;
+        Some((at.parse::<i64>().ok()?, event.split_once(' ')?))
+    });
+    let events: BTreeSet<_> = events.filter(|(at, _)| *at > since).collect();
+    let (mut stopped, mut longest) = (BTreeMap::new(), 0);
+    for (at, (event, shard)) in events {
+        if event == "stops" {
+            stopped.insert(shard, at);
+        } else if let Some(stopped_at) = stopped.remove(shard) {
+            longest = longest.max(at - stopped_at);
+        }
+    }
+    stopped.is_empty().then(|| count(longest) / 1000.0)
 }

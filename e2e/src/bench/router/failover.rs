@@ -12,13 +12,15 @@ use slotmesh_report::Report;
 use tokio::time::sleep;
 
 use super::faults::{NODES, Proxies, with_proxies};
-use super::proxies::PROXIES;
+use super::proxies::{Kind, PROXIES};
 use crate::bench::figures::{Aim, add_times, count, median};
 use crate::bench::fixture::{Death, Release, with_isolated_nodes};
 use crate::node::Nodes;
-use crate::rooms::Pod;
+use crate::record::Record;
+use crate::rooms::{DEADLINE, Pod};
 use crate::routed::{DOCS, Requests, get_by};
 use crate::test_cluster::TestCluster;
+use crate::wait;
 
 const PODS: usize = 5;
 /// So a request for a key of the dead pod comes every 25 ms.
@@ -27,7 +29,35 @@ const PER_SECOND: u32 = 200;
 const WARM_UP: Duration = Duration::from_secs(1);
 /// Requests after the death.
 const OBSERVED: Duration = Duration::from_secs(2);
-const AIM_SECONDS: f64 = 0.1;
+/// One of the requests that begin in this time after the death is for the dead pod, in 99 rounds of
+/// 100.
+const FIRST_REQUESTS: Duration = Duration::from_millis(100);
+const SLOWEST_GET_AIM_SECONDS: f64 = 0.025;
+const NODE_AIM_SECONDS: f64 = 0.8;
+const SLOW_CALL: Duration = Duration::from_secs(4);
+/// The API server follows a new delay within this time.
+const DELAY_TAKES_EFFECT: Duration = Duration::from_secs(2);
+
+/// How the operators are while the pod dies.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Operators {
+    Well,
+    LeaderDiesToo,
+    SlowApiServer,
+    Away,
+}
+
+impl Operators {
+    fn case(self, death: Death) -> String {
+        let circumstance = match self {
+            Self::Well => "",
+            Self::LeaderDiesToo => " with the leading operator",
+            Self::SlowApiServer => " while calls to the API server take 4 s",
+            Self::Away => " while no operator runs",
+        };
+        format!("{}{circumstance}", death.name())
+    }
+}
 
 /// Whose log shows the end of a stage, and by which of these messages.
 enum Source {
@@ -53,12 +83,16 @@ const STAGES: [(&str, Source); 5] = [
 /// What the clients of one proxy saw in one round.
 struct Outcome {
     slowest_seconds: f64,
-    /// When the slowest request was answered.
-    answered_at: Timestamp,
+    /// From the death until the slowest of the first requests was answered.
+    answered_seconds: f64,
     failed: u64,
 }
 
-pub(super) async fn measure(report: &mut Report, death: Death, rounds: u32) -> Result<()> {
+pub(super) async fn measure(
+    report: &mut Report,
+    cases: &[(Death, Operators)],
+    rounds: u32,
+) -> Result<()> {
     for release in Release::all() {
         with_isolated_nodes(NODES, async |test_cluster, nodes| {
             release
@@ -66,13 +100,17 @@ pub(super) async fn measure(report: &mut Report, death: Death, rounds: u32) -> R
                 .await?;
             with_proxies(test_cluster, async |proxies| {
                 DOCS.scale(test_cluster, PODS).await?;
-                let trial = Trial {
-                    test_cluster,
-                    nodes,
-                    proxies,
-                    death,
-                };
-                trial.rounds(report, release, rounds).await
+                for &(death, operators) in cases {
+                    let trial = Trial {
+                        test_cluster,
+                        nodes,
+                        proxies,
+                        death,
+                        operators,
+                    };
+                    trial.rounds(report, release, rounds).await?;
+                }
+                Ok(())
             })
             .await
         })
@@ -86,32 +124,28 @@ struct Trial<'a> {
     nodes: &'a Nodes,
     proxies: Proxies,
     death: Death,
+    operators: Operators,
 }
 
 impl Trial<'_> {
     async fn rounds(&self, report: &mut Report, release: Release, rounds: u32) -> Result<()> {
-        let case = release.case(self.death.name());
+        let case = release.case(&self.operators.case(self.death));
         let mut outcomes: [Vec<Outcome>; 3] = Default::default();
         let mut stages: [Vec<f64>; STAGES.len()] = Default::default();
-        let (mut answers, mut after_verdict) = (Vec::new(), Vec::new());
         for round in 0..usize::try_from(rounds)? {
             let victim = self.victim(round).await?;
             let (died, seen) = self.observe(&victim).await?;
-            let answered_at = seen.first().context("no proxies")?.answered_at;
-            let seconds = |at: Timestamp, since| at.duration_since(since).as_secs_f64();
-            answers.push(seconds(answered_at, died));
-            let logs = Logs::read(self.test_cluster).await?;
-            let verdict = logs.first(&Source::Operators(&[VERDICT]), died);
-            after_verdict.extend(verdict.map(|at| seconds(answered_at, at)));
-            for (index, ((_, source), times)) in STAGES.iter().zip(&mut stages).enumerate() {
-                // Statements about a node arrive one by one, and only their verdict counts.
-                let at = verdict.filter(|_| index == 1).or(logs.first(source, died));
-                times.extend(at.map(|at| seconds(at, died)));
+            if self.operators == Operators::Well {
+                let logs = Logs::read(self.test_cluster).await?;
+                let verdict = logs.first(&Source::Operators(&[VERDICT]), died);
+                for (index, ((_, source), times)) in STAGES.iter().zip(&mut stages).enumerate() {
+                    // Statements about a node arrive one by one, and only their verdict counts.
+                    let at = verdict.filter(|_| index == 1).or(logs.first(source, died));
+                    times.extend(at.map(|at| at.duration_since(died).as_secs_f64()));
+                }
             }
-            println!(
-                "  {case}: answered after {:.3} s",
-                seconds(answered_at, died)
-            );
+            let ours = seen.first().context("no proxies")?;
+            println!("  {case}: answered after {:.3} s", ours.answered_seconds);
             outcomes
                 .iter_mut()
                 .zip(seen)
@@ -124,22 +158,28 @@ impl Trial<'_> {
             report.plain(format!("{case}, until {stage}"), median(&times), "s");
             report.samples(times);
         }
-        let aims = release.aims(&[Aim::Median(AIM_SECONDS)]);
-        let until = format!("{case}, until its keys are answered");
-        match self.death {
-            Death::Process => add_times(report, &until, answers, aims),
-            Death::Node => {
-                add_times(report, &until, answers, &[]);
-                let from = format!("{case}, from the verdict until its keys are answered");
-                add_times(report, &from, after_verdict, aims);
-            }
-        }
         for (kind, outcomes) in PROXIES.into_iter().zip(outcomes) {
-            let times = Vec::from_iter(outcomes.iter().map(|it| it.slowest_seconds));
-            let failed: u64 = outcomes.iter().map(|it| it.failed).sum();
+            let aim = |death, seconds| {
+                let applies = kind == Kind::SlotMesh && self.death == death;
+                Vec::from_iter(applies.then_some(Aim::Median(seconds)))
+            };
             let name = kind.name();
-            report.plain(format!("{case}: slowest GET: {name}"), median(&times), "s");
-            report.samples(times);
+            add_times(
+                report,
+                &format!("{case}: from the death until its keys are answered: {name}"),
+                outcomes
+                    .iter()
+                    .map(|round| round.answered_seconds)
+                    .collect(),
+                release.aims(&aim(Death::Node, NODE_AIM_SECONDS)),
+            );
+            add_times(
+                report,
+                &format!("{case}: slowest GET: {name}"),
+                outcomes.iter().map(|round| round.slowest_seconds).collect(),
+                release.aims(&aim(Death::Process, SLOWEST_GET_AIM_SECONDS)),
+            );
+            let failed: u64 = outcomes.iter().map(|round| round.failed).sum();
             report.plain(format!("{case}: failed GETs: {name}"), count(failed), "");
         }
         Ok(())
@@ -159,12 +199,35 @@ impl Trial<'_> {
 
     /// Returns the time of the death, and an outcome for each of [`PROXIES`].
     async fn observe(&self, victim: &Pod) -> Result<(Timestamp, Vec<Outcome>)> {
+        let test_cluster = self.test_cluster;
+        let leader = wait::until("an operator to lead", DEADLINE, async || {
+            test_cluster.leader().await.map(Some)
+        });
+        let leader = leader.await?.name;
+        let mut held = Vec::new();
+        if self.operators == Operators::Away {
+            held = test_cluster.operator_pods().await?;
+            test_cluster.hold_operators(&held).await?;
+        } else if self.operators == Operators::SlowApiServer {
+            test_cluster.plane.delay_operators(SLOW_CALL)?;
+            sleep(DELAY_TAKES_EFFECT).await;
+        }
         let traffic = self.proxies.map(Traffic::to);
         sleep(WARM_UP).await;
         let died = Timestamp::now();
         self.death.inject(self.nodes, victim)?;
+        if self.operators == Operators::LeaderDiesToo {
+            // Frozen, it falls silent as on a dead node. Its ports are not closed.
+            test_cluster.freeze_operator(&leader).await?;
+            held.push(leader);
+        }
         sleep(OBSERVED).await;
         let outcomes = futures::future::try_join_all(traffic.map(|it| it.stop(died))).await?;
+        test_cluster.plane.delay_operators(Duration::ZERO)?;
+        test_cluster.hold_operators(&held).await?;
+        test_cluster.return_operators(&held)?;
+        // The next round must not begin with a death that no operator has recorded.
+        Record::without(test_cluster, DOCS.0, &victim.uid).await?;
         Ok((died, outcomes))
     }
 }
@@ -197,12 +260,14 @@ impl Traffic {
     async fn stop(self, died: Timestamp) -> Result<Outcome> {
         let served = self.requests.stop().await?;
         let spans = self.spans.lock().map(|it| it.clone()).unwrap_or_default();
-        let later = spans.into_iter().filter(|(_, ended)| *ended > died);
-        let slowest = later.max_by_key(|(began, ended)| ended.duration_since(*began));
-        let (began, answered_at) = slowest.context("no request has ended")?;
+        let later = || spans.iter().filter(|(_, ended)| *ended > died);
+        let length = |(began, ended): &&(Timestamp, Timestamp)| ended.duration_since(*began);
+        let slowest = later().max_by_key(length).context("no request has ended")?;
+        let first = later().filter(|(began, _)| *began < died + FIRST_REQUESTS);
+        let (_, answered_at) = first.max_by_key(length).unwrap_or(slowest);
         Ok(Outcome {
-            slowest_seconds: answered_at.duration_since(began).as_secs_f64(),
-            answered_at,
+            slowest_seconds: length(&slowest).as_secs_f64(),
+            answered_seconds: answered_at.duration_since(died).as_secs_f64(),
             failed: served.failed,
         })
     }
