@@ -96,7 +96,7 @@ impl Workload {
     }
 
     /// Its pods run this very program, with this machine's libraries.
-    fn deployment(self, replicas: u8, store: &Path) -> Result<Value> {
+    fn deployment(self, replicas: u8, program: &Path, store: &Path) -> Value {
         let name = self.name();
         let selector = json!({"matchLabels": {"app": name}});
         let field =
@@ -118,7 +118,7 @@ impl Workload {
                 {"name": "store", "mountPath": pod::STORE},
             ],
         });
-        Ok(json!({
+        json!({
             "apiVersion": "apps/v1", "kind": "Deployment", "metadata": {"name": name},
             "spec": {"replicas": replicas, "selector": selector, "template": {
                 "metadata": {"labels": {"app": name}},
@@ -127,13 +127,13 @@ impl Workload {
                     "nodeSelector": self.node_selector(),
                     "containers": [container],
                     "volumes": [
-                        {"name": "program", "hostPath": {"path": std::env::current_exe()?}},
+                        {"name": "program", "hostPath": {"path": program}},
                         {"name": "libraries", "hostPath": {"path": "/lib"}},
                         {"name": "store", "hostPath": {"path": store}},
                     ],
                 },
             }},
-        }))
+        })
     }
 }
 
@@ -179,7 +179,10 @@ pub async fn apply(plane: &ControlPlane, object: &Value) -> Result<()> {
 /// Installs SlotMesh and the workloads; returns the file that is their store.
 pub async fn install(test_cluster: &TestCluster, workloads: &[Workload]) -> Result<PathBuf> {
     let plane = &test_cluster.plane;
-    let store = test_cluster.folder("chaos")?.join("store");
+    let folder = test_cluster.folder("chaos")?;
+    let (program, store) = (folder.join("program"), folder.join("store"));
+    // A copy, because nodes have a `/var` of their own, which would hide a clone below it.
+    std::fs::copy(std::env::current_exe()?, &program)?;
     std::fs::File::create(&store)?.set_permissions(PermissionsExt::from_mode(0o666))?;
     let mut install = vec!["install", RELEASE, CHART, "-n", OPERATOR_NAMESPACE];
     install.extend(["--create-namespace", "--wait", "--timeout", "280s"]);
@@ -202,7 +205,7 @@ pub async fn install(test_cluster: &TestCluster, workloads: &[Workload]) -> Resu
                     .apply_cluster(workload.name(), &cluster)
                     .await?;
                 let replicas = if workload == Workload::Routed { 6 } else { 4 };
-                vec![workload.deployment(replicas, &store)?]
+                vec![workload.deployment(replicas, &program, &store)]
             }
         };
         for object in objects {
