@@ -167,7 +167,7 @@ bench-apps: build ## measure fail-over where pods own the slots, about 12 min (A
 	@$(E2E) bench apps $(ARGS)
 
 WITH_BASE = $(if $(BASE),base=$$(PROFILE=release e2e/released/build "$(BASE)" "$(TARGET)/bases") && SLOTMESH_UPGRADE_FROM=$$base)
-bench-router: build ## measure the router beside nginx and HAProxy, about 40 min (ARGS as above; BASE=COMMIT measures the parts cost, kills and nodes for that commit too)
+bench-router: build ## measure the router beside nginx and HAProxy, about 50 min (ARGS as above; BASE=COMMIT measures the parts cost, instructions, kills, nodes and outages for that commit too)
 	@$(WITH_BASE) $(E2E) bench router $(ARGS)
 
 bench-balance: build ## measure the planner in a simulated day of an autoscaler, about 3 min (ARGS as above)
@@ -177,7 +177,7 @@ bench-balance: build ## measure the planner in a simulated day of an autoscaler,
 bench-valkey: build ## measure what stock clients of a Valkey cluster notice, with and without replicas, about 23 min (ARGS as above)
 	@$(E2E) bench valkey $(ARGS)
 
-bench-ownership: build ## measure how long no pod acts for a slot in mode Exclusive, about 20 min (ARGS as above; BASE=COMMIT measures the part rollouts for that commit too)
+bench-ownership: build ## measure how long no pod acts for a slot in mode Exclusive, about 20 min (ARGS as above; BASE=COMMIT measures faults and roll-outs for that commit too)
 	@$(WITH_BASE) $(E2E) bench ownership $(ARGS)
 
 bench-operator: build ## measure the operator on Kubernetes, about 17 min; with ARGS=--all CI in a clean clone too (ARGS as above; BASE=COMMIT measures the part clusters for that commit too)

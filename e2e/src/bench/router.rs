@@ -42,6 +42,18 @@ pub(super) const TABLE: Table = Table {
         .rounds(20)
         .prepare(|| Box::pin(PACKAGES.prepare())),
         Part::new(
+            "instructions",
+            "instructions for a request, counted by Callgrind; also of the router of BASE",
+            2,
+            |report, rounds| {
+                Box::pin(with_run(async move |run| {
+                    cost::count_instructions(report, run, rounds).await
+                }))
+            },
+        )
+        .rounds(3)
+        .prepare(|| Box::pin(PACKAGES.prepare())),
+        Part::new(
             "memory",
             "with 1,000 and 10,000 WebSockets, and during an upload of 1 GB",
             1,

@@ -1,5 +1,5 @@
-//! CPU for a request, and added latency. The proxies take turns in short rounds, so that noise
-//! affects all equally.
+//! Instructions and CPU for a request, and added latency. The proxies take turns in short rounds,
+//! so that noise affects all equally.
 
 use std::path::Path;
 
@@ -18,6 +18,7 @@ use crate::run_folder::RunFolder;
 
 /// The most that the router may need, as a multiple of the better peer.
 const AIM: f64 = 1.0;
+const INSTRUCTIONS_AIM: f64 = 42_000.0;
 const SCRIPT: &str = r#"
 local requests, turn = {}, 0
 function init()
@@ -54,25 +55,22 @@ pub(super) async fn measure(report: &mut Report, run: &RunFolder, rounds: u32) -
     let server = Proxy::single(Kind::Server, &pods, run).await?;
     pin(server.process.pid(), 0)?;
     let mut proxies = Vec::new();
-    for kind in PROXIES
-        .into_iter()
-        .chain(released::folder().map(|_| Kind::Base))
-    {
+    for kind in kinds() {
         let proxy = Proxy::single(kind, &pods, run).await?;
         pin(proxy.process.pid(), 1)?;
         proxies.push(proxy);
     }
     let [mut cpu, mut added]: [Samples; 2] = Default::default();
     for _ in 0..rounds {
-        let direct = wrk(&server, 1, &script).await?;
+        let direct = wrk(&server, 1, 1, &script).await?;
         for ((proxy, cpu), added) in proxies.iter().zip(&mut cpu).zip(&mut added) {
             let before = Usage::of(proxy.pid())?;
-            let busy = wrk(proxy, 16, &script).await?;
+            let busy = wrk(proxy, 16, 1, &script).await?;
             cpu.push(
                 (Usage::of(proxy.pid())?.cpu_seconds - before.cpu_seconds) * 1e6 / busy.requests,
             );
             // With more connections the latency would be the length of the queue.
-            added.push(wrk(proxy, 1, &script).await?.p99 - direct.p99);
+            added.push(wrk(proxy, 1, 1, &script).await?.p99 - direct.p99);
         }
     }
     compare(report, "CPU a request, 16 connections", cpu);
@@ -80,9 +78,48 @@ pub(super) async fn measure(report: &mut Report, run: &RunFolder, rounds: u32) -
     Ok(())
 }
 
+/// Unlike CPU time, this count hardly depends on the machine, so it shows small changes.
+pub(super) async fn count_instructions(
+    report: &mut Report,
+    run: &RunFolder,
+    rounds: u32,
+) -> Result<()> {
+    let script = run.path().join("wrk.lua");
+    std::fs::write(&script, SCRIPT)?;
+    let pods = [free_address()?, free_address()?, free_address()?];
+    let _server = Proxy::single(Kind::Server, &pods, run).await?;
+    for kind in kinds() {
+        let requests_and_instructions = async |seconds| {
+            let proxy = Proxy::counted(kind, &pods, run).await?;
+            let requests = wrk(&proxy, 16, seconds, &script).await?.requests;
+            anyhow::Ok((requests, proxy.instructions().await?))
+        };
+        let mut samples = Vec::new();
+        for _ in 0..rounds {
+            // The difference of two runs leaves out what start and end cost.
+            let short = requests_and_instructions(1).await?;
+            let long = requests_and_instructions(5).await?;
+            samples.push((long.1 - short.1) / (long.0 - short.0));
+        }
+        let case = format!("instructions a request: {}", kind.name());
+        match kind {
+            Kind::SlotMesh => report.at_most(case, median(&samples), "", INSTRUCTIONS_AIM),
+            _ => report.plain(case, median(&samples), ""),
+        }
+        report.note(spread(&samples));
+        report.samples(samples);
+    }
+    Ok(())
+}
+
+fn kinds() -> impl Iterator<Item = Kind> {
+    PROXIES
+        .into_iter()
+        .chain(released::folder().map(|_| Kind::Base))
+}
+
 fn compare(report: &mut Report, case: &str, samples: Samples) {
-    let kinds = PROXIES.into_iter().chain([Kind::Base]);
-    for (kind, samples) in kinds.zip(&samples).filter(|(_, it)| !it.is_empty()) {
+    for (kind, samples) in kinds().zip(&samples) {
         report.plain(format!("{case}: {}", kind.name()), median(samples), "µs");
         report.note(spread(samples));
         report.samples(samples.clone());
@@ -118,9 +155,15 @@ fn pin(process: Pid, core: usize) -> Result<()> {
     Ok(sched_setaffinity(process, &only)?)
 }
 
-async fn wrk(target: &Proxy, connections: u32, script: &Path) -> Result<Run> {
+async fn wrk(target: &Proxy, connections: u32, seconds: u32, script: &Path) -> Result<Run> {
     let wrk = Command::new(launcher()?)
-        .args(["wrk", "-t1", "-d1s", &format!("-c{connections}"), "-s"])
+        .args([
+            "wrk",
+            "-t1",
+            &format!("-d{seconds}s"),
+            &format!("-c{connections}"),
+            "-s",
+        ])
         .arg(script)
         .arg(format!("http://{}", target.address))
         .stdout(std::process::Stdio::piped())

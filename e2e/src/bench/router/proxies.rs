@@ -2,11 +2,12 @@
 
 use std::ffi::OsString;
 use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
+use std::iter::once;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::path::PathBuf;
 use std::time::Duration;
 
-use anyhow::Result;
+use anyhow::{Context, Result};
 use nix::sys::resource::{Resource, getrlimit, setrlimit};
 use nix::sys::signal::Signal;
 use serde_json::json;
@@ -23,19 +24,20 @@ use crate::run_folder::RunFolder;
 use crate::stock_clients::StockClient;
 use crate::wait;
 
-/// nginx, HAProxy and wrk, unpacked with the libraries that this machine lacks, so that nothing is
-/// installed and no service starts.
+/// nginx, HAProxy, wrk and Valgrind, unpacked with the libraries that this machine lacks, so that
+/// nothing is installed and no service starts.
 pub(super) const PACKAGES: StockClient = StockClient {
     name: "proxies",
     needs: "Debian's apt-get, with current lists of packages",
     sources: &[(
         "run",
         "#!/bin/sh\nusr=${0%/*}/usr\nPATH=$usr/sbin:$usr/bin LD_LIBRARY_PATH=$(echo \
-         \"$usr\"/lib/*-linux-gnu)\nexport LD_LIBRARY_PATH\nexec \"$@\"\n",
+         \"$usr\"/lib/*-linux-gnu)\nexport LD_LIBRARY_PATH \
+         VALGRIND_LIB=$usr/libexec/valgrind\nexec \"$@\"\n",
     )],
     build: "mkdir partial && apt-get -qq --yes -o Dir::Cache::archives=\"$PWD\" -o \
             Debug::NoLocking=1 install --download-only --reinstall --no-install-recommends nginx \
-            haproxy wrk && for package in *.deb; do dpkg-deb -x $package . || exit; done && chmod \
+            haproxy wrk valgrind && for package in *.deb; do dpkg-deb -x $package . || exit; done && chmod \
             +x run",
     start: "./run",
 };
@@ -113,6 +115,16 @@ impl Kind {
     }
 }
 
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Start {
+    Single,
+    WithMaster,
+    UnderCallgrind,
+}
+
+/// The file that Callgrind writes when the proxy ends.
+const PROFILE: &str = "callgrind.out";
+
 pub(super) struct Proxy {
     pub(super) kind: Kind,
     pub(super) address: SocketAddr,
@@ -124,7 +136,7 @@ pub(super) struct Proxy {
 impl Proxy {
     /// Starts the proxy as one process, whose CPU and memory are all that the proxy uses.
     pub(super) async fn single(kind: Kind, pods: &[SocketAddr], run: &RunFolder) -> Result<Self> {
-        Self::start(kind, pods, run, false).await
+        Self::start(kind, pods, run, Start::Single).await
     }
 
     /// Starts the proxy with a master process, for [`Self::reload`].
@@ -133,15 +145,16 @@ impl Proxy {
         pods: &[SocketAddr],
         run: &RunFolder,
     ) -> Result<Self> {
-        Self::start(kind, pods, run, true).await
+        Self::start(kind, pods, run, Start::WithMaster).await
     }
 
-    async fn start(
-        kind: Kind,
-        pods: &[SocketAddr],
-        run: &RunFolder,
-        has_master: bool,
-    ) -> Result<Self> {
+    /// Starts the proxy under Callgrind, for [`Self::instructions`].
+    pub(super) async fn counted(kind: Kind, pods: &[SocketAddr], run: &RunFolder) -> Result<Self> {
+        Self::start(kind, pods, run, Start::UnderCallgrind).await
+    }
+
+    async fn start(kind: Kind, pods: &[SocketAddr], run: &RunFolder, start: Start) -> Result<Self> {
+        let has_master = start == Start::WithMaster;
         let address = free_address()?;
         let name = format!("{}-{}", kind.name(), address.port());
         let folder = run.path().join(&name);
@@ -149,7 +162,7 @@ impl Proxy {
         std::fs::create_dir_all(&folder)?;
         std::fs::write(&file, kind.configuration(address, pods)?)?;
         let mut agent = JoinSet::new();
-        let (binary, arguments): (PathBuf, Vec<OsString>) = match kind {
+        let mut words: Vec<OsString> = match kind {
             Kind::SlotMesh | Kind::Base => {
                 let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await?;
                 let url = format!("--url=http://{}", listener.local_addr()?);
@@ -161,13 +174,13 @@ impl Proxy {
                     _ => Release::Ours,
                 };
                 let router = release.binary("slotmesh-router")?;
-                (router, flags.map(Into::into).into())
+                once(router.into()).chain(flags.map(Into::into)).collect()
             }
             Kind::HaProxy => {
                 let mode = if has_master { "-W" } else { "-db" };
                 let path = file.to_string_lossy();
                 let words = ["haproxy", mode, "-f", &path];
-                (launcher()?, words.map(Into::into).into())
+                words.map(Into::into).into()
             }
             Kind::Nginx | Kind::Server => {
                 let master = if has_master { "on" } else { "off" };
@@ -175,13 +188,18 @@ impl Proxy {
                 let words = "nginx -e stderr -c configuration -g".split(' ');
                 let prefix = folder.to_string_lossy();
                 let words = words.chain([global.as_str(), "-p", &prefix]);
-                (launcher()?, words.map(Into::into).collect())
+                words.map(Into::into).collect()
             }
         };
+        if start == Start::UnderCallgrind {
+            let output = format!("--callgrind-out-file={}", folder.join(PROFILE).display());
+            let valgrind = ["valgrind", "--tool=callgrind", &output];
+            words.splice(..0, valgrind.map(Into::into));
+        }
         let program = Program {
             name,
-            binary,
-            arguments,
+            binary: launcher()?,
+            arguments: words,
             environment: Vec::new(),
             namespace: None,
         };
@@ -203,6 +221,17 @@ impl Proxy {
 
     pub(super) fn pid(&self) -> u32 {
         self.process.pid().as_raw().unsigned_abs()
+    }
+
+    /// Ends the proxy, and returns how many instructions it has run outside the kernel.
+    pub(super) async fn instructions(mut self) -> Result<f64> {
+        self.process.signal(Signal::SIGINT);
+        self.process.wait().await?;
+        let profile = std::fs::read_to_string(self.file.with_file_name(PROFILE))?;
+        let total = profile
+            .lines()
+            .find_map(|line| line.strip_prefix("totals: "));
+        Ok(total.context("Callgrind has written no total")?.parse()?)
     }
 
     /// Changes the upstream pods without dropping a connection.
