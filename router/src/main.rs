@@ -19,6 +19,7 @@ mod proxy;
 mod random;
 mod router;
 mod routes;
+mod seldom;
 mod server;
 mod sockets;
 mod table;
@@ -34,6 +35,11 @@ use tokio::signal::unix::{SignalKind, signal};
 
 use crate::config::{Config, LogFormat};
 use crate::router::Router;
+
+/// hyper allocates about thirty times for each request. With the C library's allocator that is a
+/// fifth of the request's instructions.
+#[global_allocator]
+static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 fn main() -> ExitCode {
     let config = Config::from_command_line();

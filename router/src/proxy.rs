@@ -37,6 +37,8 @@ pub async fn answer(
 ) -> Result<Response<ResponseBody>, h2::Error> {
     let (router, began) = (&client.router, Instant::now());
     let (head, body) = request.into_parts();
+    // Each step would otherwise copy it, and keep room for it.
+    let head = Box::new(head);
     let (kind, version, upload) = (Kind::of(&head), head.version, Upload::new(body));
     let error_form = kind.error_form(&head);
     let watch = match version {
@@ -72,7 +74,7 @@ pub async fn answer(
 async fn forward(
     client: &Arc<Client>,
     kind: Kind,
-    mut head: Parts,
+    mut head: Box<Parts>,
     upload: &Upload,
     now: Instant,
 ) -> Result<Response<ResponseBody>, Refusal> {
@@ -84,7 +86,7 @@ async fn forward(
     let prepared = prepare::prepare(client, kind, &mut head, upload).await?;
     let had_body = upload.length() != Some(0);
     match deliver::deliver(client, &prepared, head, upload, now).await? {
-        Delivery::Answered(answer) => respond::respond(prepared, answer, had_body, admission),
+        Delivery::Answered(answer) => respond::respond(prepared, *answer, had_body, admission),
         Delivery::Interrupted(why) => Ok(grpc::interrupted(why).map(Into::into)),
     }
 }

@@ -27,6 +27,7 @@ use crate::proxy::body::ResponseBody;
 use crate::proxy::client::{self, Client, REFUSALS_MAX};
 use crate::proxy::socket::ClientSocket;
 use crate::router::Router;
+use crate::seldom::seldom;
 use crate::{limits, proxy, sockets};
 
 /// The only path of the clients' port that does not belong to the application. The load balancers
@@ -83,24 +84,42 @@ async fn serve_connection(http: Arc<Http>, stream: TcpStream, client: Arc<Client
     // Boxed, so that a WebSocket, whose socket keeps this task's waker, does not keep the
     // connection's memory.
     let mut connection = Box::pin(http.serve_connection_with_upgrades(socket, service));
+    let mut is_closing = false;
+    loop {
+        let end = tokio::select! {
+            biased;
+            end = seldom(reason_to_end(&client, is_closing)) => end,
+            outcome = &mut connection => return report_end(&client, outcome.err()),
+        };
+        match end {
+            End::Flood => return report(&client, &"a flood of cancelled calls"),
+            End::Due if is_closing => return,
+            End::Due => connection.as_mut().graceful_shutdown(),
+        }
+        is_closing = true;
+    }
+}
+
+/// Why the router ends a client's connection.
+enum End {
+    Flood,
+    /// It is idle, or the client is to connect anew.
+    Due,
+}
+
+async fn reason_to_end(client: &Client, is_closing: bool) -> End {
     let first_wait = if client.is_beyond_limit {
         CLOSE_WAIT
     } else {
         FIRST_REQUEST_WAIT
     };
-    let mut is_closing = false;
-    loop {
-        // After a graceful shutdown the last response may still be on its way to a slow reader.
-        let period = if is_closing { first_wait } else { IDLE_MAX };
-        tokio::select! {
-            biased;
-            () = client.flooding() => return report(&client, &"a flood of cancelled calls"),
-            outcome = &mut connection => return report_end(&client, outcome.err()),
-            () = client.closing(), if !is_closing => {}
-            () = idle(&client, first_wait, period) => if is_closing { return },
-        }
-        connection.as_mut().graceful_shutdown();
-        is_closing = true;
+    // After a graceful shutdown the last response may still be on its way to a slow reader.
+    let period = if is_closing { first_wait } else { IDLE_MAX };
+    tokio::select! {
+        biased;
+        () = client.flooding() => End::Flood,
+        () = client.closing(), if !is_closing => End::Due,
+        () = idle(client, first_wait, period) => End::Due,
     }
 }
 

@@ -34,21 +34,32 @@ pub fn remove_hop_by_hop(headers: &mut HeaderMap, also: impl Fn(&HeaderName) -> 
     let mut names: Vec<HeaderName> = options.flat_map(HeaderName::from_bytes).collect();
     let mut has_connection = false;
     for name in headers.keys() {
-        match name.as_str() {
-            "connection" => has_connection = true,
-            "keep-alive" | "proxy-connection" | "te" | "transfer-encoding" | "upgrade" => {
-                names.push(name.clone());
-            }
-            _ if also(name) => names.push(name.clone()),
-            _ => {}
+        if name == CONNECTION {
+            has_connection = true;
+        } else if is_hop_by_hop(name) || also(name) {
+            names.push(name.clone());
         }
     }
-    for name in names
-        .into_iter()
-        .chain(has_connection.then_some(CONNECTION))
-    {
+    for name in names {
         headers.remove(name);
     }
+    if has_connection {
+        headers.remove(CONNECTION);
+    }
+}
+
+/// Whether this header is always meant for one connection only.
+pub fn is_hop_by_hop(name: &HeaderName) -> bool {
+    matches!(
+        name.as_str(),
+        "connection" | "keep-alive" | "proxy-connection" | "te" | "transfer-encoding" | "upgrade"
+    )
+}
+
+/// `HeaderValue::from` allocates twice for a number, and this once.
+pub fn number(number: u64) -> HeaderValue {
+    let mut digits = itoa::Buffer::new();
+    HeaderValue::from_str(digits.format(number)).unwrap_or_else(|_| number.into())
 }
 
 pub fn add_upgrade(headers: &mut HeaderMap) {

@@ -83,7 +83,12 @@ impl KeySource {
 }
 
 fn decode(text: &[u8]) -> Key<'_> {
-    percent_decode(text).into()
+    // Most keys have no escapes, and this search is the faster one.
+    if text.contains(&b'%') {
+        percent_decode(text).into()
+    } else {
+        text.into()
+    }
 }
 
 /// Names and values as bytes: keys need not be UTF-8.

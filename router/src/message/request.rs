@@ -7,7 +7,7 @@ use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use hyper::ext::Protocol;
 use hyper::header::{
-    ACCEPT, CONNECTION, CONTENT_LENGTH, COOKIE, HOST, HeaderName, HeaderValue, MAX_FORWARDS,
+    ACCEPT, CONNECTION, CONTENT_LENGTH, COOKIE, Entry, HOST, HeaderName, HeaderValue, MAX_FORWARDS,
     ORIGIN, SEC_WEBSOCKET_KEY, TE, TRANSFER_ENCODING, UPGRADE, USER_AGENT, VIA,
 };
 use hyper::http::request::Parts;
@@ -123,7 +123,16 @@ pub fn accept(request: &mut Parts, kind: Kind) -> Result<(), Refusal> {
     if request.version == Version::HTTP_2 {
         check_size(request)?;
     }
-    let headers = &mut request.headers;
+    // Behind an Ingress most requests have none of these, and one look at the names is cheaper than
+    // a search for each.
+    let is_for_router = |name| headers::is_hop_by_hop(name) || headers::is_reserved(name);
+    if request.headers.keys().any(is_for_router) {
+        end_hop(&mut request.headers)?;
+    }
+    settle_host(request)
+}
+
+fn end_hop(headers: &mut HeaderMap) -> Result<(), Refusal> {
     if headers::has_unknown_coding(headers) {
         return Err(Refusal::not_implemented(
             "Transfer-Encoding can only be chunked; compress with Content-Encoding",
@@ -134,7 +143,7 @@ pub fn accept(request: &mut Parts, kind: Kind) -> Result<(), Refusal> {
     if takes_trailers {
         headers.insert(TE, HeaderValue::from_static("trailers"));
     }
-    settle_host(request)
+    Ok(())
 }
 
 /// The parser of HTTP/1.1 has the same limit.
@@ -156,18 +165,19 @@ fn check_size(request: &Parts) -> Result<(), Refusal> {
 
 fn settle_host(request: &mut Parts) -> Result<(), Refusal> {
     let no_host = || Reason::BadRequest.because("a request needs exactly one valid Host header");
-    let headers = &mut request.headers;
-    let hosts = headers.get_all(HOST).iter().count();
-    if hosts > 1 || (hosts == 0 && request.version == Version::HTTP_11) {
-        return Err(no_host());
-    }
+    let mut host = match request.headers.entry(HOST) {
+        Entry::Occupied(hosts) if hosts.iter().count() == 1 => hosts,
+        Entry::Vacant(place) if request.version != Version::HTTP_11 => {
+            place.insert_entry(HeaderValue::from_static(""))
+        }
+        _ => return Err(no_host()),
+    };
     if let Some(authority) = request.uri.authority() {
-        headers.insert(HOST, authority.as_str().parse().map_err(|_| no_host())?);
+        host.insert(authority.as_str().parse().map_err(|_| no_host())?);
     }
-    let host = headers.entry(HOST).or_insert(HeaderValue::from_static(""));
     let is_valid =
         |byte: &u8| byte.is_ascii_alphanumeric() || b".-:_~[]%!$&'()*+,;=".contains(byte);
-    match host.as_bytes().iter().all(is_valid) {
+    match host.get().as_bytes().iter().all(is_valid) {
         true => Ok(()),
         false => Err(no_host()),
     }
@@ -279,8 +289,8 @@ pub fn add_ownership(
     token: u64,
     previous_owner: Option<SocketAddr>,
 ) {
-    headers.insert(SLOT, slot.number().into());
-    headers.insert(TOKEN, token.into());
+    headers.insert(SLOT, headers::number(slot.number().into()));
+    headers.insert(TOKEN, headers::number(token));
     if let Some(address) = previous_owner.and_then(|it| it.to_string().try_into().ok()) {
         headers.insert(PREVIOUS_OWNER, address);
     }

@@ -21,11 +21,12 @@ pub fn pass_back(response: &mut Parts, kind: Kind) -> Result<(), &'static str> {
     if kind == Kind::WebSocketStream && response.status.is_success() {
         return Err("answered the handshake of a WebSocket like an ordinary request");
     }
-    if headers::has_unknown_coding(headers) {
+    let has_coding = headers.contains_key(TRANSFER_ENCODING);
+    if has_coding && headers::has_unknown_coding(headers) {
         return Err("used a Transfer-Encoding other than chunked");
     }
     let has_no_length = switches || response.status == StatusCode::NO_CONTENT;
-    if has_no_length || headers.contains_key(TRANSFER_ENCODING) {
+    if has_no_length || has_coding {
         headers.remove(CONTENT_LENGTH);
     }
     keep_one_length(headers);

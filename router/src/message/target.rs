@@ -15,7 +15,7 @@ impl RequestLine {
     /// Takes the next bytes of the connection. Returns what replaces them, if any needs escaping.
     pub fn escape(&mut self, bytes: &[u8]) -> Option<Vec<u8>> {
         let mut escaped: Option<Vec<u8>> = None;
-        let mut rest = bytes;
+        let mut rest = self.skip_plain(bytes);
         while *self != Self::End
             && let Some(first) = rest.first()
         {
@@ -32,6 +32,21 @@ impl RequestLine {
             rest = after;
         }
         escaped.map(|escaped| [&escaped, rest].concat())
+    }
+
+    /// Passes the usual beginning of a request, in which no byte needs a closer look.
+    fn skip_plain<'a>(&mut self, mut bytes: &'a [u8]) -> &'a [u8] {
+        while *self == Self::Method
+            && let Some(byte) = bytes.split_off_first()
+        {
+            self.advance(*byte, true);
+        }
+        if *self == Self::End {
+            return bytes;
+        }
+        let is_plain = |byte: &u8| matches!(byte, b'a'..=b'z' | b'#'..=b';' | b'=' | b'@'..=b'_');
+        let plain = bytes.iter().take_while(|byte| is_plain(byte)).count();
+        bytes.get(plain..).unwrap_or_default()
     }
 
     /// Returns whether the parser refuses the character that begins with this byte.

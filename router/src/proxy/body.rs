@@ -28,14 +28,11 @@ pub enum BodyError {
 
 type Piece = Result<Frame<Bytes>, BodyError>;
 
-#[expect(
-    clippy::large_enum_variant,
-    reason = "nearly every response is `Plain`, and a box would cost each an allocation"
-)]
+/// Its variants are boxed, because hyper copies a response several times on its way.
 pub enum ResponseBody {
     /// An answer of the router itself.
     Own(Full<Bytes>),
-    Plain(Plain),
+    Plain(Box<Plain>),
     Events(Box<Events>),
     Grpc(Box<grpc::Messages>),
     /// The error comes one turn late, because hyper drops what it has not written when it sees one.

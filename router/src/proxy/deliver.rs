@@ -6,7 +6,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use hyper::body::Incoming;
-use hyper::client::conn::TrySendError;
 use hyper::http::request::Parts;
 use hyper::{Request, Response, Version};
 use tokio::time::{Instant, sleep, timeout};
@@ -20,30 +19,29 @@ use crate::agent;
 use crate::message::error::{Interruption, Reason, Refusal};
 use crate::message::request::{self, Kind};
 use crate::upstream::RECONNECT_PAUSE;
-use crate::upstream::connection::{self, Connection};
+use crate::upstream::connection::{self, Connection, SendError};
 use crate::upstream::idle::Requester;
-use crate::upstream::upload::{RequestBody, Upload, UploadError};
+use crate::upstream::upload::{Upload, UploadError};
 
 /// How often a request is sent at most while the owner provably does not process it.
 const UNPROCESSED_MAX: u32 = 10;
 
-#[expect(clippy::large_enum_variant, reason = "nearly all are answers")]
 pub enum Delivery {
-    Answered(Answer),
+    Answered(Box<Answer>),
     /// A gRPC call that the router has ended before the owner answered.
     Interrupted(Interruption),
 }
 
 pub struct Answer {
     pub response: Response<Incoming>,
-    pub exchange: Exchange,
+    pub exchange: Box<Exchange>,
     pub connection: Connection,
     pub cutoff: Option<Box<Cutoff>>,
 }
 
 /// Why an attempt has brought no response.
 enum Failure {
-    Error(Box<TrySendError<Request<RequestBody>>>),
+    Error(SendError),
     /// The key has moved, and the former owner has had its time.
     Overdue,
     Interrupted(Interruption),
@@ -52,7 +50,7 @@ enum Failure {
 /// What is left of a request's right to be sent again.
 struct Retries {
     /// A copy of the head, unless only an attempt that was never sent can be followed by another.
-    head: Option<Parts>,
+    head: Option<Box<Parts>>,
     unprocessed: u32,
     /// Whether it may be repeated although an owner may have seen it. Only safe methods are: PUT
     /// and DELETE are idempotent at one pod, but two pods would each keep the result. And only
@@ -63,7 +61,7 @@ struct Retries {
 pub async fn deliver(
     client: &Arc<Client>,
     prepared: &Prepared,
-    mut head: Parts,
+    mut head: Box<Parts>,
     upload: &Upload,
     mut now: Instant,
 ) -> Result<Delivery, Refusal> {
@@ -81,7 +79,7 @@ pub async fn deliver(
         };
         let (mut connection, route) =
             connect(&client.router, prepared, version, requester, now).await?;
-        let mut exchange = Exchange::begin(client, route, prepared);
+        let mut exchange = Box::new(Exchange::begin(client, route, prepared));
         if exchange.has_key {
             let (slot, assignment) = (exchange.route.slot, &exchange.route.assignment);
             let previous_owner = assignment.previous_owner();
@@ -89,21 +87,21 @@ pub async fn deliver(
         }
         let mut cutoff = (prepared.kind == Kind::Grpc)
             .then(|| Box::new(Cutoff::new(&exchange, &head, upload.progress())));
-        let request = Request::from_parts(head, upload.begin_attempt(version == Version::HTTP_2));
+        let request = Request::from_parts(*head, upload.begin_attempt(version == Version::HTTP_2));
         let outcome = tokio::select! {
             biased;
-            sent = connection.send(request) => sent.map_err(|it| Failure::Error(Box::new(it))),
+            sent = connection.send(request) => sent.map_err(Failure::Error),
             why = give_up(&mut exchange, cutoff.as_deref_mut(), prepared.kind, upload) => Err(why),
         };
         head = match outcome {
             Ok(response) => {
                 exchange.add_cost(1);
-                return Ok(Delivery::Answered(Answer {
+                return Ok(Delivery::Answered(Box::new(Answer {
                     response,
                     exchange,
                     connection,
                     cutoff,
-                }));
+                })));
             }
             Err(Failure::Interrupted(why)) => {
                 exchange.count_closed(why);
@@ -152,11 +150,11 @@ impl Retries {
     /// The head for the next attempt, if there is to be one.
     async fn after_error(
         &mut self,
-        mut failure: Box<TrySendError<Request<RequestBody>>>,
+        mut failure: SendError,
         connection: Connection,
         exchange: &Exchange,
         upload: &Upload,
-    ) -> Result<Parts, Refusal> {
+    ) -> Result<Box<Parts>, Refusal> {
         let (unsent, route) = (failure.take_message(), &exchange.route);
         let error = failure.error();
         if unsent.is_some() || connection::is_unprocessed(error) {
@@ -165,7 +163,7 @@ impl Retries {
             }
             self.unprocessed += 1;
             let head = unsent
-                .map(|it| it.into_parts().0)
+                .map(|request| Box::new(request.into_parts().0))
                 .or_else(|| self.head.clone());
             let can_retry = self.unprocessed < UNPROCESSED_MAX && upload.can_restart();
             return head
@@ -185,7 +183,7 @@ impl Retries {
         Ok(head)
     }
 
-    fn repeat(&mut self, exchange: &Exchange) -> Option<Parts> {
+    fn repeat(&mut self, exchange: &Exchange) -> Option<Box<Parts>> {
         if !self.may_repeat {
             return None;
         }

@@ -164,7 +164,7 @@ async fn turn_to_close(router: &Router) {
 /// The body of an owner's response, with all that the response occupies while it runs.
 pub struct Running {
     pub body: Incoming,
-    pub exchange: Exchange,
+    pub exchange: Box<Exchange>,
     pub connection: Option<Connection>,
     /// Whether a connection of HTTP/1.1 may carry another request afterwards.
     pub is_reusable: bool,

@@ -76,7 +76,10 @@ pub async fn prepare(
         destination,
         is_get: head.method == Method::GET,
         is_health_check: request::is_health_check(head),
-        upgrade: head.extensions.remove(),
+        upgrade: kind
+            .is_websocket()
+            .then(|| head.extensions.remove())
+            .flatten(),
     })
 }
 

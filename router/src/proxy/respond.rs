@@ -39,17 +39,21 @@ pub fn respond(
         is_reusable: is_reusable(head.status, had_body),
         _admission: admission,
     };
-    let is_events = headers::has_media_type(&head.headers, CONTENT_TYPE, "text/event-stream");
-    let body = if let Some(ends) = prepared.upgrade.zip(head.extensions.remove::<OnUpgrade>()) {
-        tokio::spawn(websocket::relay(ends, running));
+    let body = if let Some(client_end) = prepared.upgrade
+        && let Some(owner_end) = head.extensions.remove::<OnUpgrade>()
+    {
+        tokio::spawn(websocket::relay((client_end, owner_end), running));
         ResponseBody::default()
     } else if let Some(cutoff) = answer.cutoff.filter(|_| headers::is_grpc(&head.headers)) {
         ResponseBody::Grpc(Box::new(grpc::Messages::new(running, *cutoff)))
-    } else if is_events && prepared.is_get && !has_length {
+    } else if prepared.is_get
+        && !has_length
+        && headers::has_media_type(&head.headers, CONTENT_TYPE, "text/event-stream")
+    {
         // Only for GET: clients do not reconnect to events that answer a POST.
         ResponseBody::Events(Box::new(Events::new(running)))
     } else {
-        ResponseBody::Plain(Plain::new(running))
+        ResponseBody::Plain(Box::new(Plain::new(running)))
     };
     Ok(Response::from_parts(head, body))
 }

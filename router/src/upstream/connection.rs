@@ -7,6 +7,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use std::time::Duration;
 
+use futures::TryFutureExt;
+use futures::future::Either;
 use hyper::body::Incoming;
 use hyper::client::conn::{TrySendError, http1, http2};
 use hyper::rt::Executor;
@@ -20,6 +22,7 @@ use super::idle::Pooled;
 use super::socket::PodSocket;
 use super::upload::RequestBody;
 use crate::limits;
+use crate::seldom::seldom;
 
 /// What RFC 9113 asks every server to allow. Streams beyond a server's limit would hang.
 const STREAMS_MAX: usize = 100;
@@ -35,21 +38,25 @@ pub enum Connection {
     Http2(Stream),
 }
 
+/// It contains the request if no byte of it was sent.
+pub type SendError = Box<TrySendError<Request<RequestBody>>>;
+
 impl Connection {
-    /// The error contains the request if no byte of it was sent.
-    pub async fn send(
+    /// Hands the request over at once, so that the future need not hold it.
+    pub fn send(
         &mut self,
         mut request: Request<RequestBody>,
-    ) -> Result<Response<Incoming>, TrySendError<Request<RequestBody>>> {
-        match self {
-            Self::Http1(it) => it.connection.sender.try_send_request(request).await,
+    ) -> impl Future<Output = Result<Response<Incoming>, SendError>> {
+        let response = match self {
+            Self::Http1(pooled) => Either::Left(pooled.connection.sender.try_send_request(request)),
             Self::Http2(Stream { connection, .. }) => {
                 request
                     .body_mut()
                     .count_stalls_in(&connection.counts.stalls);
-                Box::pin(connection.sender.try_send_request(request)).await
+                Either::Right(Box::pin(connection.sender.try_send_request(request)))
             }
-        }
+        };
+        response.map_err(Box::new)
     }
 }
 
@@ -209,7 +216,7 @@ impl Tasks {
     fn spawn(&self, task: impl Future + Send + 'static) -> AbortHandle {
         let (token, task) = (self.0.clone(), Box::pin(task));
         let handle = tokio::spawn(async move {
-            futures::future::select(task, pin!(token.cancelled())).await;
+            futures::future::select(task, pin!(seldom(token.cancelled()))).await;
         });
         handle.abort_handle()
     }
