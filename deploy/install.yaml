@@ -1479,6 +1479,12 @@ spec:
                   use the agents' image and pull secrets.
                 nullable: true
                 properties:
+                  accessLog:
+                    description: |-
+                      If true, routers write a line of JSON to stdout for each request: with slot, owner, times
+                      and the ids for tracing, and never with the key.
+                    nullable: true
+                    type: boolean
                   cookie:
                     description: |-
                       Name and attributes of the cookies that routers set with `missingKey: Assign` and

@@ -96,6 +96,10 @@ pub struct Config {
     #[arg(long, env = "SLOTMESH_LOAD_TOKEN", hide_env_values = true, value_parser = bearer)]
     pub load_token: Option<HeaderValue>,
 
+    /// Write a line of JSON to stdout for each request.
+    #[arg(long, env = "SLOTMESH_ROUTER_ACCESS_LOG")]
+    pub access_log: bool,
+
     /// Form of the log.
     #[arg(long, env = "SLOTMESH_LOG_FORMAT", default_value = "text")]
     pub log_format: LogFormat,

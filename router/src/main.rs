@@ -77,7 +77,7 @@ async fn run(mut config: Config) -> io::Result<()> {
     let (probes, metrics) = sockets::listen_with_loopback(metrics)?;
     tracing::info!(%address, %metrics, key = %config.key, "the router listens");
 
-    let router = Arc::new(Router::new(config).map_err(io::Error::other)?);
+    let router = Arc::new(Router::new(config)?);
     tokio::spawn(agent::follow::run(router.clone()));
     tokio::spawn(agent::load::report(router.clone()));
     tokio::spawn(routes::tick_upstreams(router.routes.subscribe()));
@@ -93,6 +93,9 @@ async fn run(mut config: Config) -> io::Result<()> {
         () = telemetry::keys::warn_if_missing(&router.metrics, &router.config.key) => {}
     }
     server::shutdown::drain(&router).await;
+    if let Some(log) = &router.access_log {
+        log.flush().await;
+    }
     Ok(())
 }
 

@@ -25,9 +25,11 @@ use tokio::time::Instant;
 use self::body::ResponseBody;
 use self::client::Client;
 use self::deliver::Delivery;
+use self::prepare::Destination;
 use crate::message::error::Refusal;
 use crate::message::request::{self, Kind};
 use crate::router::Phase;
+use crate::telemetry::access_log::Entry;
 use crate::upstream::upload::Upload;
 
 /// Answers a request. The error resets a stream of HTTP/2.
@@ -40,12 +42,17 @@ pub async fn answer(
     // Each step would otherwise copy it, and keep room for it.
     let head = Box::new(head);
     let (kind, version, upload) = (Kind::of(&head), head.version, Upload::new(body));
+    let log = router.access_log.as_ref();
+    let mut entry = log.map(|log| Box::new(Entry::begin(log, &router.config.key, &head, began)));
     let error_form = kind.error_form(&head);
     let watch = match version {
         Version::HTTP_2 => Some(client.watch_cancel(began).await),
         _ => None,
     };
-    let outcome = forward(&client, kind, head, &upload, began).await;
+    let outcome = forward(&client, kind, head, &upload, began, entry.as_deref_mut()).await;
+    if let Some(entry) = &mut entry {
+        entry.end(outcome.as_ref().map(Response::status));
+    }
     if let Some(watch) = watch {
         watch.answered();
     }
@@ -77,6 +84,7 @@ async fn forward(
     mut head: Box<Parts>,
     upload: &Upload,
     now: Instant,
+    mut entry: Option<&mut Entry>,
 ) -> Result<Response<ResponseBody>, Refusal> {
     let admission = client.admit()?;
     request::accept(&mut head, kind)?;
@@ -84,8 +92,13 @@ async fn forward(
         return answer_as_last_hop(&head);
     }
     let prepared = prepare::prepare(client, kind, &mut head, upload).await?;
+    if let Some(entry) = &mut entry
+        && let Destination::Slot(slot) = prepared.destination
+    {
+        entry.set_slot(slot);
+    }
     let had_body = upload.length() != Some(0);
-    match deliver::deliver(client, &prepared, head, upload, now).await? {
+    match deliver::deliver(client, &prepared, head, upload, now, entry).await? {
         Delivery::Answered(answer) => respond::respond(prepared, *answer, had_body, admission),
         Delivery::Interrupted(why) => Ok(grpc::interrupted(why).map(Into::into)),
     }

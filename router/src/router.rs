@@ -1,5 +1,6 @@
 //! What all tasks of the router share.
 
+use std::io;
 use std::sync::Arc;
 
 use tokio::sync::watch;
@@ -11,6 +12,7 @@ use crate::message::key::KeySource;
 use crate::routes::Routes;
 use crate::routes::parking::ParkedSlots;
 use crate::routes::usage::Usage;
+use crate::telemetry::access_log::AccessLog;
 use crate::telemetry::log::ErrorLog;
 use crate::telemetry::metrics::Metrics;
 use crate::visitor::cookies::Cookies;
@@ -29,6 +31,7 @@ pub struct Router {
     pub parked: Option<ParkedSlots>,
     pub metrics: Metrics,
     pub log: ErrorLog,
+    pub access_log: Option<Arc<AccessLog>>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -42,7 +45,10 @@ pub enum Phase {
 }
 
 impl Router {
-    pub fn new(config: Config) -> prometheus::Result<Self> {
+    pub fn new(config: Config) -> io::Result<Self> {
+        let metrics = Metrics::new().map_err(io::Error::other)?;
+        let start_log = || AccessLog::start(metrics.access_log_dropped.clone()).map(Arc::new);
+        let access_log = config.access_log.then(start_log).transpose()?;
         let parks = config.operator_token_sha256.is_some();
         let cookies = match &config.key {
             KeySource::Cookie(key) if config.missing_key == MissingKey::Assign => Some(
@@ -59,8 +65,9 @@ impl Router {
             routes: watch::Sender::default(),
             phase: watch::Sender::new(Phase::Serving),
             usage: Usage::new(Instant::now()),
-            metrics: Metrics::new()?,
+            metrics,
             log: ErrorLog::default(),
+            access_log,
         })
     }
 

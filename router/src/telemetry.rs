@@ -1,5 +1,6 @@
 //! What the router tells about its work.
 
+pub mod access_log;
 pub mod keys;
 pub mod log;
 pub mod metrics;

@@ -61,6 +61,11 @@ pub struct RouterSpec {
     #[schemars(range(min = 1, max = 86400))]
     pub drain_seconds: Option<i32>,
 
+    /// If true, routers write a line of JSON to stdout for each request: with slot, owner, times
+    /// and the ids for tracing, and never with the key.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub access_log: Option<bool>,
+
     /// The routers' Service.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub service: Option<RouterServiceSpec>,

@@ -261,6 +261,9 @@ fn environment(
     ] {
         variables.extend(seconds.map(|it| json!({"name": name, "value": it.to_string()})));
     }
+    if router.access_log == Some(true) {
+        variables.push(json!({"name": "SLOTMESH_ROUTER_ACCESS_LOG", "value": "true"}));
+    }
     variables.extend(router.cookie.iter().flat_map(cookie_settings));
     variables
 }

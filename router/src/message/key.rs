@@ -3,6 +3,7 @@
 
 use std::borrow::Cow;
 use std::fmt;
+use std::iter::once;
 use std::num::NonZeroUsize;
 use std::str::FromStr;
 
@@ -32,7 +33,33 @@ impl KeySource {
     /// The slot of a request that has passed [`super::request::accept`]; `None` if its key is
     /// missing or empty.
     pub fn slot(&self, request: &Parts) -> Result<Option<Slot>, Refusal> {
-        let values = |name| {
+        let mut first = None;
+        let mut differs = false;
+        self.for_each_value(request, |value| match &first {
+            None => first = Some(value),
+            Some(first) => differs |= *first != value,
+        });
+        // Frameworks disagree on which of two values counts, so a guess could send a key to the
+        // wrong pod. But browsers send two cookies of one name if their paths differ, the more
+        // specific one first.
+        if differs && !matches!(self, Self::Cookie(_)) {
+            let message = format!("{self} has several different values; send only one");
+            return Err(Reason::BadRequest.because(message));
+        }
+        Ok(first
+            .filter(|key| !key.is_empty())
+            .map(|key| slot_of_key(&key)))
+    }
+
+    /// All that stands in the key's place, in any request.
+    pub fn values<'a>(&self, request: &'a Parts) -> Vec<Key<'a>> {
+        let mut values = Vec::new();
+        self.for_each_value(request, |value| values.push(value));
+        values
+    }
+
+    fn for_each_value<'a>(&self, request: &'a Parts, found: impl FnMut(Key<'a>)) {
+        let lines = |name| {
             request
                 .headers
                 .get_all(name)
@@ -40,45 +67,32 @@ impl KeySource {
                 .map(HeaderValue::as_bytes)
         };
         let path = request.uri.path();
-        let key = match self {
-            Self::Header(name) => self.only(values(name).map(Cow::from))?,
+        match self {
+            Self::Header(name) => lines(name.clone()).map(Cow::from).for_each(found),
             Self::Query(name) => {
                 let pairs = form_urlencoded(request.uri.query().unwrap_or_default());
-                let named = pairs.filter(|(found, _)| **found == *name.as_bytes());
-                self.only(named.map(|(_, value)| value))?
+                let named = pairs.filter(|(other, _)| **other == *name.as_bytes());
+                named.map(|(_, value)| value).for_each(found);
             }
-            // Browsers send two cookies of one name if their paths differ, the more specific one
-            // first.
-            Self::Cookie(name) => {
-                let mut lines = request.headers.get_all(COOKIE).iter();
-                lines.find_map(|line| cookie(line.as_bytes(), name))
-            }
+            Self::Cookie(name) => lines(COOKIE)
+                .flat_map(|line| cookies(line, name))
+                .for_each(found),
             Self::PathSegment(number) => {
                 let mut segments = path.split('/').filter(|segment| !segment.is_empty());
-                segments
-                    .nth(number.get() - 1)
-                    .map(|it| decode(it.as_bytes()))
+                let segment = segments.nth(number.get() - 1);
+                segment
+                    .map(str::as_bytes)
+                    .map(decode)
+                    .into_iter()
+                    .for_each(found);
             }
-            Self::Path => Some(decode(path.as_bytes())),
-            Self::Host => request.headers.get(HOST).and_then(host),
-        };
-        Ok(key
-            .filter(|key| !key.is_empty())
-            .map(|key| slot_of_key(&key)))
-    }
-
-    /// Frameworks disagree on which of two values counts, so a guess could send a key to the wrong
-    /// pod.
-    fn only<'a>(
-        &self,
-        mut keys: impl Iterator<Item = Key<'a>>,
-    ) -> Result<Option<Key<'a>>, Refusal> {
-        let first = keys.next();
-        if keys.any(|other| Some(other) != first) {
-            let message = format!("{self} has several different values; send only one");
-            return Err(Reason::BadRequest.because(message));
+            Self::Path => once(decode(path.as_bytes())).for_each(found),
+            Self::Host => {
+                let in_target = request.uri.authority().map(|host| host.as_str().as_bytes());
+                let named = in_target.or_else(|| lines(HOST).next());
+                named.and_then(host).into_iter().for_each(found);
+            }
         }
-        Ok(first)
     }
 }
 
@@ -107,15 +121,16 @@ fn form_urlencoded(query: &str) -> impl Iterator<Item = (Key<'_>, Key<'_>)> {
     pairs.map(|(name, value)| (part(name), part(value)))
 }
 
-fn cookie<'a>(line: &'a [u8], name: &str) -> Option<Key<'a>> {
-    let mut pairs = line.split(|byte| *byte == b';').map(<[u8]>::trim_ascii);
-    match pairs.find_map(|pair| pair.strip_prefix(name.as_bytes())?.strip_prefix(b"="))? {
-        [b'"', value @ .., b'"'] | value => Some(decode(value)),
-    }
+fn cookies<'a>(line: &'a [u8], name: &str) -> impl Iterator<Item = Key<'a>> {
+    let pairs = line.split(|byte| *byte == b';').map(<[u8]>::trim_ascii);
+    let values = pairs.filter_map(|pair| pair.strip_prefix(name.as_bytes())?.strip_prefix(b"="));
+    values.map(|value| match value {
+        [b'"', value @ .., b'"'] | value => decode(value),
+    })
 }
 
-fn host(value: &HeaderValue) -> Option<Key<'static>> {
-    let authority = Authority::try_from(value.as_bytes()).ok()?;
+fn host(value: &[u8]) -> Option<Key<'static>> {
+    let authority = Authority::try_from(value).ok()?;
     let name = authority.host().trim_end_matches('.');
     Some(name.as_bytes().to_ascii_lowercase().into())
 }

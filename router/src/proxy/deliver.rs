@@ -18,6 +18,7 @@ use super::prepare::{Prepared, broken_body};
 use crate::agent;
 use crate::message::error::{Interruption, Reason, Refusal};
 use crate::message::request::{self, Kind};
+use crate::telemetry::access_log::Entry;
 use crate::upstream::RECONNECT_PAUSE;
 use crate::upstream::connection::{self, Connection, SendError};
 use crate::upstream::idle::Requester;
@@ -64,6 +65,7 @@ pub async fn deliver(
     mut head: Box<Parts>,
     upload: &Upload,
     mut now: Instant,
+    mut entry: Option<&mut Entry>,
 ) -> Result<Delivery, Refusal> {
     let version = head.version;
     let may_repeat = head.method.is_safe() && upload.length() == Some(0);
@@ -84,6 +86,9 @@ pub async fn deliver(
             let (slot, assignment) = (exchange.route.slot, &exchange.route.assignment);
             let previous_owner = assignment.previous_owner();
             request::add_ownership(&mut head.headers, slot, assignment.token, previous_owner);
+        }
+        if let Some(entry) = &mut entry {
+            entry.sent(&exchange.route, exchange.has_key);
         }
         let mut cutoff = (prepared.kind == Kind::Grpc)
             .then(|| Box::new(Cutoff::new(&exchange, &head, upload.progress())));
@@ -114,6 +119,9 @@ pub async fn deliver(
                 Box::pin(retries.after_error(error, connection, &exchange, upload)).await?
             }
         };
+        if let Some(entry) = &mut entry {
+            entry.repeated();
+        }
         request::remove_ownership(&mut head.headers);
         now = Instant::now();
     }

@@ -34,6 +34,7 @@ pub struct Metrics {
     pub parked: Histogram,
     pub unparked: IntCounter,
     pub late_moves: IntCounter,
+    pub access_log_dropped: IntCounter,
     running_by_owner: IntGaugeVec,
     streams_by_owner: IntGaugeVec,
     pub connections: IntGauge,
@@ -123,6 +124,10 @@ impl Metrics {
             late_moves: counter(
                 "late_moves_total",
                 "Moves whose map had not come when their slots had been parked for 3 s.",
+            )?,
+            access_log_dropped: counter(
+                "access_log_dropped_total",
+                "Lines of the access log that stdout did not take in time.",
             )?,
             running_by_owner: by_owner(
                 "owner_running_requests",

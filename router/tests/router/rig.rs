@@ -136,6 +136,7 @@ impl Process {
             .env("SLOTMESH_ROUTER_KEY", "pathSegment:1")
             .env("SLOTMESH_ROUTER_WAIT_SECONDS", "60")
             .args(usual.split(' ').chain(flags.split_whitespace()))
+            .stdout(Stdio::piped())
             .stderr(Stdio::piped())
             .spawn()
             .unwrap();

@@ -432,7 +432,7 @@ pub fn make_room_for(cluster: &mut Value, at: &str) {
         spec["router"] = json!({
             "key": {"cookie": "sid"}, "missingKey": "Reject", "ownerProtocol": "HTTP2",
             "drainSeconds": 300, "service": {"annotations": {"a": "b"}}, "replicas": 3,
-            "resources": spec["agent"]["resources"], "podOverrides": {},
+            "resources": spec["agent"]["resources"], "podOverrides": {}, "accessLog": true,
         });
         spec["balancing"] = json!({"keepSlotsInUse": {"idleSeconds": 60, "maxWaitSeconds": 600}});
     } else if at == "/spec/router/cookie" {

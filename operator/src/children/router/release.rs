@@ -1,5 +1,6 @@
 //! What a cluster's routers can do. Those of 0.2.0 exit on `missingKey: Assign`, and pass the paths
-//! that later ones answer themselves on to the application. Those of 0.3.0 ignore `router.cookie`.
+//! that later ones answer themselves on to the application. Those of 0.3.0 ignore `router.cookie`
+//! and `router.accessLog`.
 //!
 //! The name of an image does not tell its version. But routers run the image of the agents, and the
 //! wire version of the map tells theirs.
@@ -14,7 +15,7 @@ pub enum Release {
     /// It does all that the spec can ask for.
     Current,
     /// Some agents are of 0.3.0, so it may be too.
-    WithoutCookieSettings,
+    WithoutNewestSettings,
     /// Some agents are of 0.2.0 or older, so it may be too.
     Older,
     /// `podOverrides` give routers and agents different images, so it may be of any release.
@@ -39,7 +40,7 @@ impl Release {
             } else if wire_version < WIRE_VERSION_WITH_SESSIONS {
                 Self::Older
             } else if wire_version < WIRE_VERSION_WITH_FOLDERS {
-                Self::WithoutCookieSettings
+                Self::WithoutNewestSettings
             } else {
                 Self::Current
             },
@@ -48,7 +49,7 @@ impl Release {
 
     #[must_use]
     pub fn is_after_0_2(self) -> bool {
-        matches!(self, Self::Current | Self::WithoutCookieSettings)
+        matches!(self, Self::Current | Self::WithoutNewestSettings)
     }
 }
 
@@ -67,8 +68,15 @@ pub fn newer_settings(cluster: &GossipCluster, release: Release) -> Vec<&'static
     ];
     let after_0_2 = after_0_2.into_iter().filter(|_| !release.is_after_0_2());
     let has_cookie = router.is_some_and(|router| router.cookie.is_some());
-    let after_0_3 = (has_cookie && release != Release::Current).then_some("router.cookie");
-    after_0_2.chain([after_0_3]).flatten().collect()
+    let logs = router.is_some_and(|router| router.access_log == Some(true));
+    let after_0_3 = [
+        has_cookie.then_some("router.cookie"),
+        logs.then_some("router.accessLog"),
+    ];
+    let after_0_3 = after_0_3
+        .into_iter()
+        .filter(|_| release != Release::Current);
+    after_0_2.chain(after_0_3).flatten().collect()
 }
 
 fn image_in<'a>(overrides: &'a Value, container: &str) -> Option<&'a str> {
@@ -96,7 +104,7 @@ mod tests {
             (None, 0, None),
             (None, 5, Some(Release::Current)),
             (Some(5), 0, Some(Release::Current)),
-            (Some(5), 4, Some(Release::WithoutCookieSettings)),
+            (Some(5), 4, Some(Release::WithoutNewestSettings)),
             (Some(3), 0, Some(Release::Older)),
             (Some(4), 3, Some(Release::Older)),
         ] {

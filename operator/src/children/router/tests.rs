@@ -16,6 +16,7 @@ fn specs(parent: &Parent<'_>, mut router: Value) -> Result<[Value; 3], PodOverri
 fn with_newer_settings(release: Option<Release>) -> Vec<Child> {
     let router = json!({
         "key": {"cookie": "sid"}, "missingKey": "Assign", "drainSeconds": 9,
+        "accessLog": true,
         "service": {"annotations": {"cloud.google.com/neg": "{}"}},
     });
     let router = serde_json::from_value(router).unwrap();
@@ -33,7 +34,7 @@ fn with_newer_settings(release: Option<Release>) -> Vec<Child> {
 fn a_router_gets_only_settings_that_its_release_can_run_with() {
     for (release, missing_key, probed_port) in [
         (Release::Current, "Assign", "http"),
-        (Release::WithoutCookieSettings, "Assign", "http"),
+        (Release::WithoutNewestSettings, "Assign", "http"),
         (Release::Older, "AnyOwner", "metrics"),
         (Release::Unknown, "AnyOwner", "metrics"),
     ] {
@@ -44,6 +45,7 @@ fn a_router_gets_only_settings_that_its_release_can_run_with() {
             ("MISSING_KEY", missing_key),
             ("DRAIN_SECONDS", "9"),
             ("IDLE_SECONDS", "60"),
+            ("ACCESS_LOG", "true"),
         ] {
             let variable = json!({"name": format!("SLOTMESH_ROUTER_{name}"), "value": value});
             assert!(

@@ -122,7 +122,7 @@ impl Routers {
         let release = self.release?;
         let cause = match release {
             Release::Current => return None,
-            Release::WithoutCookieSettings => {
+            Release::WithoutNewestSettings => {
                 "routers run the agents' image, and some agents are of 0.3.0; unless a roll-out is \
                  under way, raise agent.image here or in the chart"
             }
@@ -233,12 +233,14 @@ mod tests {
         let (_, message) = routers.outdated(&asking).unwrap();
         let all = "router.missingKey: Assign, router.drainSeconds, balancing.keepSlotsInUse;";
         assert!(message.contains(all), "{message}");
-        routers.release = Some(Release::WithoutCookieSettings);
+        routers.release = Some(Release::WithoutNewestSettings);
         assert_eq!(routers.outdated(&asking), None);
 
-        asking.spec.router.as_mut().unwrap().cookie = Some(Default::default());
+        let router = asking.spec.router.as_mut().unwrap();
+        (router.cookie, router.access_log) = (Some(Default::default()), Some(true));
         let (_, message) = routers.outdated(&asking).unwrap();
-        assert!(message.contains("than 0.3.0: router.cookie;"), "{message}");
+        let newest = "than 0.3.0: router.cookie, router.accessLog;";
+        assert!(message.contains(newest), "{message}");
         routers.release = Some(Release::Current);
         assert_eq!(routers.outdated(&asking), None);
     }

@@ -1,0 +1,177 @@
+//! What the access log takes from a request: text of a limited length, and never the key, because
+//! a key can be a secret.
+
+use std::cmp::Reverse;
+
+use hyper::header::HeaderValue;
+use hyper::http::request::Parts;
+use percent_encoding::percent_decode;
+use serde::Serialize;
+
+use crate::message::key::KeySource;
+use crate::message::tag;
+
+/// Stands in the place of the key.
+const MASK: &str = "*";
+/// Each value costs a search through the path. A request with more is logged without its texts.
+const KEY_VALUES_MAX: usize = 8;
+const METHOD_BYTES_MAX: usize = 32;
+const PATH_BYTES_MAX: usize = 512;
+const REQUEST_ID_BYTES_MAX: usize = 128;
+
+#[derive(Serialize)]
+pub struct LoggedRequest {
+    method: String,
+    path: String,
+    trace_id: Option<String>,
+    parent_id: Option<String>,
+    request_id: Option<String>,
+}
+
+impl LoggedRequest {
+    pub fn of(request: &Parts, key: &KeySource) -> Self {
+        let secrets = secrets(request, key);
+        let hide = |text: String| match &secrets {
+            Some(secrets) => secrets
+                .iter()
+                .fold(text, |text, secret| text.replace(secret, MASK)),
+            None => MASK.into(),
+        };
+        let header = |name| request.headers.get(name).map(HeaderValue::as_bytes);
+        let path = hide(decoded(request.uri.path().as_bytes()));
+        // Servlet containers put the session there, also if the request has no cookie.
+        let path = path.split(';').next().unwrap_or_default();
+        // Ids that the mask has touched are no ids any more.
+        let traceparent = header("traceparent").map(|value| hide(text(value)));
+        let (trace_id, parent_id) = traceparent.as_deref().and_then(trace_ids).unzip();
+        let request_id = header("x-request-id").map(|value| hide(text(value)));
+        Self {
+            method: cut(request.method.as_str(), METHOD_BYTES_MAX),
+            path: cut(path, PATH_BYTES_MAX),
+            trace_id,
+            parent_id,
+            request_id: request_id.map(|id| cut(&id, REQUEST_ID_BYTES_MAX)),
+        }
+    }
+}
+
+/// Each spelling of each value of the key, the longest first. `None` if there are too many.
+fn secrets(request: &Parts, key: &KeySource) -> Option<Vec<String>> {
+    let values = key.values(request);
+    if values.len() > KEY_VALUES_MAX {
+        return None;
+    }
+    let ids = values
+        .iter()
+        .flat_map(|value| [value, tag::untagged(value).unwrap_or(value)]);
+    let mut secrets = Vec::from_iter(ids.flat_map(|id| [text(id), decoded(id)]));
+    // Neither an empty value nor the path `/` is a secret.
+    secrets.retain(|secret| !matches!(secret.as_str(), "" | "/"));
+    secrets.sort_by_key(|secret| Reverse(secret.len()));
+    secrets.dedup();
+    Some(secrets)
+}
+
+fn text(bytes: &[u8]) -> String {
+    String::from_utf8_lossy(bytes).into_owned()
+}
+
+fn decoded(bytes: &[u8]) -> String {
+    percent_decode(bytes).decode_utf8_lossy().into_owned()
+}
+
+fn cut(text: &str, bytes_max: usize) -> String {
+    let kept = text.get(..text.floor_char_boundary(bytes_max));
+    kept.unwrap_or_default().to_owned()
+}
+
+/// The header has version, trace id, parent id and flags (W3C Trace Context, section 3.2).
+fn trace_ids(traceparent: &str) -> Option<(String, String)> {
+    let mut fields = traceparent.split('-').skip(1);
+    let mut id = |digits: usize| {
+        let is_id =
+            |id: &&str| id.len() == digits && id.bytes().all(|byte| byte.is_ascii_hexdigit());
+        fields.next().filter(is_id).map(str::to_owned)
+    };
+    id(32).zip(id(16))
+}
+
+#[cfg(test)]
+mod tests {
+    use hyper::Request;
+
+    use super::*;
+    use crate::message::headers;
+
+    fn logged(key: &str, target: &str, lines: &str) -> LoggedRequest {
+        let (mut request, ()) = Request::get(target).body(()).unwrap().into_parts();
+        request.headers = headers::text::parse(lines);
+        LoggedRequest::of(&request, &key.parse().unwrap())
+    }
+
+    #[test]
+    fn no_path_shows_the_key() {
+        for (key, target, lines, path) in [
+            (
+                "pathSegment:2",
+                "/rooms/sesame/files?a=b",
+                "",
+                "/rooms/*/files",
+            ),
+            (
+                "pathSegment:2",
+                "//rooms/ses%61me/sesame.txt",
+                "",
+                "//rooms/*/*.txt",
+            ),
+            ("pathSegment:1", "/open%2Fsesame;v=1/x", "", "/*/x"),
+            ("pathSegment:1", "/%ff%fe/x", "", "/*/x"),
+            ("path", "/notes/sesame", "", "*"),
+            ("path", "/", "", "/"),
+            ("header:room", "/rooms/a%20b", "room: a b", "/rooms/*"),
+            ("header:room", "/rooms/a%20b", "room: a%20b", "/rooms/*"),
+            (
+                "header:room",
+                "/one/one-two",
+                "room: one\nroom: one-two",
+                "/*/*",
+            ),
+            ("header:room", "/s/sesame", "room: {sm.00001}sesame", "/s/*"),
+            ("header:room", "/rooms", "room: ", "/rooms"),
+            ("header:room", "/rooms", &"room: x\n".repeat(9), "*"),
+            ("query:room", "/r/a%20b?room=a+b", "", "/r/*"),
+            (
+                "cookie:sid",
+                "/x/second",
+                "cookie: sid=first; sid=second",
+                "/x/*",
+            ),
+            ("cookie:JSESSIONID", "/cart;jsessionid=sesame", "", "/cart"),
+            ("host", "/t/acme.example", "host: acme.example:80", "/t/*"),
+            ("host", "http://acme.example/t/acme.example", "", "/t/*"),
+        ] {
+            assert_eq!(logged(key, target, lines).path, path, "{key} {target}");
+        }
+    }
+
+    #[test]
+    fn ids_are_logged_unless_they_are_malformed_or_the_key() {
+        let (trace, parent) = ("0123456789abcdef".repeat(2), "fedcba9876543210");
+        let lines = format!("traceparent: 00-{trace}-{parent}-01\nx-request-id: r-77");
+        let ids = |key, lines: &str| {
+            let logged = logged(key, "/", lines);
+            [logged.trace_id, logged.parent_id, logged.request_id].map(Option::unwrap_or_default)
+        };
+        assert_eq!(ids("path", &lines), [&trace, parent, "r-77"]);
+        assert_eq!(ids("header:traceparent", &lines), ["", "", "r-77"]);
+        assert_eq!(ids("header:x-request-id", &lines), [&trace, parent, "*"]);
+        assert_eq!(ids("path", "traceparent: 00-\"x\"-1-01"), ["", "", ""]);
+    }
+
+    #[test]
+    fn a_long_path_is_cut_only_after_the_key_is_hidden() {
+        let before = "%C3%A9".repeat(253);
+        let logged = logged("pathSegment:2", &format!("/{before}/sesame/{before}"), "");
+        assert_eq!(logged.path, format!("/{}/*/é", "é".repeat(253)));
+    }
+}

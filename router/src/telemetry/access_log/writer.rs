@@ -1,0 +1,77 @@
+//! Writes lines on a thread of its own, so that a stdout that blocks delays no request.
+
+use std::io::{self, Write};
+use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+
+use prometheus::IntCounter;
+use tokio::time::{sleep, timeout};
+
+/// About 3 MB, and enough for a third of a second at the router's highest rate.
+const QUEUED_LINES_MAX: usize = 10_000;
+const LINES_A_WRITE_MAX: usize = 256;
+const FLUSH_WAIT: Duration = Duration::from_secs(1);
+
+pub struct AccessLog {
+    queue: SyncSender<Queued>,
+    dropped: IntCounter,
+    /// Each line refers to this until it is written.
+    unwritten: Arc<()>,
+}
+
+struct Queued {
+    line: Vec<u8>,
+    _unwritten: Weak<()>,
+}
+
+impl AccessLog {
+    pub fn start(dropped: IntCounter) -> io::Result<Self> {
+        let (queue, lines) = sync_channel(QUEUED_LINES_MAX);
+        let failed = dropped.clone();
+        std::thread::Builder::new()
+            .name("access-log".into())
+            .spawn(move || write_all(&lines, &failed))?;
+        Ok(Self {
+            queue,
+            dropped,
+            unwritten: Arc::default(),
+        })
+    }
+
+    pub(super) fn write(&self, mut line: Vec<u8>) {
+        line.push(b'\n');
+        let queued = Queued {
+            line,
+            _unwritten: Arc::downgrade(&self.unwritten),
+        };
+        if self.queue.try_send(queued).is_err() {
+            self.dropped.inc();
+        }
+    }
+
+    /// Gives stdout a moment to take the last lines before the router ends.
+    pub async fn flush(&self) {
+        let written = async {
+            while Arc::weak_count(&self.unwritten) > 0 {
+                sleep(Duration::from_millis(10)).await;
+            }
+        };
+        let _ = timeout(FLUSH_WAIT, written).await;
+    }
+}
+
+fn write_all(lines: &Receiver<Queued>, failed: &IntCounter) {
+    let mut bytes = Vec::new();
+    for first in lines {
+        let mut batch = vec![first];
+        batch.extend(lines.try_iter().take(LINES_A_WRITE_MAX - 1));
+        bytes.clear();
+        for queued in &batch {
+            bytes.extend_from_slice(&queued.line);
+        }
+        if io::stdout().write_all(&bytes).is_err() {
+            failed.inc_by(batch.len() as u64);
+        }
+    }
+}
