@@ -2506,10 +2506,13 @@ spec:
           startupProbe:
             httpGet: {path: /livez, port: metrics}
             periodSeconds: 1
+            timeoutSeconds: 10
             failureThreshold: 60
           livenessProbe:
             httpGet: {path: /livez, port: metrics}
             periodSeconds: 10
+            timeoutSeconds: 10
+            failureThreshold: 6
           readinessProbe:
             httpGet: {path: /readyz, port: metrics}
             periodSeconds: 2

@@ -87,10 +87,14 @@ spec:
           startupProbe:
             httpGet: {path: /livez, port: metrics}
             periodSeconds: 1
+            timeoutSeconds: 10
             failureThreshold: 60
+          {{- /* On a starved node a healthy operator can take seconds to answer. */}}
           livenessProbe:
             httpGet: {path: /livez, port: metrics}
             periodSeconds: 10
+            timeoutSeconds: 10
+            failureThreshold: 6
           readinessProbe:
             httpGet: {path: /readyz, port: metrics}
             periodSeconds: 2

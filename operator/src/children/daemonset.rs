@@ -7,7 +7,7 @@ use slotmesh_api::{AgentResources, AgentSpec, UpdateSpec, UpdateType, names};
 use slotmesh_mesh::lease::Terms;
 
 use super::overrides::{self, PodOverridesError};
-use super::pod::{add_load_token, container_security, from_field, pod_security};
+use super::pod::{add_load_token, container_security, from_field, liveness_probe, pod_security};
 use super::{Child, DAEMON_SET, Parent, child, labels, platforms, valkey};
 
 /// Lifetime of a projected token; the kubelet renews it.
@@ -145,10 +145,11 @@ fn resources(wanted: Option<&AgentResources>) -> Value {
 }
 
 fn container(parent: &Parent<'_>) -> Value {
-    let probe = |path: &str, seconds: u32, failures: u32| {
+    let probe = |path: &str, timeout_seconds: u32, failures: u32| {
         json!({
             "httpGet": {"path": path, "port": "http"},
-            "periodSeconds": seconds,
+            "periodSeconds": 1,
+            "timeoutSeconds": timeout_seconds,
             "failureThreshold": failures,
         })
     };
@@ -173,8 +174,8 @@ fn container(parent: &Parent<'_>) -> Value {
             {"name": "metrics", "containerPort": names::PORT_METRICS, "protocol": "TCP"},
         ],
         "resources": resources(parent.agent.resources.as_ref()),
-        "startupProbe": probe("/livez", 1, 60),
-        "livenessProbe": probe("/livez", 10, 3),
+        "startupProbe": probe("/livez", 10, 60),
+        "livenessProbe": liveness_probe("http"),
         "readinessProbe": probe("/readyz", 1, 3),
         "securityContext": container_security(),
         "volumeMounts": [

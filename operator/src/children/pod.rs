@@ -18,6 +18,17 @@ pub(super) fn container_security() -> Value {
     })
 }
 
+/// Only a process that hangs is to be restarted. On a starved node a healthy one can take seconds
+/// to answer, and a restart would add to the load. So it needs one answer in a minute.
+pub(super) fn liveness_probe(port: &str) -> Value {
+    json!({
+        "httpGet": {"path": "/livez", "port": port},
+        "periodSeconds": 10,
+        "timeoutSeconds": 10,
+        "failureThreshold": 6,
+    })
+}
+
 pub(super) fn from_field(name: &str, path: &str) -> Value {
     json!({"name": name, "valueFrom": {"fieldRef": {"fieldPath": path}}})
 }

@@ -13,7 +13,7 @@ use slotmesh_api::{
 use slotmesh_mesh::seal::SealKey;
 
 use super::overrides::{self, PodOverridesError};
-use super::pod::{add_load_token, container_security, from_field, pod_security};
+use super::pod::{add_load_token, container_security, from_field, liveness_probe, pod_security};
 use super::{
     Child, DEPLOYMENT, DISRUPTION_BUDGET, Kind, Parent, SERVICE, child, labels, platforms,
 };
@@ -186,14 +186,12 @@ fn container(
     is_after_0_2: bool,
 ) -> Value {
     // A router that is merely busy must stay: without it the others would be busier still.
-    let probe = |path: &str, seconds: u32| {
-        json!({
-            "httpGet": {"path": path, "port": "metrics"},
-            "periodSeconds": seconds,
-            "timeoutSeconds": 5,
-            "failureThreshold": 3,
-        })
-    };
+    let on_metrics_port = json!({
+        "httpGet": {"path": "/readyz", "port": "metrics"},
+        "periodSeconds": 1,
+        "timeoutSeconds": 5,
+        "failureThreshold": 3,
+    });
     // GKE checks a Service's pods by their readiness probe if that is on the serving port, and
     // refuses a time-out that is longer than the period.
     let on_serving_port = json!({
@@ -217,8 +215,8 @@ fn container(
             {"name": "metrics", "containerPort": names::PORT_METRICS, "protocol": "TCP"},
         ],
         "resources": resources,
-        "livenessProbe": probe("/livez", 10),
-        "readinessProbe": if is_after_0_2 { on_serving_port } else { probe("/readyz", 1) },
+        "livenessProbe": liveness_probe("metrics"),
+        "readinessProbe": if is_after_0_2 { on_serving_port } else { on_metrics_port },
         "securityContext": container_security(),
     })
 }
