@@ -192,7 +192,7 @@ impl SlotsInUse {
 
         let mut free = departing
             .stopped
-            .union(&self.overdue_without_parking(facts));
+            .union(&self.overdue_without_parking(facts, &departing));
         free = free.union(&parked.intersection(&departing.overdue));
         if !conditions.in_transit {
             free = free.union(&parked.difference(&in_use));
@@ -281,7 +281,7 @@ impl SlotsInUse {
         }
         let moves_now = departing
             .stopped
-            .union(&self.overdue_without_parking(facts));
+            .union(&self.overdue_without_parking(facts, departing));
         self.to_park = moving
             .intersection(&departing.of_living)
             .difference(&moves_now);
@@ -292,10 +292,13 @@ impl SlotsInUse {
         }
     }
 
-    /// The overdue slots that have waited for the routers as long as they can.
-    fn overdue_without_parking(&self, facts: &Facts<'_>) -> SlotSet {
+    /// The overdue slots that have waited for the routers as long as they can. Those that another
+    /// map has moved in the meantime are overdue no longer.
+    fn overdue_without_parking(&self, facts: &Facts<'_>, departing: &DepartingSlots) -> SlotSet {
         match &self.overdue {
-            Some((slots, limit)) if facts.has_passed(*limit) => slots.clone(),
+            Some((slots, limit)) if facts.has_passed(*limit) => {
+                slots.intersection(&departing.overdue)
+            }
             _ => SlotSet::empty(),
         }
     }

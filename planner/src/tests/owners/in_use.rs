@@ -169,6 +169,22 @@ fn a_deadline_parks_the_slots_in_use_and_does_not_wait_for_a_poll_that_never_end
 }
 
 #[test]
+fn overdue_slots_stay_with_the_pod_that_an_unconfirmed_map_gave_them_to() {
+    let mut cell = Cell::in_use(3, 300);
+    let ends_at = cell.now + 30_000;
+    (cell.pod(101).ending, cell.pod(101).ends_at) = (true, Some(at(ends_at)));
+    cell.run();
+    cell.until_parking();
+    cell.now = ends_at - 1000;
+    let unconfirmed = cell.planner.propose(at(cell.now)).unwrap().unwrap();
+    cell.planner.reload(Some(unconfirmed.map), at(cell.now));
+    cell.pod(102).capacity = 10;
+    cell.update_planner();
+    let next = cell.planner.propose(at(cell.now + 500)).unwrap().unwrap();
+    assert_eq!(next.moves, 0);
+}
+
+#[test]
 fn a_terminating_pod_that_nobody_relieves_may_end_while_its_slots_are_idle() {
     let mut cell = Cell::in_use(2, 1);
     let busy = if cell.used().contains_key("rooms-101") {
