@@ -12,6 +12,7 @@ use std::collections::BTreeMap;
 
 use slotmesh_mesh::identity::Uid;
 use slotmesh_mesh::map::Transfer;
+use slotmesh_mesh::owners::Succession;
 use slotmesh_mesh::slot::SlotSet;
 
 use crate::checker::check;
@@ -222,6 +223,11 @@ fn describe(draft: &mut Draft, losers: &BTreeMap<Uid, Role>, ownerless: &SlotSet
             None if lost == owner.slots => changes.drained.push(owner.name.clone()),
             None => {}
         }
+    }
+    for Succession { owner, slots, .. } in &draft.successions {
+        let victim = changes.victims.iter().find(|((uid, _), _)| uid == owner);
+        let victim = victim.map(|(victim, _)| (victim.clone(), slots.clone()));
+        changes.failed_successors.extend(victim);
     }
     let of_victims = changes.victims.iter().map(|(_, slots)| slots).collect();
     let had_owners = draft.moved.intersection(&draft.before.owned());

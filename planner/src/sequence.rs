@@ -79,8 +79,17 @@ impl DeathSequences {
         if changes.victims.len() > 1 && changes.dead().is_empty() {
             self.failed_together = Some(now);
         }
+        self.add_deaths(now, &changes.victims);
+        self.add_deaths(now, &changes.failed_successors);
+        self.sequences
+            .retain(|it| !it.slots.is_empty() && !it.victims.is_empty());
+        self.sequences
+            .drain(..self.sequences.len().saturating_sub(SEQUENCES_MAX));
+    }
+
+    fn add_deaths(&mut self, now: Instant, victims: &[(Victim, SlotSet)]) {
         let mut fresh = Vec::new();
-        for (victim, slots) in &changes.victims {
+        for (victim, slots) in victims {
             let mut first = Sequence {
                 slots: slots.clone(),
                 victims: vec![victim.clone()],
@@ -96,14 +105,10 @@ impl DeathSequences {
             fresh.push(first);
         }
         self.sequences.extend(fresh);
-        self.sequences
-            .retain(|it| !it.slots.is_empty() && !it.victims.is_empty());
-        self.sequences
-            .drain(..self.sequences.len().saturating_sub(SEQUENCES_MAX));
     }
 
     /// Until when the next death may be the third in a chain. Pods that failed together count as a
-    /// chain too: one may have been the other's first successor, which no map shows.
+    /// chain too, because the order of their deaths may be unknown.
     pub(crate) fn suspected_until(&self) -> Option<Instant> {
         let chains = self.sequences.iter();
         let chains = chains.filter(|sequence| sequence.victims.len() + 1 >= SEQUENCE_DEATHS);

@@ -36,7 +36,7 @@ use slotmesh_mesh::identity::Uid;
 use slotmesh_mesh::lease::Terms;
 use slotmesh_mesh::load::LoadReport;
 use slotmesh_mesh::map::{Map, Protocol, WIRE_VERSION_WITH_TRANSFERS};
-use slotmesh_mesh::owners::{first_successors, has_first_successors, provisional_owners};
+use slotmesh_mesh::owners::{Succession, has_first_successors, provisional_owners};
 use slotmesh_mesh::slot::SlotSet;
 use slotmesh_mesh::time::Instant;
 
@@ -54,6 +54,7 @@ use crate::owners::quarantine::Quarantine;
 use crate::owners::{self, JudgedCell, Role, listing};
 use crate::placement::in_use::{Conditions, PinnedSlots, SlotsInUse};
 use crate::placement::loads::LoadBalance;
+use crate::placement::provisional::Replacements;
 use crate::placement::rollout::Rollout;
 use crate::placement::{Group, provisional};
 use crate::plan::{Move, Reach};
@@ -346,23 +347,25 @@ impl Stages {
     ) -> Result<(), PlanError> {
         let groups = placement.groups.into_iter();
         for (mut group, drafts) in groups.zip(drafts.chunks_mut(placement.group_size)) {
-            for Draft {
-                before,
-                successions,
-                ..
-            } in &mut *drafts
-            {
-                let replaced = provisional::replaced(facts, before);
-                if !replaced.is_empty() {
-                    *successions = first_successors(before, &replaced);
-                    let mut owners = provisional_owners(before, &replaced);
-                    // Leave out quarantined slots: the hash would send them to the same pod again,
-                    // and the harmful one could never be isolated.
-                    owners
-                        .values_mut()
-                        .for_each(|it| it.remove(&placement.suspects));
-                    group.assign_provisional(owners);
+            for draft in &mut *drafts {
+                let Replacements {
+                    replaced,
+                    successions,
+                } = provisional::replacements(facts, &draft.before);
+                let mut owners = provisional_owners(&draft.before, &replaced);
+                if replaced.is_empty() {
+                    for Succession { owner, slots, .. } in &successions {
+                        let gained = owners.entry(*owner).or_default();
+                        *gained = gained.union(slots);
+                    }
                 }
+                // Leave out quarantined slots: the hash would send them to the same pod again, and
+                // the harmful one could never be isolated.
+                owners
+                    .values_mut()
+                    .for_each(|it| it.remove(&placement.suspects));
+                group.assign_provisional(owners);
+                draft.successions = successions;
             }
             let (moves, load_gain) = match placement.balances {
                 true => self.balance(facts, &group)?,

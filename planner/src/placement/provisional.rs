@@ -5,18 +5,29 @@ use std::collections::{BTreeMap, BTreeSet};
 use slotmesh_mesh::identity::Uid;
 use slotmesh_mesh::map::Map;
 use slotmesh_mesh::owners::{
-    OwnerHealth, PodState, has_first_successors, is_single_death, provisional_after,
+    OwnerHealth, PodState, Succession, first_successors, has_first_successors, is_single_death,
+    provisional_after,
 };
+use slotmesh_mesh::time::Instant;
 
 use crate::draft::Draft;
 use crate::facts::Facts;
 
-/// The owners of a recorded map that agents have replaced by now. An operator that has just begun
-/// to lead cannot know when earlier deaths happened, and assumes that those owners were replaced.
-pub(crate) fn replaced(facts: &Facts<'_>, map: &Map) -> BTreeSet<Uid> {
+/// What agents have made of the deaths that a recorded map does not show yet.
+#[derive(Default)]
+pub(crate) struct Replacements {
+    /// The dead owners all of whose slots have provisional owners by now.
+    pub(crate) replaced: BTreeSet<Uid>,
+    /// The first successors that agents may have named, also those that have died since.
+    pub(crate) successions: Vec<Succession>,
+}
+
+/// An operator that has just begun to lead cannot know when earlier deaths happened, and assumes
+/// that those owners were replaced.
+pub(crate) fn replacements(facts: &Facts<'_>, map: &Map) -> Replacements {
     let (observed, after) = (facts.observations.of(&map.cell), provisional_after(map));
     if map.leases.is_some() || observed.failed.is_empty() && observed.owners.is_empty() {
-        return BTreeSet::new();
+        return Replacements::default();
     }
     let mut died_at = BTreeMap::new();
     for (member, owner) in map.owners() {
@@ -27,10 +38,23 @@ pub(crate) fn replaced(facts: &Facts<'_>, map: &Map) -> BTreeSet<Uid> {
             died_at.extend(verdict.or(probed).map(|since| (owner.uid, since)));
         }
     }
-    if !is_single_death(map, &died_at.keys().copied().collect()) {
-        died_at.retain(|_, since| facts.now >= *since + after || *since < observed.began + after);
+    let died = |when: &dyn Fn(Instant) -> bool| -> BTreeSet<Uid> {
+        let dead = died_at.iter().filter(|(_, since)| when(**since));
+        dead.map(|(uid, _)| *uid).collect()
+    };
+    let mut replaced = died(&|_| true);
+    if !is_single_death(map, &replaced) {
+        replaced = died(&|since| facts.now >= since + after || since < observed.began + after);
     }
-    died_at.into_keys().collect()
+    // Agents have taken the first of several deaths for a single one.
+    let first = died(&|since| died_at.values().all(|other| since <= *other));
+    let is_first_named =
+        replaced.is_empty() && !map.delays_successors && is_single_death(map, &first);
+    let named = if is_first_named { &first } else { &replaced };
+    Replacements {
+        successions: first_successors(map, named),
+        replaced,
+    }
 }
 
 /// Raises the epoch of each draft above the provisional tokens that agents may have issued. They
@@ -45,7 +69,7 @@ pub(crate) fn outrank_tokens(facts: &Facts<'_>, drafts: &mut [Draft]) {
         let before = &draft.before;
         if may_have_first_successors
             || has_first_successors(before)
-            || !replaced(facts, before).is_empty()
+            || !replacements(facts, before).replaced.is_empty()
         {
             draft.outrank(draft.before.epoch);
         }

@@ -76,6 +76,30 @@ fn so_have_the_pods_of_a_dead_node() {
 }
 
 #[test]
+fn a_second_death_takes_nothing_from_the_living_first_successors() {
+    let mut cell = Cell::new(5);
+    cell.run();
+    cell.states.insert(uid(102), OwnerState::Refuses);
+    let shown = cell.shown_at_once(&BTreeSet::new()).unwrap();
+    cell.update_planner();
+    cell.now += 10;
+    cell.states.insert(uid(101), OwnerState::Refuses);
+    cell.run();
+    let recorded = cell.planner.map().unwrap();
+    let assignment = |map: &Map, slot| {
+        let mut owners = map.owners().map(|(_, owner)| owner);
+        let owner = owners.find(|owner| owner.slots.contains(slot)).unwrap();
+        (owner.uid, map.ownership.as_ref().unwrap().tokens.of(slot))
+    };
+    for slot in SlotSet::full().iter() {
+        let before = assignment(&shown, slot);
+        if before.0 != uid(101) {
+            assert_eq!(assignment(recorded, slot), before, "{slot:?}");
+        }
+    }
+}
+
+#[test]
 fn agents_wait_for_the_operator_while_a_key_may_be_killing_pods() {
     // A key that kills at once takes the first successor too, before any map names it.
     for kills_at_once in [false, true] {
@@ -95,13 +119,15 @@ fn agents_wait_for_the_operator_while_a_key_may_be_killing_pods() {
             if let Some(shown) = shown.filter(|_| kills_at_once) {
                 let mut owners = shown.owners().map(|(_, owner)| owner);
                 let successor = owners.find(|owner| owner.slots.overlaps_range(0, 0));
+                cell.update_planner();
+                cell.now += 10;
                 cell.states
                     .insert(successor.unwrap().uid, OwnerState::Refuses);
                 deaths += 1;
             }
             cell.run_for(1000);
         }
-        assert_eq!(deaths, 3 + u8::from(kills_at_once));
+        assert_eq!(deaths, 3);
         cell.states
             .values_mut()
             .for_each(|state| *state = OwnerState::Answers);
