@@ -367,6 +367,8 @@ data:
             self.ended = False  # no lease counts any more
             self.answered = threading.Event()  # the first request was granted or refused
             self._lost: dict[int, _Term] = {}  # others wait for these slots, or have got them back
+            self._renewable: dict[tuple[int, str], list[_Term]] = {}  # all of `mine`, by token and slots of the last line
+            self._boot_id = ""
             self._socket: socket.socket | None = None
             self._acknowledge_at: tuple[str, int] | None = None
             self._closed, self._unacknowledged = threading.Event(), threading.Event()
@@ -488,6 +490,7 @@ data:
                         continue
                     if response.status != 200:
                         raise ValueError(f"status {response.status}: {response.read(300)!r}")
+                    self._boot_id = _boot_id()
                     while not self._closed.is_set() and (line := response.readline(MAX_LINE_BYTES)):
                         event = json.loads(line)
                         if event["type"] == "MODIFIED":
@@ -500,18 +503,42 @@ data:
                     return
 
         def _take(self, agent: tuple[str, int], news: dict[str, Any]) -> None:
-            if news and news["bootID"] != _boot_id():
+            """Short grants bring ten lines a second. A busy process catches up with them only if renewals and expired
+            lines cost next to nothing, and need no system call, after which this thread would wait for the GIL."""
+            if news and news["bootID"] != self._boot_id:
                 self._take(agent, {})
                 raise ValueError("the agent on this node has another kernel (bootID), so its times mean nothing here")
-            granted = {number: (lease["token"], lease["deadlineBootTimeMilliseconds"] / 1000)
-                       for lease in news.get("leases", ()) for number in _slots(lease["slots"])}
+            deadlines = {(lease["token"], lease["slots"]): lease["deadlineBootTimeMilliseconds"] / 1000
+                         for lease in news.get("leases", ())}
             at = urlsplit("//" + news.get("acknowledgeAt", ""))
             self._acknowledge_at = (at.hostname, at.port or 80) if at.hostname else None
             with self.lock:
                 if self._closed.is_set():
                     return
-                now, mine = time.clock_gettime(time.CLOCK_BOOTTIME), {}
-                for number, (token, deadline) in granted.items():
+                now = time.clock_gettime(time.CLOCK_BOOTTIME)
+                deadlines = {lease: deadline for lease, deadline in deadlines.items() if deadline > now}
+                if not (agent == self._agent and self._renew(deadlines, now)):
+                    self._replace(agent, deadlines, now)
+            self.answered.set()
+            self._mesh._wake_waiters()
+            self.give_back()
+
+        def _renew(self, deadlines: dict[tuple[int, str], float], now: float) -> bool:
+            """False unless the line only extends all that this process has."""
+            known = self._renewable
+            if not known or known.keys() != deadlines.keys() or any(terms[0].deadline <= now for terms in known.values()):
+                return False
+            for lease, deadline in deadlines.items():
+                for term in known[lease]:
+                    term.deadline = deadline
+            return True
+
+        def _replace(self, agent: tuple[str, int], deadlines: dict[tuple[int, str], float], now: float) -> None:
+            granted = {lease: list(_slots(lease[1])) for lease in deadlines}
+            mine: dict[int, _Term] = {}
+            for lease, numbers in granted.items():
+                token, deadline = lease[0], deadlines[lease]
+                for number in numbers:
                     term = self.mine.get(number) or self._lost.get(number)
                     if not term or term.token != token or term.deadline <= now:
                         term = _Term(token, deadline, agent)
@@ -519,12 +546,11 @@ data:
                         # The agent may have sent this line before it was told, and may have lent the slot to others since.
                         continue
                     term.deadline, term.agent, mine[number] = deadline, agent, term
-                self._lost = {number: term for number, term in self._lost.items() if mine.get(number) is not term}
-                self._lost.update({number: term for number, term in self.mine.items() if mine.get(number) is not term})
-                self.mine, self._agent = mine, agent
-            self.answered.set()
-            self._mesh._wake_waiters()
-            self.give_back()
+            self._lost = {number: term for number, term in self._lost.items() if mine.get(number) is not term}
+            self._lost.update({number: term for number, term in self.mine.items() if mine.get(number) is not term})
+            self.mine, self._agent, self._renewable = mine, agent, {}
+            if all(granted.values()) and len(mine) == sum(map(len, granted.values())):
+                self._renewable = {lease: [mine[number] for number in numbers] for lease, numbers in granted.items()}
 
 
     def _shut_down(connection: socket.socket | None) -> None:

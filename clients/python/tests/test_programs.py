@@ -32,6 +32,19 @@ class Processes(Case):
         until(lambda: agent.holders)
         return agent, mesh
 
+    @ON_LINUX
+    def test_renewals_and_expired_lines_do_not_rebuild_the_terms_of_all_slots(self) -> None:
+        """A busy process that did so would never catch up with short grants."""
+        agent, mesh = self.exclusive()
+        lease = mesh.wait_for_lease(KEY)
+        terms = mesh._leases.mine
+        agent.lend({"0-16383": (7, 900)}, slotmesh._boot_id())
+        until(lambda: lease.left > 600)
+        self.assertIs(mesh._leases.mine, terms)
+        agent.lend({"0-16383": (7, -1)}, slotmesh._boot_id())
+        until(lambda: not mesh._leases.mine)
+        self.assertFalse(lease())
+
     def in_child(self, child: Callable[[], object], meanwhile: Callable[[], object] = lambda: None) -> None:
         process = FORK.Process(target=child)
         process.start()
