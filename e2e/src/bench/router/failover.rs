@@ -1,15 +1,20 @@
 //! How long the keys of a dead pod are not answered behind a proxy, and where that time goes.
 
+use std::collections::BTreeSet;
 use std::net::SocketAddr;
+use std::ops::Range;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use anyhow::{Context, Result};
+use anyhow::{Context, Result, ensure};
+use http_body_util::{BodyExt, Empty};
+use hyper::body::Bytes;
 use hyper_util::client::legacy::Client;
 use hyper_util::rt::TokioExecutor;
 use jiff::Timestamp;
+use slotmesh_mesh::slot::{SlotSet, slot_of_key};
 use slotmesh_report::Report;
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep, sleep_until};
 
 use super::faults::{NODES, Proxies, with_proxies};
 use super::proxies::{Kind, PROXIES};
@@ -18,7 +23,7 @@ use crate::bench::fixture::{Death, Release, with_isolated_nodes};
 use crate::node::Nodes;
 use crate::record::Record;
 use crate::rooms::{DEADLINE, Pod};
-use crate::routed::{DOCS, Requests, get_by};
+use crate::routed::{DOCS, Requests};
 use crate::test_cluster::TestCluster;
 use crate::wait;
 
@@ -29,9 +34,10 @@ const PER_SECOND: u32 = 200;
 const WARM_UP: Duration = Duration::from_secs(1);
 /// Requests after the death.
 const OBSERVED: Duration = Duration::from_secs(2);
-/// One of the requests that begin in this time after the death is for the dead pod, in 99 rounds of
-/// 100.
-const FIRST_REQUESTS: Duration = Duration::from_millis(100);
+/// Each is asked for twice during the warm-up.
+const ROOMS: u32 = 100;
+/// The operator suspects a key if pods that had the same slot die less than 30 s apart.
+const SEQUENCE_WINDOW: Duration = Duration::from_secs(32);
 const SLOWEST_GET_AIM_SECONDS: f64 = 0.025;
 const NODE_AIM_SECONDS: f64 = 0.8;
 const SLOW_CALL: Duration = Duration::from_secs(4);
@@ -83,7 +89,7 @@ const STAGES: [(&str, Source); 5] = [
 /// What the clients of one proxy saw in one round.
 struct Outcome {
     slowest_seconds: f64,
-    /// From the death until the slowest of the first requests was answered.
+    /// From the death until a request for one of the pod's keys was answered.
     answered_seconds: f64,
     failed: u64,
 }
@@ -100,6 +106,7 @@ pub(super) async fn measure(
                 .await?;
             with_proxies(test_cluster, async |proxies| {
                 DOCS.scale(test_cluster, PODS).await?;
+                let mut deaths = Vec::new();
                 for &(death, operators) in cases {
                     let trial = Trial {
                         test_cluster,
@@ -108,7 +115,7 @@ pub(super) async fn measure(
                         death,
                         operators,
                     };
-                    trial.rounds(report, release, rounds).await?;
+                    trial.rounds(report, release, rounds, &mut deaths).await?;
                 }
                 Ok(())
             })
@@ -119,6 +126,9 @@ pub(super) async fn measure(
     Ok(())
 }
 
+/// When a pod died, and which slots it had.
+type PastDeath = (Instant, SlotSet);
+
 struct Trial<'a> {
     test_cluster: &'a TestCluster,
     nodes: &'a Nodes,
@@ -128,13 +138,21 @@ struct Trial<'a> {
 }
 
 impl Trial<'_> {
-    async fn rounds(&self, report: &mut Report, release: Release, rounds: u32) -> Result<()> {
+    async fn rounds(
+        &self,
+        report: &mut Report,
+        release: Release,
+        rounds: u32,
+        deaths: &mut Vec<PastDeath>,
+    ) -> Result<()> {
         let case = release.case(&self.operators.case(self.death));
         let mut outcomes: [Vec<Outcome>; 3] = Default::default();
         let mut stages: [Vec<f64>; STAGES.len()] = Default::default();
         for round in 0..usize::try_from(rounds)? {
             let victim = self.victim(round).await?;
-            let (died, seen) = self.observe(&victim).await?;
+            let slots = self.slots_outside_sequences(&victim, deaths).await?;
+            let (died, seen) = self.observe(&victim, &slots).await?;
+            deaths.push((Instant::now() - OBSERVED, slots));
             if self.operators == Operators::Well {
                 let logs = Logs::read(self.test_cluster).await?;
                 let verdict = logs.first(&Source::Operators(&[VERDICT]), died);
@@ -197,8 +215,24 @@ impl Trial<'_> {
         pod.context("each node with a pod has a router")
     }
 
+    /// The pod's slots, once its death would not continue a sequence of deaths.
+    async fn slots_outside_sequences(&self, victim: &Pod, deaths: &[PastDeath]) -> Result<SlotSet> {
+        let record = Record::whole(self.test_cluster, DOCS.0).await?;
+        let all = SlotSet::full();
+        let held = all
+            .iter()
+            .filter(|slot| record.owner_of(*slot) == Some(&victim.uid));
+        let slots: SlotSet = held.map(|slot| (slot.number(), slot.number())).collect();
+        for (at, lost) in deaths {
+            if !lost.intersection(&slots).is_empty() {
+                sleep_until(*at + SEQUENCE_WINDOW).await;
+            }
+        }
+        Ok(slots)
+    }
+
     /// Returns the time of the death, and an outcome for each of [`PROXIES`].
-    async fn observe(&self, victim: &Pod) -> Result<(Timestamp, Vec<Outcome>)> {
+    async fn observe(&self, victim: &Pod, slots: &SlotSet) -> Result<(Timestamp, Vec<Outcome>)> {
         let test_cluster = self.test_cluster;
         let leader = wait::until("an operator to lead", DEADLINE, async || {
             test_cluster.leader().await.map(Some)
@@ -216,13 +250,15 @@ impl Trial<'_> {
         sleep(WARM_UP).await;
         let died = Timestamp::now();
         self.death.inject(self.nodes, victim)?;
+        let dead = died..Timestamp::now();
         if self.operators == Operators::LeaderDiesToo {
             // Frozen, it falls silent as on a dead node. Its ports are not closed.
             test_cluster.freeze_operator(&leader).await?;
             held.push(leader);
         }
         sleep(OBSERVED).await;
-        let outcomes = futures::future::try_join_all(traffic.map(|it| it.stop(died))).await?;
+        let outcomes = traffic.map(|traffic| traffic.stop(dead.clone(), victim, slots));
+        let outcomes = futures::future::try_join_all(outcomes).await?;
         test_cluster.plane.delay_operators(Duration::ZERO)?;
         test_cluster.hold_operators(&held).await?;
         test_cluster.return_operators(&held)?;
@@ -232,42 +268,78 @@ impl Trial<'_> {
     }
 }
 
-/// Requests through one proxy, each with its beginning and its end.
+/// Requests through one proxy.
 struct Traffic {
     requests: Requests,
-    spans: Arc<Mutex<Vec<(Timestamp, Timestamp)>>>,
+    answers: Arc<Mutex<Vec<Answer>>>,
+}
+
+#[derive(Clone)]
+struct Answer {
+    path: String,
+    began: Timestamp,
+    ended: Timestamp,
+    /// The header in which the peers name the pod.
+    pod: Option<String>,
 }
 
 impl Traffic {
     fn to(proxy: SocketAddr) -> Self {
-        let client = Client::builder(TokioExecutor::new()).build_http();
-        let spans = Arc::new(Mutex::new(Vec::new()));
-        let shared = spans.clone();
+        let client: Client<_, Empty<Bytes>> = Client::builder(TokioExecutor::new()).build_http();
+        let answers = Arc::new(Mutex::new(Vec::new()));
+        let shared = answers.clone();
         let requests = Requests::by(PER_SECOND, move |room| {
-            let (spans, began) = (shared.clone(), Timestamp::now());
-            let request = get_by(client.clone(), format!("http://{proxy}/rooms/room-{room}"));
+            let (answers, client) = (shared.clone(), client.clone());
+            let (path, began) = (format!("/rooms/room-{}", room % ROOMS), Timestamp::now());
             async move {
-                let answer = request.await;
-                if let Ok(mut spans) = spans.lock() {
-                    spans.push((began, Timestamp::now()));
+                let response = client.get(format!("http://{proxy}{path}").parse()?).await?;
+                let (head, body) = response.into_parts();
+                body.collect().await?;
+                ensure!(head.status.is_success(), "GET {path}: {}", head.status);
+                let pod = head.headers.get("x-pod").and_then(|pod| pod.to_str().ok());
+                if let Ok(mut answers) = answers.lock() {
+                    answers.push(Answer {
+                        path,
+                        began,
+                        ended: Timestamp::now(),
+                        pod: pod.map(str::to_owned),
+                    });
                 }
-                answer
+                Ok(String::new())
             }
         });
-        Self { requests, spans }
+        Self { requests, answers }
     }
 
-    async fn stop(self, died: Timestamp) -> Result<Outcome> {
+    /// The pod that had these slots died within the time `died`.
+    async fn stop(self, died: Range<Timestamp>, victim: &Pod, slots: &SlotSet) -> Result<Outcome> {
         let served = self.requests.stop().await?;
-        let spans = self.spans.lock().map(|it| it.clone()).unwrap_or_default();
-        let later = || spans.iter().filter(|(_, ended)| *ended > died);
-        let length = |(began, ended): &&(Timestamp, Timestamp)| ended.duration_since(*began);
-        let slowest = later().max_by_key(length).context("no request has ended")?;
-        let first = later().filter(|(began, _)| *began < died + FIRST_REQUESTS);
-        let (_, answered_at) = first.max_by_key(length).unwrap_or(slowest);
+        let answers = self
+            .answers
+            .lock()
+            .map(|all| all.clone())
+            .unwrap_or_default();
+        let was_victims = |answer: &&Answer| match &answer.pod {
+            Some(pod) => *pod == victim.address.to_string(),
+            None => slots.contains(slot_of_key(answer.path.as_bytes())),
+        };
+        let keys = answers
+            .iter()
+            .filter(was_victims)
+            .map(|answer| &answer.path);
+        let keys: BTreeSet<_> = keys.collect();
+        let again = answers
+            .iter()
+            .filter(|answer| answer.began > died.end && keys.contains(&answer.path));
+        let answered_at = again.map(|answer| answer.ended).min();
+        let answered_at = answered_at.context("no key of the dead pod was answered again")?;
+        let later = answers.iter().filter(|answer| answer.ended > died.start);
+        let slowest = later
+            .map(|answer| answer.ended.duration_since(answer.began))
+            .max();
         Ok(Outcome {
-            slowest_seconds: length(&slowest).as_secs_f64(),
-            answered_seconds: answered_at.duration_since(died).as_secs_f64(),
+            slowest_seconds: slowest.unwrap_or_default().as_secs_f64(),
+            answered_seconds: answered_at.duration_since(died.start).as_secs_f64(),
             failed: served.failed,
         })
     }

@@ -88,7 +88,14 @@ impl Kind {
         }
     }
 
-    fn configuration(self, address: SocketAddr, pods: &[SocketAddr]) -> Result<String> {
+    /// With a master, the proxy is there for faults and not for its cost, and names the pod in each
+    /// answer.
+    fn configuration(
+        self,
+        address: SocketAddr,
+        pods: &[SocketAddr],
+        has_master: bool,
+    ) -> Result<String> {
         let template = match self {
             Self::SlotMesh | Self::Base => "",
             Self::Nginx => include_str!("../../../peers/nginx.conf"),
@@ -97,6 +104,7 @@ impl Kind {
         };
         let connections = websockets_max()? + 100;
         let text = template
+            .replace("#@FAULTS@", if has_master { "" } else { "#" })
             .replace("@LISTEN@", &address.to_string())
             .replace("@CONNECTIONS@", &connections.to_string())
             .replace("@FILES@", &(2 * connections).to_string());
@@ -160,7 +168,7 @@ impl Proxy {
         let folder = run.path().join(&name);
         let file = folder.join("configuration");
         std::fs::create_dir_all(&folder)?;
-        std::fs::write(&file, kind.configuration(address, pods)?)?;
+        std::fs::write(&file, kind.configuration(address, pods, has_master)?)?;
         let mut agent = JoinSet::new();
         let mut words: Vec<OsString> = match kind {
             Kind::SlotMesh | Kind::Base => {
@@ -237,7 +245,7 @@ impl Proxy {
     /// Changes the upstream pods without dropping a connection.
     pub(super) fn reload(&self, pods: &[SocketAddr]) -> Result<()> {
         let next = self.file.with_extension("next");
-        std::fs::write(&next, self.kind.configuration(self.address, pods)?)?;
+        std::fs::write(&next, self.kind.configuration(self.address, pods, true)?)?;
         std::fs::rename(next, &self.file)?;
         let signal = if self.kind == Kind::HaProxy {
             Signal::SIGUSR2
