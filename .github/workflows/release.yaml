@@ -15,6 +15,9 @@ jobs:
   ci:
     uses: ./.github/workflows/ci.yaml
 
+  advisories:
+    uses: ./.github/workflows/advisories.yaml
+
   # People run the plugin on their own machines. Linked with musl, it needs no C library there.
   plugin:
     strategy:
@@ -52,7 +55,7 @@ jobs:
           if-no-files-found: error
 
   publish:
-    needs: [ci, plugin]
+    needs: [ci, advisories, plugin]
     runs-on: ubuntu-24.04
     timeout-minutes: 120
     permissions:
