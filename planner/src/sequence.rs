@@ -87,6 +87,15 @@ impl DeathSequences {
             .drain(..self.sequences.len().saturating_sub(SEQUENCES_MAX));
     }
 
+    /// The sequences as they will be when a map shows this death.
+    pub(crate) fn after_death(&self, now: Instant, victim: Victim, slots: &SlotSet) -> Self {
+        let mut next = self.clone();
+        next.sequences
+            .retain(|sequence| now <= sequence.last_death + SEQUENCE_WINDOW);
+        next.add_deaths(now, &[(victim, slots.clone())]);
+        next
+    }
+
     fn add_deaths(&mut self, now: Instant, victims: &[(Victim, SlotSet)]) {
         let mut fresh = Vec::new();
         for (victim, slots) in victims {

@@ -9,12 +9,14 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use slotmesh_mesh::identity::Uid;
+use slotmesh_mesh::map::Owner;
 use slotmesh_mesh::owners::OwnerHealth;
 use slotmesh_mesh::slot::SlotSet;
 use slotmesh_mesh::time::Instant;
 
 use crate::draft::Draft;
 use crate::facts::Facts;
+use crate::placement::provisional;
 use crate::sequence::{DeathSequences, SEQUENCE_PAUSE, SEQUENCE_WINDOW, Sequence};
 use crate::some;
 
@@ -36,6 +38,41 @@ struct Suspects {
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Quarantine(BTreeMap<Uid, Suspects>);
 
+/// The sequences whose third death is that of a first successor. It can die of a slot before any
+/// map says that it has the slot, and before any map shows the second death.
+fn third_deaths_of_successors(
+    facts: &Facts<'_>,
+    sequences: &DeathSequences,
+    cells: &[JudgedCell<'_>],
+) -> BTreeMap<Uid, Sequence> {
+    let mut found = BTreeMap::new();
+    for cell in cells {
+        let failed = cell
+            .owners
+            .iter()
+            .filter(|judged| judged.role == Role::Fails);
+        let failed: Vec<_> = failed.map(|judged| judged.owner).collect();
+        if failed.len() < 2 {
+            continue;
+        }
+        let victim = |owner: &Owner| (owner.uid, owner.name.clone());
+        for succession in provisional::replacements(facts, cell.map).successions {
+            let Some(third) = failed.iter().find(|owner| owner.uid == succession.owner) else {
+                continue;
+            };
+            let slots = &succession.slots;
+            let mut earlier = failed.iter();
+            if let Some(second) = earlier.find(|owner| !owner.slots.intersection(slots).is_empty())
+            {
+                let sequences = sequences.after_death(facts.now, victim(second), slots);
+                let sequence = sequences.third_death(facts.now, &victim(third), slots);
+                found.extend(sequence.map(|sequence| (third.uid, sequence)));
+            }
+        }
+    }
+    found
+}
+
 impl Quarantine {
     /// Begins and ends quarantines, and keeps their pods from taking other slots.
     pub(crate) fn update(
@@ -51,12 +88,14 @@ impl Quarantine {
             let mut others = owners.map(|it| it.owner).filter(|it| it.uid != *uid);
             others.all(|it| it.slots.intersection(&suspects.sequence.slots).is_empty())
         });
+        let mut of_successors = third_deaths_of_successors(facts, sequences, cells);
         for it in cells.iter_mut().flat_map(|cell| &mut cell.owners) {
             let owner = it.owner;
             let known = before.remove(&owner.uid).or_else(|| {
                 let victim = (it.role == Role::Fails).then(|| (owner.uid, owner.name.clone()))?;
+                let own = sequences.third_death(facts.now, &victim, &owner.slots);
                 Some(Suspects {
-                    sequence: sequences.third_death(facts.now, &victim, &owner.slots)?,
+                    sequence: own.or_else(|| of_successors.remove(&owner.uid))?,
                     survives_since: None,
                 })
             });

@@ -101,8 +101,9 @@ fn a_second_death_takes_nothing_from_the_living_first_successors() {
 
 #[test]
 fn agents_wait_for_the_operator_while_a_key_may_be_killing_pods() {
-    // A key that kills at once takes the first successor too, before any map names it.
-    for kills_at_once in [false, true] {
+    // After the first or the second death, the key may kill the first successor too, before any map
+    // names it.
+    for is_too_fast_after in [None, Some(1), Some(2)] {
         let mut cell = Cell::new(12);
         cell.run();
         let mut deaths = 0;
@@ -116,7 +117,7 @@ fn agents_wait_for_the_operator_while_a_key_may_be_killing_pods() {
             let shown = cell.shown_at_once(&BTreeSet::new());
             assert_eq!(shown.is_some(), deaths < 2, "after {deaths} deaths");
             deaths += 1;
-            if let Some(shown) = shown.filter(|_| kills_at_once) {
+            if let Some(shown) = shown.filter(|_| is_too_fast_after == Some(deaths)) {
                 let mut owners = shown.owners().map(|(_, owner)| owner);
                 let successor = owners.find(|owner| owner.slots.overlaps_range(0, 0));
                 cell.update_planner();
@@ -128,6 +129,8 @@ fn agents_wait_for_the_operator_while_a_key_may_be_killing_pods() {
             cell.run_for(1000);
         }
         assert_eq!(deaths, 3);
+        let served = cell.planner.map().unwrap().owned();
+        assert!(!served.overlaps_range(0, 0));
         cell.states
             .values_mut()
             .for_each(|state| *state = OwnerState::Answers);
