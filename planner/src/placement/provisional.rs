@@ -43,7 +43,9 @@ pub(crate) fn replacements(facts: &Facts<'_>, map: &Map) -> Replacements {
         dead.map(|(uid, _)| *uid).collect()
     };
     let mut replaced = died(&|_| true);
-    if !is_single_death(map, &replaced) {
+    // Without a verdict on their node, its pods have died one by one.
+    let is_one_cause = replaced.len() == 1 || !observed.failed.is_empty();
+    if !(is_one_cause && is_single_death(map, &replaced)) {
         replaced = died(&|since| facts.now >= since + after || since < observed.began + after);
     }
     // Agents have taken the first of several deaths for a single one.

@@ -77,24 +77,27 @@ fn so_have_the_pods_of_a_dead_node() {
 
 #[test]
 fn a_second_death_takes_nothing_from_the_living_first_successors() {
-    let mut cell = Cell::new(5);
-    cell.run();
-    cell.states.insert(uid(102), OwnerState::Refuses);
-    let shown = cell.shown_at_once(&BTreeSet::new()).unwrap();
-    cell.update_planner();
-    cell.now += 10;
-    cell.states.insert(uid(101), OwnerState::Refuses);
-    cell.run();
-    let recorded = cell.planner.map().unwrap();
-    let assignment = |map: &Map, slot| {
-        let mut owners = map.owners().map(|(_, owner)| owner);
-        let owner = owners.find(|owner| owner.slots.contains(slot)).unwrap();
-        (owner.uid, map.ownership.as_ref().unwrap().tokens.of(slot))
-    };
-    for slot in SlotSet::full().iter() {
-        let before = assignment(&shown, slot);
-        if before.0 != uid(101) {
-            assert_eq!(assignment(recorded, slot), before, "{slot:?}");
+    // The pods 101 and 105 are the only ones of their node.
+    for first in [102, 105] {
+        let mut cell = Cell::new(5);
+        cell.run();
+        cell.states.insert(uid(first), OwnerState::Refuses);
+        let shown = cell.shown_at_once(&BTreeSet::new()).unwrap();
+        cell.update_planner();
+        cell.now += 10;
+        cell.states.insert(uid(101), OwnerState::Refuses);
+        cell.run();
+        let recorded = cell.planner.map().unwrap();
+        let assignment = |map: &Map, slot| {
+            let mut owners = map.owners().map(|(_, owner)| owner);
+            let owner = owners.find(|owner| owner.slots.contains(slot)).unwrap();
+            (owner.uid, map.ownership.as_ref().unwrap().tokens.of(slot))
+        };
+        for slot in SlotSet::full().iter() {
+            let before = assignment(&shown, slot);
+            if before.0 != uid(101) {
+                assert_eq!(assignment(recorded, slot), before, "{slot:?}");
+            }
         }
     }
 }
