@@ -146,7 +146,13 @@ impl Records {
             match record {
                 Record::Valid(map) => {
                     self.faults.extend(faults.remove_entry(&map.cell));
-                    self.put(map);
+                    self.put(map.clone());
+                    // A record goes back if it is restored from a backup. The mesh cannot report
+                    // that, because it compares its members' maps with the newest one that this
+                    // operator has published.
+                    if let Some(known) = maps.get(&map.cell).filter(|_| map.delegation.is_empty()) {
+                        self.observe_newer(settings, &map.cell, known.version());
+                    }
                 }
                 Record::Untrusted { cell, reason } => {
                     self.faults.extend(faults.remove_entry(&cell));

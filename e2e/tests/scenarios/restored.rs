@@ -1,21 +1,28 @@
 //! etcd is restored from a backup that is older than an agent's death, so the recorded map is older
-//! than the one that the agents have. They show the operator their newer signed map. The operator
-//! makes no map from the old record, and says why. Once the newer record is restored, everything
-//! goes on.
+//! than the one that the agents have. They show a new operator their newer signed map, and one that
+//! has led all along remembers it. The operator makes no map from the old record, and says why.
+//! Once the newer record is restored, everything goes on.
 
 use std::time::Instant;
 
 use anyhow::{Context, Result, ensure};
 use serde_json::Value;
 use slotmesh_e2e::cluster::chart::OPERATOR_USER;
-use slotmesh_e2e::cluster::test_cluster::{Agent, NAMESPACE, TestCluster};
+use slotmesh_e2e::cluster::test_cluster::{NAMESPACE, TestCluster};
 use slotmesh_e2e::observe::lookups::LookUps;
 use slotmesh_e2e::observe::record::Record;
-use slotmesh_e2e::wait;
 
-use crate::{DEADLINE, Fixture, expect, fixture};
+use crate::{Fixture, expect, fixture};
 
 const NODES: u8 = 4;
+
+/// What keeps the operators from writing the record while it is restored.
+#[derive(Clone, Copy, Debug)]
+enum Operators {
+    Killed,
+    /// The leader goes on afterwards with all that it knew.
+    Frozen,
+}
 
 pub async fn run(test_cluster: &mut TestCluster) -> Result<()> {
     let fixture = Fixture::create(test_cluster, "restored", NODES).await?;
@@ -23,13 +30,26 @@ pub async fn run(test_cluster: &mut TestCluster) -> Result<()> {
     let cell = record.cells.first().context("no record")?.clone();
     let backup = read(test_cluster, &cell).await?;
     let (victim, survivors) = fixture.agents.split_first().context("no agents")?;
-    after_a_death(test_cluster, &fixture, &record, victim).await?;
+    fixture.nodes.keep_down(NAMESPACE, &victim.name)?;
+    Record::without(test_cluster, fixture.name, &victim.uid).await?;
     let newest = read(test_cluster, &cell).await?;
 
     let look_ups = LookUps::start(survivors);
-    for newer_is_lost in [false, true] {
-        let before = Record::read(test_cluster, fixture.name).await?;
-        restore(test_cluster, &fixture, &cell, &backup).await?;
+    let rounds = [
+        (Operators::Killed, false),
+        (Operators::Frozen, false),
+        (Operators::Killed, true),
+    ];
+    for (operators, newer_is_lost) in rounds {
+        // A map is recorded before it is sent. If its operator is killed in between, no agent has
+        // a newer map than the backup, and there is nothing to report.
+        let before = Record::in_force(test_cluster, fixture.name, survivors).await?;
+        restore(test_cluster, &fixture, operators, &cell, &backup)
+            .await
+            .with_context(|| {
+                let (old, new) = (record.epoch, before.epoch);
+                format!("epoch {old} is restored in place of {new}; operators: {operators:?}")
+            })?;
         let restored = Record::read(test_cluster, fixture.name).await?;
         ensure!(
             restored.epoch == record.epoch,
@@ -69,11 +89,19 @@ pub async fn run(test_cluster: &mut TestCluster) -> Result<()> {
 async fn restore(
     test_cluster: &TestCluster,
     fixture: &Fixture,
+    operators: Operators,
     cell: &str,
     backup: &Value,
 ) -> Result<()> {
     let pods = test_cluster.operator_pods().await?;
-    test_cluster.keep_operators_down(&pods).await?;
+    match operators {
+        Operators::Killed => test_cluster.keep_operators_down(&pods).await?,
+        Operators::Frozen => {
+            for pod in &pods {
+                test_cluster.freeze_operator(pod).await?;
+            }
+        }
+    }
     delete(test_cluster, cell).await?;
     write(test_cluster, "create", backup).await?;
     let begun = Instant::now();
@@ -85,21 +113,6 @@ async fn restore(
         begun.elapsed().as_secs_f64()
     );
     Ok(())
-}
-
-/// One agent is killed and kept down until its slots have new owners.
-async fn after_a_death(
-    test_cluster: &TestCluster,
-    fixture: &Fixture,
-    before: &Record,
-    victim: &Agent,
-) -> Result<()> {
-    fixture.nodes.keep_down(NAMESPACE, &victim.name)?;
-    wait::until("the slots to have new owners", DEADLINE, async || {
-        let record = Record::read(test_cluster, fixture.name).await?;
-        Ok((record.epoch > before.epoch && record.unserved() == 0).then_some(()))
-    })
-    .await
 }
 
 async fn read(test_cluster: &TestCluster, cell: &str) -> Result<Value> {

@@ -185,6 +185,29 @@ fn a_single_record_from_a_backup_leaves_each_slot_with_one_cell() {
 }
 
 #[test]
+fn a_record_that_goes_back_under_a_leading_operator_freezes_its_cell() {
+    let mut cluster = Cluster::split();
+    let backup = cluster.records.clone();
+    cluster.first_cell(|pod| pod.capacity = 50);
+    cluster.run(10, false);
+    let newest = cluster.records.clone();
+    for (records, is_frozen) in [(&backup, true), (&backup, true), (&newest, false)] {
+        cluster.records = records.clone();
+        let listed = records.values().cloned().map(Record::Valid);
+        cluster
+            .planner
+            .set_records(at(cluster.now), listed.collect());
+        cluster.run(5, false);
+        let frozen = cluster.report().frozen;
+        assert_eq!(
+            frozen.contains_key(&FrozenCause::EpochRegression),
+            is_frozen
+        );
+        assert!(cluster.records == *records, "a map was made");
+    }
+}
+
+#[test]
 fn lost_records_are_restored_from_memory_or_freeze_the_cluster() {
     for kept in 0..2 {
         let mut cluster = Cluster::split();
