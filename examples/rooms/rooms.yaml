@@ -51,6 +51,7 @@ spec:
           readinessProbe:
             httpGet: {path: /healthz, port: 8080}
             periodSeconds: 1
+            timeoutSeconds: 5    # a pod that is not Ready loses its slots, and a busy one should keep them
           volumeMounts:
             - {name: app, mountPath: /app}
       volumes:

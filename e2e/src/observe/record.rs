@@ -4,7 +4,7 @@
 
 mod history;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
@@ -248,6 +248,14 @@ impl Record {
             minimum: self.fewest_moves_from(before),
             epochs: self.epoch - before.epoch,
         }
+    }
+
+    /// UIDs of the owners in an older record that have lost a slot since.
+    #[must_use]
+    pub fn givers_since<'a>(&self, before: &'a Self) -> BTreeSet<&'a str> {
+        let pairs = before.owners.iter().zip(&self.owners);
+        let moved = pairs.filter(|(old, new)| old != new);
+        moved.filter_map(|(old, _)| old.as_deref()).collect()
     }
 
     /// Slots that an owner (a pod's UID) owns.

@@ -166,7 +166,7 @@ async fn the_deployment_is_rolled(test_cluster: &TestCluster) -> Result<()> {
         "  the Deployment was rolled: {:.2} moves for each slot",
         moved as f64 / 16384.0
     );
-    ensure!(moved <= 16384 * 11 / 10, "{moved} moves");
+    ensure_not_balanced(&records, &old)?;
     let new = rooms::pods(test_cluster).await?;
     for room in 0..QUIET_ROOMS {
         let answer = http::json(&format!("http://{}/rooms/quiet-{room}", new[0].address)).await?;
@@ -189,6 +189,28 @@ async fn the_deployment_is_rolled(test_cluster: &TestCluster) -> Result<()> {
     )
     .await?;
     println!("  {QUIET_ROOMS} rooms kept their history");
+    Ok(())
+}
+
+/// Fails if a pod gave up a part of its slots while an old pod still had some.
+///
+/// That rule makes nearly every slot move only once. The number itself is no test: an old pod can
+/// end before the agent's probe has reached its successor, and then all other pods share its slots.
+fn ensure_not_balanced(records: &[Record], old: &[rooms::Pod]) -> Result<()> {
+    let is_rolling = |record: &Record| old.iter().any(|pod| record.owned_by(&pod.uid) > 0);
+    let steps = records.iter().zip(records.iter().skip(1));
+    let steps: Vec<_> = steps.filter(|(_, after)| is_rolling(after)).collect();
+    ensure!(!steps.is_empty(), "no map was recorded during the rollout");
+    for (before, after) in steps {
+        for giver in after.givers_since(before) {
+            let kept = after.owned_by(giver);
+            ensure!(
+                kept == 0,
+                "in epoch {}, pod {giver} gave slots away and kept {kept}",
+                after.epoch
+            );
+        }
+    }
     Ok(())
 }
 

@@ -49,6 +49,9 @@ pub(crate) struct History {
     /// Pods behind a router that refused connections and have been Ready all along, each with the
     /// time since when it no longer refuses.
     restarting: BTreeMap<Uid, Option<Instant>>,
+    /// Pods behind a router that are not Ready, or have refused connections ever since they were
+    /// not. If such a pod is Ready, its kubelet has only been faster than its agent.
+    loading: BTreeSet<Uid>,
     terminating: BTreeSet<Uid>,
     /// Since when pods that never were Ready own slots.
     never_ready: BTreeMap<Uid, Instant>,
@@ -131,8 +134,11 @@ impl History {
                 }
                 self.starting.insert(uid, starting);
             }
-            if is_gated(facts, pod) && pod.readiness == Readiness::Ready {
-                if judged.probe == Some(ProbeState::Refuses) {
+            if is_gated(facts, pod) {
+                let refuses = judged.probe == Some(ProbeState::Refuses);
+                if pod.readiness != Readiness::Ready || refuses && before.loading.contains(&uid) {
+                    self.loading.insert(uid);
+                } else if refuses {
                     self.restarting.insert(uid, None);
                 } else if before.may_be_restarting(facts, uid) {
                     let since = before.restarting.remove(&uid).flatten();

@@ -137,6 +137,21 @@ fn a_restarted_container_gets_no_slots_by_the_readiness_of_the_last_one() {
 }
 
 #[test]
+fn a_new_pod_that_is_ready_before_its_agent_reaches_it_is_not_taken_for_restarted() {
+    let mut cell = Cell::routed(2, Readiness::Ready);
+    cell.pods()
+        .insert(uid(103), probed(103, 3, Readiness::NotYet));
+    cell.states.insert(uid(103), ProbeState::Refuses);
+    cell.run();
+    cell.pod(103).readiness = Readiness::Ready;
+    cell.run_for(500);
+    assert_eq!(cell.slot_counts(), [8192, 8192, 0]);
+    cell.states.insert(uid(103), ProbeState::Answers);
+    cell.run_for(500);
+    assert_eq!(cell.slot_counts()[2], 5461);
+}
+
+#[test]
 fn a_pod_whose_readiness_comes_and_goes_has_to_wait() {
     let mut cell = Cell::routed(4, Readiness::Ready);
     for readiness in [Readiness::Lost, Readiness::Ready].repeat(3) {
