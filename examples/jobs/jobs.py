@@ -20,8 +20,8 @@ def run(job):
     time.sleep(0.005)
 
 
-def ask(method, path, body=None):
-    connection = http.client.HTTPConnection(STORE, timeout=LONGEST_RUN / 2)
+def ask(method, path, body=None, timeout=LONGEST_RUN / 2):
+    connection = http.client.HTTPConnection(STORE, timeout=timeout)
     try:
         connection.request(method, path, body and json.dumps(body))
         response = connection.getresponse()
@@ -31,7 +31,8 @@ def ask(method, path, body=None):
 
 
 def run_all_due():
-    for job, number in ask("GET", "/due")[1].items():
+    # No lease limits this wait. Pods that gave up early would keep a slow store busy with answers that nobody reads.
+    for job, number in ask("GET", "/due", timeout=5)[1].items():
         lease = mesh.hold(job, LONGEST_RUN)
         if lease and not ending.is_set():
             with lease:

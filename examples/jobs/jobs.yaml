@@ -117,8 +117,8 @@ data:
         time.sleep(0.005)
 
 
-    def ask(method, path, body=None):
-        connection = http.client.HTTPConnection(STORE, timeout=LONGEST_RUN / 2)
+    def ask(method, path, body=None, timeout=LONGEST_RUN / 2):
+        connection = http.client.HTTPConnection(STORE, timeout=timeout)
         try:
             connection.request(method, path, body and json.dumps(body))
             response = connection.getresponse()
@@ -128,7 +128,8 @@ data:
 
 
     def run_all_due():
-        for job, number in ask("GET", "/due")[1].items():
+        # No lease limits this wait. Pods that gave up early would keep a slow store busy with answers that nobody reads.
+        for job, number in ask("GET", "/due", timeout=5)[1].items():
             lease = mesh.hold(job, LONGEST_RUN)
             if lease and not ending.is_set():
                 with lease:
@@ -226,6 +227,7 @@ data:
             pass
 
 
+    ThreadingHTTPServer.request_queue_size = 128  # with the default of 5, the kernel drops connections of six pods
     if ":" in os.environ.get("POD_IP", ""):
         ThreadingHTTPServer.address_family = socket.AF_INET6
     ThreadingHTTPServer((os.environ.get("POD_IP", ""), int(os.environ.get("PORT", "8081"))), Handler).serve_forever()

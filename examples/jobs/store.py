@@ -68,6 +68,7 @@ class Handler(BaseHTTPRequestHandler):
         pass
 
 
+ThreadingHTTPServer.request_queue_size = 128  # with the default of 5, the kernel drops connections of six pods
 if ":" in os.environ.get("POD_IP", ""):
     ThreadingHTTPServer.address_family = socket.AF_INET6
 ThreadingHTTPServer((os.environ.get("POD_IP", ""), int(os.environ.get("PORT", "8081"))), Handler).serve_forever()
