@@ -43,7 +43,7 @@ class Processes(Case):
         self.assertIs(mesh._leases.mine, terms)
         agent.lend({"0-16383": (7, -1)}, slotmesh._boot_id())
         until(lambda: not mesh._leases.mine)
-        self.assertFalse(lease())
+        until(lambda: not lease())  # it lasts until it is given back, which follows in the same thread
 
     def in_child(self, child: Callable[[], object], meanwhile: Callable[[], object] = lambda: None) -> None:
         process = FORK.Process(target=child)

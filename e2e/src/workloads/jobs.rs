@@ -119,8 +119,11 @@ impl Jobs {
 
     async fn ask<T: serde::de::DeserializeOwned>(&self, path: &str) -> Result<T> {
         let address: SocketAddr = self.store.address;
-        let answer = http::json(&format!("http://{address}{path}")).await?;
-        serde_json::from_value(answer).context("not the answer of the store")
+        let url = format!("http://{address}{path}");
+        let answer = wait::until("the store to answer", DEADLINE, async || {
+            http::json(&url).await.map(Some)
+        });
+        serde_json::from_value(answer.await?).context("not the answer of the store")
     }
 
     /// What the store says about all runs so far.

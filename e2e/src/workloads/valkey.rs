@@ -38,6 +38,9 @@ pub const PORT: u16 = 6379;
 const DEADLINE: Duration = Duration::from_secs(120);
 /// Longest wait for one answer.
 const TIMEOUT: Duration = Duration::from_millis(500);
+/// Longest time for which a key is asked for again. It is short, because a client may go on asking
+/// a server that is gone, and its caller then needs a new one.
+const READ_DEADLINE: Duration = Duration::from_secs(10);
 const PAUSE: Duration = Duration::from_millis(10);
 
 /// Gets the servers as images for process nodes, if they are not there yet. This needs the
@@ -181,7 +184,10 @@ pub async fn slots(pod: &Pod) -> Result<usize> {
 /// # Errors
 /// When no server answers.
 pub async fn client(test_cluster: &TestCluster) -> Result<ClusterConnection> {
-    client_of(&pods(test_cluster).await?).await
+    wait::until("a server to answer", DEADLINE, async || {
+        client_of(&pods(test_cluster).await?).await.map(Some)
+    })
+    .await
 }
 
 /// A client that begins with these servers.
@@ -217,11 +223,20 @@ pub async fn write(client: &mut ClusterConnection, number: usize) -> Result<()> 
 pub async fn kept(client: &mut ClusterConnection, keys: usize) -> Result<usize> {
     let mut kept = 0;
     for key in 0..keys {
-        let mut get = redis::cmd("GET");
-        let value: Option<usize> = get.arg(format!("key-{key}")).query_async(client).await?;
-        kept += usize::from(value == Some(key));
+        kept += usize::from(read(client, &format!("key-{key}")).await? == Some(key));
     }
     Ok(kept)
+}
+
+/// Asks again after a timeout, which on a busy machine says nothing about the key.
+async fn read(client: &mut ClusterConnection, key: &str) -> Result<Option<usize>> {
+    let begun = Instant::now();
+    loop {
+        match redis::cmd("GET").arg(key).query_async(client).await {
+            Err(error) if error.is_timeout() && begun.elapsed() < READ_DEADLINE => {}
+            answer => return answer.with_context(|| format!("{key} cannot be read")),
+        }
+    }
 }
 
 /// The pod that owns a key, according to the record.

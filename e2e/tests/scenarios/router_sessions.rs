@@ -57,20 +57,19 @@ pub async fn run(test_cluster: &mut TestCluster) -> Result<()> {
     })
     .await?;
     kubectl(test_cluster, "scale deployment visits --replicas=2").await?;
-    let waiting = only_slots_in_use_wait(test_cluster).await?;
-    wait_is_reported(test_cluster, &waiting).await?;
-    change_the_leader(test_cluster).await?;
-    roll_the_routers(test_cluster).await?;
-    only_slots_in_use_wait(test_cluster).await?;
+    let slots_waited = slots_wait_through_changes(test_cluster).await;
+    // A lost session is the worse failure, and would explain why no slot waits.
     for (since, visitors) in [("before", early), ("after", late)] {
         let served = visitors.stop().await?;
         println!("  sessions from {since} the scale-out: {served}");
         served.ensure_all()?;
     }
+    slots_waited?;
     // The terminating pods end long before their grace period does.
     VISITS.serving(test_cluster, 2).await?;
 
-    a_drain_ends_at_its_limit(test_cluster, &nodes).await?;
+    let drained = a_drain_ends_at_its_limit(test_cluster, &nodes).await;
+    drained.context("in a drain")?;
     delete_sample(test_cluster).await?;
     nodes.remove().await;
     Ok(())
@@ -132,6 +131,17 @@ pub async fn visitors(address: SocketAddr, group: &'static str) -> Result<Reques
     })
     .await?;
     Ok(requests)
+}
+
+async fn slots_wait_through_changes(test_cluster: &TestCluster) -> Result<()> {
+    let waiting = only_slots_in_use_wait(test_cluster).await;
+    wait_is_reported(test_cluster, &waiting.context("after the scale-in")?).await?;
+    change_the_leader(test_cluster).await?;
+    roll_the_routers(test_cluster).await?;
+    let waiting = only_slots_in_use_wait(test_cluster).await;
+    waiting
+        .context("with a new leader and new routers")
+        .map(drop)
 }
 
 /// Waits until the two terminating pods have given away all slots but those of sessions.
@@ -229,19 +239,21 @@ async fn a_drain_ends_at_its_limit(test_cluster: &TestCluster, nodes: &Nodes) ->
     let agent = agents.iter().find(|agent| agent.node == second.node);
     let agent = agent.context("no agent beside the router")?;
 
-    let patch = json!({"spec": {"balancing": {"keepSlotsInUse": {"maxWaitSeconds": 2}}}});
-    kubectl(
-        test_cluster,
-        &format!("patch gossip {NAME} --type=merge -p {patch}"),
-    )
-    .await?;
+    let limit_wait = async |seconds: u32| {
+        let patch = json!({"spec": {"balancing": {"keepSlotsInUse": {"maxWaitSeconds": seconds}}}});
+        let command = format!("patch gossip {NAME} --type=merge -p {patch}");
+        kubectl(test_cluster, &command).await
+    };
+    // The status is written every 2 s at most, and may never show a wait that is as short. So the
+    // drain begins with a long limit, which is cut once the status has shown the wait.
+    limit_wait(900).await?;
     let drain = ["drain", &format!("pod/{old}"), "--wait"];
     let drain = plugin(test_cluster, test_cluster.plane.kubeconfig(), &drain, 0);
     let across_the_move = async {
         condition(test_cluster, NAME, "Rebalancing", "SlotsInUse").await?;
-        // A router leaves a silent agent after 2 s, so the agent stops shortly before the limit.
-        tokio::time::sleep(Duration::from_millis(500)).await;
+        // A router leaves a silent agent after 2 s, so the agent stops just before the move.
         nodes.freeze(NAMESPACE, &agent.name)?;
+        limit_wait(1).await?;
         wait::until("the new pod to answer", DEADLINE, async || {
             Ok((pod_behind(first.address).await? != old).then_some(()))
         })
@@ -251,7 +263,7 @@ async fn a_drain_ends_at_its_limit(test_cluster: &TestCluster, nodes: &Nodes) ->
         answer
     };
     let (screen, pod) = tokio::try_join!(drain, across_the_move)?;
-    ensure!(screen.contains("for 2 s at most"), "{screen}");
+    ensure!(screen.contains("for 900 s at most"), "{screen}");
     println!(
         "  {}",
         event(test_cluster, NAME, "SlotsInterrupted", "").await?
