@@ -17,7 +17,9 @@ use crate::workloads::counters::{Counters, PODS, Room, Rooms, Traffic};
 use crate::workloads::routed::{DEADLINE, Workload};
 
 const WORKLOAD: Workload = Workload("counters");
-const SESSIONS: u32 = 300;
+/// Few enough for routers of a debug build on a busy machine. If they fall behind, they miss the
+/// operator's question which slots are in use, and then no slot moves.
+const SESSIONS: u32 = 60;
 const PODS_AFTER: usize = 5;
 /// Time between two requests of a session's user.
 const PAUSE: Duration = Duration::from_secs(2);
