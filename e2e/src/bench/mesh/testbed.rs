@@ -160,7 +160,7 @@ impl<K: Implementation> Testbed<K> {
     /// When that does not happen in time.
     pub(super) async fn settle(&mut self, rest: Duration) -> Result<Vec<(usize, LogEntry)>> {
         let mut entries = Vec::new();
-        let what = format!("{} {}s to know each other", self.len(), K::NAME);
+        let what = format!("{} {} processes to know each other", self.len(), K::NAME);
         let mut since: Option<tokio::time::Instant> = None;
         wait::until(&what, SETTLE_DEADLINE, async || {
             tokio::time::sleep(POLL_INTERVAL).await;
