@@ -5,7 +5,7 @@
 //! | 1 | has a disk, and no agent vouches for it: after a power cut, pods only seem to live | wait for its disk |
 //! | 2 | has a healthy ready replica that will outlast it | go to that one |
 //! | 3 | may still get one in time | wait for that |
-//! | 4 | has a disk, and has just vanished from the selection | wait for its disk |
+//! | 4 | has a disk, and has no grace period or has just vanished from the selection | wait for its disk |
 //! | 5 | has a disk, will return under its name, and cannot take its keys along | wait for its disk |
 //! | 6 | any other | go to other primaries |
 
@@ -32,6 +32,9 @@ const GRACE_DEFAULT: Duration = Duration::from_secs(30);
 /// A pod that vanishes from the selection was deleted by force, or only has other labels. Probes
 /// show within this time whether it still runs.
 const VANISHED_WAIT: Duration = Duration::from_secs(5);
+/// No keys move in a grace period of this length or less, as `kubectl delete` gives it with
+/// `--force` or `--now`.
+const GRACE_TOO_SHORT: Duration = Duration::from_secs(1);
 
 /// A pod with slots that terminates or is drained.
 #[derive(Clone, Copy, Debug)]
@@ -152,13 +155,12 @@ fn decide<'a>(
 
     // Row 3.
     let selected = facts.inventory.selected_pod(owner.uid);
+    let ends_at = selected.and_then(|pod| pod.ends_at);
+    let grace = ends_at.map_or(GRACE_DEFAULT, |at| at.saturating_since(since));
     let until = match selected {
         None => since + VANISHED_WAIT,
         // The other half is left for moving the keys to other primaries.
-        Some(pod) if terminates => {
-            let grace = pod.ends_at.map(|at| at.saturating_since(since));
-            since + grace.unwrap_or(GRACE_DEFAULT) / 2
-        }
+        Some(_) if terminates => since + grace / 2,
         Some(_) => since + DRAIN_WAIT,
     };
     let is_replicated = desired_primaries(facts, map.protocol.wire_version).is_some();
@@ -166,8 +168,10 @@ fn decide<'a>(
         return Handover::WaitForReplica { until };
     }
 
-    // Row 4.
-    if has_disk && selected.is_none() && !facts.has_passed(until) {
+    // Row 4. A pod that is deleted by force is listed as terminating for a moment before it
+    // vanishes. What becomes of its slots must not depend on whether a round sees that moment.
+    let has_just_vanished = selected.is_none() && !facts.has_passed(until);
+    if has_disk && (grace <= GRACE_TOO_SHORT || has_just_vanished) {
         return Handover::WaitForDisk;
     }
 

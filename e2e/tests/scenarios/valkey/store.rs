@@ -146,7 +146,7 @@ pub async fn disks(test_cluster: &mut TestCluster) -> Result<()> {
     store.delete_pods().await?;
     store::serving(test_cluster, 3, 3).await?;
     store.ensure_kept("all pods were replaced at once").await?;
-    ensure!(store.slots_by_name().await? == before, "slots have moved");
+    store.ensure_unmoved(&before).await?;
 
     let roll_out = async {
         store.replace(&["store-2", "store-1"]).await?;
@@ -190,7 +190,7 @@ pub async fn redis_disks(test_cluster: &mut TestCluster) -> Result<()> {
     }
     store::serving(test_cluster, 2, 2).await?;
     store.ensure_kept("all pods were rolled").await?;
-    ensure!(store.slots_by_name().await? == before, "slots have moved");
+    store.ensure_unmoved(&before).await?;
     store.ensure_no_loss_is_reported().await?;
     store.delete().await?;
     nodes.remove().await;
@@ -383,6 +383,15 @@ impl<'a> Store<'a> {
         };
         let slots = slotmesh_map::slot::SlotSet::full();
         Ok(slots.iter().step_by(16).map(name).collect())
+    }
+
+    async fn ensure_unmoved(&self, before: &[Option<String>]) -> Result<()> {
+        ensure!(
+            self.slots_by_name().await? == before,
+            "slots have moved; the events: {:?}",
+            events::about(self.0, NAME).await?
+        );
+        Ok(())
     }
 
     /// Deletes pods, and waits until they are gone. kubectl's own wait can miss that, because the

@@ -110,6 +110,24 @@ fn the_entry_stays_after_a_planned_move() {
 }
 
 #[test]
+fn slots_of_a_pod_without_a_grace_period_wait_for_its_disk() {
+    for (grace_seconds, outcome) in [
+        (0, KeyOutcome::Held),
+        (1, KeyOutcome::Held),
+        (30, KeyOutcome::Moved),
+    ] {
+        let mut store = three();
+        let ends_at = at(store.cell.now + grace_seconds * 1000);
+        let pod = store.cell.pod(101);
+        (pod.ending, pod.ends_at) = (true, Some(ends_at));
+        let mut maps = store.run(1);
+        store.delete(101);
+        maps.extend(store.run(1));
+        assert_eq!(outcomes(&maps), [("store-1", outcome)], "{grace_seconds} s");
+    }
+}
+
+#[test]
 fn slots_of_other_applications_stay_with_a_terminating_pod_and_wait_for_it() {
     let mut store = three();
     store
