@@ -119,16 +119,18 @@ impl Fixture {
         .await?;
         // The status may still come from the previous leader, and an agent that has not joined does
         // not count as a survivor.
-        let agents = self.test_cluster.agents(CLUSTER).await?;
         wait::until("all agents to be members", DEADLINE, async || {
+            // After a roll-out, the agents that were replaced are listed until they have ended.
+            let agents = self.test_cluster.agents(CLUSTER).await?;
+            let listed = agents.len();
+            ensure!(listed == members, "{listed} agents on {members} nodes");
             for agent in &agents {
                 let (status, body) = http::get(&agent.api("/readyz")).await?;
                 ensure!(status == 200, "{}: {body}", agent.name);
             }
-            Ok(Some(()))
+            Ok(Some(agents))
         })
-        .await?;
-        Ok(agents)
+        .await
     }
 
     /// Starts look-ups in a loop from a pod on every node, with the documented URL.
