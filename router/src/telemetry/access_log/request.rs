@@ -13,6 +13,9 @@ use crate::message::tag;
 
 /// Stands in the place of the key.
 const MASK: &str = "*";
+/// A shorter key, such as the number of a tenant, occurs in ids and paths by chance. A mask there
+/// would spoil them, and even show what the key is.
+const LONG_KEY_BYTES: usize = 8;
 /// Each value costs a search through the path. A request with more is logged without its texts.
 const KEY_VALUES_MAX: usize = 8;
 const METHOD_BYTES_MAX: usize = 32;
@@ -31,20 +34,26 @@ pub struct LoggedRequest {
 impl LoggedRequest {
     pub fn of(request: &Parts, key: &KeySource) -> Self {
         let secrets = secrets(request, key);
-        let hide = |text: String| match &secrets {
-            Some(secrets) => secrets
-                .iter()
-                .fold(text, |text, secret| text.replace(secret, MASK)),
-            None => MASK.into(),
+        let hide = |text: String, hide_short: fn(&str, &str) -> String| {
+            let Some(secrets) = &secrets else {
+                return MASK.into();
+            };
+            secrets.iter().fold(text, |text, secret| {
+                if secret.len() < LONG_KEY_BYTES {
+                    hide_short(&text, secret)
+                } else {
+                    text.replace(secret, MASK)
+                }
+            })
         };
         let header = |name| request.headers.get(name).map(HeaderValue::as_bytes);
-        let path = hide(decoded(request.uri.path().as_bytes()));
+        let path = hide(decoded(request.uri.path().as_bytes()), hide_words);
         // Servlet containers put the session there, also if the request has no cookie.
         let path = path.split(';').next().unwrap_or_default();
         // Ids that the mask has touched are no ids any more.
-        let traceparent = header("traceparent").map(|value| hide(text(value)));
+        let traceparent = header("traceparent").map(|value| hide(text(value), hide_whole));
         let (trace_id, parent_id) = traceparent.as_deref().and_then(trace_ids).unzip();
-        let request_id = header("x-request-id").map(|value| hide(text(value)));
+        let request_id = header("x-request-id").map(|value| hide(text(value), hide_whole));
         Self {
             method: cut(request.method.as_str(), METHOD_BYTES_MAX),
             path: cut(path, PATH_BYTES_MAX),
@@ -70,6 +79,31 @@ fn secrets(request: &Parts, key: &KeySource) -> Option<Vec<String>> {
     secrets.sort_by_key(|secret| Reverse(secret.len()));
     secrets.dedup();
     Some(secrets)
+}
+
+fn hide_whole(id: &str, key: &str) -> String {
+    if id == key { MASK } else { id }.to_owned()
+}
+
+/// Hides the key where no letter or digit touches it.
+fn hide_words(path: &str, key: &str) -> String {
+    let mut hidden = String::with_capacity(path.len());
+    let mut rest = path;
+    let mut is_in_word = false;
+    while let Some(first) = rest.chars().next() {
+        match rest.strip_prefix(key) {
+            Some(after) if !is_in_word && !after.starts_with(char::is_alphanumeric) => {
+                hidden.push_str(MASK);
+                rest = after;
+            }
+            _ => {
+                hidden.push(first);
+                is_in_word = first.is_alphanumeric();
+                rest = rest.get(first.len_utf8()..).unwrap_or_default();
+            }
+        }
+    }
+    hidden
 }
 
 fn text(bytes: &[u8]) -> String {
@@ -166,6 +200,20 @@ mod tests {
         assert_eq!(ids("header:traceparent", &lines), ["", "", "r-77"]);
         assert_eq!(ids("header:x-request-id", &lines), [&trace, parent, "*"]);
         assert_eq!(ids("path", "traceparent: 00-\"x\"-1-01"), ["", "", ""]);
+    }
+
+    #[test]
+    fn a_short_key_is_not_hidden_where_it_occurs_by_chance() {
+        let (trace, parent) = ("0123456789abcdef".repeat(2), "fedcba9876543210");
+        let lines = format!("traceparent: 00-{trace}-{parent}-01\nx-request-id: 01-a1-1");
+        for key in ["1", "01"] {
+            let logged = logged("pathSegment:2", &format!("/v1/{key}/201/{key}.txt"), &lines);
+            assert_eq!(logged.path, "/v1/*/201/*.txt");
+            let ids = [logged.trace_id, logged.parent_id, logged.request_id];
+            assert_eq!(ids.map(Option::unwrap), [&trace, parent, "01-a1-1"]);
+        }
+        let in_long_word = logged("pathSegment:1", "/12345678/a12345678b", "");
+        assert_eq!(in_long_word.path, "/*/a*b");
     }
 
     #[test]
