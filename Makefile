@@ -235,11 +235,12 @@ model: ## explore what members can do with leases: at most one may act for a slo
 mesh-sim: ## build the simulator's tool; ARGS runs it, e.g. ARGS="sweep crash-100", ARGS="bench --only crash" (ARGS="--help")
 	$(SIM) $(or $(ARGS),list)
 
-soak: ## arbitrary inputs (CASES=20000 to member and watch, PROPERTIES=5000 of each property, with a random SEED), random faults (FAULTS=300), lives of clusters (LIVES=10000), every scenario (SEEDS=4 of each): about 2 hours
+soak: ## arbitrary inputs (CASES=20000 to member and watch, PROPERTIES=5000 of each property, with a random SEED), random faults (FAULTS=300), lives of clusters and of visitors (LIVES=10000), every scenario (SEEDS=4 of each): about 2 hours
 	SLOTMESH_FUZZ_CASES=$(or $(CASES),20000) $(CARGO) test --release --locked -p slotmesh-mesh --test machine -- --nocapture
 	export PROPTEST_RNG_SEED=$(or $(SEED),$$RANDOM$$RANDOM); echo "properties: SEED=$$PROPTEST_RNG_SEED"; \
 	PROPTEST_CASES=$(or $(PROPERTIES),5000) $(CARGO) test --release --locked -p slotmesh-map -p slotmesh-mesh --all-features && \
 	$(CARGO) test --release --locked -p slotmesh-agent -p slotmesh-operator -p slotmesh-planner -p slotmesh-router --all-features
+	SLOTMESH_VISITOR_SEEDS=0..$(or $(LIVES),10000) $(CARGO) test --release --locked -p slotmesh-router --bin slotmesh-router simulation
 	SLOTMESH_SIM_SEEDS=$(or $(FAULTS),300) $(CARGO) test --release --locked -p slotmesh-sim --lib mesh::tests::random
 	$(CARGO) run --release --locked -q -p slotmesh-sim -- lives --seeds $(or $(LIVES),10000)
 	$(CARGO) run --release --locked -q -p slotmesh-sim -- lives --valkey --first 1000000 --seeds $(or $(LIVES),10000)

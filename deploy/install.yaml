@@ -1576,6 +1576,17 @@ spec:
                     minimum: 1
                     nullable: true
                     type: integer
+                  keepStreamsSeconds:
+                    description: |-
+                      How long a terminating router keeps its WebSockets and other streams open, in seconds (5 to
+                      86400). If unset, 300 with `balancing.keepSlotsInUse`, and otherwise 5. A router without
+                      clients ends sooner. Its grace period is 35 s longer than this time; a shorter one in
+                      `podOverrides` shortens this time. The drain of a node can take as long.
+                    format: int32
+                    maximum: 86400
+                    minimum: 5
+                    nullable: true
+                    type: integer
                   key:
                     description: Where a request has its key. Set exactly one field.
                     properties:

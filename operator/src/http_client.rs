@@ -1,6 +1,7 @@
 //! One HTTP request to a pod.
 
 use std::error::Error;
+use std::io::ErrorKind;
 use std::net::SocketAddr;
 use std::time::Duration;
 
@@ -13,12 +14,14 @@ use hyper_util::rt::TokioIo;
 use tokio::net::TcpStream;
 use tokio_util::task::AbortOnDropHandle;
 
-/// Longest answer that is read, in bytes. A list of all slots has fewer than 90,000.
-const ANSWER_BYTES_MAX: usize = 128 * 1024;
+/// Longest answer that is read, in bytes. A router's report with its merged use has fewer than
+/// 300,000.
+const ANSWER_BYTES_MAX: usize = 512 * 1024;
 /// Characters of a refusal's body that the error quotes.
 const QUOTE_MAX: usize = 200;
 
 pub(crate) const TOO_LATE: &str = "no answer in time";
+pub(crate) const REFUSED: &str = "the connection is refused";
 
 /// The body of a successful answer to a GET, or why there is none.
 pub(crate) async fn get(
@@ -50,7 +53,10 @@ async fn exchange(
     request: Builder,
     body: Bytes,
 ) -> Result<Bytes, Box<dyn Error + Send + Sync>> {
-    let stream = TcpStream::connect(address).await?;
+    let stream = match TcpStream::connect(address).await {
+        Err(error) if error.kind() == ErrorKind::ConnectionRefused => return Err(REFUSED.into()),
+        connected => connected?,
+    };
     let (mut sender, connection) =
         hyper::client::conn::http1::handshake(TokioIo::new(stream)).await?;
     let _connection = AbortOnDropHandle::new(tokio::spawn(connection));

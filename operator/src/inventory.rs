@@ -96,6 +96,10 @@ impl Default for NodeFacts {
 pub type Nodes = BTreeMap<String, NodeFacts>;
 
 impl NodeFacts {
+    fn is_lost(&self) -> bool {
+        !self.ready || self.out_of_service
+    }
+
     /// Reads the facts from the API's object.
     #[must_use]
     pub fn of(node: &Node) -> Self {
@@ -210,7 +214,7 @@ pub fn pod_facts(pod: &Pod, nodes: &Nodes) -> Option<PodFacts> {
         })
     };
     let node_lost = match nodes.get(&node) {
-        Some(node) => !node.ready || node.out_of_service,
+        Some(node) => node.is_lost(),
         // The operator may not read nodes. But for the pods of a lost node, the node controller
         // sets Ready to False and leaves ContainersReady as it is.
         None if nodes.is_empty() => is_true("ContainersReady") && !is_true("Ready"),

@@ -80,6 +80,15 @@ pub struct Config {
     #[arg(value_parser = value_parser!(u64).range(1..=86_400))]
     pub drain_seconds: u64,
 
+    /// How long the router keeps its streams open after SIGTERM. It exits 30 s later at the latest.
+    #[arg(
+        long,
+        env = "SLOTMESH_ROUTER_KEEP_STREAMS_SECONDS",
+        default_value_t = 5
+    )]
+    #[arg(value_parser = value_parser!(u64).range(5..=86_400))]
+    pub keep_streams_seconds: u64,
+
     /// How long a slot counts as in use after a request. If set, the keys that the router makes
     /// share a few slots, so that the others stay idle, and visitors are placed one by one.
     #[arg(long, env = "SLOTMESH_ROUTER_IDLE_SECONDS")]

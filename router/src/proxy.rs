@@ -117,7 +117,7 @@ fn answer_as_last_hop(head: &Parts) -> Result<Response<ResponseBody>, Refusal> {
 }
 
 fn close_http2_if_due(client: &Client) {
-    if client.is_beyond_limit || *client.router.phase.borrow() == Phase::Draining {
+    if client.is_beyond_limit || *client.router.phase.borrow() >= Phase::Draining {
         client.close();
     }
 }

@@ -16,14 +16,11 @@ use crate::telemetry::access_log::AccessLog;
 use crate::telemetry::log::ErrorLog;
 use crate::telemetry::metrics::Metrics;
 use crate::visitor::cookies::Cookies;
-use crate::visitor::presence::Presence;
 
 pub struct Router {
     pub config: Config,
     /// Set if the router gives cookies to visitors.
     pub cookies: Option<Cookies>,
-    /// Set if those visitors can fall idle.
-    pub presence: Option<Presence>,
     pub routes: watch::Sender<Arc<Routes>>,
     pub phase: watch::Sender<Phase>,
     pub usage: Usage,
@@ -34,14 +31,16 @@ pub struct Router {
     pub access_log: Option<Arc<AccessLog>>,
 }
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+/// A router goes through these in their order.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Phase {
     Serving,
     /// Not ready, and each response of HTTP/1.1 ends its connection.
     Terminating,
-    /// New connections lead to other routers by now, so streams and HTTP/2 connections are closed
-    /// too.
+    /// New connections lead to other routers by now, so HTTP/2 connections are told to go away too.
     Draining,
+    /// The time for which streams are kept is over.
+    ClosingStreams,
 }
 
 impl Router {
@@ -56,10 +55,8 @@ impl Router {
             ),
             _ => None,
         };
-        let can_fall_idle = cookies.is_some() && config.idle_seconds.is_some();
         Ok(Self {
             config,
-            presence: can_fall_idle.then(Presence::new),
             cookies,
             parked: parks.then(|| ParkedSlots::new(Instant::now())),
             routes: watch::Sender::default(),

@@ -9,10 +9,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use slotmesh_map::slot::{SLOT_COUNT, Slot};
+use slotmesh_map::slot_use::is_spare;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
-use crate::random;
 use crate::table::{Assignment, Table};
 use crate::upstream::Upstream;
 
@@ -76,14 +76,16 @@ impl Routes {
         })
     }
 
-    /// A random slot's route, so that each owner gets its share. Prefers owners that answer and
-    /// are not draining.
-    pub fn any(&self, now: Instant) -> Option<Route> {
-        let first = random::number();
+    /// The route of a slot that the random number `first` draws, so that each owner gets its share.
+    /// Prefers owners that answer and are not draining.
+    pub fn any(&self, first: u32, now: Instant) -> Option<Route> {
         let count = u32::from(SLOT_COUNT);
         // The golden section of the ring: consecutive picks lie far apart.
         let numbers = (0..PICKS_MAX).map(|pick| first.wrapping_add(pick * 10_127) % count);
-        let mut routes = numbers.filter_map(|number| self.get(Slot::new(number as u16)?));
+        let slots = numbers.filter_map(|number| Slot::new(number as u16));
+        // The slot may become that of a new key.
+        let slots = slots.filter(|slot| !is_spare(*slot));
+        let mut routes = slots.filter_map(|slot| self.get(slot));
         let is_draining = |route: &Route| {
             let pod = self.table.pods.get(route.assignment.pod);
             pod.is_some_and(|pod| pod.draining)

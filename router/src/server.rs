@@ -1,7 +1,7 @@
 //! The router's ports: the one for clients, with HTTP/1.1 and h2c, and the one for probes.
 
 pub mod admin;
-mod park;
+mod operator;
 mod reachability;
 pub mod shutdown;
 
@@ -75,7 +75,7 @@ fn protocols(router: &Router) -> Http {
 
 async fn serve_connection(http: Arc<Http>, stream: TcpStream, client: Arc<Client>) {
     let service = service_fn(|request: Request<Incoming>| {
-        client.on_request();
+        client.on_request(request.version());
         match request.uri().path() {
             READINESS_PATH => Either::Left(ready(Ok(readiness(&client, &request)))),
             _ => Either::Right(proxy::answer(client.clone(), request)),

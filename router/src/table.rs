@@ -12,6 +12,7 @@ use slotmesh_watch::claims::{Precedence, SlotTokens, resolve};
 use slotmesh_watch::reason::Reason;
 
 use self::maps::{Map, Maps};
+use crate::hash;
 
 #[derive(Debug, Default)]
 pub struct Table {
@@ -21,6 +22,8 @@ pub struct Table {
     pub agents: Vec<Vec<IpAddr>>,
     /// Those agents, by their nodes.
     nodes: BTreeMap<String, IpAddr>,
+    /// The [`Assignment::history`] of each map.
+    pub histories: BTreeSet<u32>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -28,6 +31,8 @@ pub struct Pod {
     pub name: String,
     /// Identifies the pod: names and addresses are reused.
     pub uid: String,
+    /// Of the UID. Cookies name the pod by it.
+    pub fingerprint: u32,
     pub address: SocketAddr,
     pub node: String,
     pub unhealthy: bool,
@@ -83,6 +88,7 @@ impl Table {
                 .healthy_members()
                 .map(|member| (member.node.clone(), member.address.ip()))
                 .collect(),
+            histories: maps.iter().map(Map::history).collect(),
             ..Self::default()
         };
         let mut maps: Vec<&Map> = maps.iter().collect();
@@ -100,6 +106,7 @@ impl Table {
                 let pod = Pod {
                     name: owner.name.clone(),
                     uid: owner.uid.clone(),
+                    fingerprint: hash::fingerprint(owner.uid.as_bytes()),
                     address: owner.address,
                     node: owner.node.clone(),
                     unhealthy: owner.unhealthy,

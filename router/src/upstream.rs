@@ -20,7 +20,6 @@ use self::idle::{Idle, Pooled, Requester};
 use self::socket::PodSocket;
 use crate::sockets;
 use crate::table::Pod;
-use crate::visitor::presence::Headcount;
 
 /// While a pod takes no connections, only one connection is attempted in this time, however many
 /// requests wait.
@@ -34,6 +33,8 @@ const LOAD_SECONDS: u32 = 16;
 pub struct Upstream {
     pub name: String,
     pub uid: String,
+    /// See [`Pod::fingerprint`].
+    pub fingerprint: u32,
     pub address: SocketAddr,
     tasks: Tasks,
     state: Mutex<State>,
@@ -52,7 +53,6 @@ struct State {
     /// When a connection may be tried again, and why the last one failed.
     unreachable: Option<(Instant, io::ErrorKind)>,
     probe_requested_at: Option<Instant>,
-    visitors: Headcount,
 }
 
 impl Upstream {
@@ -60,6 +60,7 @@ impl Upstream {
         Self {
             name: pod.name.clone(),
             uid: pod.uid.clone(),
+            fingerprint: pod.fingerprint,
             address: pod.address,
             tasks: Tasks::default(),
             state: Mutex::default(),
@@ -109,15 +110,6 @@ impl Upstream {
 
     pub fn end_request(&self) {
         self.running.fetch_sub(1, Relaxed);
-    }
-
-    /// Counts a visitor, at that Unix time.
-    pub fn add_visitor(&self, now: u64) {
-        self.state.lock().visitors.add(now);
-    }
-
-    pub fn visitors(&self, now: u64) -> u32 {
-        self.state.lock().visitors.get(now)
     }
 
     pub fn begin_stream(&self) {

@@ -7,12 +7,14 @@
 //! | `KEY-slotmesh`, or `router.cookie.name` | the visitor's [`Record`] | those routers would pass anything after the tag to the pod |
 //! | the same with `-stream` | nothing; it says that a stream was opened | a slow answer may overwrite the record with one from before the stream |
 //!
-//! [`cookies`] reads and writes them, and [`place`] decides where a visitor goes.
+//! [`cookies`] reads and writes them, and [`place`] decides where a visitor goes. A router remembers
+//! nothing about a visitor, so all routers with the same map decide alike.
 
 pub mod cookies;
 pub mod place;
-pub mod presence;
 mod record;
+#[cfg(test)]
+mod simulation;
 
 use std::time::{SystemTime, UNIX_EPOCH};
 
@@ -30,6 +32,8 @@ pub struct Visit {
     key: Option<TaggedKey>,
     /// Missing if it was made for another key.
     pub record: Option<Record>,
+    /// That of the record, or else a random one.
+    pub id: u32,
     has_stream_cookie: bool,
     context: Context,
 }

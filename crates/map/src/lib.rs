@@ -15,4 +15,5 @@ pub mod parking;
 pub mod seal;
 pub mod signed;
 pub mod slot;
+pub mod slot_use;
 pub mod trust;

@@ -285,6 +285,13 @@ impl FromIterator<(u16, u16)> for SlotSet {
 }
 
 /// The union of many sets.
+impl FromIterator<Slot> for SlotSet {
+    fn from_iter<Slots: IntoIterator<Item = Slot>>(slots: Slots) -> Self {
+        let numbers = slots.into_iter().map(Slot::number);
+        numbers.map(|number| (number, number)).collect()
+    }
+}
+
 impl<'a> FromIterator<&'a SlotSet> for SlotSet {
     fn from_iter<I: IntoIterator<Item = &'a SlotSet>>(sets: I) -> Self {
         sets.into_iter().flat_map(SlotSet::ranges).collect()

@@ -51,7 +51,10 @@ pub use report::{
     Report, Restructuring, WaitCause, WaitingSlots, some,
 };
 pub use rotation::{RotationStep, RotationWait};
-pub use usage::{RouterAnswer, USE_POLL_TIMEOUT, UnknownUse, UnknownUseCause, UsePoll, UseReport};
+pub use usage::{
+    MergedUseUpdate, NoReport, RouterAnswer, USE_POLL_TIMEOUT, UnknownUse, UnknownUseCause,
+    UsePoll, UseQuestion, UseReport,
+};
 pub use write::{Changes, KeyChange, KeyOutcome, LoadGain, PlanError, Write};
 
 #[cfg(test)]

@@ -7,13 +7,13 @@ pub(crate) mod loads;
 mod overload;
 pub(crate) mod provisional;
 pub(crate) mod rollout;
+mod spread;
 
 use std::collections::BTreeMap;
 
 use slotmesh_map::identity::Uid;
 use slotmesh_map::map::Transfer;
 use slotmesh_map::slot::SlotSet;
-use slotmesh_mesh::owners::Succession;
 
 use crate::checker::check;
 use crate::draft::Draft;
@@ -142,6 +142,11 @@ impl Pool {
         Ok(moves)
     }
 
+    /// The same moves, but those of slots in use lead to the pods that have the fewest.
+    pub(crate) fn spread(&self, moves: Vec<Move>, in_use: &SlotSet) -> Vec<Move> {
+        spread::spread(&self.snapshot, moves, in_use)
+    }
+
     /// The owners that have more than their share, each with the number of slots above it.
     fn excess(&self) -> Vec<(Uid, u16)> {
         excess(&self.snapshot, &self.layout)
@@ -234,11 +239,6 @@ fn describe(draft: &mut Draft, losers: &BTreeMap<Uid, Role>, ownerless: &SlotSet
             None if lost == owner.slots => changes.drained.push(owner.name.clone()),
             None => {}
         }
-    }
-    for Succession { owner, slots, .. } in &draft.successions {
-        let victim = changes.victims.iter().find(|((uid, _), _)| uid == owner);
-        let victim = victim.map(|(victim, _)| (victim.clone(), slots.clone()));
-        changes.failed_successors.extend(victim);
     }
     let of_victims = changes.victims.iter().map(|(_, slots)| slots).collect();
     let had_owners = draft.moved.intersection(&draft.before.owned());

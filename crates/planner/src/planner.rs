@@ -84,6 +84,19 @@ impl Inputs {
         map.filter(|map| map.delegation.is_empty()).cloned()
     }
 
+    /// Whether the mesh has lost the agent of a node, while Kubernetes still calls that agent
+    /// Ready. Of an agent that has only crashed, or is replaced, its kubelet reports otherwise.
+    fn is_dead(&self, node: &str) -> bool {
+        let mut agents = self.inventory.pods.values();
+        let works_there = |map: &Arc<Map>| {
+            let failed = &self.observations.of(&map.cell).failed;
+            map.active()
+                .any(|member| member.node == node && !failed.contains_key(&member.id()))
+        };
+        agents.any(|agent| agent.node == node && agent.ready && !agent.deleting)
+            && !self.records.current().any(works_there)
+    }
+
     /// Whether users may be waiting for a map that removes a member.
     fn has_departures(&self) -> bool {
         self.roster.has_departures() || self.observations.any_failed()
@@ -400,6 +413,9 @@ impl Planner {
         if self.batch.ends().is_some() {
             let inputs = &self.inputs;
             let died = inputs.observations.only_death(now, &inputs.records);
+            // A death that may be the third in a chain is counted, so its successors must be known
+            // to live.
+            let died = died.filter(|_| !self.stages.sequences.are_suspected(now));
             self.batch.set_only_death(now, died);
         }
         if changed.arrived {
@@ -440,7 +456,10 @@ impl Planner {
         poll: &UsePoll,
         answers: BTreeMap<Uid, RouterAnswer>,
     ) {
-        self.inputs.usage.end_poll(now, poll, answers);
+        let silent = answers.values().filter(|answer| answer.report.is_err());
+        let nodes = silent.map(|answer| answer.node.clone());
+        let dead_nodes = nodes.filter(|node| self.inputs.is_dead(node)).collect();
+        self.inputs.usage.end_poll(now, poll, answers, &dead_nodes);
         let has_parked = poll.parking.is_some();
         if has_parked || self.stages.slots_in_use.needs_round(&self.inputs.at(now)) {
             self.alarm = Some(now);
@@ -540,6 +559,12 @@ impl Planner {
         let records = &self.inputs.records;
         let is_under_way = records.in_transit() || records.retired().next().is_some();
         self.follow_up = (is_under_way || !records.are_trusted()).then_some(now);
+    }
+
+    /// The slots that routers have reported, and that are not idle yet.
+    #[must_use]
+    pub fn slots_in_use(&self) -> &SlotSet {
+        self.inputs.usage.reported()
     }
 
     /// The state of the cluster.

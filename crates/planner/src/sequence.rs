@@ -10,6 +10,11 @@
 //! Slots leave the chain when they move away from a living owner. An agent leaves it when it is a
 //! member again, so agents that are killed at random and return never make a chain of three. A
 //! selected pod stays in it, because its container is restarted long before the next one dies.
+//!
+//! A crashed pod gets its successors at once, before their own agents can have said that they live.
+//! So a successor that is found dead right afterwards may have been dead already, and is no victim.
+//! From then on a sequence is *suspected*, and each fail-over waits for the agents' probes. A key
+//! that does kill its owners so costs one more pod at most.
 
 use std::time::Duration;
 
@@ -24,6 +29,9 @@ use crate::Changes;
 pub(crate) const SEQUENCE_WINDOW: Duration = Duration::from_secs(30);
 /// If owners of the same slots died one after another, these slots do not move for this time.
 pub(crate) const SEQUENCE_PAUSE: Duration = Duration::from_secs(60);
+/// A pod that died together with another one has lost its slots this long after the other: its
+/// agent has probed it, and the operator has waited for further deaths.
+const SAME_MOMENT: Duration = Duration::from_secs(1);
 /// At this death in a chain, the slots get no new owner.
 const SEQUENCE_DEATHS: usize = 3;
 /// Number of sequences that are remembered; beyond it the oldest are forgotten. (Each lives for the
@@ -39,6 +47,8 @@ pub(crate) struct Sequence {
     pub(crate) slots: SlotSet,
     victims: Vec<Victim>,
     pub(crate) last_death: Instant,
+    /// The last victim's successors were named at once, and may have been dead already.
+    has_unproven_successors: bool,
 }
 
 impl Sequence {
@@ -46,15 +56,24 @@ impl Sequence {
         self.victims.iter().map(|(_, name)| name.clone()).collect()
     }
 
-    /// The sequence extended by this death. An owner that dies again and again counts once.
+    /// Whether a successor that is found dead now may have died before it got the slots.
+    fn excuses_death(&self, now: Instant) -> bool {
+        self.has_unproven_successors && now <= self.last_death + SAME_MOMENT
+    }
+
+    /// The sequence of these slots after the death of their owner. An owner that dies again and
+    /// again counts once.
     fn lengthened(&self, now: Instant, victim: &Victim, slots: &SlotSet) -> Self {
         let mut victims = self.victims.clone();
-        victims.retain(|earlier| earlier != victim);
-        victims.push(victim.clone());
+        if !self.excuses_death(now) {
+            victims.retain(|earlier| earlier != victim);
+            victims.push(victim.clone());
+        }
         Self {
             slots: self.slots.intersection(slots),
             victims,
             last_death: now,
+            has_unproven_successors: false,
         }
     }
 }
@@ -78,37 +97,45 @@ impl DeathSequences {
                 .victims
                 .retain(|(uid, _)| map.member(*uid).is_none_or(|member| member.failed));
         }
-        if changes.victims.len() > 1 && changes.dead().is_empty() {
+        let are_crashes = changes.dead().is_empty();
+        let is_excused = |(_, slots): &(Victim, SlotSet)| {
+            let mut excusing = self
+                .sequences
+                .iter()
+                .filter(|known| known.excuses_death(now));
+            excusing.any(|known| !known.slots.intersection(slots).is_empty())
+        };
+        if are_crashes && changes.victims.len() > 1 || changes.victims.iter().any(is_excused) {
             self.failed_together = Some(now);
         }
-        self.add_deaths(now, &changes.victims);
-        self.add_deaths(now, &changes.failed_successors);
+        let has_unproven_successors = are_crashes && !self.are_suspected(now);
+        self.add_deaths(now, &changes.victims, has_unproven_successors);
         self.sequences
             .retain(|sequence| !sequence.slots.is_empty() && !sequence.victims.is_empty());
         self.sequences
             .drain(..self.sequences.len().saturating_sub(SEQUENCES_MAX));
     }
 
-    /// The sequences as they will be when a map shows this death.
-    pub(crate) fn after_death(&self, now: Instant, victim: Victim, slots: &SlotSet) -> Self {
-        let mut next = self.clone();
-        next.sequences
-            .retain(|sequence| now <= sequence.last_death + SEQUENCE_WINDOW);
-        next.add_deaths(now, &[(victim, slots.clone())]);
-        next
-    }
-
-    fn add_deaths(&mut self, now: Instant, victims: &[(Victim, SlotSet)]) {
+    fn add_deaths(
+        &mut self,
+        now: Instant,
+        victims: &[(Victim, SlotSet)],
+        has_unproven_successors: bool,
+    ) {
         let mut fresh = Vec::new();
         for (victim, slots) in victims {
             let mut first = Sequence {
                 slots: slots.clone(),
                 victims: vec![victim.clone()],
                 last_death: now,
+                has_unproven_successors,
             };
             for sequence in &mut self.sequences {
                 if !sequence.slots.intersection(slots).is_empty() {
-                    fresh.push(sequence.lengthened(now, victim, slots));
+                    fresh.push(Sequence {
+                        has_unproven_successors,
+                        ..sequence.lengthened(now, victim, slots)
+                    });
                     first.slots.remove(&sequence.slots);
                     sequence.slots.remove(slots);
                 }
@@ -125,6 +152,10 @@ impl DeathSequences {
         let chains = chains.filter(|sequence| sequence.victims.len() + 1 >= SEQUENCE_DEATHS);
         let last_death = chains.map(|sequence| sequence.last_death).max();
         Some(last_death.max(self.failed_together)? + SEQUENCE_WINDOW)
+    }
+
+    pub(crate) fn are_suspected(&self, now: Instant) -> bool {
+        self.suspected_until().is_some_and(|until| now < until)
     }
 
     /// The slots for which this death is the third, if there are any.

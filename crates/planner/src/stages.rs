@@ -76,7 +76,7 @@ const WAITING_REQUESTS_TIME: Duration = Duration::from_secs(1);
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Stages {
     pub(crate) freezes: Freezes,
-    sequences: DeathSequences,
+    pub(crate) sequences: DeathSequences,
     attempts: admission::Attempts,
     pub(crate) history: History,
     pub(crate) quarantine: Quarantine,
@@ -396,6 +396,7 @@ impl Stages {
             } else {
                 (pool.by_count(Reach::Ownerless)?, None)
             };
+            let moves = pool.spread(moves, facts.usage.reported());
             pool.carry_out(drafts, &moves, load_gain);
         }
         if let Some(pinned) = placement.pinned {

@@ -1,16 +1,21 @@
 //! Which slots are in use, according to the routers.
 //!
 //! The operator asks all routers once a second, and again when it has them park the slots of a
-//! move. The time of each slot's last use is kept here, so it survives the router that saw it.
-//! Where a router may have seen requests that it has not reported, the use is unknown, and no slot
-//! counts as idle.
+//! move. It merges their answers, and gives the result back to each ([`slotmesh_map::slot_use`]).
+//!
+//! | what happens | what is known afterwards |
+//! |---|---|
+//! | a router ends or crashes | all but its requests since its last answer |
+//! | a router may still serve, and does not answer | nothing: no slot counts as idle |
+//! | another operator begins to lead | the merged use of any router that has it, and otherwise nothing for the idle time |
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use slotmesh_map::identity::Uid;
 use slotmesh_map::parking::Parking;
-use slotmesh_map::slot::{Slot, SlotSet};
+use slotmesh_map::slot::SlotSet;
+use slotmesh_map::slot_use::{IdleTimes, MergedUse};
 use slotmesh_mesh::time::Instant;
 
 use crate::UsePolicy;
@@ -19,68 +24,113 @@ use crate::records::Records;
 /// Time that a router has to answer.
 pub const USE_POLL_TIMEOUT: Duration = Duration::from_secs(1);
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
-/// A terminating router exits only after this time without a request. So if it answered within
-/// this time before it was gone, it has reported every request.
-const QUIET_BEFORE_EXIT: Duration = Duration::from_secs(2);
 /// The time of a router that was silent at the last poll, while the others have requests parked.
 const SILENT_ROUTER_TIMEOUT: Duration = Duration::from_millis(100);
 /// A round may move parked slots for this time after the poll began. The rest of
 /// [`slotmesh_map::parking::PARKING_TIME`] is left for the write and for the map's way.
 const PARKING_USABLE_FOR: Duration = Duration::from_millis(1250);
-/// Uptimes are whole seconds, by another clock.
-const UPTIME_ERROR: Duration = Duration::from_secs(2);
 
 /// One round of questions to all routers.
 #[derive(Clone, Debug)]
 pub struct UsePoll {
     began: Instant,
     idle: Duration,
-    /// When each router was asked the last question that it answered.
-    asked: BTreeMap<Uid, Instant>,
-    /// The routers that did not answer the last poll.
-    silent: BTreeSet<Uid>,
+    routers: BTreeMap<Uid, Router>,
+    /// `None` while this operator does not know the use from before it began to lead.
+    idle_times: Option<IdleTimes>,
     /// What each router has to park before it is asked.
     pub parking: Option<Parking>,
 }
 
+/// What to send to one router, and what to ask it.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct UseQuestion {
+    /// Time that the router has to answer.
+    pub timeout: Duration,
+    /// How far back to ask: to its last answer.
+    pub within_seconds: u64,
+    /// This operator has begun to lead, and asks for the merged use that the router has kept.
+    pub wants_merged_use: bool,
+    pub update: Option<MergedUseUpdate>,
+}
+
+/// The merged use that a router lacks.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct MergedUseUpdate {
+    pub slots: MergedUse,
+    /// Otherwise it has only what is new since the router's last update.
+    pub is_whole: bool,
+}
+
 impl UsePoll {
-    /// Time that a router has to answer.
     #[must_use]
-    pub fn timeout(&self, router: Uid) -> Duration {
-        if self.parking.is_some() && self.silent.contains(&router) {
-            SILENT_ROUTER_TIMEOUT
-        } else {
-            USE_POLL_TIMEOUT
+    pub fn question(&self, router: Uid) -> UseQuestion {
+        let router = self.routers.get(&router);
+        let asked = router.and_then(|router| router.asked);
+        let since_answer = |at| self.began.saturating_since(at) + USE_POLL_TIMEOUT;
+        let within = asked.map_or(self.idle, since_answer).min(self.idle);
+        let is_silent = router.is_some_and(|router| router.is_silent);
+        UseQuestion {
+            timeout: if self.parking.is_some() && is_silent {
+                SILENT_ROUTER_TIMEOUT
+            } else {
+                USE_POLL_TIMEOUT
+            },
+            within_seconds: within.as_secs() + u64::from(within.subsec_nanos() > 0),
+            wants_merged_use: self.idle_times.is_none() && asked.is_none(),
+            update: self.update(router.and_then(|router| router.updated)),
         }
     }
 
-    /// How far back to ask a router: to its last answer.
-    #[must_use]
-    pub fn within_seconds(&self, router: Uid) -> u64 {
-        let since_answer = |at: &Instant| self.began.saturating_since(*at) + USE_POLL_TIMEOUT;
-        let within = self.asked.get(&router).map_or(self.idle, since_answer);
-        let within = within.min(self.idle);
-        within.as_secs() + u64::from(within.subsec_nanos() > 0)
+    /// For a router that had the whole merged use at the time `updated`.
+    fn update(&self, updated: Option<Instant>) -> Option<MergedUseUpdate> {
+        // Slots that were reported at that time or later stay in use beyond this.
+        let after = updated.map_or(self.began, |at| at + self.idle - Duration::from_micros(1));
+        let slots = self
+            .idle_times
+            .as_ref()?
+            .export(time(self.began), time(after));
+        let is_whole = updated.is_none();
+        (is_whole || !slots.is_empty()).then_some(MergedUseUpdate { slots, is_whole })
     }
+}
+
+/// An instant as [`IdleTimes`] counts it.
+fn time(at: Instant) -> Duration {
+    at.saturating_since(Instant::ZERO)
 }
 
 /// A router's pod that has an address and has not finished, with what it answered.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct RouterAnswer {
     pub name: String,
+    pub node: String,
+    /// Kubernetes has lost that node.
+    pub node_lost: bool,
     /// The pod's condition Ready is True, so its Service sends requests there.
     pub ready: bool,
-    /// `None` if it gave no valid answer within [`USE_POLL_TIMEOUT`].
-    pub report: Option<UseReport>,
+    pub report: Result<UseReport, NoReport>,
+}
+
+/// Why a router has given no report.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum NoReport {
+    /// The connection was refused.
+    Refused,
+    /// No valid answer has come in time.
+    Silent,
 }
 
 /// What a router says about the use of slots.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct UseReport {
     /// Slots that have a running request or stream, or had one within the time asked for.
     pub slots: SlotSet,
-    pub uptime: Duration,
     pub terminating: bool,
+    /// It has the merged use, and has taken this poll's update.
+    pub is_up_to_date: bool,
+    /// Its merged use together with its own, if it has one and was asked for it.
+    pub merged: Option<MergedUse>,
 }
 
 /// Nobody knows which slots are idle, so those of living pods stay.
@@ -96,50 +146,31 @@ pub struct UnknownUse {
 pub enum UnknownUseCause {
     /// The router of this name does not answer.
     RouterSilent(String),
-    /// The router of this name ended or restarted before it had reported everything.
-    RouterLost(String),
-    /// This operator has just begun to lead, and a router may have ended before that.
+    /// This operator has just begun to lead, and no router has the merged use of the last one.
     NewLeader,
 }
 
 /// A router that may have seen requests.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Default)]
 struct Router {
     name: String,
-    /// Its process was running at this time. One that started later has forgotten requests.
-    started_by: Instant,
     /// It was Ready, or answered, at the last poll.
     serves: bool,
     /// The latest time at which it may have got requests.
     served: Instant,
     /// When it was asked the last question that it answered.
     asked: Option<Instant>,
-    state: RouterState,
-}
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum RouterState {
-    Answers,
-    Terminating,
-    Silent,
-    /// It has ended after it had reported everything.
-    Ended,
+    /// When the last poll began that has left it with the whole merged use.
+    updated: Option<Instant>,
+    terminating: bool,
+    /// It did not answer the last poll, and nothing shows that it has ended.
+    is_silent: bool,
 }
 
 impl Router {
-    /// The state of a router that did not answer the poll which began at that time.
-    fn unanswered(&self, began: Instant) -> RouterState {
-        let has_reported_all = self.asked.is_some_and(|at| began <= at + QUIET_BEFORE_EXIT);
-        match self.state {
-            RouterState::Terminating if has_reported_all => RouterState::Ended,
-            RouterState::Ended => RouterState::Ended,
-            _ => RouterState::Silent,
-        }
-    }
-
-    /// Whether it has been out of its Service for so long that what it saw no longer matters.
-    fn is_long_silent(&self, now: Instant, idle: Duration) -> bool {
-        self.state == RouterState::Silent && now >= self.served + idle
+    /// Whether it may have seen requests that still matter, and does not report them.
+    fn hides_use(&self, now: Instant, idle: Duration) -> bool {
+        self.is_silent && now < self.served + idle
     }
 }
 
@@ -158,17 +189,15 @@ enum ParkingStep {
 
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Usage {
-    /// When this planner found slots that another operator had given out.
+    /// When this planner found slots that another operator had given out, until a router has passed
+    /// on that operator's merged use.
     took_over: Option<Instant>,
     /// When the last poll began that has ended.
     polled: Option<Instant>,
     parking: ParkingStep,
     routers: BTreeMap<Uid, Router>,
-    /// The last router that took its knowledge with it, and when that was noticed.
-    lost: Option<(String, Instant)>,
-    /// The last use of each slot that is not idle.
-    last_use: BTreeMap<Slot, Instant>,
-    /// The slots of `last_use`.
+    idle_times: IdleTimes,
+    /// The slots of `idle_times`.
     reported: SlotSet,
     unknown_since: Option<Instant>,
 }
@@ -286,45 +315,64 @@ impl Usage {
             ParkingStep::Asked => self.parking = ParkingStep::None,
             ParkingStep::None | ParkingStep::Answered(..) => {}
         }
-        let routers = self.routers.iter();
-        let asked = routers
-            .clone()
-            .filter_map(|(uid, router)| Some((*uid, router.asked?)));
-        let silent = routers.filter(|(_, router)| router.state == RouterState::Silent);
+        let knows_earlier_use = self.took_over.is_none_or(|at| now >= at + policy.idle);
         UsePoll {
             began: now,
             idle: policy.idle,
-            asked: asked.collect(),
-            silent: silent.map(|(uid, _)| *uid).collect(),
+            routers: self.routers.clone(),
+            idle_times: knows_earlier_use.then(|| self.idle_times.clone()),
             parking,
         }
     }
 
+    /// `dead_nodes` are those that the mesh has found dead.
     pub(crate) fn end_poll(
         &mut self,
         now: Instant,
         poll: &UsePoll,
         answers: BTreeMap<Uid, RouterAnswer>,
+        dead_nodes: &BTreeSet<String>,
     ) {
+        // A new leader cannot tell a router that is starting from one that has been Ready.
+        let is_inherited = self.took_over.is_some() && self.polled.is_none();
         let mut before = std::mem::take(&mut self.routers);
-        // The last poll can be long ago, if the operator was stalled.
-        for router in before.values_mut().filter(|router| router.serves) {
-            router.served = now;
-        }
         for (uid, answer) in answers {
-            let router = self.follow(now, poll, before.remove(&uid), answer);
-            self.routers.extend(router.map(|router| (uid, router)));
-        }
-        for gone in before.into_values() {
-            if gone.unanswered(poll.began) != RouterState::Ended
-                && !gone.is_long_silent(now, poll.idle)
-            {
-                self.lost = Some((gone.name, now));
+            let known = before.remove(&uid);
+            if known.is_none() && !is_inherited && !answer.ready && answer.report.is_err() {
+                continue;
             }
+            let mut router = known.unwrap_or_else(|| Router {
+                name: answer.name,
+                serves: true,
+                ..Router::default()
+            });
+            // The last poll can be long ago, if the operator was stalled.
+            let served_before = router.serves;
+            router.serves = answer.ready || answer.report.is_ok();
+            if served_before || router.serves {
+                router.served = now;
+            }
+            match answer.report {
+                Ok(report) => {
+                    self.add_report(now, poll.idle, &report);
+                    router.asked = Some(poll.began);
+                    let is_updated = report.is_up_to_date && poll.idle_times.is_some();
+                    router.updated = is_updated.then_some(poll.began);
+                    router.terminating = report.terminating;
+                    router.is_silent = false;
+                }
+                Err(cause) => {
+                    // A NetworkPolicy can refuse connections too, so that alone proves no end.
+                    let has_exited =
+                        cause == NoReport::Refused && (!answer.ready || router.terminating);
+                    let is_node_dead = answer.node_lost || dead_nodes.contains(&answer.node);
+                    router.is_silent = !has_exited && !is_node_dead;
+                }
+            }
+            self.routers.insert(uid, router);
         }
-        self.last_use.retain(|_, at| now < *at + poll.idle);
-        let numbers = self.last_use.keys().map(|slot| slot.number());
-        self.reported = numbers.map(|number| (number, number)).collect();
+        self.idle_times.expire(time(now));
+        self.reported = self.idle_times.slots();
         self.polled = Some(poll.began);
         if let Some(parking) = &poll.parking {
             self.parking = ParkingStep::Answered(parking.clone(), poll.began);
@@ -333,67 +381,29 @@ impl Usage {
         self.unknown_since = self.gap(now, poll.idle).map(|_| since);
     }
 
-    /// Takes one router's answer, and returns what is known about the router now.
-    fn follow(
-        &mut self,
-        now: Instant,
-        poll: &UsePoll,
-        known: Option<Router>,
-        answer: RouterAnswer,
-    ) -> Option<Router> {
-        // A new leader cannot tell a router that is starting from one that has been Ready.
-        let is_inherited = self.took_over.is_some() && self.polled.is_none();
-        if known.is_none() && !is_inherited && !answer.ready && answer.report.is_none() {
-            return None;
+    fn add_report(&mut self, now: Instant, idle: Duration, report: &UseReport) {
+        match &report.merged {
+            // It has the router's own slots too, each with the true time of its last request.
+            Some(merged) => {
+                self.idle_times.merge(time(now), merged, idle);
+                self.took_over = None;
+            }
+            None => {
+                for slot in report.slots.iter() {
+                    self.idle_times.keep(slot, time(now + idle));
+                }
+            }
         }
-        let mut router = known.unwrap_or(Router {
-            name: answer.name,
-            started_by: now,
-            serves: true,
-            served: now,
-            asked: None,
-            state: RouterState::Silent,
-        });
-        let Some(report) = answer.report else {
-            router.state = router.unanswered(poll.began);
-            router.serves = answer.ready;
-            router.served = if answer.ready { now } else { router.served };
-            return Some(router);
-        };
-        let has_restarted = poll.began - report.uptime > router.started_by + UPTIME_ERROR;
-        if has_restarted && !router.is_long_silent(now, poll.idle) {
-            self.lost = Some((router.name.clone(), now));
-        }
-        self.last_use
-            .extend(report.slots.iter().map(|slot| (slot, now)));
-        Some(Router {
-            name: router.name,
-            started_by: now - report.uptime,
-            serves: true,
-            served: now,
-            asked: Some(poll.began),
-            state: if report.terminating {
-                RouterState::Terminating
-            } else {
-                RouterState::Answers
-            },
-        })
     }
 
     /// Why reports are missing, and when that no longer matters; never, for a silent router.
     fn gap(&self, now: Instant, idle: Duration) -> Option<(UnknownUseCause, Option<Instant>)> {
         let mut routers = self.routers.values();
-        let is_silent = |router: &&Router| router.state == RouterState::Silent;
-        if let Some(silent) =
-            routers.find(|router| is_silent(router) && !router.is_long_silent(now, idle))
-        {
+        if let Some(silent) = routers.find(|router| router.hides_use(now, idle)) {
             return Some((UnknownUseCause::RouterSilent(silent.name.clone()), None));
         }
-        let (cause, at) = match &self.lost {
-            Some((name, at)) => (UnknownUseCause::RouterLost(name.clone()), *at),
-            None => (UnknownUseCause::NewLeader, self.took_over?),
-        };
-        (now < at + idle).then_some((cause, Some(at + idle)))
+        let ends = self.took_over? + idle;
+        (now < ends).then_some((UnknownUseCause::NewLeader, Some(ends)))
     }
 
     /// `None` also if the use has been unknown for the longest wait: a router that never answers

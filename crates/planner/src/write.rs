@@ -96,9 +96,6 @@ pub struct Changes {
     pub keys: Vec<KeyChange>,
     /// Owners that failed, each with the slots that it loses.
     pub(crate) victims: Vec<(Victim, SlotSet)>,
-    /// Victims that had been first successors, each with the slots that no map has shown it to
-    /// have.
-    pub(crate) failed_successors: Vec<(Victim, SlotSet)>,
     /// Slots that leave an owner that has not failed.
     pub(crate) rebalanced: SlotSet,
 }

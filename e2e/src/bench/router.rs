@@ -110,9 +110,10 @@ pub(super) const TABLE: Table = Table {
         .prepare(|| Box::pin(prepare_faults())),
         Part::new(
             "rooms",
-            "200 and 1,000 live rooms, also on busy cores, and browsers with cookies: with \
-             keepSlotsInUse and with HAProxy's affinity (needs network namespaces)",
-            27,
+            "200 and 1,000 live rooms, also on busy cores, rooms that outlast a roll-out, and \
+             browsers with cookies: with keepSlotsInUse and with HAProxy's affinity (needs network \
+             namespaces)",
+            30,
             |report, runs| Box::pin(rooms::measure(report, runs)),
         )
         .rounds(3)

@@ -161,7 +161,7 @@ const QUIET: &[Scenario] = &[
     ("leaders", "the lead is handed over during a join; certificates expire while no operator leads", |s| Box::pin(leaders::run(s))),
     ("valkey_late", "a Valkey volume or agent is late after an adoption, a new installation, a scale to zero; a volume is lost", |s| Box::pin(valkey::store::late::disks(s))),
     ("valkey_frozen", "a frozen Valkey primary is replaced, a stale replica never wins; a second database and functions in a move", |s| Box::pin(valkey::store::frozen::run(s))),
-    ("router_sessions", "no session is reset by a scale-out, a scale-in, a new leader or new routers", |s| Box::pin(router_sessions::run(s))),
+    ("router_sessions", "no session is reset by a scale-out, a scale-in, a new leader, new routers or a crashed one", |s| Box::pin(router_sessions::run(s))),
     ("reconcile_killed", "operators are killed at each step in which a cluster is made", |s| Box::pin(reconcile_killed::run(s))),
     ("pods_refused", "pods that cannot be made or started: the cause is named, by quota, class, image, node", |s| Box::pin(pods_refused::run(s))),
     ("other_release", "a second release: refused, passive, and with namespaces of its own", |s| Box::pin(other_release::run(s))),

@@ -7,14 +7,16 @@ use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, anyhow, ensure};
-use serde_json::json;
+use serde_json::{Value, json};
 use slotmesh_api::WaitingSlots;
 use slotmesh_api::names::PORT_METRICS;
 use slotmesh_e2e::cluster::node::Nodes;
 use slotmesh_e2e::cluster::test_cluster::{NAMESPACE, TestCluster};
 use slotmesh_e2e::observe::record::Record;
+use slotmesh_e2e::workloads::rooms::Pod;
 use slotmesh_e2e::workloads::routed::{self, Requests, Service, Workload};
 use slotmesh_e2e::{http, wait};
+use slotmesh_map::slot_use::MergedUse;
 
 use crate::children::get;
 use crate::expect::{condition, event};
@@ -70,6 +72,8 @@ pub async fn run(test_cluster: &mut TestCluster) -> Result<()> {
 
     let drained = a_drain_ends_at_its_limit(test_cluster, &nodes).await;
     drained.context("in a drain")?;
+    let scaled = a_crash_of_router_and_leader_stops_no_scale_out(test_cluster, &nodes).await;
+    scaled.context("after a router and the leader have crashed")?;
     delete_sample(test_cluster).await?;
     nodes.remove().await;
     Ok(())
@@ -197,10 +201,22 @@ async fn wait_is_reported(test_cluster: &TestCluster, waiting: &WaitingSlots) ->
 async fn change_the_leader(test_cluster: &TestCluster) -> Result<()> {
     let leader = [test_cluster.leader().await?.name];
     test_cluster.keep_operators_down(&leader).await?;
-    println!(
-        "  {}",
-        condition(test_cluster, NAME, "Rebalancing", "SlotUseUnknown").await?
-    );
+    wait::until("the next leader to know the use", DEADLINE, async || {
+        let next = test_cluster.leader().await?;
+        ensure!(next.name != leader[0] && next.metric(SLOTS_IN_USE).await? >= 50.0);
+        Ok(Some(()))
+    })
+    .await?;
+    for router in VISITS.routers(&test_cluster.plane.client()).await? {
+        let address = SocketAddr::new(router.address.ip(), PORT_METRICS);
+        let url = format!("http://{address}/v1/use?withinSeconds=1&merged=true");
+        let report: Value = serde_json::from_str(&routed::get(url).await?)?;
+        let merged: MergedUse = report["merged"]
+            .as_str()
+            .context("no merged use")?
+            .parse()?;
+        ensure!(!merged.is_empty(), "{report}");
+    }
     test_cluster.return_operators(&leader)?;
     let routers = get(test_cluster, "deployment", "visits-router").await?;
     ensure!(
@@ -286,4 +302,50 @@ async fn a_drain_ends_at_its_limit(test_cluster: &TestCluster, nodes: &Nodes) ->
         println!("  the map came too late for the second router");
     }
     staying.stop().await.map(drop)
+}
+
+/// With an idle time that is longer than this scenario waits, the use must never be unknown for it.
+async fn a_crash_of_router_and_leader_stops_no_scale_out(
+    test_cluster: &TestCluster,
+    nodes: &Nodes,
+) -> Result<()> {
+    let client = test_cluster.plane.client();
+    let routers = VISITS.routers(&client).await?;
+    let patch = json!({"spec": {"balancing": {"keepSlotsInUse": {"idleSeconds": 3600}}}});
+    kubectl(
+        test_cluster,
+        &format!("patch gossip {NAME} --type=merge -p {patch}"),
+    )
+    .await?;
+    let routers = wait::until("two new routers", DEADLINE, async || {
+        let all = VISITS.routers(&client).await?;
+        let is_new = |router: &Pod| router.ready && routers.iter().all(|old| old.uid != router.uid);
+        Ok((all.len() == 2 && all.iter().all(is_new)).then_some(all))
+    })
+    .await?;
+    let staying = visitors(routers[1].address, "early").await?;
+
+    let leader = [test_cluster.leader().await?.name];
+    nodes.keep_down(NAMESPACE, &routers[0].name)?;
+    test_cluster.keep_operators_down(&leader).await?;
+    let (old, begun) = (VISITS.pods(&client).await?, Instant::now());
+    kubectl(test_cluster, "scale deployment visits --replicas=3").await?;
+    wait::until("the new pod to get slots", DEADLINE, async || {
+        let (record, pods) = (
+            Record::whole(test_cluster, NAME).await?,
+            VISITS.pods(&client).await?,
+        );
+        let mut new = pods
+            .iter()
+            .filter(|pod| old.iter().all(|old| old.uid != pod.uid));
+        Ok(new.any(|pod| record.owned_by(&pod.uid) > 0).then_some(()))
+    })
+    .await?;
+    println!(
+        "  a new pod has slots {:.1?} after both crashes",
+        begun.elapsed()
+    );
+    test_cluster.return_operators(&leader)?;
+    nodes.return_pod(NAMESPACE, &routers[0].name)?;
+    staying.stop().await?.ensure_all()
 }

@@ -1,5 +1,5 @@
-//! Asks a cluster's routers which slots are in use, and has them park those that are about to move.
-//! The planner says when to ask, and judges the answers.
+//! Asks a cluster's routers which slots are in use, gives them the merged answers, and has them park
+//! the slots that are about to move. The planner says when to ask, and judges the answers.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -7,12 +7,14 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures::StreamExt;
 use serde::Deserialize;
-use serde_json::json;
+use serde_json::{Value, json};
 use slotmesh_map::identity::Uid;
 use slotmesh_map::parking::Parking;
 use slotmesh_map::slot::SlotSet;
 use slotmesh_mesh::time::Instant;
-use slotmesh_planner::{RouterAnswer, USE_POLL_TIMEOUT, UsePoll, UseReport};
+use slotmesh_planner::{
+    MergedUseUpdate, NoReport, RouterAnswer, USE_POLL_TIMEOUT, UsePoll, UseQuestion, UseReport,
+};
 use slotmesh_transport::clock;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
@@ -64,12 +66,15 @@ impl UsePolls {
     pub(super) fn begin(&mut self, poll: UsePoll) {
         let routers = self.routers.borrow().clone().unwrap_or_default();
         let park = poll.parking.as_ref();
-        let park = park.map(|parking| ParkRequest::new(parking, &self.token));
+        let park = park.map(|parking| Post::park(parking, &self.token));
         let requests = routers.into_iter().map(|(uid, router)| {
-            let (within_seconds, time) = (poll.within_seconds(uid), poll.timeout(uid));
+            let question = poll.question(uid);
+            let update = question.update.as_ref();
+            let update = update.map(|update| Post::merged_use(update, &self.token));
             let park = park.clone();
             async move {
-                let outcome = timeout(time, ask(&router, park, within_seconds)).await;
+                let outcome =
+                    timeout(question.timeout, ask(&router, update, park, &question)).await;
                 let outcome = outcome.unwrap_or_else(|_| Err(http_client::TOO_LATE.to_owned()));
                 (uid, (router, outcome))
             }
@@ -86,7 +91,7 @@ impl UsePolls {
     pub(super) fn call_off(&mut self, parking: &Parking) {
         while self.call_offs.try_join_next().is_some() {}
         let routers = self.routers.borrow().clone().unwrap_or_default();
-        let request = ParkRequest::new(parking, &self.token);
+        let request = Post::park(parking, &self.token);
         let send = move |router: RouterPod| {
             let request = request.clone();
             async move { drop(timeout(USE_POLL_TIMEOUT, request.send(&router)).await) }
@@ -107,8 +112,13 @@ impl UsePolls {
         let answers = outcomes.into_iter().map(|(uid, (router, outcome))| {
             let answer = RouterAnswer {
                 name: router.name,
+                node: router.node,
+                node_lost: router.node_lost,
                 ready: router.ready,
-                report: outcome.ok(),
+                report: outcome.map_err(|error| match error.as_str() {
+                    http_client::REFUSED => NoReport::Refused,
+                    _ => NoReport::Silent,
+                }),
             };
             (uid, answer)
         });
@@ -155,49 +165,71 @@ impl Failures {
 #[serde(rename_all = "camelCase")]
 struct Body {
     slots: String,
-    uptime_seconds: u32,
     terminating: bool,
     /// Routers before 0.4.0 lack it.
     #[serde(default)]
     parks: bool,
+    /// Routers up to 0.4.0 lack it, and the next one.
+    #[serde(default)]
+    has_merged_use: bool,
+    merged: Option<String>,
 }
 
-/// The request that parks slots, or calls their move off.
+/// A request that a router takes only from the operator.
 #[derive(Clone)]
-struct ParkRequest {
+struct Post {
+    path: &'static str,
     token: String,
     body: Bytes,
 }
 
-impl ParkRequest {
-    fn new(parking: &Parking, token: &str) -> Self {
+impl Post {
+    /// Parks slots, or calls their move off.
+    fn park(parking: &Parking, token: &str) -> Self {
         let cell =
             |(epoch, slots): &(u64, SlotSet)| json!({"epoch": epoch, "slots": slots.to_string()});
         let body =
             json!({"id": parking.id, "cells": Vec::from_iter(parking.slots.iter().map(cell))});
+        Self::new("/v1/park", token, &body)
+    }
+
+    fn merged_use(update: &MergedUseUpdate, token: &str) -> Self {
+        let body = json!({"whole": update.is_whole, "slots": update.slots.to_string()});
+        Self::new("/v1/merged-use", token, &body)
+    }
+
+    fn new(path: &'static str, token: &str, body: &Value) -> Self {
         Self {
+            path,
             token: token.to_owned(),
             body: body.to_string().into(),
         }
     }
 
     async fn send(self, router: &RouterPod) -> Result<(), String> {
-        let answer = http_client::post(router.address, "/v1/park", &self.token, self.body).await;
+        let answer = http_client::post(router.address, self.path, &self.token, self.body).await;
         answer.map(drop)
     }
 }
 
-/// The slots are parked first, so that no key can begin in one that the report calls idle.
+/// The update comes first, so that no parked request waits for it. The slots are parked before the
+/// report, so that no key can begin in one that the report calls idle.
 async fn ask(
     router: &RouterPod,
-    park: Option<ParkRequest>,
-    within_seconds: u64,
+    update: Option<Post>,
+    park: Option<Post>,
+    question: &UseQuestion,
 ) -> Result<UseReport, String> {
-    let parked = match park {
+    let send = async |request: Option<Post>| match request {
         Some(request) => request.send(router).await,
         None => Ok(()),
     };
-    let path = format!("/v1/use?withinSeconds={within_seconds}");
+    let updated = send(update).await;
+    let parked = send(park).await;
+    let path = format!(
+        "/v1/use?withinSeconds={}&merged={}",
+        question.within_seconds, question.wants_merged_use
+    );
     let body = http_client::get(router.address, &path, USE_POLL_TIMEOUT).await?;
     let invalid = |error: &dyn std::error::Error| format!("its answer is not valid: {error}");
     let body: Body = serde_json::from_slice(&body).map_err(|error| invalid(&error))?;
@@ -205,15 +237,19 @@ async fn ask(
     if let (Err(error), true) = (parked, body.parks) {
         return Err(format!("it has not parked the slots of a move: {error}"));
     }
+    let merged = body.merged.as_deref().map(str::parse).transpose();
     Ok(UseReport {
         slots: body.slots.parse().map_err(|error| invalid(&error))?,
-        uptime: Duration::from_secs(body.uptime_seconds.into()),
         terminating: body.terminating,
+        is_up_to_date: body.has_merged_use && updated.is_ok(),
+        merged: merged.map_err(|error| invalid(&error))?,
     })
 }
 
 #[cfg(test)]
 mod tests {
+    use std::net::SocketAddr;
+
     use axum::Router;
     use axum::routing::get;
     use tokio::net::TcpListener;
@@ -225,24 +261,56 @@ mod tests {
         let address = listener.local_addr().unwrap();
         let routes = Router::new().route(path, get(move || async move { body }));
         tokio::spawn(async move { axum::serve(listener, routes).await });
+        pod(address, true)
+    }
+
+    fn pod(address: SocketAddr, ready: bool) -> RouterPod {
         RouterPod {
             name: "a".to_owned(),
+            node: "n".to_owned(),
+            node_lost: false,
             address,
-            ready: true,
+            ready,
         }
+    }
+
+    const QUESTION: UseQuestion = UseQuestion {
+        timeout: USE_POLL_TIMEOUT,
+        within_seconds: 2,
+        wants_merged_use: true,
+        update: None,
+    };
+
+    #[tokio::test]
+    async fn a_router_that_has_missed_an_update_still_reports() {
+        let body = r#"{"slots": "", "terminating": false, "hasMergedUse": true, "merged": "9:7"}"#;
+        let router = router_at("/v1/use", body).await;
+        let update = Post::new("/v1/merged-use", "token", &json!({}));
+        for (update, is_up_to_date) in [(None, true), (Some(update), false)] {
+            let report = ask(&router, update, None, &QUESTION).await.unwrap();
+            assert_eq!(report.is_up_to_date, is_up_to_date);
+            assert_eq!(report.merged.unwrap().to_string(), "9:7");
+        }
+    }
+
+    #[tokio::test]
+    async fn a_closed_port_is_told_from_other_failures() {
+        let closed = TcpListener::bind("127.0.0.1:0").await.unwrap().local_addr();
+        let outcome = ask(&pod(closed.unwrap(), true), None, None, &QUESTION).await;
+        assert_eq!(outcome.unwrap_err(), http_client::REFUSED);
     }
 
     #[tokio::test]
     async fn only_a_valid_answer_is_a_report() {
         let valid = r#"{"slots": "1,5-7", "uptimeSeconds": 12, "terminating": true}"#;
-        let report = ask(&router_at("/v1/use", valid).await, None, 2)
+        let report = ask(&router_at("/v1/use", valid).await, None, None, &QUESTION)
             .await
             .unwrap();
-        assert_eq!((report.slots.len(), report.uptime.as_secs()), (4, 12));
+        assert_eq!((report.slots.len(), report.is_up_to_date), (4, false));
         assert!(report.terminating);
         let idle = r#"{"slots": "", "uptimeSeconds": 0, "terminating": false}"#;
         assert!(
-            ask(&router_at("/v1/use", idle).await, None, 2)
+            ask(&router_at("/v1/use", idle).await, None, None, &QUESTION)
                 .await
                 .unwrap()
                 .slots
@@ -254,7 +322,7 @@ mod tests {
             ("/v1/use", "{}", "not valid"),
             ("/v1/use", no_slot, "not valid"),
         ] {
-            let error = ask(&router_at(path, body).await, None, 2)
+            let error = ask(&router_at(path, body).await, None, None, &QUESTION)
                 .await
                 .unwrap_err();
             assert!(error.contains(words), "{error}");
@@ -267,13 +335,13 @@ mod tests {
             id: 1,
             slots: vec![(5, SlotSet::full())],
         };
-        let park = || Some(ParkRequest::new(&parking, "token"));
+        let park = || Some(Post::park(&parking, "token"));
         let older = r#"{"slots": "", "uptimeSeconds": 12, "terminating": false}"#;
-        ask(&router_at("/v1/use", older).await, park(), 2)
+        ask(&router_at("/v1/use", older).await, None, park(), &QUESTION)
             .await
             .unwrap();
         let newer = r#"{"slots": "", "uptimeSeconds": 12, "terminating": false, "parks": true}"#;
-        let error = ask(&router_at("/v1/use", newer).await, park(), 2).await;
+        let error = ask(&router_at("/v1/use", newer).await, None, park(), &QUESTION).await;
         assert!(error.unwrap_err().contains("has not parked"));
     }
 
@@ -287,11 +355,7 @@ mod tests {
             (11, false, false),
             (12, true, false),
         ] {
-            let router = RouterPod {
-                name: "a".to_owned(),
-                address: ([127, 0, 0, 1], 7403).into(),
-                ready,
-            };
+            let router = pod(([127, 0, 0, 1], 7403).into(), ready);
             let now = Instant::ZERO + Duration::from_secs(second);
             failures.follow(
                 now,

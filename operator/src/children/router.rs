@@ -25,8 +25,13 @@ pub use release::{Release, newer_settings};
 
 /// Replicas of a new Deployment, if the spec names no number.
 pub const INITIAL_REPLICAS: i32 = 2;
-/// A router exits within 35 s.
-const GRACE_SECONDS: u32 = 40;
+/// For this time a terminating router waits until it has left its Service. It cannot close its
+/// streams sooner, because their clients would come back to it.
+const KEEP_STREAMS_SECONDS_MIN: i64 = 5;
+/// The default with `keepSlotsInUse`, where a stream is often all that a session has.
+const KEEP_STREAMS_SECONDS_WITH_SESSIONS: i64 = 300;
+/// A router exits within 30 s after it has begun to close its streams.
+const EXIT_SECONDS: i64 = 35;
 
 /// The token with which routers report load. It is derived, so that every operator makes the same
 /// pod templates.
@@ -139,7 +144,7 @@ fn deployment(
     parent: &Parent<'_>,
     router: &RouterSpec,
     container: &Value,
-    mounts_trust: bool,
+    keeps_slots: bool,
 ) -> Result<Value, PodOverridesError> {
     let labels = labels::of_routers(parent.name);
     let secrets = Some(&parent.agent.image_pull_secrets).filter(|all| !all.is_empty());
@@ -148,11 +153,11 @@ fn deployment(
         "spec": {
             "automountServiceAccountToken": false,
             "enableServiceLinks": false,
-            "terminationGracePeriodSeconds": GRACE_SECONDS,
+            "terminationGracePeriodSeconds": keep_streams_seconds(router, keeps_slots) + EXIT_SECONDS,
             "securityContext": pod_security(),
             "imagePullSecrets": secrets,
             "containers": [container],
-            "volumes": mounts_trust.then(|| [trust_volume(parent)]),
+            "volumes": keeps_slots.then(|| [trust_volume(parent)]),
             // Routers spread over nodes only. With a constraint for zones too, the scheduler would
             // not spread them over nodes that have no zone.
             "topologySpreadConstraints": [{
@@ -181,6 +186,22 @@ fn deployment(
         },
         "template": template,
     }))
+}
+
+/// How long a terminating router keeps its streams. If `podOverrides` set a grace period, the router
+/// must be done before that ends.
+fn keep_streams_seconds(router: &RouterSpec, keeps_slots: bool) -> i64 {
+    let wanted = match router.keep_streams_seconds {
+        Some(seconds) => seconds.into(),
+        None if keeps_slots => KEEP_STREAMS_SECONDS_WITH_SESSIONS,
+        None => KEEP_STREAMS_SECONDS_MIN,
+    };
+    let overrides = router.pod_overrides.as_ref();
+    let grace = overrides.and_then(|pod| pod.pointer("/spec/terminationGracePeriodSeconds"));
+    let possible = grace.and_then(Value::as_i64).unwrap_or(i64::MAX);
+    wanted
+        .min(possible.saturating_sub(EXIT_SECONDS))
+        .max(KEEP_STREAMS_SECONDS_MIN)
 }
 
 /// Unless the image `is_after_0_2`, the container gets only what a router of 0.2.0 can run with.
@@ -264,6 +285,12 @@ fn environment(
     ] {
         variables
             .extend(seconds.map(|seconds| json!({"name": name, "value": seconds.to_string()})));
+    }
+    // Routers up to 0.4.0 ignore it.
+    let keep_streams = keep_streams_seconds(router, in_use.is_some());
+    if keep_streams != KEEP_STREAMS_SECONDS_MIN {
+        let name = "SLOTMESH_ROUTER_KEEP_STREAMS_SECONDS";
+        variables.push(json!({"name": name, "value": keep_streams.to_string()}));
     }
     if router.access_log == Some(true) {
         variables.push(json!({"name": "SLOTMESH_ROUTER_ACCESS_LOG", "value": "true"}));

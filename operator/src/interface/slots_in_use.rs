@@ -15,6 +15,9 @@ pub type RouterPods = Option<BTreeMap<Uid, RouterPod>>;
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct RouterPod {
     pub name: String,
+    pub node: String,
+    /// Kubernetes has lost that node.
+    pub node_lost: bool,
     /// Where it says which slots are in use.
     pub address: SocketAddr,
     /// Its condition Ready is True.

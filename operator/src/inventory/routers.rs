@@ -9,20 +9,24 @@ use kube::ResourceExt;
 use slotmesh_api::names::PORT_METRICS;
 use slotmesh_map::identity::Uid;
 
+use super::{NodeFacts, Nodes};
 use crate::interface::RouterPod;
 
 /// The pods that may have seen requests. That includes those that terminate or are not Ready: their
 /// connections stay open.
 #[must_use]
-pub fn running(pods: &[Arc<Pod>]) -> BTreeMap<Uid, RouterPod> {
+pub fn running(pods: &[Arc<Pod>], nodes: &Nodes) -> BTreeMap<Uid, RouterPod> {
     let router = |pod: &Arc<Pod>| {
         let status = pod.status.as_ref()?;
         if matches!(status.phase.as_deref(), Some("Succeeded" | "Failed")) {
             return None;
         }
         let mut conditions = status.conditions.iter().flatten();
+        let node = pod.spec.as_ref()?.node_name.clone()?;
         let router = RouterPod {
             name: pod.name_any(),
+            node_lost: nodes.get(&node).is_some_and(NodeFacts::is_lost),
+            node,
             address: SocketAddr::new(status.pod_ip.as_ref()?.parse().ok()?, PORT_METRICS),
             ready: conditions
                 .any(|condition| condition.type_ == "Ready" && condition.status == "True"),

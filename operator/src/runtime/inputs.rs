@@ -6,7 +6,8 @@ use std::time::Duration;
 use kube::core::Selector;
 use slotmesh_api::conditions::reasons;
 use slotmesh_api::{
-    Automation, BalancingObjective, BalancingSpec, GossipCluster, KeepSlotsInUseSpec,
+    Automation, BalancingObjective, BalancingSpec, GossipCluster, KeepSlotsInUseSpec, MissingKey,
+    RouterSpec,
 };
 use slotmesh_map::identity::{Epoch, MemberId, Uid};
 use slotmesh_map::slot::SLOT_COUNT;
@@ -81,7 +82,7 @@ impl Sources {
                 &Selector::from_iter(labels::of_routers(&id.name)),
             )
         });
-        Some(routers::running(&view.pods()?))
+        Some(routers::running(&view.pods()?, &context.views.nodes.read()))
     }
 
     /// The cluster's pods as the views show them now; `None` until the selected pods are listed.
@@ -172,7 +173,8 @@ pub(super) fn policy_of(cluster: &GossipCluster, routers: Option<Release>) -> Po
             mode: balancing.mode,
             max_unhealthy_percent: u8::try_from(balancing.max_unhealthy_percent).unwrap_or(100),
             load: load_policy(&balancing),
-            keep_slots_in_use: in_use.map(use_policy),
+            keep_slots_in_use: in_use
+                .map(|in_use| use_policy(in_use, cluster.spec.router.as_ref())),
         },
         splitting: Splitting {
             // A split would replace all voters at once.
@@ -189,10 +191,11 @@ fn seconds(number: i32) -> Duration {
     Duration::from_secs(number.unsigned_abs().into())
 }
 
-fn use_policy(spec: &KeepSlotsInUseSpec) -> UsePolicy {
+fn use_policy(spec: &KeepSlotsInUseSpec, router: Option<&RouterSpec>) -> UsePolicy {
     UsePolicy {
         idle: seconds(spec.idle_seconds),
         max_wait: seconds(spec.max_wait_seconds),
+        routers_assign_keys: router.is_some_and(|router| router.missing_key == MissingKey::Assign),
     }
 }
 

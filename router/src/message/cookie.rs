@@ -6,6 +6,7 @@ use hyper::HeaderMap;
 use hyper::header::{ACCEPT, COOKIE, FORWARDED, HeaderName, SET_COOKIE};
 use hyper::http::request::Parts;
 use hyper::http::uri::Scheme;
+use jiff::fmt::rfc2822::DateTimeParser;
 
 use super::headers;
 
@@ -84,18 +85,66 @@ impl Context {
     }
 }
 
-/// The values of a request's cookies with this name, without quotes.
-pub fn sent<'a>(request: &'a HeaderMap, name: &'a str) -> impl Iterator<Item = &'a [u8]> {
+/// The names of all cookies of a request, with their values without quotes.
+pub fn all_sent(request: &HeaderMap) -> impl Iterator<Item = (&[u8], &[u8])> {
     let lines = request.get_all(COOKIE).into_iter();
     let pairs = lines.flat_map(|line| line.as_bytes().split(|byte| *byte == b';'));
-    pairs.filter_map(move |pair| value(pair, name))
+    pairs.filter_map(name_and_value)
 }
 
-/// The value that a response gives to the cookie with this name, without quotes.
-pub fn set_by<'a>(response: &'a HeaderMap, name: &str) -> Option<&'a [u8]> {
-    let lines = response.get_all(SET_COOKIE).into_iter();
-    let pairs = lines.filter_map(|line| line.as_bytes().split(|byte| *byte == b';').next());
-    pairs.rev().find_map(|pair| value(pair, name))
+/// Splits a cookie or an attribute at its first `=`.
+pub fn name_and_value(pair: &[u8]) -> Option<(&[u8], &[u8])> {
+    let mut parts = pair.splitn(2, |byte| *byte == b'=').map(<[u8]>::trim_ascii);
+    let (name, value) = parts.next().zip(parts.next())?;
+    let value = value.strip_prefix(b"\"").unwrap_or(value);
+    Some((name, value.strip_suffix(b"\"").unwrap_or(value)))
+}
+
+/// What a response does to a cookie.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Change<Value> {
+    Untouched,
+    Set(Value),
+    Deleted,
+}
+
+/// What a response at that Unix time does to the cookie with this name.
+pub fn change_by<'a>(response: &'a HeaderMap, name: &str, now: u64) -> Change<&'a [u8]> {
+    let mut last_first = response.get_all(SET_COOKIE).into_iter().rev();
+    let change = last_first.find_map(|line| {
+        let mut parts = line.as_bytes().split(|byte| *byte == b';');
+        let value = value(parts.next()?, name)?;
+        Some(if value.is_empty() || has_expired(parts, now) {
+            Change::Deleted
+        } else {
+            Change::Set(value)
+        })
+    });
+    change.unwrap_or(Change::Untouched)
+}
+
+/// `Max-Age` outranks `Expires`, and browsers ignore an attribute that they cannot read.
+fn has_expired<'a>(attributes: impl Iterator<Item = &'a [u8]>, now: u64) -> bool {
+    let (mut max_age, mut expires) = (None, None);
+    for (name, value) in attributes.filter_map(name_and_value) {
+        let value = str::from_utf8(value).unwrap_or_default();
+        if name.eq_ignore_ascii_case(b"max-age") {
+            max_age = value.parse::<i64>().ok().or(max_age);
+        } else if name.eq_ignore_ascii_case(b"expires") {
+            expires = unix_time(value).or(expires);
+        }
+    }
+    let seconds_left = max_age.or(expires.map(|at| at.saturating_sub_unsigned(now)));
+    seconds_left.is_some_and(|seconds| seconds <= 0)
+}
+
+/// Reads `Thu, 01 Jan 1970 00:00:01 GMT`, also with `01-Jan-1970` as PHP and Java write it.
+fn unix_time(date: &str) -> Option<i64> {
+    let without_weekday = date.split_once(',').map_or(date, |(_, rest)| rest);
+    let (day, rest) = without_weekday.trim().split_once(' ')?;
+    let date = format!("{} {rest}", day.replace('-', " "));
+    let time = DateTimeParser::new().parse_timestamp(date).ok()?;
+    Some(time.as_second())
 }
 
 fn value<'a>(pair: &'a [u8], name: &str) -> Option<&'a [u8]> {
@@ -131,4 +180,42 @@ pub fn edit(request: &mut HeaderMap, change: impl Fn(&[u8]) -> Option<Vec<u8>>) 
         }
         has_changed.then(|| kept.trim_ascii().to_vec())
     });
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_cookie_is_deleted_by_an_empty_value_or_by_its_expiry() {
+        let in_2027 = 1_800_000_000;
+        let change = |rest: &str| {
+            let response = headers::text::parse(&format!("set-cookie: id={rest}"));
+            change_by(&response, "id", in_2027) == Change::Deleted
+        };
+        for rest in [
+            "",
+            "\"\"; Path=/",
+            "deleted; expires=Thu, 01 Jan 1970 00:00:01 GMT; Max-Age=0; path=/",
+            "deleted; expires=Thu, 01-Jan-1970 00:00:01 GMT",
+            "x; Expires=Thursday, 01-Jan-70 00:00:10 GMT",
+            "x; EXPIRES = Mon, 28 Dec 2026 10:00:00 -0000",
+            "x; expires=Thu, 01 Jan 1970 00:00:00 UTC",
+            "x; max-age=-1; Expires=Fri, 01 Jan 2100 00:00:00 GMT",
+            "x; Max-Age=soon; Expires=Thu, 01 Jan 1970 00:00:01 GMT",
+            "x\nset-cookie: id=y; Max-Age=0",
+        ] {
+            assert!(change(rest), "{rest}");
+        }
+        for rest in [
+            "deleted",
+            "x; Max-Age=1; Expires=Thu, 01 Jan 1970 00:00:01 GMT",
+            "x; Expires=Fri, 01 Jan 2100 00:00:00 GMT",
+            "x; Expires=0",
+            "x; Max-Age=0\nset-cookie: id=y",
+            "x\nset-cookie: other=y; Max-Age=0",
+        ] {
+            assert!(!change(rest), "{rest}");
+        }
+    }
 }

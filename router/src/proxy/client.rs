@@ -4,6 +4,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering::Relaxed};
 
+use hyper::Version;
 use hyper::header::HeaderValue;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
@@ -33,6 +34,7 @@ pub struct Client {
     pub expects_head: AtomicBool,
     running: AtomicU32,
     was_used: AtomicBool,
+    is_http2: AtomicBool,
     closing: Notify,
     early_cancels: Mutex<EarlyCancels>,
     flooding: Notify,
@@ -51,6 +53,7 @@ impl Client {
             expects_head: AtomicBool::new(true),
             running: AtomicU32::new(0),
             was_used: AtomicBool::new(false),
+            is_http2: AtomicBool::new(false),
             closing: Notify::new(),
             early_cancels: Mutex::default(),
             flooding: Notify::new(),
@@ -58,7 +61,8 @@ impl Client {
         }))
     }
 
-    pub fn on_request(&self) {
+    pub fn on_request(&self, version: Version) {
+        self.is_http2.store(version == Version::HTTP_2, Relaxed);
         self.was_used.store(true, Relaxed);
         self.expects_head.store(false, Relaxed);
     }
@@ -97,6 +101,10 @@ impl Client {
     /// Returns after [`Self::close`].
     pub async fn closing(&self) {
         self.closing.notified().await;
+    }
+
+    pub fn is_http2(&self) -> bool {
+        self.is_http2.load(Relaxed)
     }
 
     /// Begins to watch whether a call of HTTP/2 is cancelled at once.

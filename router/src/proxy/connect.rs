@@ -10,12 +10,14 @@ use super::park;
 use super::prepare::{Destination, Prepared};
 use crate::agent;
 use crate::message::error::{Reason, Refusal};
+use crate::random;
 use crate::router::Router;
 use crate::routes::Route;
 use crate::telemetry::metrics::Counted;
 use crate::upstream::RECONNECT_PAUSE;
 use crate::upstream::connection::Connection;
 use crate::upstream::idle::Requester;
+use crate::visitor::unix_seconds;
 
 pub async fn connect(
     router: &Router,
@@ -54,15 +56,11 @@ fn pick(router: &Router, destination: Destination, now: Instant) -> Option<Route
     let routes = router.routes.borrow();
     match destination {
         Destination::Slot(slot) => routes.get(slot),
-        Destination::AnyOwner => routes.any(now),
-        Destination::NewKey => routes.for_new_key(&router.config, now),
-        Destination::Visitor { visit, arrived_at } => routes.for_visitor(
-            &visit,
-            arrived_at,
-            router.presence.as_ref(),
-            &router.config,
-            now,
-        ),
+        Destination::AnyOwner => routes.any(random::number(), now),
+        Destination::NewKey => routes.for_new_key(random::number(), &router.config, now),
+        Destination::Visitor { visit, arrived_at } => {
+            routes.for_visitor(&visit, arrived_at, &router.config, now, unix_seconds())
+        }
     }
 }
 

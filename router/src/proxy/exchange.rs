@@ -16,10 +16,8 @@ use crate::routes::Route;
 use crate::telemetry::metrics::Counted;
 use crate::upstream::Upstream;
 use crate::upstream::connection::Connection;
-use crate::visitor::presence::Seat;
-use crate::visitor::unix_seconds;
 
-/// A draining router closes its streams over this time, so that their clients do not all reconnect
+/// A terminating router closes its streams over this time, so that their clients do not all reconnect
 /// at once.
 const STREAMS_SPREAD: Duration = Duration::from_secs(15);
 /// The spread grows by this with each open stream, so that a few streams close sooner.
@@ -33,8 +31,6 @@ pub struct Exchange {
     pub has_key: bool,
     /// Whether its slot counts as in use.
     keeps_slot: bool,
-    /// Set if the request's visitor counts as present.
-    seat: Option<Seat>,
     /// Set if the key has moved before the head of the response came.
     pub moved_at: Option<Instant>,
 }
@@ -45,19 +41,8 @@ impl Exchange {
         if prepared.keeps_slot() {
             client.router.usage.begin_request(route.slot);
         }
-        let mut seat = None;
-        if let Some(presence) = &client.router.presence
-            && let Destination::Visitor { visit, .. } = &prepared.destination
-            && let Some(record) = visit.record
-        {
-            let now = unix_seconds();
-            if presence.begin_request(*seat.insert(Seat::of(record.id, route.slot)), now) {
-                route.upstream.add_visitor(now);
-            }
-        }
         Self {
             client: client.clone(),
-            seat,
             route,
             has_key: prepared.destination != Destination::AnyOwner,
             keeps_slot: prepared.keeps_slot(),
@@ -119,8 +104,12 @@ impl Exchange {
                 () = upstream.failed() => Interruption::OwnerFailed,
                 () = moved => Interruption::KeyMoved,
                 () = turn_to_close(&client.router) => {
-                    // Otherwise the client's next stream would come over the same connection.
-                    client.close();
+                    // Otherwise the client's next stream would come over the same connection. In
+                    // HTTP/1.1 the head of this answer has allowed another request, which may be on
+                    // its way. Its answer ends the connection.
+                    if client.is_http2() {
+                        client.close();
+                    }
                     Interruption::Shutdown
                 }
             }
@@ -131,9 +120,6 @@ impl Exchange {
 impl Drop for Exchange {
     fn drop(&mut self) {
         self.route.upstream.end_request();
-        if let Some((presence, seat)) = self.router().presence.as_ref().zip(self.seat) {
-            presence.end_request(seat, unix_seconds());
-        }
         if self.keeps_slot {
             let usage = &self.router().usage;
             usage.end_request(self.route.slot, Instant::now());
@@ -153,12 +139,12 @@ impl Drop for CountedStream {
     }
 }
 
-/// Returns at a random time after the router has begun to drain.
+/// Returns at a random time after the router has begun to close its streams.
 async fn turn_to_close(router: &Router) {
     let _ = router
         .phase
         .subscribe()
-        .wait_for(|phase| *phase == Phase::Draining)
+        .wait_for(|phase| *phase == Phase::ClosingStreams)
         .await;
     let streams = u32::try_from(router.metrics.streams.get()).unwrap_or_default();
     let spread = (SPREAD_A_STREAM * streams).min(STREAMS_SPREAD);

@@ -61,12 +61,13 @@ pub async fn prepare(
     upload: &Upload,
 ) -> Result<Prepared, Refusal> {
     let router = &*client.router;
-    let destination = destination(router, head)?;
+    let visit = router.cookies.as_ref().and_then(|cookies| {
+        let histories = &router.routes.borrow().table.histories;
+        cookies.take(head, histories, random::number)
+    });
+    let destination = destination(router, head, visit)?;
     if router.config.missing_key == MissingKey::Assign {
         tag::remove(&router.config.key, &mut head.headers);
-    }
-    if let Some(cookies) = &router.cookies {
-        cookies.remove(&mut head.headers);
     }
     request::add_hop(head, &client.address);
     request::fill_in_host(head);
@@ -84,12 +85,12 @@ pub async fn prepare(
     })
 }
 
-fn destination(router: &Router, head: &Parts) -> Result<Destination, Refusal> {
+fn destination(
+    router: &Router,
+    head: &Parts,
+    visit: Option<Visit>,
+) -> Result<Destination, Refusal> {
     let key = &router.config.key;
-    let visit = router
-        .cookies
-        .as_ref()
-        .and_then(|cookies| cookies.read(head));
     let visitor = |visit| Destination::Visitor {
         visit,
         arrived_at: Instant::now(),

@@ -15,9 +15,7 @@ use super::{grpc, websocket};
 use crate::config::MissingKey;
 use crate::message::error::{Reason, Refusal};
 use crate::message::{headers, response, tag};
-use crate::random;
-use crate::visitor::cookies::Served;
-use crate::visitor::{SlotOwner, unix_seconds};
+use crate::visitor::unix_seconds;
 
 pub fn respond(
     prepared: Prepared,
@@ -78,14 +76,9 @@ fn add_key(head: &mut Parts, has_length: bool, exchange: &Exchange, prepared: &P
     {
         let idle_seconds = router.config.idle_seconds;
         let is_long_poll = idle_seconds.is_some_and(|idle| arrived_at.elapsed().as_secs() >= idle);
-        let served = Served {
-            slot: route.slot,
-            owner: SlotOwner::of(&route.assignment, &route.upstream.uid),
-            is_provisional: route.assignment.is_provisional,
-            is_stream: is_long_poll || response::may_be_stream(head, prepared.kind, has_length),
-            now: unix_seconds(),
-            random: random::number,
-        };
-        cookies.write(visit, &served, head);
+        let is_stream = is_long_poll || response::may_be_stream(head, prepared.kind, has_length);
+        let routes = router.routes.borrow();
+        let served = route.served(is_stream, unix_seconds());
+        cookies.write(visit, &served, &routes.view(&router.config), head);
     }
 }

@@ -4,12 +4,16 @@
 use std::sync::atomic::{AtomicU32, AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use slotmesh_map::slot::{SLOT_COUNT, Slot, SlotSet};
+use slotmesh_map::slot_use::{IdleTimes, MergedUse};
 use tokio::time::Instant;
 
 pub struct Usage {
     began: Instant,
     slots: Vec<SlotUsage>,
+    /// The use by all routers, which this one keeps for the next leader of the operators.
+    merged: Mutex<Option<IdleTimes>>,
 }
 
 #[derive(Default)]
@@ -23,7 +27,11 @@ struct SlotUsage {
 impl Usage {
     pub fn new(began: Instant) -> Self {
         let slots = (0..SLOT_COUNT).map(|_| SlotUsage::default()).collect();
-        Self { began, slots }
+        Self {
+            began,
+            slots,
+            merged: Mutex::default(),
+        }
     }
 
     pub fn uptime(&self, now: Instant) -> Duration {
@@ -58,20 +66,47 @@ impl Usage {
         Entered { usage: self, slot }
     }
 
-    /// Tells whether a slot has a running request or stream, or had one within that time.
-    pub fn in_use(&self, within: Duration, now: Instant) -> impl Fn(Slot) -> bool {
-        let since = self.clock(now).saturating_sub(within.as_millis() as u64);
-        move |slot| {
-            self.of(slot).is_some_and(|usage| {
-                usage.running.load(Relaxed) > 0 || usage.ended_at.load(Relaxed) >= since.max(1)
-            })
-        }
+    /// The slots that have a running request or stream, or had one within that time, each with the
+    /// time since its last request.
+    fn in_use(&self, within: Duration, now: Instant) -> impl Iterator<Item = (Slot, Duration)> {
+        let clock = self.clock(now);
+        let slots = (0..).map_while(Slot::new).zip(&self.slots);
+        slots.filter_map(move |(slot, usage)| {
+            let pause = match (usage.running.load(Relaxed), usage.ended_at.load(Relaxed)) {
+                (0, 0) => return None,
+                (0, ended_at) => Duration::from_millis(clock.saturating_sub(ended_at)),
+                _ => Duration::ZERO,
+            };
+            (pause <= within).then_some((slot, pause))
+        })
     }
 
     pub fn slots_in_use(&self, within: Duration, now: Instant) -> SlotSet {
-        let is_in_use = self.in_use(within, now);
-        let numbers = (0..SLOT_COUNT).filter(|number| Slot::new(*number).is_some_and(&is_in_use));
-        numbers.map(|number| (number, number)).collect()
+        self.in_use(within, now).map(|(slot, _)| slot).collect()
+    }
+
+    /// Takes the operator's merged use. A part of it is useless to a router that lacks the rest.
+    pub fn merge(&self, merged: &MergedUse, is_whole: bool, now: Instant) {
+        let mut known = self.merged.lock();
+        if is_whole {
+            known.get_or_insert_default();
+        }
+        if let Some(known) = &mut *known {
+            known.merge(self.uptime(now), merged, Duration::MAX);
+        }
+    }
+
+    pub fn has_merged_use(&self) -> bool {
+        self.merged.lock().is_some()
+    }
+
+    /// The merged use with this router's own, in which a slot falls idle after the time `idle`.
+    pub fn merged_use(&self, idle: Duration, now: Instant) -> Option<MergedUse> {
+        let (mut times, uptime) = (self.merged.lock().clone()?, self.uptime(now));
+        for (slot, pause) in self.in_use(idle, now) {
+            times.keep(slot, uptime + idle.saturating_sub(pause));
+        }
+        Some(times.export(uptime, uptime))
     }
 
     pub fn add_cost(&self, slot: Slot, cost: u64) {
@@ -122,5 +157,21 @@ mod tests {
         assert_eq!(in_use(1000), "7");
         usage.end_request(slot, at(1000));
         assert_eq!((in_use(1060), in_use(1061)), ("7".into(), String::new()));
+    }
+
+    #[test]
+    fn the_merged_use_is_kept_only_as_a_whole_and_returned_with_the_routers_own() {
+        let (began, slot) = (Instant::now(), Slot::new(7).unwrap());
+        let usage = Usage::new(began);
+        let at = |seconds| began + Duration::from_secs(seconds);
+        let merged_use = |seconds| usage.merged_use(Duration::from_secs(60), at(seconds));
+        usage.merge(&"60:1".parse().unwrap(), false, at(0));
+        assert_eq!(merged_use(0), None);
+        usage.merge(&"5:2;30:3,7".parse().unwrap(), true, at(0));
+        usage.merge(&"60:4".parse().unwrap(), false, at(1));
+        usage.begin_request(slot);
+        usage.end_request(slot, at(8));
+        assert_eq!(merged_use(10).unwrap().to_string(), "20:3;51:4;58:7");
+        assert_eq!(usage.slots_in_use(Duration::MAX, at(10)).to_string(), "7");
     }
 }

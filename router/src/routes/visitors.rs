@@ -1,4 +1,4 @@
-//! Routes with `missingKey: Assign`: gives [`View`] the clocks, counts and random numbers of this
+//! Routes with `missingKey: Assign`: gives [`View`] the map, the settings and the loads of this
 //! router.
 
 use std::time::Duration;
@@ -7,24 +7,25 @@ use tokio::time::Instant;
 
 use super::{Route, Routes};
 use crate::config::Config;
-use crate::random;
-use crate::visitor::place::{Local, Place, View};
-use crate::visitor::presence::{Presence, Seat};
-use crate::visitor::{Visit, unix_seconds};
+use crate::visitor::cookies::Served;
+use crate::visitor::place::{Place, View};
+use crate::visitor::{SlotOwner, Visit};
 
 /// How long a request waits for a map that its cookie knows and this router does not. After that it
 /// goes by the map at hand: a router that is cut off must still serve.
 const MAP_WAIT: Duration = Duration::from_secs(3);
 
 impl Routes {
-    /// The route for a key that the router makes. If all pods are draining, one of them is still
-    /// better than an error.
-    pub fn for_new_key(&self, config: &Config, now: Instant) -> Option<Route> {
-        let draws = [random::number(), random::number()];
-        let load = |pod| self.load(pod, now);
-        match self.view(config, &load).place_newcomer(draws) {
+    /// The route for a key that the router makes, by a random id. If all pods are draining, one of
+    /// them is still better than an error.
+    pub fn for_new_key(&self, id: u32, config: &Config, now: Instant) -> Option<Route> {
+        let load = |pod: usize| {
+            let upstream = self.upstreams.get(pod)?;
+            upstream.is_usable(now).then(|| upstream.load())
+        };
+        match self.view(config).place_newcomer(id, load) {
             Some(slot) => self.get(slot),
-            None => self.any(now),
+            None => self.any(id, now),
         }
     }
 
@@ -32,33 +33,25 @@ impl Routes {
         &self,
         visit: &Visit,
         arrived_at: Instant,
-        presence: Option<&Presence>,
         config: &Config,
         now: Instant,
+        unix_seconds: u64,
     ) -> Option<Route> {
         let Some(record) = &visit.record else {
             return match visit.slot() {
                 Some(slot) => self.get(slot),
-                None => self.for_new_key(config, now),
+                None => self.for_new_key(visit.id, config, now),
             };
         };
-        let load = |pod| self.load(pod, now);
-        let view = self.view(config, &load);
-        let patience = MAP_WAIT.min(Duration::from_secs(config.wait_seconds) / 2);
-        let seat = Seat::of(record.id, record.slot);
-        let local = Local {
-            is_present: presence
-                .zip(config.idle_seconds)
-                .is_some_and(|(presence, seconds)| presence.is_present(seat, seconds, view.now)),
-            visitors: &|pod| Some(self.upstreams.get(pod)?.visitors(view.now)),
-        };
-        let (slot, former) = match view.place(record, &local) {
-            Place::AwaitMap if now < arrived_at + patience => return None,
+        let view = self.view(config);
+        let longest_wait = MAP_WAIT.min(Duration::from_secs(config.wait_seconds) / 2);
+        let (slot, former) = match view.place(record, unix_seconds) {
+            Place::AwaitMap if now < arrived_at + longest_wait => return None,
             Place::AwaitMap | Place::Same => (record.slot, record.former),
-            Place::New(slot) => (slot, record.left(view.now)),
+            Place::New(slot) => (slot, record.left(unix_seconds)),
         };
         let mut route = self.get(slot)?;
-        if let Some(address) = former.and_then(|former| view.previous_owner(former))
+        if let Some(address) = former.and_then(|former| view.previous_owner(former, unix_seconds))
             && address != route.upstream.address
         {
             route.assignment.set_previous_owner(address);
@@ -66,17 +59,27 @@ impl Routes {
         Some(route)
     }
 
-    fn view<'a>(&'a self, config: &Config, load: &'a dyn Fn(usize) -> Option<u32>) -> View<'a> {
+    pub fn view(&self, config: &Config) -> View<'_> {
         View {
             table: &self.table,
-            load,
             idle_seconds: config.idle_seconds,
-            now: unix_seconds(),
         }
     }
+}
 
-    fn load(&self, pod: usize, now: Instant) -> Option<u32> {
-        let upstream = self.upstreams.get(pod)?;
-        upstream.is_usable(now).then(|| upstream.load())
+impl Route {
+    /// Describes an answer that has come by this route, at the Unix time `now`.
+    pub fn served(&self, is_stream: bool, now: u64) -> Served {
+        Served {
+            slot: self.slot,
+            history: self.assignment.history,
+            owner: SlotOwner {
+                pod: self.upstream.fingerprint,
+                token: self.assignment.token,
+            },
+            is_provisional: self.assignment.is_provisional,
+            is_stream,
+            now,
+        }
     }
 }

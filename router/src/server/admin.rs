@@ -15,7 +15,7 @@ use tokio::net::TcpListener;
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, timeout};
 
-use super::{park, reachability};
+use super::{operator, reachability};
 use crate::router::{Phase, Router};
 use crate::sockets;
 
@@ -61,19 +61,31 @@ async fn answer(router: &Router, request: Request<Incoming>) -> (StatusCode, Str
             Err(error) => (StatusCode::INTERNAL_SERVER_ERROR, format!("{error}\n")),
         },
         "/readyz" => readiness(router),
-        "/livez" => (StatusCode::OK, "ok\n".into()),
-        "/v1/use" => slots_in_use(router, uri.query().unwrap_or_default()),
-        "/v1/park" => park::answer(router, request).await,
+        "/livez" => ok(),
+        "/v1/use" => operator::slots_in_use(router, uri.query().unwrap_or_default()),
+        "/v1/merged-use" => operator::merge_use(router, request)
+            .await
+            .err()
+            .unwrap_or_else(ok),
+        "/v1/park" => operator::park(router, request)
+            .await
+            .err()
+            .unwrap_or_else(ok),
         "/v1/reachability" => (
             StatusCode::OK,
             format!("{}\n", reachability::report(router).await),
         ),
         _ => (
             StatusCode::NOT_FOUND,
-            "this port has /metrics, /readyz, /livez, /v1/use, /v1/park and /v1/reachability\n"
+            "this port has /metrics, /readyz, /livez, /v1/use, /v1/merged-use, /v1/park and \
+             /v1/reachability\n"
                 .into(),
         ),
     }
+}
+
+fn ok() -> (StatusCode, String) {
+    (StatusCode::OK, "ok\n".into())
 }
 
 fn encode_metrics(router: &Router) -> prometheus::Result<String> {
@@ -94,26 +106,7 @@ pub fn readiness(router: &Router) -> (StatusCode, String) {
     } else if router.parked.is_some() && router.usage.uptime(Instant::now()) < PARKING_TIME {
         "a move that began before this router may still be under way\n".into()
     } else {
-        return (StatusCode::OK, "ok\n".into());
+        return ok();
     };
     (StatusCode::SERVICE_UNAVAILABLE, why_not)
-}
-
-/// The operator asks this for `balancing.keepSlotsInUse`.
-fn slots_in_use(router: &Router, query: &str) -> (StatusCode, String) {
-    let mut pairs = query.split('&');
-    let seconds = pairs.find_map(|pair| pair.strip_prefix("withinSeconds=")?.parse::<u32>().ok());
-    let Some(seconds) = seconds else {
-        let message = "name a whole number of seconds, as in /v1/use?withinSeconds=60\n";
-        return (StatusCode::BAD_REQUEST, message.into());
-    };
-    let within = Duration::from_secs(seconds.into());
-    let now = Instant::now();
-    let report = serde_json::json!({
-        "slots": router.usage.slots_in_use(within, now).to_string(),
-        "uptimeSeconds": router.usage.uptime(now).as_secs(),
-        "terminating": *router.phase.borrow() != Phase::Serving,
-        "parks": router.parked.is_some(),
-    });
-    (StatusCode::OK, format!("{report}\n"))
 }

@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use tokio::time::{sleep, timeout};
+use tokio::time::sleep;
 
 use crate::router::{Phase, Router};
 
@@ -11,7 +11,8 @@ use crate::router::{Phase, Router};
 const ENDPOINTS_WAIT: Duration = Duration::from_secs(5);
 /// After this time without a request, no further request is expected.
 const QUIET: Duration = Duration::from_secs(2);
-/// With [`ENDPOINTS_WAIT`], less than the pod's grace period of 40 s.
+/// Time for the last clients after the streams are closed. The operator gives the pod a grace period
+/// that is 5 s longer.
 const DRAIN_MAX: Duration = Duration::from_secs(30);
 
 pub async fn drain(router: &Router) {
@@ -30,10 +31,17 @@ pub async fn drain(router: &Router) {
             }
         }
     };
-    if timeout(DRAIN_MAX, quiet).await.is_err() {
-        tracing::warn!(
+    let time_is_over = async {
+        let keep_streams = Duration::from_secs(router.config.keep_streams_seconds);
+        sleep(keep_streams.saturating_sub(ENDPOINTS_WAIT)).await;
+        router.phase.send_replace(Phase::ClosingStreams);
+        sleep(DRAIN_MAX).await;
+    };
+    tokio::select! {
+        () = quiet => {}
+        () = time_is_over => tracing::warn!(
             running = metrics.running.get(),
             "the grace period is over, and clients still use this router"
-        );
+        ),
     }
 }

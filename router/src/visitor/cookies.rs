@@ -1,27 +1,36 @@
 //! Reads a visitor's cookies from a request, and sets them in the answer.
 
+use std::collections::BTreeSet;
+
 use hyper::HeaderMap;
 use hyper::header::{HeaderValue, SET_COOKIE};
 use hyper::http::{request, response};
 use parking_lot::Mutex;
 use slotmesh_map::slot::Slot;
 
-use super::place::renewal_seconds;
+use super::place::View;
 use super::record::{Record, SlotOwner};
 use super::{TaggedKey, Visit};
 use crate::config::cookie::CookieConfig;
-use crate::message::cookie::{self, Context, Purpose, SameSite};
+use crate::message::cookie::{self, Change, Context, Purpose, SameSite};
 use crate::message::{caching, tag};
+
+/// Makes the name of the stream's cookie from that of the record.
+const STREAM_SUFFIX: &str = "-stream";
+/// A record is renewed this many times within a time-out, and not with each request, because an
+/// answer with a cookie cannot be cached.
+const RENEWALS_PER_TIMEOUT: u64 = 10;
+/// So many records of a request are read. Each change of the cookie's name, path or domain can
+/// leave one more in a browser.
+const RECORDS_MAX: usize = 16;
 
 pub struct Cookies {
     /// The name in `router.key`.
     key: String,
-    /// The names of the record and of the stream's cookie.
+    /// The name under which this router writes the record.
     record: String,
-    stream: String,
-    /// Browsers may still have these from the time before `router.cookie.name` was set.
+    /// The name of the record without `router.cookie.name`.
     default_record: String,
-    default_stream: String,
     config: CookieConfig,
     idle_seconds: Option<u64>,
     evidence: Mutex<Evidence>,
@@ -37,17 +46,37 @@ enum Evidence {
     PodSetIt,
 }
 
+/// The cookies of a request that concern the router.
+#[derive(Default)]
+struct Sent {
+    key: SentKey,
+    records: Vec<Record>,
+    /// The names of records that routers with another `router.cookie.name` have written.
+    other_names: Vec<Vec<u8>>,
+    has_stream_cookie: bool,
+    /// There is something to take off the request.
+    has_own_cookies: bool,
+}
+
+#[derive(Clone, Copy, Default)]
+enum SentKey {
+    #[default]
+    Missing,
+    Tagged(TaggedKey),
+    OfClient,
+}
+
 /// How a visit was answered.
 pub struct Served {
     pub slot: Slot,
+    /// See [`Record::history`].
+    pub history: u32,
     pub owner: SlotOwner,
     pub is_provisional: bool,
     /// The request may have run, or may go on, for longer than `idleSeconds`.
     pub is_stream: bool,
     /// Unix time.
     pub now: u64,
-    /// Makes the id of a visitor who has none.
-    pub random: fn() -> u32,
 }
 
 impl Cookies {
@@ -56,8 +85,6 @@ impl Cookies {
         let record = config.name.as_ref().unwrap_or(&default_record).clone();
         Self {
             key: key.into(),
-            stream: format!("{record}-stream"),
-            default_stream: format!("{default_record}-stream"),
             record,
             default_record,
             config,
@@ -66,13 +93,28 @@ impl Cookies {
         }
     }
 
-    /// `None` if the request has a key without a tag. The client has chosen that, and may share it
-    /// with others, so it keeps its slot.
-    pub fn read(&self, request: &request::Parts) -> Option<Visit> {
-        let sent = |name| cookie::sent(&request.headers, name);
-        let key = match sent(&self.key).next() {
-            None | Some(b"") => None,
-            Some(value) => Some(TaggedKey::parse(value)?),
+    /// Takes the records and the streams' cookies off a request. `histories` are those of this
+    /// router's maps.
+    ///
+    /// Returns `None` if the request has a key without a tag. The client has chosen that, and may
+    /// share it with others, so it keeps its slot.
+    pub fn take(
+        &self,
+        request: &mut request::Parts,
+        histories: &BTreeSet<u32>,
+        random: impl FnOnce() -> u32,
+    ) -> Option<Visit> {
+        let sent = self.sort(&request.headers, histories);
+        if sent.has_own_cookies {
+            cookie::edit(&mut request.headers, |pair| {
+                let (name, _) = cookie::name_and_value(pair)?;
+                self.is_own(name, &sent.other_names).then(Vec::new)
+            });
+        }
+        let key = match sent.key {
+            SentKey::Missing => None,
+            SentKey::Tagged(key) => Some(key),
+            SentKey::OfClient => return None,
         };
         match key {
             Some(key) if key.is_bare => self.note(Evidence::ClientSentBareTag),
@@ -86,53 +128,91 @@ impl Cookies {
                 record.key == Some(key.fingerprint) || key.is_bare_tag_of(record.slot)
             })
         };
-        let newest = |name| {
-            let records = sent(name).filter_map(Record::parse).filter(fits_key);
-            records.max_by_key(|record| record.seen_at)
-        };
-        let mut record = newest(&self.record).or_else(|| newest(&self.default_record));
-        let has_stream_cookie = sent(&self.stream).next().is_some();
+        let records = sent.records.into_iter().filter(fits_key);
+        let mut record = records.max_by_key(|record| (record.revision, record.seen_at));
         if let Some(record) = &mut record {
-            record.has_opened_stream |= has_stream_cookie;
+            record.has_opened_stream |= sent.has_stream_cookie;
         }
         Some(Visit {
             key,
             record,
-            has_stream_cookie,
+            id: record.map_or_else(random, |record| record.id),
+            has_stream_cookie: sent.has_stream_cookie,
             context: Context::of(request),
         })
     }
 
-    /// Takes the record and the stream's cookie off a request.
-    pub fn remove(&self, request: &mut HeaderMap) {
-        let names = [
-            &self.record,
-            &self.stream,
-            &self.default_record,
-            &self.default_stream,
-        ];
-        cookie::edit(request, |pair| {
-            let is_own = names.iter().any(|name| cookie::split(pair, name).is_some());
-            is_own.then(Vec::new)
-        });
+    /// Routers with another `router.cookie.name` may run beside this one, or have run before it. So
+    /// a record counts under any name if its content shows that it is of this cluster.
+    fn sort(&self, request: &HeaderMap, histories: &BTreeSet<u32>) -> Sent {
+        let mut sent = Sent::default();
+        let mut key = None;
+        let mut stream_names = Vec::new();
+        for (name, value) in cookie::all_sent(request) {
+            if name == self.key.as_bytes() {
+                key.get_or_insert(value);
+                continue;
+            }
+            if name.ends_with(STREAM_SUFFIX.as_bytes()) && value == b"1" {
+                stream_names.push(name);
+                continue;
+            }
+            let is_own = self.is_own(name, &[]);
+            sent.has_own_cookies |= is_own;
+            let record = Record::parse(value).filter(|_| sent.records.len() < RECORDS_MAX);
+            if let Some(record) =
+                record.filter(|record| is_own || histories.contains(&record.history))
+            {
+                sent.records.push(record);
+                sent.other_names.extend((!is_own).then(|| name.to_vec()));
+            }
+        }
+        let mut stream_names = stream_names.into_iter();
+        sent.has_stream_cookie = stream_names.any(|name| self.is_own(name, &sent.other_names));
+        sent.has_own_cookies |= sent.has_stream_cookie || !sent.records.is_empty();
+        sent.key = match key {
+            None | Some(b"") => SentKey::Missing,
+            Some(value) => TaggedKey::parse(value).map_or(SentKey::OfClient, SentKey::Tagged),
+        };
+        sent
+    }
+
+    /// Whether this is the name of a record, or of the stream's cookie beside one.
+    fn is_own(&self, name: &[u8], other_names: &[Vec<u8>]) -> bool {
+        let of_stream = name.strip_suffix(STREAM_SUFFIX.as_bytes());
+        let names = [self.record.as_bytes(), self.default_record.as_bytes()];
+        let mut names = names
+            .into_iter()
+            .chain(other_names.iter().map(Vec::as_slice));
+        names.any(|own| own == name || Some(own) == of_stream)
     }
 
     /// Sets the cookies that are due, in a response whose key cookie has its tag already.
-    pub fn write(&self, visit: &Visit, served: &Served, response: &mut response::Parts) {
-        let from_pod = cookie::set_by(&response.headers, &self.key).map(TaggedKey::parse);
-        if from_pod.is_some() {
+    pub fn write(
+        &self,
+        visit: &Visit,
+        served: &Served,
+        view: &View<'_>,
+        response: &mut response::Parts,
+    ) {
+        let from_pod = match cookie::change_by(&response.headers, &self.key, served.now) {
+            Change::Untouched => Change::Untouched,
+            Change::Set(value) => TaggedKey::parse(value).map_or(Change::Deleted, Change::Set),
+            Change::Deleted => Change::Deleted,
+        };
+        if from_pod != Change::Untouched {
             self.note(Evidence::PodSetIt);
         }
         let cookies = if self.must_leave_alone(visit, served, &response.headers) {
             Vec::new()
         } else {
-            self.due(visit, served, from_pod, &response.headers)
+            self.due(visit, served, from_pod, view, &response.headers)
         };
-        if !cookies.is_empty() || from_pod.flatten().is_some() {
+        if !cookies.is_empty() || matches!(from_pod, Change::Set(_)) {
             caching::make_private(&mut response.headers, response.status);
         }
         for (name, value) in cookies {
-            if let Ok(line) = HeaderValue::try_from(self.line(name, &value, visit.context)) {
+            if let Ok(line) = HeaderValue::try_from(self.line(&name, &value, visit.context)) {
                 response.headers.append(SET_COOKIE, line);
             }
         }
@@ -141,11 +221,11 @@ impl Cookies {
     fn must_leave_alone(&self, visit: &Visit, served: &Served, response: &HeaderMap) -> bool {
         if let Some(record) = visit.record {
             // A router whose map lags must not undo what a better informed one has written.
-            let knows_next_owner = |session_owner: SlotOwner| {
-                session_owner.pod != served.owner.pod && session_owner.is_newer_than(served.owner)
+            let is_next_owner = |session_owner: SlotOwner| {
+                session_owner.pod != served.owner.pod && session_owner.token > served.owner.token
             };
-            return record.slot == served.slot
-                && record.session_owner.is_some_and(knows_next_owner);
+            let session_owner = record.session_owner_in(served.history);
+            return record.slot == served.slot && session_owner.is_some_and(is_next_owner);
         }
         // The pod has begun a session, so any other that the browser withholds is over.
         if response.contains_key(SET_COOKIE) {
@@ -161,53 +241,79 @@ impl Cookies {
         is_mere_asset || visit.context.withholds(self.config.same_site)
     }
 
-    /// Names and values. `from_pod` is `Some(None)` if the pod deletes the key cookie.
+    /// Names and values. `from_pod` is what the pod's answer does to the key cookie.
     fn due(
         &self,
         visit: &Visit,
         served: &Served,
-        from_pod: Option<Option<TaggedKey>>,
+        from_pod: Change<TaggedKey>,
+        view: &View<'_>,
         response: &HeaderMap,
-    ) -> Vec<(&str, String)> {
-        let may_set_key = from_pod.is_none() && self.may_set_key(visit);
+    ) -> Vec<(String, String)> {
+        let may_set_key = from_pod == Change::Untouched && self.may_set_key(visit);
         let is_key_due = may_set_key && visit.key.is_none_or(|key| key.slot != served.slot);
-        let new_tag = is_key_due.then(|| tag::tag(served.slot));
-        let new_key = new_tag
-            .as_ref()
-            .and_then(|tag| TaggedKey::parse(tag.as_bytes()));
-
-        // The request's key counts before a new tag: the browser may keep it under another domain.
-        let known_key = from_pod.flatten().or(visit.key).or(new_key);
-        let mut record = self.next_record(visit, served, known_key);
-        if from_pod == Some(None) && visit.key.is_some() && self.idle_seconds.is_some() {
-            record.seen_at = Record::LOGGED_OUT;
-        }
-        let is_tag_enough = self.timeout_seconds().is_none()
-            && from_pod.is_none()
-            && new_key
-                .or(visit.key)
-                .is_some_and(|key| key.is_bare_tag_of(served.slot));
-        let is_record_due = !is_tag_enough
-            && match visit.record {
-                Some(before) => self.is_outdated(before, record),
-                // Behind a CDN that forwards only the key, every request lacks the record. That
-                // must not keep all answers out of its cache.
-                None => visit.key.is_none() || !caching::is_for_shared_caches(response),
-            };
+        let new_key = is_key_due.then(|| TaggedKey::parse(tag::tag(served.slot).as_bytes()));
+        let record = self.due_record(visit, served, from_pod, new_key.flatten(), response);
+        // The key's cookie must last as long as the record.
+        let renews_key = may_set_key && record.is_some() && self.config.max_age_seconds.is_some();
+        let can_fall_idle = self.idle_seconds.is_some() && record.or(visit.record).is_some();
 
         let mut cookies = Vec::new();
-        if is_key_due || (may_set_key && is_record_due && self.config.max_age_seconds.is_some()) {
-            cookies.push((&*self.key, tag::tag(served.slot)));
+        if is_key_due || renews_key {
+            cookies.push((self.key.clone(), tag::tag(served.slot)));
         }
-        if is_record_due {
-            cookies.push((&*self.record, record.to_string()));
+        if let Some(mut record) = record {
+            // The id is new, or it is one of 0.4.0, which has nothing to do with the visitor's pod.
+            if record.revision == 1 {
+                record.id = view.id_with_home(record.id, served.owner.pod);
+            }
+            cookies.push((self.record.clone(), record.to_string()));
         }
-        let can_fall_idle =
-            self.idle_seconds.is_some() && (is_record_due || visit.record.is_some());
         if served.is_stream && can_fall_idle && !visit.has_stream_cookie {
-            cookies.push((&*self.stream, "1".into()));
+            cookies.push((format!("{}{STREAM_SUFFIX}", self.record), "1".into()));
         }
         cookies
+    }
+
+    /// The record, if the browser needs a new one. `new_key` is the tag that this answer sets.
+    fn due_record(
+        &self,
+        visit: &Visit,
+        served: &Served,
+        from_pod: Change<TaggedKey>,
+        new_key: Option<TaggedKey>,
+        response: &HeaderMap,
+    ) -> Option<Record> {
+        let is_own_tag = |key: TaggedKey| key.is_bare_tag_of(served.slot);
+        let is_tag_enough = self.timeout_seconds().is_none()
+            && from_pod == Change::Untouched
+            && new_key.or(visit.key).is_some_and(is_own_tag);
+        if is_tag_enough {
+            return None;
+        }
+        let known_key = match from_pod {
+            Change::Set(key) => Some(key),
+            // The request's key counts before a new tag: the browser may keep it under another
+            // domain.
+            Change::Untouched | Change::Deleted => visit.key.or(new_key),
+        };
+        let mut record = self.next_record(visit, served, known_key);
+        if from_pod == Change::Deleted && visit.key.is_some() && self.idle_seconds.is_some() {
+            record.seen_at = Record::LOGGED_OUT;
+        }
+        let is_due = match visit.record {
+            Some(before) if self.is_outdated(before, record) => true,
+            // The first renewal can wait for an answer that no shared cache would store.
+            Some(before) if before.renewal_seconds.is_none() => {
+                record.renewal_seconds.is_some() && !caching::is_for_shared_caches(response)
+            }
+            // Another router has promised another time between two renewals.
+            Some(before) => before.renewal_seconds != record.renewal_seconds,
+            // Behind a CDN that forwards only the key, every request lacks the record. That must
+            // not keep all answers out of its cache.
+            None => visit.key.is_none() || !caching::is_for_shared_caches(response),
+        };
+        is_due.then_some(record)
     }
 
     /// Whether a bare tag is unlikely to replace a cookie of the application. The browser may keep
@@ -232,8 +338,9 @@ impl Cookies {
     fn next_record(&self, visit: &Visit, served: &Served, key: Option<TaggedKey>) -> Record {
         let before = visit.record;
         let stayed = before.filter(|before| before.slot == served.slot);
-        let session_owner = match stayed.and_then(|before| before.session_owner) {
-            Some(session_owner) if session_owner.is_newer_than(served.owner) => Some(session_owner),
+        let session_owner = match stayed.and_then(|before| before.session_owner_in(served.history))
+        {
+            Some(session_owner) if session_owner.token > served.owner.token => Some(session_owner),
             Some(session_owner) if session_owner.pod == served.owner.pod => Some(served.owner),
             // With no owner on record the visitor follows the slot: back, if the owner is revoked.
             _ => (!served.is_provisional).then_some(served.owner),
@@ -247,25 +354,39 @@ impl Cookies {
             || before.is_some_and(|before| before.has_opened_stream);
         let places_anew = self.idle_seconds.is_some();
         Record {
-            id: before.map_or_else(served.random, |before| before.id),
+            id: visit.id,
             slot: served.slot,
             key: key
                 .map(|key| key.fingerprint)
                 .or(before.and_then(|before| before.key)),
             seen_at: served.now,
             has_opened_stream: has_opened_stream && places_anew,
+            history: served.history,
             session_owner: session_owner.filter(|_| places_anew),
             former,
+            revision: before.map_or(1, |before| before.revision.saturating_add(1)),
+            renewal_seconds: self
+                .renewal_seconds()
+                .filter(|_| places_anew && before.is_some()),
         }
     }
 
+    /// Whether the time for a renewal has come, or the record says something new about the visitor.
     fn is_outdated(&self, before: Record, next: Record) -> bool {
         let age = next.seen_at.abs_diff(before.seen_at);
-        let is_old = self
-            .timeout_seconds()
-            .is_some_and(|timeout| age >= renewal_seconds(timeout));
-        let seen_at = before.seen_at;
-        is_old || before != Record { seen_at, ..next }
+        let renewal_seconds = self.renewal_seconds();
+        let without_renewal = Record {
+            seen_at: before.seen_at,
+            revision: before.revision,
+            renewal_seconds: before.renewal_seconds,
+            ..next
+        };
+        renewal_seconds.is_some_and(|seconds| age >= seconds.into()) || before != without_renewal
+    }
+
+    fn renewal_seconds(&self) -> Option<u32> {
+        let seconds = self.timeout_seconds()?.div_ceil(RENEWALS_PER_TIMEOUT);
+        seconds.try_into().ok()
     }
 
     /// The shortest time for which it matters that a record is not renewed.

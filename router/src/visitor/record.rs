@@ -8,9 +8,6 @@ use std::fmt;
 
 use slotmesh_map::slot::Slot;
 
-use crate::hash;
-use crate::table::Assignment;
-
 const VERSION: u64 = 1;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -24,17 +21,24 @@ pub struct Record {
     /// Unix time of a recent request, or [`Record::LOGGED_OUT`].
     pub seen_at: u64,
     pub has_opened_stream: bool,
+    /// The [`crate::table::Assignment::history`] of the slot. By it, routers know their cluster's
+    /// records under any name.
+    pub history: u32,
     /// The pod that had the visitor's slot, and so has the session. If it is missing, the visitor
     /// stays in the slot whoever owns it.
     pub session_owner: Option<SlotOwner>,
     pub former: Option<FormerPlace>,
+    /// Counts a visitor's records, from 1. A browser has several after a change of the cookie's
+    /// name, path or domain, and the highest revision is the newest. Routers of 0.4.0 write none.
+    pub revision: u32,
+    /// The visitor's last request came at most this long after `seen_at`. A visitor's first record
+    /// lacks it. So a client that sends it has shown that it stores renewed cookies.
+    pub renewal_seconds: Option<u32>,
 }
 
 /// The owner of a slot, as a cookie names it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct SlotOwner {
-    /// See [`Assignment::history`].
-    pub history: u32,
     /// Fingerprint of the pod's UID. Tokens do not identify a pod: they also rise without a move.
     pub pod: u32,
     /// Tells a router that sees another owner whether its map is newer or older.
@@ -50,23 +54,14 @@ pub struct FormerPlace {
     pub left_at: u64,
 }
 
-impl SlotOwner {
-    pub fn of(assignment: &Assignment, uid: &str) -> Self {
-        Self {
-            history: assignment.history,
-            pod: hash::fingerprint(uid.as_bytes()),
-            token: assignment.token,
-        }
-    }
-
-    pub fn is_newer_than(self, other: Self) -> bool {
-        self.history == other.history && self.token > other.token
-    }
-}
-
 impl Record {
     /// The pod has deleted its session cookie, so the visitor counts as idle at once.
     pub const LOGGED_OUT: u64 = 0;
+
+    /// The pod that has the session, unless the record is of another cluster behind the same host.
+    pub fn session_owner_in(&self, history: u32) -> Option<SlotOwner> {
+        self.session_owner.filter(|_| self.history == history)
+    }
 
     /// The place of this record, for a visitor who leaves it now.
     pub fn left(&self, now: u64) -> Option<FormerPlace> {
@@ -78,10 +73,15 @@ impl Record {
     }
 
     pub fn parse(value: &[u8]) -> Option<Self> {
-        let mut fields = str::from_utf8(value).ok()?.split('-');
+        // Each cookie of a request is tried, and most are the application's.
+        if !value.starts_with(b"1-") {
+            return None;
+        }
+        let fields = str::from_utf8(value).ok()?.split('-');
+        let mut fields = fields.map(|field| u64::from_str_radix(field, 16).ok());
         let mut numbers = [0; 12];
         for number in &mut numbers {
-            *number = u64::from_str_radix(fields.next()?, 16).ok()?;
+            *number = fields.next()??;
         }
         #[rustfmt::skip]
         let [
@@ -91,8 +91,10 @@ impl Record {
         ] = numbers else {
             return None;
         };
+        // The records of 0.4.0 end here.
+        let mut appended = || u32::try_from(fields.next()??).ok();
+        let (revision, renewal_seconds) = (appended(), appended());
         let session_owner = SlotOwner {
-            history: history.try_into().ok()?,
             pod: pod.try_into().ok()?,
             token,
         };
@@ -107,8 +109,11 @@ impl Record {
             key: (key != 0).then_some(key.try_into().ok()?),
             seen_at,
             has_opened_stream: has_opened_stream != 0,
+            history: history.try_into().ok()?,
             session_owner: (pod != 0).then_some(session_owner),
             former: (former_pod != 0).then_some(former),
+            revision: revision.unwrap_or(0),
+            renewal_seconds: renewal_seconds.filter(|seconds| *seconds > 0),
         })
     }
 }
@@ -121,19 +126,18 @@ impl fmt::Display for Record {
             self.key.unwrap_or(0).into(),
             self.seen_at,
             self.has_opened_stream.into(),
+            self.history.into(),
         ];
-        let session_owner = self.session_owner.map_or([0; 3], |session_owner| {
-            [
-                session_owner.history.into(),
-                session_owner.pod.into(),
-                session_owner.token,
-            ]
-        });
+        let session_owner = self
+            .session_owner
+            .map_or([0; 2], |owner| [owner.pod.into(), owner.token]);
         let former = self.former.map_or([0; 3], |place| {
             [place.slot.number().into(), place.pod.into(), place.left_at]
         });
+        let appended = [self.revision, self.renewal_seconds.unwrap_or(0)].map(u64::from);
         write!(formatter, "{VERSION:x}")?;
-        let mut numbers = visitor.into_iter().chain(session_owner).chain(former);
+        let numbers = visitor.into_iter().chain(session_owner).chain(former);
+        let mut numbers = numbers.chain(appended);
         numbers.try_for_each(|number| write!(formatter, "-{number:x}"))
     }
 }
@@ -142,8 +146,9 @@ impl fmt::Display for Record {
 mod tests {
     use super::*;
 
-    /// Browsers keep such values, so this form must stay readable.
-    const WHOLE: &str = "1-a1-3fff-b2-6b2e0000-1-c3-d4-2a-7-e5-6b2dffff";
+    /// Browsers keep such values, so these forms must stay readable.
+    const OF_0_4: &str = "1-a1-3fff-b2-6b2e0000-1-c3-d4-2a-7-e5-6b2dffff";
+    const WHOLE: &str = "1-a1-3fff-b2-6b2e0000-1-c3-d4-2a-7-e5-6b2dffff-9-3c";
 
     #[test]
     fn a_record_is_read_as_it_was_written() {
@@ -153,8 +158,10 @@ mod tests {
             key: Some(0xb2),
             seen_at: 0x6b2e_0000,
             has_opened_stream: true,
+            history: 0xc3,
+            revision: 9,
+            renewal_seconds: Some(60),
             session_owner: Some(SlotOwner {
-                history: 0xc3,
                 pod: 0xd4,
                 token: 42,
             }),
@@ -170,8 +177,15 @@ mod tests {
             has_opened_stream: false,
             session_owner: None,
             former: None,
+            renewal_seconds: None,
             ..whole
         };
+        let earlier = Record {
+            revision: 0,
+            renewal_seconds: None,
+            ..whole
+        };
+        assert_eq!(Record::parse(OF_0_4.as_bytes()), Some(earlier));
         for record in [whole, least] {
             assert_eq!(Record::parse(record.to_string().as_bytes()), Some(record));
         }
@@ -182,14 +196,14 @@ mod tests {
     #[test]
     fn what_no_router_has_written_is_no_record() {
         for (part, instead) in [
-            (WHOLE, ""),
+            (OF_0_4, ""),
             ("1-a1", "2-a1"),
             ("a1", "100000000"),
             ("3fff", "4000"),
             ("2a", "x"),
             ("-6b2dffff", ""),
         ] {
-            let value = WHOLE.replacen(part, instead, 1);
+            let value = OF_0_4.replacen(part, instead, 1);
             assert_eq!(Record::parse(value.as_bytes()), None, "{value}");
         }
     }

@@ -39,9 +39,13 @@ async fn before_move(flags: &str) -> (Rig, Value) {
 }
 
 async fn post(rig: &Rig, token: &str, body: &str) -> String {
+    post_to(rig, "/v1/park", token, body).await
+}
+
+async fn post_to(rig: &Rig, path: &str, token: &str, body: &str) -> String {
     let length = body.len();
     let request = format!(
-        "POST /v1/park HTTP/1.0\nauthorization: Bearer {token}\ncontent-length: {length}\n\n{body}"
+        "POST {path} HTTP/1.0\nauthorization: Bearer {token}\ncontent-length: {length}\n\n{body}"
     );
     Wire::to(rig.process.metrics, &request).await.rest().await
 }
@@ -138,4 +142,27 @@ async fn the_tokens_in_a_file_change_while_the_router_runs() {
         assert_has(&post(&rig, "old", &body).await, &[of_old]);
         assert_has(&post(&rig, "new", &body).await, &[of_new]);
     }
+}
+
+#[tokio::test]
+async fn the_merged_use_comes_only_from_the_operator_and_is_kept_for_the_next_one() {
+    let rig = start(map(1, named_pod("old").await), "").await;
+    let ask = async || rig.admin("/v1/use?withinSeconds=60&merged=true").await;
+    for (token, slots, status) in [("guess", "9:1", " 401 "), (TOKEN, "1", " 400 ")] {
+        let body = json!({"whole": true, "slots": slots}).to_string();
+        assert_has(
+            &post_to(&rig, "/v1/merged-use", token, &body).await,
+            &[status],
+        );
+    }
+    assert_has(&ask().await, &["\"hasMergedUse\":false", "\"merged\":null"]);
+    let body = json!({"whole": true, "slots": "900:1,5-7"}).to_string();
+    assert_has(
+        &post_to(&rig, "/v1/merged-use", TOKEN, &body).await,
+        &[" 200 "],
+    );
+    assert_has(
+        &ask().await,
+        &["\"hasMergedUse\":true", ":1,5-7", "\"slots\":\"\""],
+    );
 }

@@ -12,7 +12,7 @@ use tokio_tungstenite::tungstenite::Message;
 use tokio_tungstenite::{WebSocketStream, accept_async, client_async};
 
 use crate::peers::Peer;
-use crate::rig::{Rig, after_failure, after_move, closed_port, map, pod};
+use crate::rig::{Rig, after_failure, after_move, closed_port, map, pod, slot};
 use crate::wire::{self, Http2, Wire, Writer, assert_has, soon};
 
 type Socket = WebSocketStream<TcpStream>;
@@ -225,6 +225,14 @@ async fn more_streams_than_an_owner_takes_on_one_connection_all_arrive() {
     }
 }
 
+async fn terminate(rig: &Rig) {
+    Command::new("sh")
+        .args(["-c", &format!("kill {}", rig.process.child.id())])
+        .status()
+        .unwrap();
+    rig.shows("/readyz", "terminating").await;
+}
+
 #[tokio::test]
 async fn a_terminating_router_closes_streams_and_fails_no_request() {
     let (pod, address) = pod().await;
@@ -232,11 +240,7 @@ async fn a_terminating_router_closes_streams_and_fails_no_request() {
     let mut socket = websocket(&rig, &pod, "k").await;
     let slow = rig.ask("POST /k").await;
     let (working, _) = Wire::at(&pod).await;
-    Command::new("sh")
-        .args(["-c", &format!("kill {}", rig.process.child.id())])
-        .status()
-        .unwrap();
-    rig.shows("/readyz", "terminating").await;
+    terminate(&rig).await;
     assert_eq!(closed(&mut socket.0).await, "1012 Shutdown");
     drop(socket);
     let late = Wire::to(rig.address, "POST /k HTTP/1.1\nhost: h\n\n").await;
@@ -245,4 +249,38 @@ async fn a_terminating_router_closes_streams_and_fails_no_request() {
     working.ok("slow").await;
     assert_has(&slow.rest().await, &["slow"]);
     assert!(rig.process.child.wait().unwrap().success());
+}
+
+#[tokio::test]
+async fn a_terminating_router_keeps_streams_as_long_as_it_may_and_ends_with_the_last() {
+    let (pod, address) = pod().await;
+    let mut keeping = Rig::start(map(1, address), "--keep-streams-seconds=3600").await;
+    let closing = Rig::start(map(1, address), "--keep-streams-seconds=6").await;
+    let mut kept = websocket(&keeping, &pod, "k").await;
+    let mut other = websocket(&closing, &pod, "k").await;
+    terminate(&keeping).await;
+    terminate(&closing).await;
+    assert_eq!(closed(&mut other.0).await, "1012 Shutdown");
+    passes(&mut kept.0, &mut kept.1, 1).await;
+    let in_use = format!("\"slots\":\"{}\"", slot("k"));
+    assert_has(&keeping.admin("/v1/use?withinSeconds=1").await, &[&in_use]);
+    drop(kept);
+    keeping.counts("running_requests 0").await;
+    assert!(keeping.process.child.wait().unwrap().success());
+}
+
+#[tokio::test]
+async fn a_terminating_router_answers_the_request_behind_an_event_stream_that_it_has_ended() {
+    let (pod, address) = pod().await;
+    let rig = Rig::start(map(1, address), "").await;
+    let mut client = Wire::to(rig.address, "GET /k HTTP/1.1\nhost: h\n\n").await;
+    let (mut owner, _) = Wire::at(&pod).await;
+    let events = "HTTP/1.1 200 OK\ncontent-type: text/event-stream\ntransfer-encoding: chunked\n\n";
+    owner.send(events).await;
+    assert_has(&client.head().await, &["no connection: close"]);
+    terminate(&rig).await;
+    assert_eq!(client.head().await, "0\n\n");
+    client.send("POST /k HTTP/1.1\nhost: h\n\n").await;
+    Wire::at(&pod).await.0.ok("next").await;
+    assert_has(&client.rest().await, &["connection: close\n", "next"]);
 }

@@ -34,12 +34,8 @@ impl Pods {
                     _ => ("content-type", "text/html"),
                 };
                 let received = format!("pod={number} {:?}\n", call.0.headers());
-                let never_ends = call.0.uri().path() == "/download";
                 let (body, _) = call.answer(name, value);
                 body.data(received);
-                if never_ends {
-                    std::mem::forget(body);
-                }
             }));
             owners.push(owner(address, ""));
         }
@@ -103,11 +99,11 @@ impl Browser {
     }
 }
 
-/// Visitors who share one slot of pod 0.
+/// Browsers that share one slot of pod 0, and have shown that they store renewed cookies.
 async fn crowd(rig: &Rig) -> Vec<Browser> {
     let mut crowd = vec![Browser::with(TAG); 30];
     for browser in &mut crowd {
-        assert_eq!(browser.pod(rig).await, 0);
+        assert_eq!([browser.pod(rig).await, browser.pod(rig).await], [0, 0]);
     }
     crowd
 }
@@ -189,14 +185,12 @@ async fn an_idle_visitor_leaves_a_draining_pod_unless_a_stream_may_be_open() {
     listener.get(&rig, "/events").await;
     reader.get(&rig, "/").await;
     let mut only_key = Browser::with(&reader.0["id"]);
-
-    let mut downloader = Browser::default();
-    downloader.get(&rig, "/").await;
-    let _download = downloader.send(&rig, "/download").await;
-    rig.counts("running_requests 1").await;
+    let keeps_first_cookies = reader.clone();
+    listener.get(&rig, "/").await;
+    reader.get(&rig, "/").await;
 
     let mut own = SlotSet::empty();
-    for browser in [&listener, &reader, &downloader] {
+    for browser in [&listener, &reader] {
         own.insert(slot_of_key(browser.0["id"].as_bytes()));
     }
     let others = SlotSet::full().difference(&own).to_string();
@@ -207,7 +201,9 @@ async fn an_idle_visitor_leaves_a_draining_pod_unless_a_stream_may_be_open() {
     // Any request would end the silence, so there is no condition to wait on.
     tokio::time::sleep(Duration::from_millis(2100)).await;
     assert_ne!(reader.pod(&rig).await, 0);
-    assert_eq!(downloader.pod(&rig).await, 0);
+    for _ in 0..3 {
+        assert_eq!(keeps_first_cookies.clone().pod(&rig).await, 0);
+    }
     assert_eq!(listener.pod(&rig).await, 0);
     assert_eq!(only_key.pod(&rig).await, 0);
 }
@@ -233,6 +229,43 @@ async fn keys_of_an_earlier_release_keep_their_pod_however_a_front_end_writes_th
             assert_eq!((&browser.0["id"], browser.0.len()), (&key, 3));
         }
     }
+}
+
+#[tokio::test]
+async fn idle_browsers_of_0_4_0_keep_their_pod_and_spread_after_a_scale_out() {
+    let pods = Pods::start().await;
+    let rig = Rig::start(pods.map(1, EVEN), KEEP).await;
+    // Ends a record after its twelfth number, as 0.4.0 does, or only makes it an hour older.
+    let age = |browser: &mut Browser, numbers: usize| {
+        let record = browser.0.get_mut("id-slotmesh").unwrap();
+        let mut fields = Vec::from_iter(record.split('-').map(str::to_owned).take(numbers));
+        fields[4] = format!("{:x}", u64::from_str_radix(&fields[4], 16).unwrap() - 3600);
+        *record = fields.join("-");
+    };
+    let mut browsers = crowd(&rig).await;
+    for (id, browser) in (0..).step_by(1000).zip(&mut browsers) {
+        age(browser, 12);
+        let record = browser.0.get_mut("id-slotmesh").unwrap();
+        *record = format!("1-{id:x}-{}", record.splitn(3, '-').last().unwrap());
+        assert_eq!(browser.pod(&rig).await, 0);
+        age(browser, usize::MAX);
+        assert_eq!(browser.pod(&rig).await, 0);
+    }
+
+    switch(&rig, pods.map(2, ONLY_FIRST)).await;
+    let mut browsers = vec![Browser::default(); 600];
+    for browser in &mut browsers {
+        browser.pod(&rig).await;
+    }
+    switch(&rig, pods.map(3, EVEN)).await;
+    let mut on_old_pod = 0;
+    for browser in &mut browsers {
+        age(browser, usize::MAX);
+        browser.pod(&rig).await;
+        age(browser, usize::MAX);
+        on_old_pod += usize::from(browser.pod(&rig).await == 0);
+    }
+    assert!((130..270).contains(&on_old_pod), "{on_old_pod} of 600");
 }
 
 #[tokio::test]

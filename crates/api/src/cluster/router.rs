@@ -61,6 +61,14 @@ pub struct RouterSpec {
     #[schemars(range(min = 1, max = 86400))]
     pub drain_seconds: Option<i32>,
 
+    /// How long a terminating router keeps its WebSockets and other streams open, in seconds (5 to
+    /// 86400). If unset, 300 with `balancing.keepSlotsInUse`, and otherwise 5. A router without
+    /// clients ends sooner. Its grace period is 35 s longer than this time; a shorter one in
+    /// `podOverrides` shortens this time. The drain of a node can take as long.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(range(min = 5, max = 86400))]
+    pub keep_streams_seconds: Option<i32>,
+
     /// If true, routers write a line of JSON to stdout for each request: with slot, owner, times
     /// and the ids for tracing, and never with the key.
     #[serde(default, skip_serializing_if = "Option::is_none")]

@@ -9,14 +9,12 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use slotmesh_map::identity::Uid;
-use slotmesh_map::map::Owner;
 use slotmesh_map::slot::SlotSet;
 use slotmesh_mesh::owners::OwnerHealth;
 use slotmesh_mesh::time::Instant;
 
 use crate::draft::Draft;
 use crate::facts::Facts;
-use crate::placement::provisional;
 use crate::sequence::{DeathSequences, SEQUENCE_PAUSE, SEQUENCE_WINDOW, Sequence};
 use crate::some;
 
@@ -37,41 +35,6 @@ struct Suspects {
 /// The suspect slots, by the pod that owns them.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Quarantine(BTreeMap<Uid, Suspects>);
-
-/// The sequences whose third death is that of a first successor. It can die of a slot before any
-/// map says that it has the slot, and before any map shows the second death.
-fn third_deaths_of_successors(
-    facts: &Facts<'_>,
-    sequences: &DeathSequences,
-    cells: &[JudgedCell<'_>],
-) -> BTreeMap<Uid, Sequence> {
-    let mut found = BTreeMap::new();
-    for cell in cells {
-        let failed = cell
-            .owners
-            .iter()
-            .filter(|judged| judged.role == Role::Fails);
-        let failed: Vec<_> = failed.map(|judged| judged.owner).collect();
-        if failed.len() < 2 {
-            continue;
-        }
-        let victim = |owner: &Owner| (owner.uid, owner.name.clone());
-        for succession in provisional::replacements(facts, cell.map).successions {
-            let Some(third) = failed.iter().find(|owner| owner.uid == succession.owner) else {
-                continue;
-            };
-            let slots = &succession.slots;
-            let mut earlier = failed.iter();
-            if let Some(second) = earlier.find(|owner| !owner.slots.intersection(slots).is_empty())
-            {
-                let sequences = sequences.after_death(facts.now, victim(second), slots);
-                let sequence = sequences.third_death(facts.now, &victim(third), slots);
-                found.extend(sequence.map(|sequence| (third.uid, sequence)));
-            }
-        }
-    }
-    found
-}
 
 impl Quarantine {
     /// Begins and ends quarantines, and keeps their pods from taking other slots.
@@ -95,7 +58,6 @@ impl Quarantine {
                     .is_empty()
             })
         });
-        let mut of_successors = third_deaths_of_successors(facts, sequences, cells);
         for judged in cells.iter_mut().flat_map(|cell| &mut cell.owners) {
             let owner = judged.owner;
             let known = before.remove(&owner.uid).or_else(|| {
@@ -103,9 +65,8 @@ impl Quarantine {
                     return None;
                 }
                 let victim = (owner.uid, owner.name.clone());
-                let own = sequences.third_death(facts.now, &victim, &owner.slots);
                 Some(Suspects {
-                    sequence: own.or_else(|| of_successors.remove(&owner.uid))?,
+                    sequence: sequences.third_death(facts.now, &victim, &owner.slots)?,
                     survives_since: None,
                 })
             });

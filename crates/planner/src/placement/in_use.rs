@@ -18,6 +18,7 @@
 //! Idle slots move in batches, because each map costs every member.
 
 mod departures;
+mod spare;
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -31,7 +32,7 @@ use slotmesh_mesh::time::Instant;
 use crate::draft::Draft;
 use crate::facts::Facts;
 use crate::owners::{Judged, JudgedCell, Role};
-use crate::{PlanError, WaitCause, WaitingSlots};
+use crate::{PlanError, UsePolicy, WaitCause, WaitingSlots};
 use slotmesh_mesh::plan::Reach;
 
 use super::{Pool, fragments};
@@ -107,6 +108,8 @@ pub(crate) struct SlotsInUse {
     movable_if_idle: SlotSet,
     /// The slots of each terminating pod that nobody can relieve, and whether all were idle.
     unrelieved: Vec<(SlotSet, bool)>,
+    /// The slots that counted as idle in the last round although the use was unknown.
+    spare: SlotSet,
     /// What the last trial plan has found, until the planner asks the routers to park it.
     to_park: SlotSet,
     /// Overdue slots that a trial plan has found, and when they move even if they are not parked.
@@ -121,11 +124,17 @@ impl SlotsInUse {
         let Some(policy) = facts.use_policy() else {
             return false;
         };
-        let in_use = facts.usage.in_use(facts.now, policy);
+        let in_use = self.in_use(facts, policy);
         let has_changed = |(slots, was_idle): &(SlotSet, bool)| {
             slots.intersection(&in_use).is_empty() != *was_idle
         };
         self.is_batch_due(facts.now, &in_use) || self.unrelieved.iter().any(has_changed)
+    }
+
+    /// The slots that are not known to be idle.
+    fn in_use(&self, facts: &Facts<'_>, policy: UsePolicy) -> SlotSet {
+        let unused = self.spare.difference(facts.usage.reported());
+        facts.usage.in_use(facts.now, policy).difference(&unused)
     }
 
     fn is_batch_due(&self, now: Instant, in_use: &SlotSet) -> bool {
@@ -162,7 +171,8 @@ impl SlotsInUse {
         let departing = self
             .departures
             .sort(facts, policy, cells, conditions.drains);
-        let in_use = facts.usage.in_use(facts.now, policy);
+        self.spare = spare::for_new_pods(facts, policy, cells);
+        let in_use = self.in_use(facts, policy);
         let idle = if conditions.in_transit || facts.now < self.next_batch {
             SlotSet::empty()
         } else {

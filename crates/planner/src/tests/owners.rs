@@ -111,13 +111,14 @@ impl Cell {
     fn answer(&mut self, poll: &UsePoll) {
         let report = self.router.clone().map(|slots| UseReport {
             slots,
-            uptime: Duration::from_millis(self.now),
-            terminating: false,
+            ..UseReport::default()
         });
         let answer = RouterAnswer {
             name: "router".into(),
+            node: "node-4".into(),
+            node_lost: false,
             ready: true,
-            report,
+            report: report.ok_or(NoReport::Silent),
         };
         self.planner
             .end_use_poll(at(self.now), poll, [(uid(200), answer)].into());

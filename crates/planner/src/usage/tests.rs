@@ -3,6 +3,7 @@ use super::*;
 const POLICY: UsePolicy = UsePolicy {
     idle: Duration::from_secs(20),
     max_wait: Duration::from_secs(100),
+    routers_assign_keys: false,
 };
 const ROUTER: Uid = Uid::from_bytes([1; 16]);
 
@@ -10,110 +11,156 @@ fn at(seconds: u64) -> Instant {
     Instant::ZERO + Duration::from_secs(1000 + seconds)
 }
 
-fn silent(ready: bool) -> Option<RouterAnswer> {
+fn answer(ready: bool, report: Result<UseReport, NoReport>) -> Option<RouterAnswer> {
     Some(RouterAnswer {
         name: "router".into(),
+        node: "node".into(),
+        node_lost: false,
         ready,
-        report: None,
+        report,
     })
 }
 
-fn says(slots: &str, uptime: u64, terminating: bool) -> Option<RouterAnswer> {
-    let report = Some(UseReport {
+fn silent(ready: bool) -> Option<RouterAnswer> {
+    answer(ready, Err(NoReport::Silent))
+}
+
+fn refuses(ready: bool) -> Option<RouterAnswer> {
+    answer(ready, Err(NoReport::Refused))
+}
+
+fn report(slots: &str) -> UseReport {
+    UseReport {
         slots: slots.parse().unwrap(),
-        uptime: Duration::from_secs(uptime),
-        terminating,
-    });
-    silent(true).map(|answer| RouterAnswer { report, ..answer })
+        is_up_to_date: true,
+        ..UseReport::default()
+    }
+}
+
+fn says(slots: &str) -> Option<RouterAnswer> {
+    answer(true, Ok(report(slots)))
+}
+
+fn is_silent() -> Option<UnknownUseCause> {
+    Some(UnknownUseCause::RouterSilent("router".into()))
 }
 
 impl Usage {
     /// Polls the one router, or none. Returns why the use is unknown.
     fn poll(&mut self, seconds: u64, answer: Option<RouterAnswer>) -> Option<UnknownUseCause> {
         let poll = self.begin_poll(at(seconds), POLICY, &Records::default());
-        let answers = answer.map(|answer| (ROUTER, answer));
-        self.end_poll(at(seconds), &poll, answers.into_iter().collect());
+        let answers = BTreeMap::from_iter(answer.map(|answer| (ROUTER, answer)));
+        self.end_poll(at(seconds), &poll, answers, &BTreeSet::new());
         self.unknown(at(seconds), POLICY)
             .map(|unknown| unknown.cause)
     }
-}
 
-fn lost() -> Option<UnknownUseCause> {
-    Some(UnknownUseCause::RouterLost("router".into()))
+    fn question(&self, seconds: u64) -> UseQuestion {
+        let poll = self
+            .clone()
+            .begin_poll(at(seconds), POLICY, &Records::default());
+        poll.question(ROUTER)
+    }
+
+    fn update(&self, seconds: u64) -> Option<(bool, String)> {
+        let update = self.question(seconds).update?;
+        Some((update.is_whole, update.slots.to_string()))
+    }
 }
 
 #[test]
 fn a_router_is_asked_for_the_time_since_its_last_answer() {
     let mut usage = Usage::default();
-    let within = |usage: &Usage, now| {
-        usage
-            .clone()
-            .begin_poll(at(now), POLICY, &Records::default())
-            .within_seconds(ROUTER)
-    };
-    assert_eq!(within(&usage, 0), 20);
-    usage.poll(0, says("", 500, false));
+    assert_eq!(usage.question(0).within_seconds, 20);
+    usage.poll(0, says(""));
     usage.poll(1, silent(true));
-    assert_eq!([2, 7, 60].map(|now| within(&usage, now)), [3, 8, 20]);
+    let within = [2, 7, 60].map(|now| usage.question(now).within_seconds);
+    assert_eq!(within, [3, 8, 20]);
 }
 
 #[test]
-fn what_a_terminating_router_said_survives_it() {
-    for last in [None, silent(true)] {
+fn what_a_router_said_survives_its_end_and_other_slots_stay_idle() {
+    let on_lost_node = silent(false).map(|answer| RouterAnswer {
+        node_lost: true,
+        ..answer
+    });
+    for (terminating, last) in [
+        (true, refuses(true)),
+        (false, refuses(false)),
+        (false, on_lost_node),
+        (false, says("")),
+        (false, None),
+    ] {
         let mut usage = Usage::default();
-        usage.poll(0, says("1,5-7", 500, true));
+        let first = UseReport {
+            terminating,
+            ..report("1,5-7")
+        };
+        usage.poll(0, answer(true, Ok(first)));
         assert_eq!((usage.poll(1, last), usage.poll(19, None)), (None, None));
-        assert_eq!(usage.reported().to_string(), "1,5-7");
+        assert_eq!(usage.in_use(at(19), POLICY).to_string(), "1,5-7");
         usage.poll(20, None);
         assert!(usage.reported().is_empty());
     }
 }
 
 #[test]
-fn a_router_that_ends_or_restarts_unannounced_leaves_use_unknown_for_the_idle_time() {
-    for (terminating, next, answer) in [
-        (false, 1, None),
-        (false, 1, says("", 0, false)),
-        (true, 5, None),
-    ] {
-        let mut usage = Usage::default();
-        usage.poll(0, says("", 500, terminating));
-        assert_eq!(usage.poll(next, answer), lost());
-        assert_eq!(usage.in_use(at(next + 19), POLICY), SlotSet::full());
-        assert!(usage.in_use(at(next + 20), POLICY).is_empty());
-    }
-}
-
-#[test]
 fn a_silent_router_counts_until_it_answers_or_has_long_been_unready() {
-    let is_silent = Some(UnknownUseCause::RouterSilent("router".into()));
     let mut usage = Usage::default();
     assert_eq!(usage.poll(0, silent(false)), None, "it is starting");
-    assert_eq!(usage.poll(1, silent(true)), is_silent);
-    assert_eq!(usage.poll(30, silent(true)), is_silent);
-    assert_eq!(usage.poll(31, says("", 31, false)), None);
-    assert_eq!(usage.poll(32, silent(false)), is_silent);
-    assert_eq!(usage.poll(51, silent(false)), is_silent);
+    assert_eq!(usage.poll(1, silent(true)), is_silent());
+    assert_eq!(usage.poll(30, refuses(true)), is_silent(), "a firewall");
+    assert_eq!(usage.poll(31, says("")), None);
+    assert_eq!(usage.poll(32, silent(false)), is_silent());
+    assert_eq!(usage.poll(51, silent(false)), is_silent());
     assert_eq!(usage.poll(52, silent(false)), None);
     assert_eq!(usage.poll(53, None), None);
-}
-
-#[test]
-fn a_router_may_have_served_while_the_operator_did_not_poll() {
-    for answer in [None, says("", 3, false)] {
-        let mut usage = Usage::default();
-        usage.poll(0, silent(true));
-        assert_eq!(usage.poll(30, answer), lost());
-    }
 }
 
 #[test]
 fn an_unready_router_may_still_serve_when_another_operator_begins_to_lead() {
     let mut usage = Usage::default();
     usage.take_over(at(0));
-    usage.poll(0, silent(false));
-    usage.poll(7, None);
-    assert_eq!(usage.poll(26, None), lost());
+    assert_eq!(usage.poll(7, silent(false)), is_silent());
+    assert_eq!(usage.poll(26, silent(false)), is_silent());
+}
+
+#[test]
+fn a_router_gets_the_whole_merged_use_once_and_then_what_is_new() {
+    let mut usage = Usage::default();
+    assert_eq!(usage.update(0), Some((true, String::new())));
+    usage.poll(0, says("1"));
+    assert_eq!(usage.update(1), Some((false, "19:1".into())));
+    usage.poll(1, says("2"));
+    usage.poll(2, silent(true));
+    assert_eq!(usage.update(3), Some((false, "18:2".into())));
+    usage.poll(3, says(""));
+    assert_eq!(usage.update(4), None);
+    let restarted = UseReport::default();
+    usage.poll(4, answer(true, Ok(restarted)));
+    assert_eq!(usage.update(5), Some((true, "15:1;16:2".into())));
+}
+
+#[test]
+fn a_new_leader_goes_on_with_a_routers_merged_use_and_passes_on_none_before() {
+    let mut usage = Usage::default();
+    usage.take_over(at(0));
+    let mut without = usage.clone();
+    assert!(usage.question(0).wants_merged_use);
+    let survivor = UseReport {
+        merged: Some("3:1;20:2".parse().unwrap()),
+        ..report("1")
+    };
+    assert_eq!(usage.poll(0, answer(true, Ok(survivor))), None);
+    assert!(!usage.question(1).wants_merged_use);
+    assert_eq!(usage.update(1), Some((true, "2:1;19:2".into())));
+    usage.poll(3, says(""));
+    assert_eq!(usage.in_use(at(3), POLICY).to_string(), "2");
+
+    let cause = without.poll(0, says("1"));
+    assert_eq!(cause, Some(UnknownUseCause::NewLeader));
+    assert_eq!(without.update(19), None);
+    assert_eq!(without.update(20), Some((true, String::new())));
 }
 
 #[test]
@@ -122,7 +169,7 @@ fn parked_requests_do_not_wait_long_for_a_router_that_is_known_to_be_silent() {
     usage.poll(0, silent(true));
     let timeout = |usage: &mut Usage| {
         let poll = usage.begin_poll(at(1), POLICY, &Records::default());
-        poll.timeout(ROUTER)
+        poll.question(ROUTER).timeout
     };
     assert_eq!(timeout(&mut usage), USE_POLL_TIMEOUT);
     usage.request_parking(SlotSet::full());
@@ -135,7 +182,12 @@ fn no_poll_comes_between_a_parking_and_its_round() {
     usage.request_parking(SlotSet::full());
     let mut poll = |at: Instant| {
         let poll = usage.begin_poll(at, POLICY, &Records::default());
-        usage.end_poll(at + USE_POLL_TIMEOUT, &poll, BTreeMap::new());
+        usage.end_poll(
+            at + USE_POLL_TIMEOUT,
+            &poll,
+            BTreeMap::new(),
+            &BTreeSet::new(),
+        );
         usage.next_poll()
     };
     let expiry = Instant::ZERO + PARKING_USABLE_FOR;

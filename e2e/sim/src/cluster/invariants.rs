@@ -39,8 +39,12 @@ pub enum Rule {
     /// Always, behind routers: a pod with a readiness probe gets slots only while it is Ready.
     ReadyBeforeSlots,
     /// Always, where the spec asks for it: a slot in use leaves a pod that is well only when the
-    /// pod's time to terminate or drain is over, or routers have long been unheard.
+    /// pod's time to terminate or drain is over, or routers have long been unheard. It must be
+    /// known to the operator or to a living router.
     SlotsInUseStay,
+    /// Always, where slots in use stay: those that a plan must move go to the pods that have the
+    /// fewest for their capacity.
+    SlotsInUseAreSpread,
     /// Always, where slots in use stay: once an operator has decided to take a slot from a pod that
     /// is well, no request for it reaches that pod. Excepted are a router whose map has not come
     /// 3 s after the operator asked it to park, and one that the operator cannot reach.

@@ -15,7 +15,7 @@ use slotmesh_map::map::Map;
 use slotmesh_map::parking::Parking;
 use slotmesh_map::slot::{SLOT_COUNT, Slot, SlotSet};
 use slotmesh_mesh::time::Instant;
-use slotmesh_planner::{RouterAnswer, UsePoll};
+use slotmesh_planner::{NoReport, RouterAnswer, UsePoll};
 
 use super::kubernetes::millis;
 use super::setup::USE_POLICY;
@@ -24,8 +24,6 @@ use router::{Routed, Router};
 
 const ROUTERS: usize = 2;
 const VISITORS: usize = 24;
-/// Time within which the operator has asked a new router.
-const ROUTER_SEEN: Duration = Duration::from_secs(2);
 /// A parked request is looked at again after this time.
 const PARKED_STEP: Duration = Duration::from_millis(200);
 
@@ -53,8 +51,8 @@ pub(super) struct Sessions {
     /// The newest map that an operator has published for each cell.
     published: BTreeMap<String, Arc<Map>>,
     routers_park: bool,
-    /// When each slot that is in use really had its last request.
-    pub(super) last_use: BTreeMap<Slot, Instant>,
+    /// The last request for each slot that a router has reported before it ended.
+    use_of_ended: BTreeMap<Slot, Instant>,
     /// When a router last kept requests from the operator.
     pub(super) unreported_at: Option<Instant>,
     rng: Pcg64Mcg,
@@ -67,7 +65,7 @@ impl Sessions {
             routers: BTreeMap::new(),
             published: BTreeMap::new(),
             routers_park: setup.flaw != Some(Flaw::IgnoresParking),
-            last_use: BTreeMap::new(),
+            use_of_ended: BTreeMap::new(),
             unreported_at: None,
             rng: Pcg64Mcg::seed_from_u64(setup.seed.rotate_left(16)),
         };
@@ -99,9 +97,14 @@ impl Sessions {
     /// The slots of one second's requests. A visitor sends one every few seconds, and stays for a
     /// minute on average.
     fn next_second(&mut self, now: Instant) -> Vec<Slot> {
-        self.routers.retain(|_, router| !router.has_exited(now));
+        let exited = self
+            .routers
+            .extract_if(.., |_, router| router.has_exited(now));
+        for (_, router) in Vec::from_iter(exited) {
+            self.note_end(&router);
+        }
         let memories = self.routers.values_mut().map(|router| &mut router.last_use);
-        for last_use in memories.chain([&mut self.last_use]) {
+        for last_use in memories.chain([&mut self.use_of_ended]) {
             last_use.retain(|_, at| now <= *at + USE_POLICY.idle);
         }
         if self.routers.values().any(|router| router.is_silent) {
@@ -115,6 +118,25 @@ impl Sessions {
         visitors.filter(|_| rng.random_ratio(1, 4)).collect()
     }
 
+    /// What a router has not reported ends with it.
+    fn note_end(&mut self, router: &Router) {
+        let reported = router.last_use.iter();
+        for (slot, at) in reported.filter(|(_, at)| Some(**at) < router.answered_at) {
+            let known = self.use_of_ended.entry(*slot).or_default();
+            *known = (*at).max(*known);
+        }
+    }
+
+    /// The slots in use that a living router has seen. With `with_ended`, also those that a router
+    /// has reported before it ended.
+    pub(super) fn slots_in_use(&self, now: Instant, with_ended: bool) -> SlotSet {
+        let of_living = self.routers.values().flat_map(|router| &router.last_use);
+        let of_ended = self.use_of_ended.iter().filter(|_| with_ended);
+        let all = of_living.chain(of_ended);
+        let in_use = all.filter(|(_, at)| now < **at + USE_POLICY.idle);
+        in_use.map(|(slot, _)| *slot).collect()
+    }
+
     /// Sends a request to any router that serves.
     fn request(&mut self, now: Instant, slot: Slot) -> Option<(&Router, Routed)> {
         let serving = self
@@ -125,7 +147,6 @@ impl Sessions {
         let routed = router.route(now, slot);
         if matches!(routed, Routed::To { .. }) {
             router.last_use.insert(slot, now);
-            self.last_use.insert(slot, now);
         }
         Some((router, routed))
     }
@@ -136,11 +157,7 @@ impl Sessions {
         let Some((&uid, one)) = staying.choose(&mut self.rng) else {
             return;
         };
-        // Nobody can know of a process that served and ended between two polls. These are far
-        // apart while the operator waits for a slow API server.
-        let is_new = now < one.started + ROUTER_SEEN || !one.was_asked;
         match incident {
-            RouterIncident::Restart | RouterIncident::Vanish if is_new => return,
             RouterIncident::Roll => {
                 for router in self.routers.values_mut() {
                     router.terminating_since.get_or_insert(now);
@@ -151,10 +168,15 @@ impl Sessions {
                 one.lags = true;
                 return;
             }
-            RouterIncident::Restart => *one = Router::new(now, self.published.clone()),
+            RouterIncident::Restart => {
+                let crashed = std::mem::replace(one, Router::new(now, self.published.clone()));
+                return self.note_end(&crashed);
+            }
             RouterIncident::Vanish => {
-                self.routers.remove(&uid);
-                self.start_router(now);
+                if let Some(vanished) = self.routers.remove(&uid) {
+                    self.note_end(&vanished);
+                }
+                return self.start_router(now);
             }
             RouterIncident::Silence => one.is_silent = true,
             RouterIncident::EndSilence => {
@@ -186,16 +208,20 @@ impl Sessions {
         let mut ends = now + millis(&mut self.rng, 1..20);
         let mut answers = BTreeMap::new();
         for (uid, router) in &mut self.routers {
-            router.was_asked = true;
-            if router.is_silent {
+            let question = poll.question(*uid);
+            let report = if router.is_silent {
                 router.missed_poll_at = Some(now);
-                ends = ends.max(now + poll.timeout(*uid));
-            }
-            let within = Duration::from_secs(poll.within_seconds(*uid));
+                ends = ends.max(now + question.timeout);
+                Err(NoReport::Silent)
+            } else {
+                Ok(router.answer(now, &question))
+            };
             let answer = RouterAnswer {
                 name: format!("router-{uid}"),
+                node: String::new(),
+                node_lost: false,
                 ready: router.terminating_since.is_none(),
-                report: (!router.is_silent).then(|| router.report(now, within)),
+                report,
             };
             answers.insert(*uid, answer);
         }

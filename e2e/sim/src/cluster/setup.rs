@@ -22,6 +22,7 @@ pub(super) const LOAD_POLICY: LoadPolicy = LoadPolicy {
 pub(super) const USE_POLICY: UsePolicy = UsePolicy {
     idle: Duration::from_secs(10),
     max_wait: Duration::from_secs(60),
+    routers_assign_keys: false,
 };
 
 /// How long slots wait for a disk, where the spec sets a time.

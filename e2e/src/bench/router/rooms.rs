@@ -2,6 +2,7 @@
 //! serve the same pods at once, each kind with rooms of its own.
 
 mod browsers;
+mod lasting;
 mod sticky;
 mod tally;
 
@@ -125,6 +126,10 @@ struct Sizes {
 
 pub(super) async fn measure(report: &mut Report, runs: u32) -> Result<()> {
     for run in 1..=runs {
+        with_isolated_nodes(NODES, async |test_cluster, _| {
+            lasting::measure(report, test_cluster, run).await
+        })
+        .await?;
         for (rooms, is_busy) in [(200, false), (MANY_ROOMS, false), (MANY_ROOMS, true)] {
             let load = Load {
                 rooms,

@@ -161,6 +161,12 @@ impl Visit {
 }
 
 impl Room {
+    /// The pod that has given the last answer.
+    #[must_use]
+    pub fn last_pod(&self) -> Option<&str> {
+        self.0.iter().rev().flat_map(Visit::pods).next()
+    }
+
     /// Whether more than one pod has answered the last two visits.
     fn has_just_moved(&self) -> bool {
         let mut pods = self.0.iter().rev().take(2).flat_map(Visit::pods);

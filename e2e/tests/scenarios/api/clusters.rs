@@ -431,7 +431,8 @@ pub fn make_room_for(cluster: &mut Value, at: &str) {
         spec["owners"]["primaries"] = Value::Null;
         spec["router"] = json!({
             "key": {"cookie": "sid"}, "missingKey": "Reject", "ownerProtocol": "HTTP2",
-            "drainSeconds": 300, "service": {"annotations": {"a": "b"}}, "replicas": 3,
+            "drainSeconds": 300, "keepStreamsSeconds": 60,
+            "service": {"annotations": {"a": "b"}}, "replicas": 3,
             "resources": spec["agent"]["resources"], "podOverrides": {}, "accessLog": true,
         });
         spec["balancing"] = json!({"keepSlotsInUse": {"idleSeconds": 60, "maxWaitSeconds": 600}});

@@ -72,9 +72,11 @@ pub fn newer_settings(cluster: &GossipCluster, release: Release) -> Vec<&'static
     let after_0_2 = after_0_2.into_iter().filter(|_| !release.is_after_0_2());
     let has_cookie = router.is_some_and(|router| router.cookie.is_some());
     let logs = router.is_some_and(|router| router.access_log == Some(true));
+    let keeps_streams = router.is_some_and(|router| router.keep_streams_seconds.is_some());
     let after_0_3 = [
         has_cookie.then_some("router.cookie"),
         logs.then_some("router.accessLog"),
+        keeps_streams.then_some("router.keepStreamsSeconds"),
     ];
     let after_0_3 = after_0_3
         .into_iter()

@@ -79,6 +79,36 @@ fn routers_stay_out_of_service_meshes_unless_overrides_say_otherwise() {
 }
 
 #[test]
+fn the_grace_period_follows_the_time_for_streams_and_one_in_the_overrides_caps_that() {
+    for (keeps_slots, asked, overridden, expected) in [
+        (false, None, None, (None, 40)),
+        (false, Some(60), None, (Some("60"), 95)),
+        (true, None, None, (Some("300"), 335)),
+        (true, Some(5), None, (None, 40)),
+        (true, None, Some(600), (Some("300"), 600)),
+        (true, Some(900), Some(600), (Some("565"), 600)),
+        (true, None, Some(10), (None, 10)),
+    ] {
+        let mut router = json!({"key": {"path": true}, "keepStreamsSeconds": asked});
+        if let Some(seconds) = overridden {
+            router["podOverrides"] = json!({"spec": {"terminationGracePeriodSeconds": seconds}});
+        }
+        let router = serde_json::from_value(router).unwrap();
+        let in_use = keeps_slots.then(|| serde_json::from_value(json!({})).unwrap());
+        let agent = AgentSpec::default();
+        let release = Some(Release::Current);
+        let children = children(&parent(&agent), &router, in_use.as_ref(), release).unwrap();
+        let pod = &children[1].object["spec"]["template"]["spec"];
+        let mut variables = pod["containers"][0]["env"].as_array().unwrap().iter();
+        let variable =
+            variables.find(|variable| variable["name"] == "SLOTMESH_ROUTER_KEEP_STREAMS_SECONDS");
+        let keeps = variable.and_then(|variable| variable["value"].as_str());
+        let grace = pod["terminationGracePeriodSeconds"].as_i64().unwrap();
+        assert_eq!((keeps, grace), expected);
+    }
+}
+
+#[test]
 fn each_key_has_its_setting() {
     for (key, setting) in [
         (json!({"header": "x-room"}), "header:x-room"),

@@ -32,10 +32,9 @@ pub(super) fn rebalancing(cell: &CellStatus) -> Option<Problem> {
     let until = cell.clock.second(unknown.until);
     let cause = match &unknown.cause {
         UnknownUseCause::RouterSilent(name) => format!("router {name} does not answer"),
-        UnknownUseCause::RouterLost(name) => {
-            format!("router {name} ended before it had reported all requests")
+        UnknownUseCause::NewLeader => {
+            "this operator has just begun to lead, and no router has lived through that".to_owned()
         }
-        UnknownUseCause::NewLeader => "this operator has just begun to lead".to_owned(),
     };
     let message = format!(
         "{cause}, so all slots count as in use, until {until} at most; {}",

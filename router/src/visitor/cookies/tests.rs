@@ -6,6 +6,7 @@ use super::*;
 use crate::config::Config;
 use crate::message::headers::text;
 use crate::message::key::KeySource;
+use crate::table::Table;
 
 const LINK: &str = "sec-fetch-site: cross-site\nsec-fetch-dest: document";
 const LOGIN: &str = "set-cookie: id=ada";
@@ -21,15 +22,14 @@ fn router(key: &str, flags: &str) -> Cookies {
 fn served(number: u16) -> Served {
     Served {
         slot: Slot::new(number).unwrap(),
+        history: 1,
         owner: SlotOwner {
-            history: 1,
             pod: number.into(),
             token: 5,
         },
         is_provisional: false,
         is_stream: false,
         now: 1000,
-        random: || 42,
     }
 }
 
@@ -44,7 +44,7 @@ impl Browser {
             .map(|(name, value)| format!("cookie: {name}={value}\n"))
             .collect();
         request.headers = text::parse(&(cookies + headers));
-        router.read(&request).unwrap()
+        router.take(&mut request, &[1].into(), || 42).unwrap()
     }
 
     /// Keeps the cookies of the answer to a visit, and returns its headers.
@@ -62,7 +62,11 @@ impl Browser {
             &mut response.headers,
             served.slot,
         );
-        router.write(visit, served, &mut response);
+        let view = View {
+            table: &Table::default(),
+            idle_seconds: router.idle_seconds,
+        };
+        router.write(visit, served, &view, &mut response);
         for line in response.headers.get_all(SET_COOKIE) {
             let pair = line.to_str().unwrap().split(';').next().unwrap();
             let (name, value) = pair.split_once('=').unwrap();
@@ -146,21 +150,22 @@ fn a_record_is_set_only_where_the_tag_is_not_enough() {
         browser.ask(&router, "", &served(1), from_pod);
         assert_eq!(browser.names(), names);
         assert_eq!(browser.slot(&router), Some(1));
-        assert_eq!(browser.ask(&router, "", &served(1), ""), "", "{flags}");
+        let mut sets_cookie = || !browser.ask(&router, "", &served(1), "").is_empty();
+        assert_eq!([sets_cookie(), sets_cookie()], [flags == KEEP, false]);
     }
 }
 
 #[test]
 fn cookies_are_renewed_ten_times_within_their_time_out() {
-    for (flags, renewed) in [(KEEP, 1), ("--cookie-max-age-seconds=60", 2)] {
+    for (flags, second, renewed) in [(KEEP, 1, 1), ("--cookie-max-age-seconds=60", 0, 2)] {
         let (router, mut browser) = (router("id", flags), Browser::default());
         let mut set_at = |now| {
             let answer = browser.ask(&router, "", &Served { now, ..served(1) }, "");
             answer.matches("set-cookie").count()
         };
         assert_eq!(
-            [1000, 1005, 1006, 1011].map(&mut set_at),
-            [2, 0, renewed, 0]
+            [1000, 1000, 1005, 1006, 1011].map(&mut set_at),
+            [2, second, 0, renewed, 0]
         );
     }
 }
@@ -243,27 +248,78 @@ fn no_cookie_replaces_one_that_the_browser_withholds() {
         let request = hyper::Request::builder()
             .method(method)
             .header("sec-fetch-site", "cross-site");
-        let visit = router
-            .read(&request.body(()).unwrap().into_parts().0)
-            .unwrap();
+        let (mut request, ()) = request.body(()).unwrap().into_parts();
+        let visit = router.take(&mut request, &[1].into(), || 42).unwrap();
         let answer = Browser::default().receive(&router, &visit, &served(1), "");
         assert_eq!(!answer.is_empty(), gets_cookie, "{same_site} {method}");
     }
 }
 
 #[test]
-fn a_name_that_is_set_later_takes_the_place_over() {
-    let (before, mut browser) = (router("id", KEEP), Browser::default());
-    browser.ask(&before, "", &served(1), LOGIN);
-    browser.ask(&before, "", &served(2), "");
-    let after = router("id", &format!("{KEEP} --cookie-name=route"));
-    assert_eq!(browser.slot(&after), Some(2));
-    browser.ask(&after, "", &served(3), "");
-    assert_eq!(browser.slot(&after), Some(3));
+fn routers_with_any_names_take_turns_with_a_visitor() {
+    for (timeout, from_pod) in [(KEEP, ""), (KEEP, LOGIN), ("", ""), ("", LOGIN)] {
+        let names = ["", "--cookie-name=place", "--cookie-name=seat"];
+        let routers = names.map(|name| router("id", &format!("{timeout} {name}")));
+        for first in 0..3 {
+            let mut browser = Browser::default();
+            browser.ask(&routers[first], "", &served(0), from_pod);
+            // All of it happens within one second.
+            for (slot, turn) in (1..).zip([1, 2, 0, 2, 1, 0]) {
+                for router in &routers {
+                    assert_eq!(browser.slot(router), Some(slot - 1), "{timeout} {from_pod}");
+                }
+                browser.ask(&routers[turn], "", &served(slot), "");
+            }
+        }
+    }
+}
 
-    let mut request = text::parse("cookie: route=1; a=1; id-slotmesh=1; route-stream=1; routes=2");
-    after.remove(&mut request);
-    assert_eq!(text::print(&request), "cookie: a=1; routes=2");
+#[test]
+fn a_record_counts_under_another_name_only_if_it_is_of_this_cluster() {
+    let (writer, mut browser) = (
+        router("id", &format!("{KEEP} --cookie-name=old")),
+        Browser::default(),
+    );
+    let stream = Served {
+        is_stream: true,
+        ..served(2)
+    };
+    browser.ask(&writer, "", &stream, "");
+    let record = &browser.0["old"];
+    let reader = router("id", &format!("{KEEP} --cookie-name=route"));
+    for (history, slot, passed_on) in [
+        (1, Slot::new(2), "a=1; routes=2".to_owned()),
+        (
+            2,
+            None,
+            format!("a=1; old={record}; old-stream=1; routes=2"),
+        ),
+    ] {
+        let (mut request, ()) = hyper::Request::new(()).into_parts();
+        request.headers = text::parse(&format!(
+            "cookie: route=1; a=1; old={record}; id-slotmesh=1; old-stream=1; routes=2"
+        ));
+        let visit = reader.take(&mut request, &[history].into(), || 42).unwrap();
+        assert_eq!(
+            (visit.slot(), visit.has_stream_cookie),
+            (slot, slot.is_some())
+        );
+        assert_eq!(
+            text::print(&request.headers),
+            format!("cookie: {passed_on}")
+        );
+    }
+}
+
+#[test]
+fn a_record_promises_the_renewals_of_the_router_that_has_served_last() {
+    let (short, long) = (router("id", KEEP), router("id", "--idle-seconds=600"));
+    let mut browser = Browser::default();
+    let promised = [&short, &short, &long, &short].map(|router| {
+        browser.ask(router, "", &served(1), "");
+        browser.record(router).renewal_seconds
+    });
+    assert_eq!(promised, [None, Some(6), Some(60), Some(6)]);
 }
 
 #[test]
@@ -322,10 +378,13 @@ fn a_visit_begins_with_a_script_or_with_a_session_that_another_site_has_caused()
 
 #[test]
 fn a_logout_is_noted_until_the_next_request() {
-    let (router, mut browser) = (router("id", KEEP), Browser::default());
-    browser.ask(&router, "", &served(7), LOGIN);
-    browser.ask(&router, "", &served(7), "set-cookie: id=; Max-Age=0");
-    assert_eq!(browser.record(&router).seen_at, Record::LOGGED_OUT);
-    browser.ask(&router, "", &served(7), "");
-    assert_eq!(browser.record(&router).seen_at, 1000);
+    for logout in ["id=", "id=deleted; Max-Age=0"] {
+        let (router, mut browser) = (router("id", KEEP), Browser::default());
+        browser.ask(&router, "", &served(7), LOGIN);
+        browser.ask(&router, "", &served(7), &format!("set-cookie: {logout}"));
+        browser.0.remove("id");
+        assert_eq!(browser.record(&router).seen_at, Record::LOGGED_OUT);
+        browser.ask(&router, "", &served(7), "");
+        assert_eq!(browser.record(&router).seen_at, 1000);
+    }
 }

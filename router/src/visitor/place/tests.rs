@@ -4,14 +4,11 @@ use serde_json::{Value, json};
 
 use super::*;
 use crate::table::maps::Maps;
+use crate::visitor::SlotOwner;
 
 const NOW: u64 = 1_800_000_000;
 const IDLE_SECONDS: u64 = 60;
 const VISITORS: u32 = 3000;
-const UNSEEN: Local<'static> = Local {
-    is_present: false,
-    visitors: &|_| Some(0),
-};
 
 /// Pods named by their indexes. All slots have the epoch as their token.
 fn map(epoch: u64, shares: &[&str]) -> Value {
@@ -43,13 +40,11 @@ fn table(map: Value) -> Table {
 fn view(table: &Table) -> View<'_> {
     View {
         table,
-        load: &|_| Some(0),
         idle_seconds: Some(IDLE_SECONDS),
-        now: NOW,
     }
 }
 
-/// An active visitor whom a router with that table has served in the slot.
+/// An active browser whom a router with that table has served in the slot.
 fn visitor(id: u32, slot: Slot, table: &Table) -> Record {
     let (assignment, pod) = table.get(slot).unwrap();
     Record {
@@ -58,8 +53,14 @@ fn visitor(id: u32, slot: Slot, table: &Table) -> Record {
         key: None,
         seen_at: NOW,
         has_opened_stream: false,
-        session_owner: Some(SlotOwner::of(assignment, &pod.uid)),
+        history: assignment.history,
+        session_owner: Some(SlotOwner {
+            pod: pod.fingerprint,
+            token: assignment.token,
+        }),
         former: None,
+        revision: 2,
+        renewal_seconds: Some(6),
     }
 }
 
@@ -72,7 +73,7 @@ fn pod(table: &Table, slot: Slot) -> usize {
 }
 
 fn new_slot(view: &View<'_>, record: &Record) -> Slot {
-    match view.place(record, &UNSEEN) {
+    match view.place(record, NOW) {
         Place::New(slot) => slot,
         other => panic!("{other:?}"),
     }
@@ -105,22 +106,16 @@ fn newcomers_are_spread_by_capacity_over_the_pods_that_stay() {
     map["owners"][3]["capacity"] = 300.into();
     let table = table(map);
     // Loads in proportion to the capacities favour nobody.
-    let view = View {
-        load: &|pod| Some(if pod == 3 { 300 } else { 100 }),
-        ..view(&table)
-    };
-    let slots = (0..VISITORS).map(|draw| view.place_newcomer([draw, !draw]).unwrap());
+    let load = |pod| Some(if pod == 3 { 300 } else { 100 });
+    let slots = (0..VISITORS).map(|id| view(&table).place_newcomer(2 * id, load).unwrap());
     assert_shares(&table, slots, [0, 0, 25, 75]);
 }
 
 #[test]
 fn newcomers_prefer_the_less_busy_pod_and_avoid_those_out_of_reach() {
     let table = table(four_pods());
-    let view = View {
-        load: &|pod| [Some(9), Some(1), None, None][pod],
-        ..view(&table)
-    };
-    let slots = (0..VISITORS).map(|draw| view.place_newcomer([draw, !draw]).unwrap());
+    let load = |pod: usize| [Some(9), Some(1), None, None][pod];
+    let slots = (0..VISITORS).map(|id| view(&table).place_newcomer(2 * id, load).unwrap());
     assert_shares(&table, slots, [25, 75, 0, 0]);
 }
 
@@ -137,25 +132,21 @@ fn visitors_leave_most_slots_idle_only_where_slots_in_use_are_kept() {
             idle_seconds,
             ..view(&table)
         };
-        let used = (0..500).map(|draw| view.place_newcomer([draw, draw]).unwrap());
+        let used = (0..500).map(|draw| view.place_newcomer(draw, |_| Some(0)).unwrap());
         let used = used.collect::<BTreeSet<_>>().len();
         assert!(expected.contains(&used), "{used} of {slots}");
     }
 }
 
 #[test]
-fn routers_agree_on_a_new_place_whatever_their_loads_and_a_further_pod() {
+fn routers_agree_on_a_new_place_whatever_a_further_pod_gets() {
     let first = table(after_loss());
     let second = map(7, &["", "0-8191", "8192-12287", "12288-16382", "16383"]);
     let (second, crowd) = (table(second), visitor_of_pod_0(0));
-    let busy = View {
-        load: &|pod| (pod != 2).then_some(pod as u32 * 100),
-        ..view(&second)
-    };
     let mut agreed = 0;
     for id in 0..100 {
         let record = Record { id, ..crowd };
-        let slot = new_slot(&busy, &record);
+        let slot = new_slot(&view(&second), &record);
         if pod(&second, slot) != 4 {
             assert_eq!(slot, new_slot(&view(&first), &record));
             agreed += 1;
@@ -173,9 +164,9 @@ fn a_router_whose_map_lags_waits_and_places_nobody() {
     );
     for newer in [after_loss(), with_new_pod] {
         let mut record = visitor(1, Slot::new(7).unwrap(), &table(newer));
-        assert_eq!(view(&lagging).place(&record, &UNSEEN), Place::AwaitMap);
+        assert_eq!(view(&lagging).place(&record, NOW), Place::AwaitMap);
         record.seen_at -= MAP_LAG_SECONDS_MAX + 1;
-        assert_eq!(view(&lagging).place(&record, &UNSEEN), Place::Same);
+        assert_eq!(view(&lagging).place(&record, NOW), Place::Same);
     }
 }
 
@@ -194,7 +185,7 @@ fn a_visitor_keeps_the_slot_unless_the_pod_has_lost_it_for_good() {
         ("another cluster", with(after_loss(), "cluster", "d".into())),
         ("no owner", map(6, &["", "4096-8191"])),
     ] {
-        let place = view(&table(map)).place(&visitor_of_pod_0(1), &UNSEEN);
+        let place = view(&table(map)).place(&visitor_of_pod_0(1), NOW);
         assert_eq!(place, Place::Same, "{case}");
     }
     let table = table(after_loss());
@@ -203,7 +194,7 @@ fn a_visitor_keeps_the_slot_unless_the_pod_has_lost_it_for_good() {
         ..view(&table)
     };
     assert_eq!(
-        without_keeping.place(&visitor_of_pod_0(1), &UNSEEN),
+        without_keeping.place(&visitor_of_pod_0(1), NOW),
         Place::Same
     );
 }
@@ -215,44 +206,85 @@ fn nobody_is_placed_in_a_slot_that_may_go_back() {
     map["tokens"] = json!([{"slots": "0-4095", "token": 7}]);
     let table = table(map);
     for draw in 0..200 {
-        let slot = view(&table).place_newcomer([draw, draw]).unwrap();
+        let slot = view(&table).place_newcomer(draw, |_| Some(0)).unwrap();
         assert!(slot.number() > 4095);
     }
 }
 
 #[test]
-fn only_an_idle_visitor_leaves_a_pod_that_drains_or_is_much_busier() {
-    // A record is up to 6 s older than the last request.
-    for (case, is_draining, load, silence, has_opened_stream, leaves) in [
-        ("draining", true, 100, 66, false, true),
-        ("maybe active", true, 100, 65, false, false),
-        ("served here", true, 100, 9999, false, false),
-        ("logged out", true, 100, NOW, false, true),
-        ("stream", true, 100, 9999, true, false),
-        ("much busier", false, 200, 66, false, true),
-        ("much busier, active", false, 200, 65, false, false),
-        ("a little busier", false, 150, 9999, false, false),
+fn only_an_idle_visitor_leaves_a_pod_that_drains() {
+    let mut map = four_pods();
+    map["owners"][0]["draining"] = true.into();
+    let table = table(map);
+    // A record is up to `renewal_seconds` older than the last request.
+    for (case, silence, renewal_seconds, has_opened_stream, leaves) in [
+        ("idle", 66, Some(6), false, true),
+        ("maybe active", 65, Some(6), false, false),
+        (
+            "renewed by a router with a longer idleSeconds",
+            119,
+            Some(60),
+            false,
+            false,
+        ),
+        ("never renewed", 9999, None, false, false),
+        ("logged out", NOW, Some(6), false, true),
+        ("stream", 9999, Some(6), true, false),
     ] {
-        let mut map = four_pods();
-        map["owners"][0]["draining"] = is_draining.into();
-        let table = table(map);
-        // Requests do not count.
-        let view = View {
-            load: &|pod| Some(if pod == 0 { 9999 } else { 0 }),
-            ..view(&table)
-        };
-        let local = Local {
-            is_present: case == "served here",
-            visitors: &|pod| Some(if pod == 0 { load } else { 100 }),
-        };
         let record = Record {
             seen_at: NOW - silence,
+            renewal_seconds,
             has_opened_stream,
             ..visitor_of_pod_0(1)
         };
-        let has_left =
-            matches!(view.place(&record, &local), Place::New(slot) if pod(&table, slot) != 0);
+        let place = view(&table).place(&record, NOW);
+        let has_left = matches!(place, Place::New(slot) if pod(&table, slot) != 0);
         assert_eq!(has_left, leaves, "{case}");
+    }
+}
+
+#[test]
+fn idle_visitors_change_their_pod_only_to_give_new_pods_their_share() {
+    let two_pods = table(map(1, &["0-8191", "8192-16383"]));
+    let mut four = map(9, &["0-4095", "8192-12287", "4096-8191", "12288-16383"]);
+    four["tokens"] = json!([{"slots": "0-4095,8192-12287", "token": 1}]);
+    let (four, later) = (table(four), NOW + 1000);
+    let slots = (0..VISITORS).map(|number| {
+        let old_pod = number as usize % 2;
+        let fingerprint = two_pods.pods[old_pod].fingerprint;
+        let id = view(&two_pods).id_with_home(1000 * number, fingerprint);
+        let record = visitor(id, Slot::new(8192 * old_pod as u16).unwrap(), &two_pods);
+        assert_eq!(view(&two_pods).place(&record, later), Place::Same);
+        match view(&four).place(&record, later) {
+            Place::New(slot) if pod(&four, slot) >= 2 => slot,
+            Place::Same => record.slot,
+            other => panic!("{other:?}"),
+        }
+    });
+    assert_shares(&four, slots, [25; 4]);
+}
+
+#[test]
+fn a_client_that_has_not_shown_that_it_takes_renewals_follows_its_slot() {
+    let record = Record {
+        renewal_seconds: None,
+        ..visitor_of_pod_0(1)
+    };
+    for map in [after_loss(), map(6, &["8-4095", "0-7,4096-16383"])] {
+        assert_eq!(view(&table(map)).place(&record, NOW), Place::Same);
+    }
+}
+
+#[test]
+fn a_spare_slot_is_handed_out_only_by_a_pod_that_has_no_other() {
+    for (slots, is_handed_out) in [("0-16383", false), ("62-63,127", false), ("63,127", true)] {
+        let table = table(map(1, &[slots]));
+        let view = View {
+            idle_seconds: None,
+            ..view(&table)
+        };
+        let mut slots = (0..300).map(|id| view.place_newcomer(id, |_| Some(0)).unwrap());
+        assert!(slots.all(|slot| is_spare(slot) == is_handed_out));
     }
 }
 
@@ -268,12 +300,8 @@ fn the_former_pod_is_named_while_it_lives_and_for_some_minutes() {
         (planned, 301, None),
         (after_loss(), 0, None),
     ] {
-        let table = table(map);
-        let view = View {
-            now: NOW + later,
-            ..view(&table)
-        };
-        assert_eq!(view.previous_owner(former), expected);
+        let previous = view(&table(map)).previous_owner(former, NOW + later);
+        assert_eq!(previous, expected);
     }
 }
 

@@ -102,36 +102,64 @@ fn a_second_death_takes_nothing_from_the_living_first_successors() {
     }
 }
 
+impl Cell {
+    /// The owner of slot 0 crashes, and its first successor is found dead after that time.
+    fn crash_with_successor(&mut self, millis: u64) {
+        self.states
+            .insert(self.owner_of_slot_0(), ProbeState::Refuses);
+        let shown = self.shown_at_once(&BTreeSet::new()).unwrap();
+        let (_, successor) = shown.owner_of(Slot::new(0).unwrap()).unwrap();
+        self.update_planner();
+        self.now += millis % 100;
+        self.run_for(millis);
+        self.states.insert(successor.uid, ProbeState::Refuses);
+        self.run_for(1000);
+    }
+
+    fn is_in_quarantine(&self) -> bool {
+        let frozen = self.report().frozen;
+        frozen.contains_key(&FrozenCause::OwnersDyingInSequence)
+    }
+}
+
+#[test]
+fn a_successor_that_was_dead_already_is_no_victim() {
+    // Before the map that names it is recorded, and after.
+    for found_after in [10, 100, 500] {
+        let mut cell = Cell::new(12);
+        cell.run();
+        cell.crash_with_successor(found_after);
+        cell.run();
+        cell.states
+            .insert(cell.owner_of_slot_0(), ProbeState::Refuses);
+        cell.run_for(1000);
+        assert!(!cell.is_in_quarantine(), "{found_after}");
+        assert_eq!(cell.report().served_slots(), 16384);
+    }
+}
+
 #[test]
 fn agents_wait_for_the_operator_while_a_key_may_be_killing_pods() {
-    // After the first or the second death, the key may kill the first successor too, before any map
-    // names it.
-    for is_too_fast_after in [None, Some(1), Some(2)] {
+    // After the first or the second death, the key may kill the first successor so fast that it
+    // seems to have been dead already.
+    for (is_too_fast_after, all_deaths) in [(None, 3), (Some(1), 4), (Some(2), 4)] {
         let mut cell = Cell::new(12);
         cell.run();
         let mut deaths = 0;
-        while !cell
-            .report()
-            .frozen
-            .contains_key(&FrozenCause::OwnersDyingInSequence)
-        {
+        while !cell.is_in_quarantine() {
+            if is_too_fast_after == Some(deaths + 1) {
+                cell.crash_with_successor(10);
+                deaths += 2;
+                continue;
+            }
             cell.states
                 .insert(cell.owner_of_slot_0(), ProbeState::Refuses);
             let shown = cell.shown_at_once(&BTreeSet::new());
             assert_eq!(shown.is_some(), deaths < 2, "after {deaths} deaths");
             deaths += 1;
-            if let Some(shown) = shown.filter(|_| is_too_fast_after == Some(deaths)) {
-                let mut owners = shown.owners().map(|(_, owner)| owner);
-                let successor = owners.find(|owner| owner.slots.overlaps_range(0, 0));
-                cell.update_planner();
-                cell.now += 10;
-                cell.states
-                    .insert(successor.unwrap().uid, ProbeState::Refuses);
-                deaths += 1;
-            }
-            cell.run_for(1000);
+            cell.run_for(if deaths < 3 { 2000 } else { 400 });
         }
-        assert_eq!(deaths, 3);
+        assert_eq!(deaths, all_deaths);
         let served = cell.planner.map().unwrap().owned();
         assert!(!served.overlaps_range(0, 0));
         cell.states

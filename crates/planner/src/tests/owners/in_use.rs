@@ -1,12 +1,14 @@
 //! Slots in use stay with their living pods.
 
 use slotmesh_map::slot::slot_of_key;
+use slotmesh_map::slot_use::is_spare;
 
 use super::*;
 
 const USE: UsePolicy = UsePolicy {
     idle: Duration::from_secs(20),
     max_wait: Duration::from_secs(100),
+    routers_assign_keys: false,
 };
 
 fn keys(count: usize) -> SlotSet {
@@ -282,7 +284,7 @@ fn the_wait_ends_with_the_grace_period_or_the_longest_wait() {
         assert_eq!(cell.slot_counts()[0], used);
         let until = cell.report().waiting_slots[0].until.unwrap();
         assert!(until >= at(cell.now) && until <= at(cell.now + 1000));
-        let [last] = cell.run_for(1200).try_into().unwrap();
+        let last = cell.run_for(1200).remove(0);
         assert_eq!((last.interrupted, cell.slot_counts()[0]), (used, 0));
         assert_eq!(last.drained.len(), usize::from(grace.is_none()));
     }
@@ -329,7 +331,7 @@ fn a_terminating_pod_keeps_its_slots_when_its_agent_dies_and_the_operator_change
 }
 
 #[test]
-fn a_new_leader_moves_no_slot_of_a_living_pod_for_the_idle_time() {
+fn a_new_leader_without_the_merged_use_moves_no_slot_of_a_living_pod_for_the_idle_time() {
     let mut cell = Cell::in_use(3, 300);
     cell.take_over();
     cell.scale_out(104..=104);
@@ -341,6 +343,74 @@ fn a_new_leader_moves_no_slot_of_a_living_pod_for_the_idle_time() {
     assert_eq!(cell.report().unknown_use, Some(expected));
     cell.run_for(3000);
     assert!(cell.is_even() && cell.report().unknown_use.is_none());
+}
+
+#[test]
+fn new_pods_get_spare_slots_while_the_use_is_unknown_and_keep_those_for_their_visitors() {
+    let mut cell = Cell::in_use(3, 300);
+    let mut policy = cell.policy;
+    policy.balancing.keep_slots_in_use = Some(UsePolicy {
+        routers_assign_keys: true,
+        ..USE
+    });
+    cell.set_policy(policy);
+    cell.take_over();
+    let used = cell.used();
+    let mut handed_out = BTreeMap::new();
+    for number in 104..=108 {
+        cell.scale_out(number..=number);
+        cell.run_for(2000);
+        let name = format!("rooms-{number}");
+        let slots = cell.slots()[&name].clone();
+        assert!(!slots.is_empty() && slots.len() <= 4 && slots.iter().all(is_spare));
+        handed_out.insert(name, slots);
+    }
+    assert_eq!(cell.used(), used);
+
+    // Their visitors pause, and the next leader again finds no router that has heard of them.
+    let visited = SlotSet::from_iter(handed_out.values());
+    cell.router = Some(keys(300).union(&visited));
+    cell.run_for(30_000);
+    assert!(cell.is_even());
+    cell.router = Some(SlotSet::empty());
+    for number in 109..=150 {
+        cell.take_over();
+        cell.scale_out(number..=number);
+        cell.run_for(2000);
+    }
+    for (name, slots) in handed_out {
+        assert!(slots.difference(&cell.slots()[&name]).is_empty(), "{name}");
+    }
+}
+
+#[test]
+fn a_router_whose_node_is_dead_holds_no_scale_out_back() {
+    let mut cell = Cell::in_use(3, 300);
+    let used = cell.used();
+    cell.router = None;
+    cell.scale_out(105..=105);
+    assert!(cell.run_for(2000).iter().all(|map| map.moves == 0));
+    die(&mut cell.planner, cell.now, [4]);
+    cell.run();
+    assert!(cell.is_even());
+    cell.router = Some(keys(300));
+    assert_eq!(cell.used(), used);
+}
+
+#[test]
+fn slots_in_use_that_must_move_are_spread_by_capacity() {
+    let mut cell = Cell::in_use(3, 90);
+    for (new, old) in [(104, 101), (105, 102), (106, 103)] {
+        cell.scale_out(new..=new);
+        cell.pod(new).capacity = if new == 105 { 300 } else { 100 };
+        cell.run_for(2000);
+        let ends_at = Some(at(cell.now + 25_000));
+        (cell.pod(old).ending, cell.pod(old).ends_at) = (true, ends_at);
+    }
+    cell.run_for(40_000);
+    let counts = Vec::from_iter(cell.used().values().map(SlotSet::len));
+    assert_eq!(counts, [18, 54, 18]);
+    assert_eq!(cell.slot_counts()[3..], [3277, 9830, 3277]);
 }
 
 #[test]

@@ -5,7 +5,7 @@
 use std::time::Duration;
 
 use slotmesh_map::identity::{Epoch, Uid};
-use slotmesh_map::map::{Map, Owner};
+use slotmesh_map::map::{Map, Owner, WIRE_VERSION_WITH_TRANSFERS};
 use slotmesh_map::parking::PARKING_TIME;
 use slotmesh_map::slot::{Slot, SlotSet};
 use slotmesh_mesh::time::Instant;
@@ -152,11 +152,9 @@ impl Cluster {
         if self.ledger.use_unknown_since.is_some_and(has_given_up) {
             return Ok(());
         }
-        let in_use = self.sessions.last_use.iter();
-        let in_use = in_use.filter(|(_, at)| self.now < **at + USE_POLICY.idle);
-        let in_use: SlotSet = in_use
-            .map(|(slot, _)| (slot.number(), slot.number()))
-            .collect();
+        // What only an ended router and an earlier leader have heard of may be lost.
+        let has_same_leader = self.now > self.ledger.hindered_at + LEARNING;
+        let in_use = self.sessions.slots_in_use(self.now, has_same_leader);
         let in_use = in_use.difference(&before.outgoing());
         for (_, owner) in before.owners() {
             let pod = self.kubernetes.pods.get(&owner.uid);
@@ -168,6 +166,76 @@ impl Cluster {
             Rule::SlotsInUseStay.demands(lost.is_empty(), || {
                 format!("{} loses {lost}, which are in use", owner.name)
             })?;
+        }
+        Ok(())
+    }
+
+    /// Checks all writes of a plan against the maps that its operator knows, and the slots that it
+    /// knows to be `in_use`.
+    pub(in crate::cluster) fn check_spread(
+        &self,
+        known: &[&Map],
+        writes: &[&Write],
+        in_use: &SlotSet,
+    ) -> Result<(), Violation> {
+        let next = |before: &'_ Map| {
+            writes.iter().find_map(|write| match write {
+                Write::Put { map, .. } if map.cell == before.cell => Some(map.clone()),
+                _ => None,
+            })
+        };
+        let after: Vec<Map> = known
+            .iter()
+            .map(|before| next(before).map_or_else(|| Map::clone(before), |map| Map::clone(&map)))
+            .collect();
+        // While slots are on their way between cells, each cell plans for itself.
+        let is_settled = |map: &&Map| map.transfers.is_empty() && map.delegation.is_empty();
+        let has_transfers = |map: &&Map| map.protocol.wire_version >= WIRE_VERSION_WITH_TRANSFERS;
+        if !known.iter().all(is_settled) || !known.iter().all(has_transfers) {
+            return Ok(());
+        }
+        let owned_before = |uid: Uid| -> SlotSet {
+            let owners = known.iter().flat_map(|map| map.owners());
+            let listed = owners.filter(|(_, owner)| owner.uid == uid);
+            listed.map(|(_, owner)| &owner.slots).collect()
+        };
+        // Agents name the successors of the dead, and the plan only records those.
+        let owners = known.iter().flat_map(|map| map.owners());
+        let of_living = owners.map(|(_, owner)| owner).filter(|owner| {
+            let pod = self.kubernetes.pods.get(&owner.uid);
+            pod.is_some_and(|pod| self.has_long_been_well(pod))
+        });
+        let planned = in_use.intersection(&of_living.map(|owner| &owner.slots).collect());
+
+        // Each pod that takes slots: its name, capacity, slots in use, and whether it gains some.
+        let mut takers = Vec::new();
+        for map in &after {
+            for (_, owner) in map.owners().filter(|(_, owner)| owner.capacity > 0) {
+                let transfers = after.iter().flat_map(|giver| &giver.transfers);
+                let coming = transfers.filter(|transfer| transfer.owner == owner.uid);
+                let slots = SlotSet::from_iter(coming.map(|transfer| &transfer.slots))
+                    .union(&owner.slots.difference(&map.outgoing()));
+                let gained = slots.difference(&owned_before(owner.uid));
+                let gains = !gained.intersection(&planned).is_empty();
+                let pod = self.kubernetes.pods.get(&owner.uid);
+                // A pod without any slot may be one that the plan had to leave out.
+                let could_gain = !gained.is_empty() && pod.is_some()
+                    || pod.is_some_and(|pod| self.has_long_been_well(pod) && pod.ends_at.is_none());
+                if could_gain {
+                    takers.push((owner, u32::from(slots.intersection(in_use).len()), gains));
+                }
+            }
+        }
+        for (gainer, count, _) in takers.iter().filter(|(.., gains)| *gains) {
+            let has_fewer = |(other, others, _): &&(&Owner, u32, bool)| {
+                others * u32::from(gainer.capacity) < (count - 1) * u32::from(other.capacity)
+            };
+            if let Some((other, others, _)) = takers.iter().find(has_fewer) {
+                return Err(Rule::SlotsInUseAreSpread.broken(format!(
+                    "{} gets slots in use up to {count}, while {} has {others}",
+                    gainer.name, other.name
+                )));
+            }
         }
         Ok(())
     }

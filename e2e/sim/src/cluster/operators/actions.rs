@@ -109,6 +109,10 @@ impl Cluster {
                 self.check_copies(&known, write)?;
             }
         }
+        if self.setup.keeps_slots && !writes.is_empty() {
+            let writes = Vec::from_iter(writes.iter().map(|record| &record.write));
+            self.check_spread(&known, &writes, operator.driver.planner().slots_in_use())?;
+        }
         Ok(())
     }
 

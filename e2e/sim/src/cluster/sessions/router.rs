@@ -8,8 +8,9 @@ use slotmesh_map::identity::{Epoch, Uid};
 use slotmesh_map::map::Map;
 use slotmesh_map::parking::{PARKING_TIME, Parking, Parkings};
 use slotmesh_map::slot::Slot;
+use slotmesh_map::slot_use::IdleTimes;
 use slotmesh_mesh::time::Instant;
-use slotmesh_planner::UseReport;
+use slotmesh_planner::{UseQuestion, UseReport};
 
 /// A terminating router serves for the first time, and then exits after the second.
 const SERVES_ON: Duration = Duration::from_secs(5);
@@ -30,7 +31,8 @@ pub(super) struct Router {
     pub(super) is_silent: bool,
     /// When the operator last failed to reach it.
     pub(super) missed_poll_at: Option<Instant>,
-    pub(super) was_asked: bool,
+    /// When it last answered an operator.
+    pub(super) answered_at: Option<Instant>,
     /// Its agent is slow, so its maps arrive up to seconds late.
     pub(super) lags: bool,
     pub(super) last_use: BTreeMap<Slot, Instant>,
@@ -38,6 +40,7 @@ pub(super) struct Router {
     /// Maps on their way, each with the time of its arrival.
     coming: Vec<(Instant, Arc<Map>)>,
     parkings: Parkings,
+    merged: Option<IdleTimes>,
 }
 
 impl Router {
@@ -47,12 +50,13 @@ impl Router {
             terminating_since: None,
             is_silent: false,
             missed_poll_at: None,
-            was_asked: false,
+            answered_at: None,
             lags: false,
             last_use: BTreeMap::new(),
             maps,
             coming: Vec::new(),
             parkings: Parkings::default(),
+            merged: None,
         }
     }
 
@@ -100,13 +104,31 @@ impl Router {
         Routed::To { pod, token }
     }
 
-    pub(super) fn report(&self, now: Instant, within: Duration) -> UseReport {
+    pub(super) fn answer(&mut self, now: Instant, question: &UseQuestion) -> UseReport {
+        self.answered_at = Some(now);
+        let uptime = now.saturating_since(self.started);
+        if let Some(update) = &question.update {
+            if update.is_whole {
+                self.merged.get_or_insert_default();
+            }
+            if let Some(merged) = &mut self.merged {
+                merged.merge(uptime, &update.slots, Duration::MAX);
+            }
+        }
+        let within = Duration::from_secs(question.within_seconds);
         let used = self.last_use.iter().filter(|(_, at)| now <= **at + within);
-        let numbers = used.map(|(slot, _)| slot.number());
+        let merged = self.merged.as_ref().filter(|_| question.wants_merged_use);
+        let merged = merged.cloned().map(|mut merged| {
+            for (slot, at) in used.clone() {
+                merged.keep(*slot, at.saturating_since(self.started) + within);
+            }
+            merged.export(uptime, uptime)
+        });
         UseReport {
-            slots: numbers.map(|number| (number, number)).collect(),
-            uptime: Duration::from_secs(now.saturating_since(self.started).as_secs()),
+            slots: used.map(|(slot, _)| *slot).collect(),
             terminating: self.terminating_since.is_some(),
+            is_up_to_date: self.merged.is_some(),
+            merged,
         }
     }
 }

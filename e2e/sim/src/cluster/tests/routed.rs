@@ -1,7 +1,5 @@
 //! Clusters with routers.
 
-use slotmesh_planner::UnknownUseCause;
-
 use super::*;
 use crate::cluster::sessions::RouterIncident;
 
@@ -63,14 +61,14 @@ fn sessions_stay_through_rollouts_of_pods_agents_and_routers_in_two_cells() {
 }
 
 #[test]
-fn a_router_that_restarts_holds_a_scale_out_back() {
+fn a_router_that_restarts_holds_no_scale_out_back() {
     let mut cluster = settled(routed(1));
     let moves = cluster.ledger.moves;
     cluster.inflict(Incident::Routers(RouterIncident::Restart));
     cluster.inflict(Incident::Scale(18));
-    cluster.run_for(9 * SECOND).unwrap();
-    let cause = cluster.report().unknown_use.map(|unknown| unknown.cause);
-    assert!(matches!(cause, Some(UnknownUseCause::RouterLost(_))));
-    assert_eq!(cluster.ledger.moves, moves);
+    while cluster.ledger.moves == moves {
+        cluster.run_for(SECOND).unwrap();
+        assert_eq!(cluster.report().unknown_use, None);
+    }
     cluster.settle().unwrap();
 }

@@ -1,0 +1,145 @@
+//! What operator and routers share about the use of slots (`balancing.keepSlotsInUse`).
+//!
+//! Each router sees only its own requests. The operator merges the reports of all, and gives the
+//! result back to each router. So the *merged use* outlives any one of them: a new leader gets it
+//! from any router that has lived through the change.
+
+use std::collections::BTreeMap;
+use std::fmt;
+use std::str::FromStr;
+use std::time::Duration;
+
+use thiserror::Error;
+
+use crate::slot::{SLOT_COUNT, Slot, SlotSet};
+
+/// One of so many slots is spare.
+const SPARE_EVERY: u16 = 64;
+
+/// With `missingKey: Assign`, routers give a *spare* slot to a new key only if its pod has no other
+/// slots. So a few of them can move to a new pod even while nobody knows which slots are in use.
+#[must_use]
+pub const fn is_spare(slot: Slot) -> bool {
+    slot.number() % SPARE_EVERY == SPARE_EVERY - 1
+}
+
+/// When each slot that is in use will fall idle. Times count from any fixed moment.
+#[derive(Clone, Debug, Default)]
+pub struct IdleTimes(BTreeMap<Slot, Duration>);
+
+impl IdleTimes {
+    /// Keeps a slot in use until that time at least.
+    pub fn keep(&mut self, slot: Slot, until: Duration) {
+        let known = self.0.entry(slot).or_default();
+        *known = until.max(*known);
+    }
+
+    /// Adds what another process knows, but keeps no slot for longer than `idle` from now.
+    pub fn merge(&mut self, now: Duration, merged: &MergedUse, idle: Duration) {
+        for (seconds, slots) in &merged.0 {
+            let until = now + Duration::from_secs((*seconds).into()).min(idle);
+            slots.iter().for_each(|slot| self.keep(slot, until));
+        }
+    }
+
+    /// Forgets the slots that have fallen idle.
+    pub fn expire(&mut self, now: Duration) {
+        self.0.retain(|_, until| now < *until);
+    }
+
+    /// All slots that are not forgotten.
+    #[must_use]
+    pub fn slots(&self) -> SlotSet {
+        self.0.keys().copied().collect()
+    }
+
+    /// The slots that stay in use beyond the time `after`, for another process.
+    #[must_use]
+    pub fn export(&self, now: Duration, after: Duration) -> MergedUse {
+        let mut merged = MergedUse::default();
+        for (slot, until) in self.0.iter().filter(|(_, until)| **until > after.max(now)) {
+            let left = until.saturating_sub(now);
+            let seconds = left.as_secs() + u64::from(left.subsec_nanos() > 0);
+            let seconds = u32::try_from(seconds).unwrap_or(u32::MAX);
+            merged.0.entry(seconds).or_default().insert(*slot);
+        }
+        merged
+    }
+}
+
+/// Slots in use, by the seconds for which they will stay so. It is written as `59:7;60:1-3,9`.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct MergedUse(BTreeMap<u32, SlotSet>);
+
+impl MergedUse {
+    /// Whether it names no slot.
+    #[must_use]
+    pub fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+}
+
+impl fmt::Display for MergedUse {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        for (index, (seconds, slots)) in self.0.iter().enumerate() {
+            let separator = if index == 0 { "" } else { ";" };
+            write!(formatter, "{separator}{seconds}:{slots}")?;
+        }
+        Ok(())
+    }
+}
+
+/// A text is no [`MergedUse`].
+#[derive(Clone, Copy, Debug, Error, PartialEq, Eq)]
+#[error("the merged use must have the form 59:7;60:1-3,9, with each time and each slot once")]
+pub struct MergedUseError;
+
+impl FromStr for MergedUse {
+    type Err = MergedUseError;
+
+    fn from_str(text: &str) -> Result<Self, MergedUseError> {
+        let mut merged = Self::default();
+        let mut slots_left = SLOT_COUNT;
+        for group in text.split_terminator(';') {
+            let (seconds, slots) = group.split_once(':').ok_or(MergedUseError)?;
+            let seconds = seconds.parse().map_err(|_| MergedUseError)?;
+            let slots: SlotSet = slots.parse().map_err(|_| MergedUseError)?;
+            // This limits the work of a merge.
+            slots_left = slots_left.checked_sub(slots.len()).ok_or(MergedUseError)?;
+            if merged.0.insert(seconds, slots).is_some() {
+                return Err(MergedUseError);
+            }
+        }
+        Ok(merged)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const fn seconds(count: u64) -> Duration {
+        Duration::from_secs(count)
+    }
+
+    #[test]
+    fn another_process_learns_for_how_long_each_slot_stays_in_use() {
+        let mut times = IdleTimes::default();
+        let merged = "5:9;60:1-3;900:7".parse().unwrap();
+        times.merge(seconds(100), &merged, seconds(600));
+        times.merge(seconds(101), &"1:1;70:2".parse().unwrap(), seconds(600));
+        let now = seconds(110) + Duration::from_millis(500);
+        assert_eq!(times.export(now, now).to_string(), "50:1,3;61:2;590:7");
+        assert_eq!(times.export(now, seconds(171)).to_string(), "590:7");
+        times.expire(seconds(160));
+        assert_eq!(times.slots().to_string(), "2,7");
+    }
+
+    #[test]
+    fn only_a_valid_text_is_a_merged_use() {
+        assert_eq!("".parse(), Ok(MergedUse::default()));
+        for text in ["5", "-1:7", "5:16384", "5:1;5:2", "5:0-16383;6:0"] {
+            assert_eq!(text.parse::<MergedUse>(), Err(MergedUseError), "{text}");
+        }
+    }
+}

@@ -1,0 +1,125 @@
+//! What the operator asks for `balancing.keepSlotsInUse`. The port is open to everybody, so a
+//! request that changes something needs the operator's token. The router knows only a hash of that.
+
+use std::time::Duration;
+
+use http_body_util::{BodyExt, Limited};
+use hyper::body::Incoming;
+use hyper::header::AUTHORIZATION;
+use hyper::{Request, StatusCode};
+use serde::Deserialize;
+use serde::de::DeserializeOwned;
+use serde_json::json;
+use sha2::{Digest, Sha256};
+use slotmesh_map::parking::Parking;
+use slotmesh_map::slot::SlotSet;
+use slotmesh_map::slot_use::MergedUse;
+use slotmesh_watch::text;
+use tokio::time::Instant;
+
+use crate::config::{Config, sha256};
+use crate::router::{Phase, Router};
+
+/// Enough for every other slot in as many cells as a router follows, and for any merged use.
+const BODY_BYTES_MAX: usize = 512 << 10;
+
+/// The status and the text of an answer.
+type Answer = (StatusCode, String);
+
+#[derive(Deserialize)]
+struct ParkBody {
+    id: u64,
+    cells: Vec<Cell>,
+}
+
+#[derive(Deserialize)]
+struct Cell {
+    epoch: u64,
+    #[serde(with = "text")]
+    slots: SlotSet,
+}
+
+#[derive(Deserialize)]
+struct MergedUseBody {
+    /// Otherwise it has only what is new since the last request.
+    whole: bool,
+    #[serde(with = "text")]
+    slots: MergedUse,
+}
+
+/// `GET /v1/use`.
+pub fn slots_in_use(router: &Router, query: &str) -> Answer {
+    let mut pairs = query.split('&');
+    let asks_for_merged_use = pairs.clone().any(|pair| pair == "merged=true");
+    let seconds = pairs.find_map(|pair| pair.strip_prefix("withinSeconds=")?.parse::<u32>().ok());
+    let Some(seconds) = seconds else {
+        let message = "name a whole number of seconds, as in /v1/use?withinSeconds=60\n";
+        return (StatusCode::BAD_REQUEST, message.into());
+    };
+    let (usage, now) = (&router.usage, Instant::now());
+    let within = Duration::from_secs(seconds.into());
+    let merged = asks_for_merged_use.then(|| usage.merged_use(within, now));
+    let report = json!({
+        "slots": usage.slots_in_use(within, now).to_string(),
+        "uptimeSeconds": usage.uptime(now).as_secs(),
+        "terminating": *router.phase.borrow() != Phase::Serving,
+        "parks": router.parked.is_some(),
+        "hasMergedUse": usage.has_merged_use(),
+        "merged": merged.flatten().map(|merged| merged.to_string()),
+    });
+    (StatusCode::OK, format!("{report}\n"))
+}
+
+/// `POST /v1/merged-use`.
+pub async fn merge_use(router: &Router, request: Request<Incoming>) -> Result<(), Answer> {
+    let MergedUseBody { whole, slots } = read(router, request).await?;
+    router.usage.merge(&slots, whole, Instant::now());
+    Ok(())
+}
+
+/// `POST /v1/park`.
+pub async fn park(router: &Router, request: Request<Incoming>) -> Result<(), Answer> {
+    let Some(parked) = &router.parked else {
+        let message = "this router parks nothing: it runs without balancing.keepSlotsInUse\n";
+        return Err((StatusCode::NOT_FOUND, message.into()));
+    };
+    let ParkBody { id, cells } = read(router, request).await?;
+    let slots = cells.into_iter().map(|cell| (cell.epoch, cell.slots));
+    let slots = slots.collect();
+    parked.add(Parking { id, slots }, Instant::now());
+    Ok(())
+}
+
+async fn accepted_hashes(config: &Config) -> Vec<[u8; 32]> {
+    let mut hashes = Vec::from_iter(config.operator_token_sha256);
+    if let Some(path) = config.operator_tokens_file.clone() {
+        // The operator's condition RoutersUnreachable shows a file that is missing.
+        let read = tokio::task::spawn_blocking(|| std::fs::read_to_string(path)).await;
+        let text = read.ok().and_then(Result::ok).unwrap_or_default();
+        hashes.extend(text.lines().filter_map(|line| sha256(line.trim()).ok()));
+    }
+    hashes
+}
+
+/// The body of a request that comes from the operator.
+async fn read<Body: DeserializeOwned>(
+    router: &Router,
+    request: Request<Incoming>,
+) -> Result<Body, Answer> {
+    let authorization = request.headers().get(AUTHORIZATION);
+    let token = authorization.and_then(|value| value.as_bytes().strip_prefix(b"Bearer "));
+    let hash: Option<[u8; 32]> = token.map(|token| Sha256::digest(token).into());
+    let accepted = accepted_hashes(&router.config).await;
+    if hash.is_none_or(|hash| !accepted.contains(&hash)) {
+        let message = "only this cluster's operator may send this request\n";
+        return Err((StatusCode::UNAUTHORIZED, message.into()));
+    }
+    let body = Limited::new(request.into_body(), BODY_BYTES_MAX)
+        .collect()
+        .await;
+    let body = body.and_then(|body| Ok(serde_json::from_slice(&body.to_bytes())?));
+    body.map_err(|error| {
+        let message = format!("the body is not valid: {error}\n");
+        (StatusCode::BAD_REQUEST, message)
+    })
+}
