@@ -101,8 +101,8 @@ lint: ## formatting and clippy
 	$(CARGO) clippy --locked --workspace --no-default-features --bin slotmesh-e2e --test control_plane -- -D warnings
 
 TYPED_PYTHON = examples/streamlit/pre_stop.py clients/conformance/run.py clients/python/tests/driver.py clients/python/tests/test_programs.py
-# The libraries that these import are installed only in the images of real nodes.
-TYPED_PYTHON_OF_IMAGES = examples/streamlit/app.py e2e/clients/mcp/counter.py
+# The libraries that these import are installed only for the scenarios that run them.
+TYPED_PYTHON_OF_IMAGES = examples/streamlit/app.py e2e/clients/mcp/counter.py e2e/clients/recipes/servers.py e2e/clients/recipes/clients.py
 lint-python: ## ruff and mypy (pip install ruff mypy)
 	@if command -v $(PYTHON_LINTERS)ruff >/dev/null && command -v $(PYTHON_LINTERS)mypy >/dev/null; then $(PYTHON_LINTERS)ruff check --no-cache $(TYPED_PYTHON) $(TYPED_PYTHON_OF_IMAGES) && \
 	$(PYTHON_LINTERS)mypy --strict --ignore-missing-imports --allow-untyped-decorators --allow-subclassing-any --cache-dir=/dev/null $(TYPED_PYTHON_OF_IMAGES) && \
@@ -111,7 +111,7 @@ lint-python: ## ruff and mypy (pip install ruff mypy)
 
 .PHONY: lint-js bench-router
 lint-js: ## ESLint and tsc (needs Node.js 20 and npm)
-	@if command -v npm >/dev/null; then for folder in examples/yjs e2e/clients/grpc; do \
+	@if command -v npm >/dev/null; then for folder in examples/yjs e2e/clients/grpc e2e/clients/recipes; do \
 	(cd $$folder && npm ci --ignore-scripts --no-audit --no-fund && npm test) || exit 1; done; \
 	else $(SKIP) "lints and types of JavaScript, because npm is missing"; fi
 

@@ -7,6 +7,8 @@ pub mod counters;
 pub mod jobs;
 #[cfg(feature = "tools")]
 pub mod many_clusters;
+#[cfg(feature = "tools")]
+pub mod recipes;
 pub mod rooms;
 pub mod routed;
 pub mod stock_clients;

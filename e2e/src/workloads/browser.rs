@@ -186,6 +186,15 @@ impl Browser {
         self.ask("Page.bringToFront", json!({})).await.map(drop)
     }
 
+    /// Closes a page. One that is only left can stay in the browser's cache, with its WebSockets.
+    ///
+    /// # Errors
+    /// When the browser has ended.
+    pub async fn close(&mut self, tab: &Tab) -> Result<()> {
+        self.session.clone_from(&tab.0);
+        self.ask("Page.close", json!({})).await.map(drop)
+    }
+
     async fn attach(&mut self, target: Value) -> Result<()> {
         self.session = None;
         let target = self.ask("Target.createTarget", target).await?;

@@ -47,6 +47,8 @@ macro_rules! sources {
         &[$(($file, include_str!(concat!("../../clients/", $folder, "/", $file)))),+]
     };
 }
+#[cfg(feature = "tools")]
+pub(super) use sources;
 
 /// All stock clients of Valkey.
 pub const ALL: [StockClient; 6] = [

@@ -53,6 +53,7 @@ mod pods_wait;
 mod policy;
 mod preview_and_pause;
 mod rbac_taken;
+mod recipes;
 mod reconcile_killed;
 mod released_clients;
 mod restored;
@@ -143,6 +144,15 @@ const BUSY: &[Scenario] = &[
     ("nodes_lost", "Kubernetes loses four of nine nodes, then a whole cell, which comes back", |s| Box::pin(nodes_lost::run(s))),
     ("sessions_cells", "only when named: no session is reset across cells, by new agents, or by a silent router", |s| Box::pin(sessions_cells::run(s))),
     ("failover_installed", "only when named: the chart brings and removes the cluster for all namespaces; memory with 50,000 pods", |s| Box::pin(failover_installed::run(s))),
+    ("recipes_socketio", "only when named, or by `recipes`: Socket.IO, as docs/recipes.md says", |s| Box::pin(recipes::run(s, "socketio"))),
+    ("recipes_sockjs", "only when named, or by `recipes`: SockJS, as docs/recipes.md says", |s| Box::pin(recipes::run(s, "sockjs"))),
+    ("recipes_gradio", "only when named, or by `recipes`: Gradio, as docs/recipes.md says", |s| Box::pin(recipes::run(s, "gradio"))),
+    ("recipes_shiny", "only when named, or by `recipes`: Shiny, as docs/recipes.md says", |s| Box::pin(recipes::run(s, "shiny"))),
+    ("recipes_bokeh", "only when named, or by `recipes`: Bokeh, as docs/recipes.md says", |s| Box::pin(recipes::run(s, "bokeh"))),
+    ("recipes_jupyter", "only when named, or by `recipes`: Jupyter kernels, as docs/recipes.md says", |s| Box::pin(recipes::run(s, "jupyter"))),
+    ("recipes_mcp", "only when named, or by `recipes`: MCP, as docs/recipes.md says", |s| Box::pin(recipes::run(s, "mcp"))),
+    ("recipes_tus", "only when named, or by `recipes`: tus, as docs/recipes.md says", |s| Box::pin(recipes::run(s, "tus"))),
+    ("recipes_hocuspocus", "only when named, or by `recipes`: Hocuspocus, as docs/recipes.md says", |s| Box::pin(recipes::run(s, "hocuspocus"))),
     ("from_agents", "make test-upgrade: agents own the slots, in two cells", |s| Box::pin(from_commit::agents(s))),
     ("from_mixed", "make test-upgrade: agents of both commits in one cell die and join", |s| Box::pin(from_commit::mixed(s))),
     ("from_pods", "make test-upgrade: pods own the slots, under requests", |s| Box::pin(from_commit::pods(s))),
@@ -203,7 +213,8 @@ const QUIET: &[Scenario] = &[
     ("install_uninstall", "helm uninstall and install again; a deleted cluster leaves nothing", |s| Box::pin(install_uninstall::run(s))),
 ];
 /// Scenarios that take too long for every run: they run only when their whole name is given.
-const ONLY_BY_NAME: [&str; 2] = ["failover_installed", "sessions_cells"];
+/// An entry also stands for the scenarios whose names begin with it.
+const ONLY_BY_NAME: [&str; 3] = ["failover_installed", "sessions_cells", "recipes"];
 /// Scenarios that need nodes in network namespaces.
 const ISOLATED: [&str; 6] = [
     "packet_loss",
@@ -297,6 +308,11 @@ fn run_workers(arguments: &Arguments) -> Result<bool> {
     {
         println!("no packages from npm: {error:#}");
     }
+    for (name, ..) in &scenarios {
+        if let Err(error) = runtime.block_on(recipes::prepare(name)) {
+            println!("no packages for {name}: {error:#}");
+        }
+    }
     let result = runtime.block_on(runner::run(&scenarios, count))?;
     Ok(result.unwrap_or(false))
 }
@@ -325,8 +341,8 @@ fn select(words: &[String]) -> Vec<Scenario> {
             .exit();
     }
     scenarios.retain(|(name, _, _)| {
-        if ONLY_BY_NAME.contains(name) {
-            words.iter().any(|word| word == name)
+        if let Some(entry) = ONLY_BY_NAME.iter().find(|entry| name.starts_with(**entry)) {
+            words.iter().any(|word| word == name || word == entry)
         } else {
             words.is_empty() || words.iter().any(|word| name.contains(word))
         }
@@ -384,7 +400,7 @@ fn missing<'a>(name: &str, form: &'a Form) -> Option<&'a str> {
             Some("it needs a client; why each is missing, this run printed at its start")
         }
         ("monitoring", _) if prometheus::program().is_none() => Some(prometheus::MISSING),
-        _ => None,
+        _ => recipes::missing(name),
     }
 }
 
