@@ -121,15 +121,7 @@ impl Cookies {
             Some(_) => self.note(Evidence::ClientSentId),
             None => {}
         }
-        // A key that the record does not know is newer: the application has begun a session, or a
-        // router of 0.3.0 has placed the visitor.
-        let fits_key = |record: &Record| {
-            key.is_none_or(|key| {
-                record.key == Some(key.fingerprint) || key.is_bare_tag_of(record.slot)
-            })
-        };
-        let records = sent.records.into_iter().filter(fits_key);
-        let mut record = records.max_by_key(|record| (record.revision, record.seen_at));
+        let mut record = leading_record(&sent.records, key);
         if let Some(record) = &mut record {
             record.has_opened_stream |= sent.has_stream_cookie;
         }
@@ -426,6 +418,30 @@ impl Cookies {
         ];
         parts.into_iter().flatten().collect::<Vec<_>>().join("; ")
     }
+}
+
+/// The record by which a visitor is placed, of those in the order in which the browser sent them.
+///
+/// After the cookie's path or domain was widened, the first request in the new scope begins a second
+/// visitor in the same browser. Browsers send the cookies of the narrower and older scope first.
+fn leading_record(sent: &[Record], key: Option<TaggedKey>) -> Option<Record> {
+    // A key that the record does not know is newer: the application has begun a session, or a
+    // router of 0.3.0 has placed the visitor.
+    let fitting = sent.iter().filter(|record| {
+        key.is_none_or(|key| record.key == Some(key.fingerprint) || key.is_bare_tag_of(record.slot))
+    });
+    // A record of 0.4.0 has no revision, and its successor has another id.
+    let first = fitting.clone().find(|record| record.revision > 0);
+    let own = fitting.filter(|record| first.is_none_or(|first| first.id == record.id));
+    let mut newest = *own.max_by_key(|record| (record.revision, record.seen_at))?;
+    // The other visitor's record may have replaced the renewals of this one. And the pod may have
+    // deleted only another copy of the session cookie. Either way, nothing shows that it is idle.
+    let is_overwritten = |other: &Record| other.id != newest.id && other.seen_at > newest.seen_at;
+    let has_session = newest.seen_at == Record::LOGGED_OUT && key.is_some();
+    if has_session || sent.iter().any(is_overwritten) {
+        newest.renewal_seconds = None;
+    }
+    Some(newest)
 }
 
 #[cfg(test)]

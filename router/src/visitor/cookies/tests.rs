@@ -388,3 +388,36 @@ fn a_logout_is_noted_until_the_next_request() {
         assert_eq!(browser.record(&router).seen_at, 1000);
     }
 }
+
+#[test]
+fn a_second_visitor_in_a_wider_scope_neither_leads_nor_makes_the_first_one_idle() {
+    let router = router("id", &format!("--cookie-name=place {KEEP}"));
+    let mut browser = Browser::default();
+    for _ in 0..2 {
+        browser.ask(&router, "", &served(7), "");
+    }
+    let first = browser.record(&router);
+    assert!(first.renewal_seconds.is_some());
+    let second = Record {
+        id: first.id + 1,
+        slot: Slot::new(8).unwrap(),
+        seen_at: first.seen_at + 100,
+        revision: 9,
+        ..first
+    };
+    let visit = browser.visit(&router, &format!("cookie: place={second}"));
+    let leading = visit.record.unwrap();
+    assert_eq!((leading.slot, leading.renewal_seconds), (first.slot, None));
+}
+
+#[test]
+fn the_deletion_of_another_copy_of_the_session_cookie_is_no_logout() {
+    let router = router("id", &format!("--cookie-name=place {KEEP}"));
+    let mut browser = Browser::default();
+    browser.ask(&router, "", &served(7), LOGIN);
+    let session = browser.0["id"].clone();
+    browser.ask(&router, "", &served(7), "set-cookie: id=; Path=/old");
+    assert!(browser.record(&router).renewal_seconds.is_some());
+    browser.0.insert("id".into(), session);
+    assert_eq!(browser.record(&router).renewal_seconds, None);
+}
