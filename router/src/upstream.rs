@@ -50,6 +50,8 @@ struct State {
     idle: Idle<Http1>,
     multiplexed: Vec<Http2>,
     unhealthy_since: Option<Instant>,
+    /// See [`Upstream::expect_successor`]. A connection that succeeds clears it.
+    crashed_at: Option<Instant>,
     /// When a connection may be tried again, and why the last one failed.
     unreachable: Option<(Instant, io::ErrorKind)>,
     probe_requested_at: Option<Instant>,
@@ -86,9 +88,18 @@ impl Upstream {
         *since = unhealthy.then(|| since.unwrap_or_else(Instant::now));
     }
 
+    /// Withholds requests from a pod that has refused a connection, as from an unhealthy one. It may
+    /// be back before its slots are taken from it, and sessions that began there would be lost
+    /// again. The router's agent cannot tell, if the pod is in another cell.
+    pub fn expect_successor(&self, now: Instant) {
+        self.state.lock().crashed_at.get_or_insert(now);
+    }
+
     pub fn is_usable(&self, now: Instant) -> bool {
         let state = self.state.lock();
-        state.unhealthy_since.is_none() && state.unreachable.is_none_or(|(at, _)| at <= now)
+        state.unhealthy_since.is_none()
+            && !state.awaits_successor(now)
+            && state.unreachable.is_none_or(|(at, _)| at <= now)
     }
 
     /// Whether to ask the pod's agent for a probe. Many requests fail together, and one is enough.
@@ -216,8 +227,9 @@ impl Upstream {
         self.state.lock().take_turn(Instant::now())?;
         let stream = sockets::connect(self.address).await;
         let failure = stream.as_ref().err().map(io::Error::kind);
-        self.state.lock().unreachable =
-            failure.map(|kind| (Instant::now() + RECONNECT_PAUSE, kind));
+        let mut state = self.state.lock();
+        state.unreachable = failure.map(|kind| (Instant::now() + RECONNECT_PAUSE, kind));
+        state.crashed_at.take_if(|_| failure.is_none());
         stream.map(PodSocket::new)
     }
 }
@@ -225,8 +237,8 @@ impl Upstream {
 impl State {
     /// A frozen pod accepts connections, and a POST that went there cannot be repeated.
     fn awaits_successor(&self, now: Instant) -> bool {
-        self.unhealthy_since
-            .is_some_and(|since| now < since + SUCCESSOR_WAIT)
+        let is_recent = |since: Instant| now < since + SUCCESSOR_WAIT;
+        self.unhealthy_since.is_some_and(is_recent) || self.crashed_at.is_some_and(is_recent)
     }
 
     fn take_turn(&mut self, now: Instant) -> io::Result<()> {
@@ -239,5 +251,21 @@ impl State {
             None => {}
         }
         Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_crashed_pod_is_tried_again_only_when_a_successor_is_overdue() {
+        let crashed_at = Instant::now();
+        let mut state = State {
+            crashed_at: Some(crashed_at),
+            ..State::default()
+        };
+        assert!(state.take_turn(crashed_at + 10 * RECONNECT_PAUSE).is_err());
+        assert!(state.take_turn(crashed_at + SUCCESSOR_WAIT).is_ok());
     }
 }

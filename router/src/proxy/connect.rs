@@ -115,6 +115,9 @@ async fn wait(
                     }
                     if cause.kind() == io::ErrorKind::ConnectionRefused {
                         agent::probe::request(router, &route.upstream);
+                        if router.config.idle_seconds.is_some() {
+                            route.upstream.expect_successor(Instant::now());
+                        }
                     }
                 }
             }

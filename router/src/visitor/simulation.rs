@@ -277,7 +277,7 @@ impl World {
         let Some(before) = client.session(served.at, seconds(IDLE_SECONDS[0])) else {
             return Ok(());
         };
-        if before.pod == served.pod {
+        if before.pod == served.pod && !self.cluster.has_failed_since(&before.pod, before.at) {
             self.kept_sessions += 1;
             return Ok(());
         }
