@@ -3,6 +3,9 @@
 //! Each link belongs to four places: its sender, its receiver, its pair of zones, and everywhere.
 //! The place whose links stand out most is named, its links are put aside, and the rest is examined
 //! again. So the ten neighbours of a bad node are not blamed for the one link that each has to it.
+//!
+//! Both directions of a node are also examined together. Among a few nodes, either one would
+//! otherwise count as the usual loss for the other.
 
 use std::collections::BTreeMap;
 
@@ -44,6 +47,47 @@ enum Candidate<'a> {
     Zones(&'a str, &'a str),
 }
 
+impl Candidate<'_> {
+    fn place(self) -> Place {
+        match self {
+            Self::FromNode(node) => Place::FromNode(node.to_owned()),
+            Self::ToNode(node) => Place::ToNode(node.to_owned()),
+            Self::Zones(from, to) => Place::Zones {
+                from: from.to_owned(),
+                to: to.to_owned(),
+            },
+        }
+    }
+}
+
+/// One place, or both directions of a node, whose links stand out from all others.
+struct Suspect<'a> {
+    parts: Vec<(Candidate<'a>, Sums)>,
+    weight: usize,
+}
+
+impl<'a> Suspect<'a> {
+    fn of(
+        parts: &[Candidate<'a>],
+        all: Sums,
+        sums: &BTreeMap<Candidate<'a>, Sums>,
+    ) -> Option<Self> {
+        let parts = parts.iter().map(|part| Some((*part, *sums.get(part)?)));
+        let parts: Vec<(Candidate<'a>, Sums)> = parts.collect::<Option<_>>()?;
+        let together = parts
+            .iter()
+            .fold(Sums::default(), |sum, (_, part)| sum.and(*part));
+        let others = all.links - together.links;
+        let usual = (all.capped - together.capped) as f64 / others.max(1) as f64;
+        // A single link cannot tell its sender from its receiver.
+        let has_part = |(_, part): &(_, Sums)| part.lossy_links > 1 && part.is_above(usual);
+        (others > 0 && parts.iter().all(has_part) && together.stands_out(usual)).then(|| Self {
+            weight: together.weight(),
+            parts,
+        })
+    }
+}
+
 impl<'a> Link<'a> {
     fn candidates(&self) -> impl Iterator<Item = Candidate<'a>> + use<'a> {
         let Self { from, to, .. } = *self;
@@ -70,6 +114,21 @@ impl Sums {
         self.lossy_links += usize::from(link.lost > 0);
         self.lost += usize::from(link.lost);
         self.capped += usize::from(link.lost.min(cap));
+    }
+
+    fn and(self, other: Self) -> Self {
+        Self {
+            links: self.links + other.links,
+            lossy_links: self.lossy_links + other.lossy_links,
+            lost: self.lost + other.lost,
+            capped: self.capped + other.capped,
+        }
+    }
+
+    /// Whether these links have their part in a loss that stands out.
+    fn is_above(&self, usual: f64) -> bool {
+        self.lossy_links * 100 >= self.links * LOSSY_LINKS_PERCENT
+            && self.lost as f64 >= EXCESS_BEATS / 2.0 + 2.0 * usual * self.links as f64
     }
 
     /// Whether these links lose more than chance explains, if an ordinary link loses `usual` beats.
@@ -121,32 +180,26 @@ pub(super) fn explain(mut links: Vec<Link<'_>>) -> BTreeMap<Place, usize> {
     let mut places = BTreeMap::new();
     while places.len() < limits::LOSSY_PLACES_MAX {
         let (all, candidates) = sum_up(&links);
-        let stands_out = |sums: &Sums| {
-            let others = all.links - sums.links;
-            // A single link cannot tell its sender from its receiver.
-            sums.lossy_links > 1
-                && others > 0
-                && sums.stands_out((all.capped - sums.capped) as f64 / others as f64)
-        };
-        let suspects = candidates.into_iter().filter(|(_, sums)| stands_out(sums));
+        let suspects = candidates.keys().flat_map(|candidate| {
+            let both = match *candidate {
+                Candidate::FromNode(node) => Some(vec![*candidate, Candidate::ToNode(node)]),
+                Candidate::ToNode(_) | Candidate::Zones(..) => None,
+            };
+            std::iter::once(vec![*candidate]).chain(both)
+        });
+        let suspects = suspects.filter_map(|parts| Suspect::of(&parts, all, &candidates));
         // Of equals, a node wins over its zone, because `min_by_key` takes the first.
-        let best = suspects.min_by_key(|(_, sums)| std::cmp::Reverse(sums.weight()));
-        let Some((best, sums)) = best else {
+        let Some(best) = suspects.min_by_key(|suspect| std::cmp::Reverse(suspect.weight)) else {
             if all.stands_out(0.0) {
                 places.insert(Place::Everywhere, all.lost_per_mille());
             }
             break;
         };
-        let place = match best {
-            Candidate::FromNode(node) => Place::FromNode(node.to_owned()),
-            Candidate::ToNode(node) => Place::ToNode(node.to_owned()),
-            Candidate::Zones(from, to) => Place::Zones {
-                from: from.to_owned(),
-                to: to.to_owned(),
-            },
-        };
-        places.insert(place, sums.lost_per_mille());
-        links.retain(|link| link.candidates().all(|candidate| candidate != best));
+        let room = limits::LOSSY_PLACES_MAX - places.len();
+        for (part, sums) in best.parts.into_iter().take(room) {
+            places.insert(part.place(), sums.lost_per_mille());
+            links.retain(|link| link.candidates().all(|candidate| candidate != part));
+        }
     }
     places
 }
@@ -213,6 +266,21 @@ mod tests {
             let both = explained(nodes, |from, to| when(from == "a" || to == "a", 30));
             let expected = ["100 that node a sends", "100 that node a should receive"];
             assert_eq!(both, expected, "{nodes}");
+        }
+    }
+
+    #[test]
+    fn a_little_loss_in_both_directions_is_named_among_few_nodes() {
+        for (nodes, lost) in [("abc", 6), ("abc", 12), ("abcd", 6), ("abcde", 6)] {
+            let both = explained(nodes, |from, to| when(from == "b" || to == "b", lost));
+            let per_mille = usize::from(lost) * 10 / 3;
+            let expected =
+                ["sends", "should receive"].map(|way| format!("{per_mille} that node b {way}"));
+            assert_eq!(both, expected, "{nodes}");
+            assert_eq!(
+                explained(nodes, |_, _| lost),
+                [format!("{per_mille} between many nodes")]
+            );
         }
     }
 
