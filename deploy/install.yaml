@@ -2115,6 +2115,12 @@ spec:
                     description: The value of the annotation `slotmesh.dev/rotate-keys`
                       that asked for it.
                     type: string
+                  since:
+                    description: When this step began. A rotation that is done has
+                      no time.
+                    format: date-time
+                    nullable: true
+                    type: string
                   step:
                     description: |-
                       `Pending`: not begun. `Publishing`: agents learn the new keys. `Switching`: those sign and seal.
@@ -2230,6 +2236,40 @@ spec:
                 - parentEpoch
                 - slots
                 type: object
+              quarantines:
+                description: The slots that may kill their owner, while the cluster
+                  is Frozen/OwnersDyingInSequence.
+                items:
+                  description: Slots whose owners failed one after another. Only the
+                    last of these pods gets them.
+                  properties:
+                    failedPods:
+                      description: Names of the last eight pods that failed with them,
+                        in that order.
+                      items:
+                        type: string
+                      maxItems: 8
+                      type: array
+                      x-kubernetes-list-type: atomic
+                    podUid:
+                      description: UID of the last one.
+                      type: string
+                    since:
+                      description: When it failed.
+                      format: date-time
+                      type: string
+                    slots:
+                      description: The slots, such as `0-99,150`.
+                      type: string
+                  required:
+                  - failedPods
+                  - podUid
+                  - since
+                  - slots
+                  type: object
+                maxItems: 32
+                type: array
+                x-kubernetes-list-type: atomic
               replication:
                 description: 'With `owners.primaries`: the primaries and their replicas.'
                 nullable: true

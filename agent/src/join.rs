@@ -14,7 +14,7 @@ use slotmesh_map::join::{JoinRequest, JoinResponse};
 use slotmesh_map::map::MapError;
 use slotmesh_map::signed::SignedMap;
 use slotmesh_transport::endpoint::{Credentials, EndpointError};
-use slotmesh_transport::identity::{IdentityError, signing_request};
+use slotmesh_transport::identity::{IdentityError, signing_request_after};
 use slotmesh_transport::join::{JoinError, Joining};
 use thiserror::Error;
 
@@ -210,11 +210,13 @@ pub(crate) async fn certify(
     keypair: &Keypair,
 ) -> Result<Certified, Failure> {
     let trust = Trust::read(&config.trust_dir, &config.token_file)?;
+    let snapshot = mesh_port.shared.snapshot();
+    let last_map = snapshot.as_ref().map(|last| last.signed.map().as_ref());
     let request = JoinRequest {
         cluster: config.cluster_uid,
         pod_uid: config.pod_uid,
         token: trust.token,
-        csr_der: signing_request(keypair, config.cluster_uid, config.pod_uid)?,
+        csr_der: signing_request_after(last_map, keypair, config.cluster_uid, config.pod_uid)?,
     };
     let operators = route.next(mesh_port.leader(), &trust.operators);
     let roots = trust.anchors.roots.clone();

@@ -427,6 +427,8 @@ impl Member {
         let shown = self
             .provisional_owners
             .update(clock::now(), view.signed.map(), &findings);
+        self.telemetry
+            .on_shared_tokens(self.provisional_owners.take_shared_tokens());
         let snapshot = Arc::new(self.snapshot(&view, shown));
         self.prober.set_snapshot(&snapshot);
         self.shared.publish(snapshot);
@@ -490,6 +492,7 @@ impl Member {
             degraded: view.degraded.clone(),
             lossy_places: self.lossy_places.clone(),
             lost_owners: view.lost_owners(),
+            returned_owners: self.provisional_owners.returned(),
             departed: VecDeque::new(),
         };
         if let Some(previous) = previous {

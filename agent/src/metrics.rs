@@ -38,6 +38,7 @@ pub(crate) struct Metrics {
     pub(crate) watchers: IntGauge,
     pub(crate) watchers_refused: IntCounter,
     pub(crate) keeping_failed: IntCounter,
+    pub(crate) shared_tokens: IntCounter,
     watches_ended: IntCounterVec,
     joins: IntCounterVec,
     renewals: IntCounterVec,
@@ -329,6 +330,10 @@ impl Metrics {
             keeping_failed: counter(
                 "slotmesh_agent_map_keeping_failures_total",
                 "Attempts to keep the map on disk that failed.",
+            )?,
+            shared_tokens: counter(
+                "slotmesh_agent_shared_tokens_total",
+                "Changes of provisional owners for which no higher token was left.",
             )?,
             map_epoch: gauge("slotmesh_agent_map_epoch", "Epoch of the map in force.")?,
             map_applied: moment(

@@ -170,7 +170,11 @@ async fn run(
         };
         let mut results = records.results(&all);
         if snapshot.is_provisional() {
-            results.extend(outdated_tokens(snapshot.signed.map(), &snapshot.map));
+            results.extend(outdated_tokens(
+                snapshot.signed.map(),
+                &snapshot.map,
+                &snapshot.returned_owners,
+            ));
         }
         results.extend(shared.servers.findings(snapshot.signed.map()));
         if results != reported {

@@ -14,6 +14,10 @@ use serde::de::DeserializeOwned;
 
 use crate::failure::Failure;
 
+/// The name under which the plugin changes objects. It must not begin with `kubectl`, because Flux
+/// undoes the changes of such managers.
+pub const FIELD_MANAGER: &str = "slotmesh-plugin";
+
 /// How long one answer of the API server may take.
 const CALL_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long the API server may take to accept a connection.

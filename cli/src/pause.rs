@@ -9,7 +9,7 @@ use slotmesh_api::GossipCluster;
 
 use crate::Outcome;
 use crate::clusters::{self, place};
-use crate::connection::Connection;
+use crate::connection::{Connection, FIELD_MANAGER};
 use crate::failure::Failure;
 use crate::screen::{Line, Screen, Style};
 use crate::waiting::{Waiting, until};
@@ -38,7 +38,7 @@ pub async fn run(
     let api: Api<GossipCluster> = connection.api(false);
     let patch = Patch::Merge(json!({"spec": {"paused": paused}}));
     let parameters = PatchParams {
-        field_manager: Some("kubectl-slotmesh".to_owned()),
+        field_manager: Some(FIELD_MANAGER.to_owned()),
         ..PatchParams::default()
     };
     let what = format!("change the GossipCluster {name}");

@@ -1,6 +1,6 @@
 //! `rotate-keys`: asks the operator for a new CA and new keys for maps and seals.
 
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use kube::Api;
 use kube::api::{Patch, PatchParams};
@@ -10,13 +10,15 @@ use slotmesh_api::{GossipCluster, KeyRotationStatus, KeyRotationStep};
 
 use crate::Outcome;
 use crate::clusters::{self, place};
-use crate::connection::Connection;
+use crate::connection::{Connection, FIELD_MANAGER};
 use crate::failure::Failure;
 use crate::screen::{Line, Screen, Style};
 use crate::waiting::{Waiting, until};
 
 /// Each of three steps waits for the kubelets to deliver a ConfigMap.
 const STEPS_TAKE: Duration = Duration::from_mins(9);
+/// Within this time the status shows a rotation that has begun.
+const STATUS_LAG_MAX: Duration = Duration::from_secs(5);
 
 /// Arguments of `rotate-keys`.
 #[derive(clap::Args, Debug)]
@@ -42,7 +44,7 @@ pub async fn run(
     let request = format!("{:.3}", jiff::Timestamp::now());
     let patch = json!({"metadata": {"annotations": {ANNOTATION_ROTATE_KEYS: request}}});
     let parameters = PatchParams {
-        field_manager: Some("kubectl-slotmesh".to_owned()),
+        field_manager: Some(FIELD_MANAGER.to_owned()),
         ..PatchParams::default()
     };
     let what = format!("change the GossipCluster {name}");
@@ -50,6 +52,13 @@ pub async fn run(
     let patch = Patch::Merge(patch);
     let patched = api.patch(name, &parameters, &patch);
     let before = rotation(connection.call(&what, &can_i, patched).await?);
+    let earlier = before.iter().map(|rotation| rotation.request.as_str());
+    let earlier = earlier.chain(cluster.key_rotation_request());
+    let mut request = Request {
+        own: request,
+        earlier: earlier.map(str::to_owned).collect(),
+        has_begun: false,
+    };
     let when = match before.map(|rotation| rotation.step) {
         None | Some(KeyRotationStep::Pending | KeyRotationStep::Done) => "",
         Some(_) => ", after the rotation that is under way",
@@ -64,28 +73,45 @@ pub async fn run(
     let what = format!("read the GossipCluster {name}");
     let can_i = format!("get gossipclusters.slotmesh.dev -n {namespace}");
     let mut last: Option<KeyRotationStatus> = None;
+    let mut withdrawn_since: Option<Instant> = None;
+    let mut is_withdrawn = false;
     let done = until(arguments.waiting.limit(STEPS_TAKE), async || {
         let cluster = connection.call(&what, &can_i, api.get(name)).await?;
-        // If somebody else has asked since, that request stands for this one.
-        let newest = cluster.key_rotation_request().map(str::to_owned);
-        let Some(now) = rotation(cluster) else {
-            return Ok(false);
-        };
-        if now.step == KeyRotationStep::Done {
-            return Ok(now.request == request || Some(now.request) == newest);
+        let asked = cluster.key_rotation_request().map(str::to_owned);
+        let now = rotation(cluster);
+        match request.fate(asked.as_deref(), now.as_ref()) {
+            Fate::Done => return Ok(true),
+            Fate::Withdrawn => {
+                let since = withdrawn_since.get_or_insert_with(Instant::now);
+                is_withdrawn = since.elapsed() >= STATUS_LAG_MAX;
+                return Ok(is_withdrawn);
+            }
+            Fate::Open => withdrawn_since = None,
         }
-        if last.as_ref().is_none_or(|last| last.step != now.step) {
-            screen.print(&[Line::new().add(Style::Wait, progress(&now)).wrapped(2)]);
+        if let Some(now) = now.filter(|now| now.step != KeyRotationStep::Done) {
+            if last.as_ref().is_none_or(|last| last.step != now.step) {
+                screen.print(&[Line::new().add(Style::Wait, progress(&now)).wrapped(2)]);
+            }
+            last = Some(now);
         }
-        last = Some(now);
         Ok(false)
     });
-    if done.await?.is_some() {
+    if done.await?.is_some() && !is_withdrawn {
         let text = "the old keys are refused; back up the Secrets again (docs/operations.md)";
         screen.print(&[Line::new().add(Style::Good, text)]);
         return Ok(Outcome::Healthy);
     }
     let (text, next) = match last {
+        _ if withdrawn_since.is_some() => (
+            format!(
+                "somebody has put the annotation {ANNOTATION_ROTATE_KEYS} back before the rotation \
+                 began, so no keys were made for this request. If that was a GitOps tool, change \
+                 the annotation in Git"
+            ),
+            format!(
+                "kubectl get gossipcluster {name} -n {namespace} -o yaml --show-managed-fields"
+            ),
+        ),
         Some(last) => (
             format!("not done yet, and it goes on. {}", progress(&last)),
             follow,
@@ -102,6 +128,44 @@ pub async fn run(
     Ok(Outcome::Unhealthy)
 }
 
+/// The request that this command has made.
+struct Request {
+    own: String,
+    /// Values that the annotation had before. Keys that were made for them may be older.
+    earlier: Vec<String>,
+    has_begun: bool,
+}
+
+#[derive(Debug, PartialEq, Eq)]
+enum Fate {
+    Open,
+    /// All members refuse the keys from before the request.
+    Done,
+    Withdrawn,
+}
+
+impl Request {
+    /// `asked` is the present value of the annotation. If somebody else has asked since, that
+    /// request stands for this one.
+    fn fate(&mut self, asked: Option<&str>, status: Option<&KeyRotationStatus>) -> Fate {
+        let is_new = |request: &str| {
+            request == self.own || self.earlier.iter().all(|earlier| earlier != request)
+        };
+        let begun = status.filter(|status| status.step != KeyRotationStep::Pending);
+        match begun.filter(|status| is_new(&status.request)) {
+            Some(status) if status.step == KeyRotationStep::Done => Fate::Done,
+            Some(_) => {
+                self.has_begun = true;
+                Fate::Open
+            }
+            // The next rotation can follow at once, and waits for the end of this one.
+            None if self.has_begun => Fate::Done,
+            None if asked.is_some_and(is_new) => Fate::Open,
+            None => Fate::Withdrawn,
+        }
+    }
+}
+
 fn rotation(cluster: GossipCluster) -> Option<KeyRotationStatus> {
     cluster.status?.key_rotation
 }
@@ -109,4 +173,53 @@ fn rotation(cluster: GossipCluster) -> Option<KeyRotationStatus> {
 /// The step of an unfinished rotation, and what it waits for.
 pub fn progress(rotation: &KeyRotationStatus) -> String {
     format!("step {:?}: {}", rotation.step, rotation.message)
+}
+
+#[cfg(test)]
+mod tests {
+    use KeyRotationStep::{Done, Pending, Switching};
+
+    use super::*;
+
+    /// The fates of the request "own", made after "git", for these annotations and statuses.
+    fn fates(seen: &[(&str, &str, KeyRotationStep)]) -> Vec<Fate> {
+        let mut request = Request {
+            own: "own".to_owned(),
+            earlier: vec!["git".to_owned()],
+            has_begun: false,
+        };
+        let fates = seen.iter().map(|&(asked, shown, step)| {
+            let status = KeyRotationStatus {
+                request: shown.to_owned(),
+                step,
+                since: None,
+                message: String::new(),
+                waiting_for: Vec::new(),
+            };
+            request.fate(Some(asked), Some(&status))
+        });
+        fates.collect()
+    }
+
+    #[test]
+    fn a_request_that_is_put_back_before_it_begins_is_withdrawn() {
+        let seen = [
+            ("own", "git", Done),
+            ("own", "own", Pending),
+            ("git", "git", Done),
+        ];
+        assert_eq!(fates(&seen), [Fate::Open, Fate::Open, Fate::Withdrawn]);
+    }
+
+    #[test]
+    fn a_request_that_has_begun_is_done_when_the_next_one_is_shown() {
+        let seen = [("git", "own", Switching), ("git", "git", Pending)];
+        assert_eq!(fates(&seen), [Fate::Open, Fate::Done]);
+    }
+
+    #[test]
+    fn a_newer_request_stands_for_this_one() {
+        let seen = [("newer", "git", Done), ("newer", "newer", Done)];
+        assert_eq!(fates(&seen), [Fate::Open, Fate::Done]);
+    }
 }

@@ -226,6 +226,47 @@ tests:
         alertname: SlotMeshNoOperatorLeads
         exp_alerts: [{exp_labels: {severity: critical}, exp_annotations: *leaderless}]
 
+  - name: one needless takeover, and later three more
+    interval: 30s
+    input_series:
+      - {series: 'slotmesh_operator_leader{namespace="slotmesh-system", pod="a"}', values: '1+0x120'}
+      - {series: 'slotmesh_operator_needless_takeovers_total{namespace="slotmesh-system", pod="a"}', values: '0+0x9 1+0x49 2+0x60'}
+      - {series: 'slotmesh_operator_needless_takeovers_total{namespace="slotmesh-system", pod="b"}', values: '0+0x59 2+0x60'}
+    alert_rule_test:
+      - {eval_time: 29m, alertname: SlotMeshNeedlessTakeovers}
+      - eval_time: 40m
+        alertname: SlotMeshNeedlessTakeovers
+        exp_alerts:
+          - exp_labels: {severity: warning, namespace: slotmesh-system}
+            exp_annotations:
+              summary: Operators take the Lease from each other.
+              description: >-
+                Several times in the last hour, an operator in slotmesh-system took over from a leader that was only
+                slow. Maps are late, and a leader that dies is replaced later than usual.
+              runbook_url: docs/runbooks.md#slotmeshneedlesstakeovers
+    promql_expr_test:
+      - {<<: *fired, exp_samples: [{labels: '{alertname="SlotMeshNeedlessTakeovers"}', value: 1}]}
+
+  - name: a rotation ends after five minutes, and the next one does not
+    interval: 30s
+    input_series:
+      - {series: 'slotmesh_operator_leader{namespace="slotmesh-system", pod="a"}', values: '1+0x120'}
+      - {series: 'slotmesh_cluster_rotating_keys{namespace="web", gossipcluster="jobs", pod="a"}', values: '1+0x9 0+0x9 1+0x100'}
+    alert_rule_test:
+      - {eval_time: 39m, alertname: SlotMeshKeyRotationStuck}
+      - eval_time: 41m
+        alertname: SlotMeshKeyRotationStuck
+        exp_alerts:
+          - exp_labels: {severity: warning, namespace: web, gossipcluster: jobs}
+            exp_annotations:
+              summary: A rotation of secrets stands still.
+              description: >-
+                The rotation of the secrets of web/jobs has not ended in 30 minutes, so the old ones may still be
+                accepted.
+              runbook_url: docs/runbooks.md#slotmeshkeyrotationstuck
+    promql_expr_test:
+      - {<<: *fired, exp_samples: [{labels: '{alertname="SlotMeshKeyRotationStuck"}', value: 1}]}
+
   - name: the operator lost the right to write records
     interval: 30s
     input_series:

@@ -13,6 +13,7 @@
 mod certificate;
 mod convergence;
 mod deselected_pods;
+mod keyring;
 mod losses;
 mod mesh;
 mod missing_pods;
@@ -27,13 +28,9 @@ mod use_polls;
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
-use std::time::SystemTime;
 
-use slotmesh_map::identity::Keypair;
-use slotmesh_map::trust::TrustDigest;
 use slotmesh_planner::driver::PlannerDriver;
 use slotmesh_planner::{Inventory, Policy, Settings};
-use slotmesh_transport::authority::Authority;
 use slotmesh_transport::endpoint::EndpointError;
 use slotmesh_transport::identity::IdentityError;
 use thiserror::Error;
@@ -42,14 +39,13 @@ use tokio_util::task::AbortOnDropHandle;
 
 use crate::events::Event;
 use crate::interface::{
-    CELL_EVENTS_MAX, CellHandle, CellSettings, CellStatus, KeySet, Kubernetes, RouterPods,
+    CELL_EVENTS_MAX, CellHandle, CellSettings, CellStatus, Kubernetes, RouterPods,
 };
 use crate::join::Registry;
 use crate::metrics::Metrics;
 
-use certificate::{Certificate, Issuer};
 use deselected_pods::DeselectedPods;
-use mesh::MeshSettings;
+use keyring::Keyring;
 use missing_pods::MissingPods;
 use renewals::Certificates;
 use report::Reporter;
@@ -93,38 +89,11 @@ pub fn start<K: Kubernetes>(
     routers: watch::Receiver<RouterPods>,
     shared: &Shared,
 ) -> Result<(CellHandle, mpsc::Receiver<Event>), CellsError> {
-    let now = SystemTime::now();
-    let keys = &settings.keys;
-    let authority_of =
-        |keys: &KeySet| Authority::from_pem(keys.ca.certificate_pem(), keys.ca.key_pem());
-    let authority = Arc::new(authority_of(&keys.signing)?);
-    let (mut roots, mut map_keys) = (Vec::new(), Vec::new());
-    for trusted in keys.trusted() {
-        roots.push(authority_of(trusted)?.certificate().clone());
-        map_keys.push(trusted.map.public());
-    }
-    let rotation = keys
-        .step
-        .map(|_| (TrustDigest::of(&roots, &map_keys), map_keys.get(1).copied()));
-    let keypair = Keypair::from_seed(random_seed()?);
-    let issuer = Issuer {
-        cluster: settings.cluster.uid,
-        authority: authority.clone(),
-        keypair,
-        lifetime: shared.joins.lifetime(),
-        metrics: shared.metrics.clone(),
-    };
-    let credentials = issuer.issue(now)?;
-    let (registered, join_events) = shared.joins.register(
-        &settings.cluster,
-        authority,
-        &credentials,
-        inventory.clone(),
-    )?;
+    let (changes, settings_receiver) = watch::channel(settings.clone());
+    let (cluster, keys, metrics) = (settings.cluster, &settings.keys, &shared.metrics);
+    let keyring = Keyring::new(&cluster, keys.clone(), inventory.clone(), shared)?;
     let (status, status_receiver) = watch::channel(CellStatus::default());
     let (events, events_receiver) = mpsc::channel(CELL_EVENTS_MAX);
-    let certificate = Certificate::new(issuer, registered, credentials, now);
-    let (cluster, metrics) = (settings.cluster, &shared.metrics);
     let planner_settings = Settings {
         cluster: cluster.uid,
         namespace: cluster.namespace.clone(),
@@ -137,7 +106,9 @@ pub fn start<K: Kubernetes>(
         driver: PlannerDriver::new(planner_settings, keys.signing.map.clone(), keys.step),
         inventory,
         policy,
-        join_events,
+        settings: settings_receiver,
+        keyring,
+        shared: shared.clone(),
         store: Store {
             kubernetes: kubernetes.clone(),
             cluster: cluster.clone(),
@@ -146,17 +117,7 @@ pub fn start<K: Kubernetes>(
         deselected_pods: DeselectedPods::new(kubernetes.clone(), cluster.namespace.clone()),
         missing_pods: MissingPods::new(kubernetes, cluster.namespace.clone()),
         use_polls: UsePolls::new(routers, keys.operator_token()),
-        mesh_settings: MeshSettings {
-            map_key: keys.signing.map.clone(),
-            roots,
-            rotation,
-            credentials: certificate.shown(),
-            local: shared.local,
-            join_address: shared.join_address,
-            running: metrics.cells.clone(),
-        },
         meshes: BTreeMap::new(),
-        certificate,
         renewals: Certificates::new(shared.joins.lifetime()),
         reporter: Reporter::new(
             cluster.clone(),
@@ -167,21 +128,13 @@ pub fn start<K: Kubernetes>(
         ),
         cluster,
     };
-    let task = tokio::spawn(async move {
-        // It ends only when the cluster's task has dropped its channels.
-        let _ = task.run().await;
-    });
+    let task = tokio::spawn(task.run());
     let handle = CellHandle {
         status: status_receiver,
+        settings: changes,
         _task: AbortOnDropHandle::new(task),
     };
     Ok((handle, events_receiver))
-}
-
-fn random_seed() -> Result<[u8; 32], CellsError> {
-    let mut seed = [0; 32];
-    getrandom::fill(&mut seed).map_err(|error| IdentityError::Key(error.to_string()))?;
-    Ok(seed)
 }
 
 #[cfg(test)]

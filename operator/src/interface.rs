@@ -25,7 +25,9 @@ use slotmesh_map::map::Map;
 use slotmesh_mesh::load::{Loss, ServerProblem};
 use slotmesh_mesh::packet_loss::LossyPlace;
 pub use slotmesh_planner::driver::{RecordFailure, RecordList, RecordVersion, Recorded};
-use slotmesh_planner::{DeselectedPod, FrozenCause, PodFacts, Report, RotationWait};
+use slotmesh_planner::{
+    DeselectedPod, FrozenCause, Inheritance, PodFacts, Report, RotationStep, RotationWait,
+};
 use thiserror::Error;
 use tokio::sync::watch;
 use tokio_util::task::AbortOnDropHandle;
@@ -126,7 +128,7 @@ pub trait Kubernetes: Send + Sync + 'static {
     ) -> impl Future<Output = Result<RecordVersion, RecordFailure>> + Send;
 }
 
-/// The settings with which a cell starts.
+/// The settings of a cluster's cells. Only keys and heartbeat interval may change while they run.
 #[derive(Clone, Debug)]
 pub struct CellSettings {
     pub cluster: ClusterId,
@@ -137,8 +139,9 @@ pub struct CellSettings {
     /// Duration of the leases that voters grant; `None` where ownership is best effort. It never
     /// changes.
     pub lease_ms: Option<u32>,
-    /// Epoch of the cluster's first map: the Unix time of its creation, in seconds.
+    /// Epoch of the cluster's first map.
     pub first_epoch: Epoch,
+    pub inheritance: Inheritance,
     /// The places with packet loss that the status names.
     pub named_loss: Vec<slotmesh_api::PacketLoss>,
 }
@@ -231,6 +234,8 @@ pub struct CellStatus {
     pub packet_loss: Vec<LossyPlace>,
     /// Why a key rotation may not take its next step. It means nothing in the phase `Starting`.
     pub rotation_wait: Option<RotationWait>,
+    /// The step to which `rotation_wait` refers.
+    pub rotation_step: Option<RotationStep>,
 }
 
 impl CellStatus {
@@ -280,5 +285,19 @@ pub struct ServerLoss {
 pub struct CellHandle {
     /// The channel closes if the cells end by themselves, which only a bug can cause.
     pub status: watch::Receiver<CellStatus>,
+    pub(crate) settings: watch::Sender<CellSettings>,
     pub(crate) _task: AbortOnDropHandle<()>,
+}
+
+impl CellHandle {
+    /// Makes the cells go on with these keys and that interval. They forget nothing over it.
+    pub fn update(&self, keys: &Arc<ClusterKeys>, heartbeat_interval_ms: u32) {
+        self.settings.send_if_modified(|settings| {
+            let is_same = Arc::ptr_eq(&settings.keys, keys)
+                && settings.heartbeat_interval_ms == heartbeat_interval_ms;
+            settings.keys = keys.clone();
+            settings.heartbeat_interval_ms = heartbeat_interval_ms;
+            !is_same
+        });
+    }
 }

@@ -445,7 +445,7 @@ async fn await_admission(
                 responder.finish(&retry(RETRY_BUSY_MS, "many agents join at once")).await;
                 Outcome::certified("busy")
             }
-            // The cell is gone, because this operator no longer leads.
+            // This operator no longer leads, or has other keys by now. The agent asks again.
             Err(_) => {
                 responder.finish(&not_leader(leader)).await;
                 Outcome::certified("not_leader")

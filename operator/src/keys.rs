@@ -3,6 +3,7 @@
 //! are in use, it also holds them in memory: if somebody deletes or edits the Secrets, it writes
 //! them again ([`KeyStore::restore`]).
 
+mod epoch_ceilings;
 mod held;
 #[cfg(test)]
 mod released_tests;
@@ -11,6 +12,7 @@ mod shown;
 pub mod sweep;
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::time::SystemTime;
 
 use k8s_openapi::ByteString;
@@ -111,6 +113,11 @@ pub struct Stored {
 }
 
 impl Stored {
+    #[must_use]
+    pub fn is_empty(&self) -> bool {
+        self.ca.is_none() && self.map.is_none()
+    }
+
     /// Whether both exist and hold valid keys.
     #[must_use]
     pub fn are_complete(&self, cluster: &ClusterId) -> bool {
@@ -151,6 +158,7 @@ pub struct KeyStore {
     tenure: Tenure,
     held: Held,
     shown: Shown,
+    ceilings_turn: Arc<tokio::sync::Mutex<()>>,
 }
 
 impl KeyStore {
@@ -163,6 +171,7 @@ impl KeyStore {
             tenure,
             held: Held::default(),
             shown: Shown::default(),
+            ceilings_turn: Arc::default(),
         }
     }
 
@@ -321,14 +330,14 @@ impl KeyStore {
             .items)
     }
 
-    /// Deletes exactly this Secret, not another one that has taken its name since.
+    /// Deletes this Secret, unless it was changed or replaced since it was read.
     ///
     /// # Errors
     /// If the call to the API server fails.
     pub async fn remove<K: ResourceExt>(&self, secret: &K) -> Result<(), KeysError> {
         let parameters = DeleteParams::default().preconditions(Preconditions {
             uid: secret.uid(),
-            resource_version: None,
+            resource_version: secret.resource_version(),
         });
         let name = secret.name_any();
         match call::write(&self.tenure, self.secrets.delete(&name, &parameters)).await {

@@ -15,7 +15,8 @@
 //!   duration, unless it sees another holder. If a renewal succeeds by then, it goes on at once.
 //! * Operators that stand by also listen to the leader over QUIC, and take the Lease as soon as the
 //!   leader is gone. If they are wrong about that, two operators lead for a moment. That does no
-//!   harm, because each map is written by compare-and-swap.
+//!   harm, because each map is written by compare-and-swap. The one that lost the Lease then waits
+//!   longer before it takes it back.
 
 mod election;
 mod elector;

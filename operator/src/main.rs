@@ -135,6 +135,7 @@ async fn run(config: Config) -> Result<(), Failure> {
         join_address: config.join_address(),
         certificate: certificate.fingerprint(),
         changes: metrics.leader_changes.clone(),
+        needless_takeovers: metrics.needless_takeovers.clone(),
     };
     let mut elector = Elector::new(client.clone(), candidacy, times);
     let joins = Registry::of_a_candidate(config.certificate_lifetime, certificate);

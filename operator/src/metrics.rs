@@ -33,6 +33,8 @@ pub struct Metrics {
     pub leader: IntGauge,
     /// Number of times that the Lease passed to another holder.
     pub leader_changes: IntCounter,
+    /// Number of times that another operator took over while this one lived.
+    pub needless_takeovers: IntCounter,
     /// Cells that this operator runs.
     pub cells: IntGauge,
     pub(crate) epochs: IntCounter,
@@ -111,6 +113,10 @@ impl Metrics {
             leader_changes: counter(
                 "slotmesh_operator_leader_changes_total",
                 "Times that this operator saw the Lease pass to another holder.",
+            )?,
+            needless_takeovers: counter(
+                "slotmesh_operator_needless_takeovers_total",
+                "Times that another operator took the Lease from this one, which was only slow.",
             )?,
             cells: gauge("slotmesh_operator_cells", "Cells that this operator runs.")?,
             epochs: counter("slotmesh_operator_epochs_recorded_total", "Maps recorded.")?,

@@ -5,7 +5,9 @@
 //! The reconciler learns what a task knows from its [`Report`]. The task never waits for the
 //! reconciler.
 
+mod epochs;
 mod failover;
+mod inheritance;
 mod inputs;
 mod reachability;
 mod rotation;

@@ -68,6 +68,16 @@ impl Telemetry {
         self.refusals = refusals;
     }
 
+    pub(super) fn on_shared_tokens(&self, count: u64) {
+        if count > 0 {
+            self.metrics.shared_tokens.inc_by(count);
+            tracing::warn!(
+                next_step = "let the operator write maps: is it paused, or down?",
+                "no higher token is left, so a provisional owner shares one with the owner before"
+            );
+        }
+    }
+
     pub(super) fn on_links(&self, links: Links) {
         self.metrics.links.set(Some(links));
     }

@@ -240,6 +240,19 @@ groups:
             expire within 4 hours or have expired: {{ $value }}.
           runbook_url: docs/runbooks.md#slotmeshcertificatesexpiring
 
+      - alert: SlotMeshKeyRotationStuck
+        # A rotation takes some minutes. The range bridges a change of leaders.
+        expr: max by (cluster, namespace, gossipcluster) (last_over_time(slotmesh_cluster_rotating_keys[2m])) == 1
+        for: 30m
+        labels:
+          severity: warning
+        annotations:
+          summary: A rotation of secrets stands still.
+          description: >-
+            The rotation of the secrets of {{ $labels.namespace }}/{{ $labels.gossipcluster }} has not ended in 30
+            minutes, so the old ones may still be accepted.
+          runbook_url: docs/runbooks.md#slotmeshkeyrotationstuck
+
       - alert: SlotMeshNoOperatorLeads
         # Operators run and none leads; those of one Kubernetes cluster vanished within a day; none is found anywhere.
         expr: |
@@ -258,6 +271,19 @@ groups:
             No operator of SlotMesh has led for 5 minutes. Agents still answer and agree on deaths, but no
             agent can join and pods that start get no slots. Other alerts about clusters are silent meanwhile.
           runbook_url: docs/runbooks.md#slotmeshnooperatorleads
+
+      - alert: SlotMeshNeedlessTakeovers
+        # One may follow from a node that paused once.
+        expr: sum by (cluster, namespace) (increase(slotmesh_operator_needless_takeovers_total[1h])) > 2
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: Operators take the Lease from each other.
+          description: >-
+            Several times in the last hour, an operator in {{ $labels.namespace }} took over from a leader that was only
+            slow. Maps are late, and a leader that dies is replaced later than usual.
+          runbook_url: docs/runbooks.md#slotmeshneedlesstakeovers
 
       - alert: SlotMeshRecordsNotWritten
         # Conflicts are part of a change of leaders, and a record that somebody edited freezes its cluster.

@@ -12,7 +12,7 @@ use slotmesh_api::GossipCluster;
 use slotmesh_planner::{CAPACITY_DEFAULT, some};
 
 use crate::clusters::place;
-use crate::connection::Connection;
+use crate::connection::{Connection, FIELD_MANAGER};
 use crate::failure::Failure;
 use crate::ownership::{Cell, Owner};
 
@@ -20,7 +20,6 @@ use super::Change;
 
 /// Annotation of a node, or of a selected pod: weight of the owner, 0 drains it.
 pub const ANNOTATION_CAPACITY: &str = "slotmesh.dev/capacity";
-const FIELD_MANAGER: &str = "kubectl-slotmesh";
 
 /// A node or a pod.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -68,14 +68,16 @@ pub fn problems(cluster: &GossipCluster, now: Timestamp) -> Vec<Problem> {
     let unfinished = rotation.filter(|rotation| rotation.step != KeyRotationStep::Done);
     problems.extend(unfinished.map(|rotation| Problem {
         // Kubelets take minutes. Whatever else lasts long enough to be seen needs a person.
-        urgency: if rotation.waiting_for.is_empty() {
+        urgency: if rotation.stands_still(now) {
+            Urgency::Act
+        } else if rotation.waiting_for.is_empty() {
             Urgency::Look
         } else {
             Urgency::Wait
         },
         reason: "KeyRotation".to_owned(),
         message: rotate_keys::progress(rotation),
-        next: None,
+        next: rotation.stands_still(now).then(|| DOCTOR.to_owned()),
         since: None,
     }));
     problems.sort_by_key(|problem| problem.urgency);

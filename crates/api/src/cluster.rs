@@ -8,6 +8,7 @@ mod key_rotation;
 mod owners;
 mod packet_loss;
 mod quantity;
+mod quarantine;
 mod replication;
 mod router;
 mod slots_in_use;
@@ -30,6 +31,7 @@ pub use owners::{
 };
 pub use packet_loss::{PACKET_LOSS_ENTRIES_MAX, PacketLoss};
 pub use quantity::Quantity;
+pub use quarantine::{FAILED_PODS_MAX, QUARANTINES_MAX, QuarantineStatus};
 pub use replication::{AwaitedPod, HeldSlots, ReplicationStatus};
 pub use router::{
     MissingKey, OwnerProtocol, RouterCookieSpec, RouterKey, RouterServiceSpec, RouterSpec,

@@ -120,6 +120,7 @@ pub mod events {
     pub const APPLY_FAILED: &str = "ApplyFailed";
     pub const KEYS_RESTORED: &str = "KeysRestored";
     pub const KEY_ROTATION_STARTED: &str = "KeyRotationStarted";
+    pub const KEY_ROTATION_WITHDRAWN: &str = "KeyRotationWithdrawn";
     pub const KEYS_ROTATED: &str = "KeysRotated";
     pub const PACKET_LOSS: &str = "PacketLoss";
     pub const PACKET_LOSS_ENDED: &str = "PacketLossEnded";

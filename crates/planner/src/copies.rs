@@ -51,7 +51,7 @@ const STABLE_AFTER_CHANGES: Duration = Duration::from_secs(90);
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Copies {
     handovers: Handovers,
-    hold_clock: HoldClock,
+    pub(crate) hold_clock: HoldClock,
     /// Agents that were admitted a moment ago, and may not have reported on their pods yet.
     admitted: BTreeMap<MemberId, Instant>,
     /// The number of selected pods, and since when all of them are healthy.

@@ -29,8 +29,8 @@ use slotmesh_mesh::machine::Event;
 use slotmesh_mesh::time::Instant;
 
 use crate::{
-    Candidate, Changes, DeselectedPod, Inventory, Joining, MeshObservation, PlanError, Planner,
-    Policy, RotationStep, RouterAnswer, Settings, UsePoll, Write,
+    Candidate, Changes, DeselectedPod, Inheritance, Inventory, Joining, MeshObservation, PlanError,
+    Planner, Policy, RotationStep, RouterAnswer, Settings, UsePoll, Write,
 };
 
 pub use meshes::{ObservationRequest, Publication};
@@ -133,7 +133,7 @@ enum Step {
 
 /// Drives the planner of one cluster.
 ///
-/// Give it wall clock, policy and inventory. Then carry out each [`PlannerDriver::next_action`]
+/// Give it wall clock, policy, inventory and inheritance. Then carry out each [`PlannerDriver::next_action`]
 /// until [`Action::Wait`], pass on one input, and begin again. Inputs have to wait until
 /// [`PlannerDriver::takes_input`].
 #[derive(Debug)]
@@ -161,8 +161,7 @@ impl<Reply> PlannerDriver<Reply> {
     /// `rotation` is the step of the key rotation in which `map_key` signs.
     #[must_use]
     pub fn new(settings: Settings, map_key: Keypair, rotation: Option<RotationStep>) -> Self {
-        let mut planner = Planner::new(settings);
-        planner.set_rotation_step(rotation);
+        let planner = Planner::new(settings).with_rotation_step(rotation);
         Self {
             planner,
             policy: Policy::default(),
@@ -219,6 +218,34 @@ impl<Reply> PlannerDriver<Reply> {
     /// Tells the time since the Unix epoch. Repeat it, because somebody may set the machine's time.
     pub fn set_wall_clock(&mut self, now: Instant, unix: Duration) {
         self.planner.set_wall_clock(now, unix);
+    }
+
+    /// See [`Planner::inherit`].
+    pub fn inherit(&mut self, inheritance: Inheritance) {
+        self.planner.inherit(inheritance);
+    }
+
+    /// Goes on to the step of a key rotation in which `map_key` signs. All meshes are closed and
+    /// opened again. Agents that wait to be listed have certificates of the step before, so they
+    /// have to ask again.
+    pub fn set_keys(&mut self, now: Instant, map_key: Keypair, step: Option<RotationStep>) {
+        self.map_key = map_key;
+        self.planner.set_rotation_step(now, step);
+        for (uid, (key, _)) in std::mem::take(&mut self.joiners) {
+            self.planner.withdraw(uid, key);
+        }
+        let closed = Vec::from_iter(std::mem::take(&mut self.meshes));
+        self.actions.push_back(Action::Publish {
+            closed,
+            maps: Vec::new(),
+        });
+        let maps = Vec::from_iter(self.planner.maps().cloned());
+        self.publish(Vec::new(), &maps);
+    }
+
+    /// See [`Planner::set_heartbeat_interval`].
+    pub fn set_heartbeat_interval(&mut self, now: Instant, milliseconds: u32) {
+        self.planner.set_heartbeat_interval(now, milliseconds);
     }
 
     pub fn set_policy(&mut self, now: Instant, policy: Policy) {

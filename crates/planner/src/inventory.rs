@@ -68,6 +68,8 @@ pub struct SelectedPod {
     pub readiness_is_probed: bool,
     /// The pod is terminating, or is a Valkey server that is about to end with its node.
     pub ending: bool,
+    /// When the pod was deleted, if it was.
+    pub ending_since: Option<Instant>,
     /// When the grace period of a terminating pod ends: its deletionTimestamp. For a Valkey server
     /// on a node that is being removed, that of its agent if it is earlier.
     pub ends_at: Option<Instant>,

@@ -15,6 +15,7 @@ mod facts;
 #[cfg(any(test, feature = "fixtures"))]
 pub mod fixture;
 pub mod in_force;
+mod inheritance;
 mod inventory;
 pub mod load;
 mod members;
@@ -35,8 +36,9 @@ mod voters;
 mod write;
 
 pub use batch::BATCH;
+pub use inheritance::{Inheritance, QuarantinedSlots};
 pub use inventory::{CAPACITY_DEFAULT, Inventory, PodFacts, Readiness, SelectedPod, SelectedPods};
-pub use members::{Candidate, Joining};
+pub use members::{Candidate, Joining, LastMap};
 pub use observation::MeshObservation;
 pub use owners::deselected::DeselectedPod;
 pub use placement::fragments::TOKENS_MAX;

@@ -25,7 +25,7 @@ use crate::facts::Facts;
 
 use disposition::{Disposition, Dispositions};
 pub(crate) use roster::Roster;
-pub use roster::{Candidate, Joining};
+pub use roster::{Candidate, Joining, LastMap};
 
 /// Removes members according to their dispositions, and returns them. Failed members that keep
 /// their slots are marked as failed instead.

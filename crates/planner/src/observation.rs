@@ -74,6 +74,8 @@ impl MeshObservation {
 pub(crate) struct CellObservations {
     /// When this planner began to observe these members. Their statements arrive a moment later.
     pub(crate) began: Instant,
+    /// Until then the operator is still connecting to members that it has observed before.
+    reopens_until: Instant,
     pub(crate) failed: BTreeMap<MemberId, Instant>,
     verdict_is_complete: bool,
     pub(crate) owners: BTreeMap<Uid, (ProbeState, Instant)>,
@@ -111,12 +113,16 @@ impl CellObservations {
             let known = self.owners.get(uid).filter(|(known, _)| known == state);
             (*uid, known.copied().unwrap_or((*state, now)))
         });
+        // A probe result that has not arrived again yet does not mean that the pod is well.
+        let earlier = self.owners.iter().filter(|_| now < self.reopens_until);
+        let owners = earlier.map(|(uid, known)| (*uid, *known)).chain(owners);
         let unproven = observation.unproven.iter();
         let silent = unproven.clone().filter(|(_, time)| *time >= SILENT_AFTER);
         let disconnected_since =
             (!observation.reachable).then(|| self.disconnected_since.unwrap_or(now));
         Self {
             began: self.began,
+            reopens_until: self.reopens_until,
             failed: failed.collect(),
             verdict_is_complete: observation.verdict_is_complete,
             owners: owners.collect(),
@@ -235,6 +241,14 @@ impl Observations {
         if map.members.is_empty() || map.active().any(|member| member.incarnation == map.epoch) {
             observed.disconnected_since = None;
             observed.unreachable = false;
+        }
+    }
+
+    /// The operator has closed its connections to all members, and opens new ones.
+    pub(crate) fn reopen(&mut self, now: Instant) {
+        for observed in self.cells.values_mut() {
+            observed.began = now;
+            observed.reopens_until = now + PROBE_WAIT;
         }
     }
 

@@ -19,11 +19,12 @@ use crate::members::{Roster, disposition};
 use crate::observation::Observations;
 use crate::owners::deselected::Deselected;
 use crate::records::Records;
+use crate::rotation::Rotation;
 use crate::stages::Stages;
 use crate::usage::Usage;
 use crate::{
-    Candidate, Changes, DeselectedPod, Inventory, Joining, MeshObservation, PlanError, Policy,
-    Record, Report, RotationStep, RotationWait, RouterAnswer, Settings, UsePoll, Write,
+    Candidate, Changes, DeselectedPod, Inheritance, Inventory, Joining, MeshObservation, PlanError,
+    Policy, Record, Report, RotationStep, RotationWait, RouterAnswer, Settings, UsePoll, Write,
 };
 
 /// Pause after a plan that was refused.
@@ -149,6 +150,11 @@ impl Planner {
         }
     }
 
+    pub(crate) fn with_rotation_step(mut self, step: Option<RotationStep>) -> Self {
+        self.stages.rotation = Rotation::at(step);
+        self
+    }
+
     /// The newest map of each cell that has a record.
     pub fn maps(&self) -> impl Iterator<Item = &Arc<Map>> {
         self.inputs.records.all()
@@ -205,15 +211,30 @@ impl Planner {
         self.schedule_follow_up(now);
     }
 
-    /// Tells the step of the key rotation in which this planner runs. Call it before the records.
-    pub fn set_rotation_step(&mut self, step: Option<RotationStep>) {
-        self.stages.rotation.step = step;
+    /// Takes what the former leader knew beside the records. Call it before the first plan, and
+    /// after the inventory.
+    pub fn inherit(&mut self, inheritance: Inheritance) {
+        self.stages.inherit(&self.inputs.inventory, inheritance);
+    }
+
+    /// Tells the step of the key rotation whose keys sign from now on. The operator has opened its
+    /// end of each mesh anew with them, so for a moment the meshes show less than is known.
+    pub fn set_rotation_step(&mut self, now: Instant, step: Option<RotationStep>) {
+        self.stages.rotation = Rotation::at(step);
+        self.inputs.observations.reopen(now);
+        self.batch.begin(now);
     }
 
     /// Why a key rotation may not begin, or not go on to its next step; `None` if it may.
     #[must_use]
-    pub fn rotation_wait(&self) -> Option<RotationWait> {
-        self.stages.rotation.wait(&self.inputs.records)
+    pub fn rotation_wait(&self, now: Instant) -> Option<RotationWait> {
+        self.stages.rotation.wait(&self.inputs.at(now))
+    }
+
+    /// The next map of each cell has this interval.
+    pub fn set_heartbeat_interval(&mut self, now: Instant, milliseconds: u32) {
+        self.inputs.settings.heartbeat_interval_ms = milliseconds;
+        self.batch.begin(now);
     }
 
     /// The installed CRD does not keep what maps of a newer wire version contain.
@@ -280,6 +301,13 @@ impl Planner {
         let is_new_process = inputs.roster.speaks(candidate.uid, candidate.key).is_none();
         let joining = inputs.roster.join(now, &inputs.records, candidate);
         match joining {
+            Joining::Ahead => {
+                for (cell, version) in inputs.roster.witnessed_versions(&inputs.records) {
+                    inputs
+                        .records
+                        .observe_newer(&inputs.settings, &cell, version);
+                }
+            }
             Joining::Listed if !is_new_process => {}
             Joining::Waiting if !inputs.records.is_empty() && !inputs.has_departures() => {
                 self.batch.wait_for_joins(now);

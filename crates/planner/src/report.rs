@@ -12,7 +12,7 @@ use slotmesh_map::slot::SLOT_COUNT;
 use slotmesh_mesh::time::Instant;
 
 use crate::load::HotSlot;
-use crate::{HeldSlots, Replication, UnknownUse};
+use crate::{HeldSlots, QuarantinedSlots, Replication, UnknownUse};
 
 /// Names that a message lists.
 const NAMES_MAX: usize = 5;
@@ -50,6 +50,7 @@ pub struct Report {
     pub replication: Option<Replication>,
     /// The pods that are away and whose data is waited for, sorted by name.
     pub held: Vec<HeldSlots>,
+    pub quarantines: Vec<QuarantinedSlots>,
 }
 
 /// Slots that stay with a pod until their users are done.

@@ -7,16 +7,23 @@
 //! | `Retiring` | new | new | trusts only those |
 //!
 //! Any two neighbouring steps work together, and no step begins before all members are in the one
-//! before. The operator stores the step with the keys, and starts a new planner for each. So a step
-//! is like a change of leaders, and any operator can go on from it.
+//! before. The operator stores the step with the keys, so any operator can go on from it. A step
+//! changes nothing else that the planner knows.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
 use slotmesh_map::identity::MemberId;
+use slotmesh_map::map::{Map, Member};
 
 use crate::Write;
 use crate::draft::Draft;
-use crate::records::Records;
+use crate::facts::Facts;
+use crate::members::disposition::kubernetes_is_credible;
+
+/// How long a rotation waits for a living agent on a node that Kubernetes has lost. After the same
+/// time Kubernetes evicts the other pods of such a node.
+const LOST_NODE_WAIT: Duration = Duration::from_secs(300);
 
 /// A step of a key rotation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -65,13 +72,20 @@ pub enum RotationWait {
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Rotation {
     pub(crate) step: Option<RotationStep>,
-    /// The cells for which this planner has recorded a map, and so with its own keys.
+    /// The cells for which this planner has recorded a map with the keys of this step.
     written: BTreeSet<String>,
     /// By cell, the members that have confirmed the step.
     pub(crate) confirmed: BTreeMap<String, BTreeSet<MemberId>>,
 }
 
 impl Rotation {
+    pub(crate) fn at(step: Option<RotationStep>) -> Self {
+        Self {
+            step,
+            ..Self::default()
+        }
+    }
+
     fn needs_map(&self, cell: &str) -> bool {
         self.step == Some(RotationStep::Switching) && !self.written.contains(cell)
     }
@@ -97,7 +111,8 @@ impl Rotation {
     }
 
     /// Members that the map lists as failed are not waited for: they have to join again anyway.
-    pub(crate) fn wait(&self, records: &Records) -> Option<RotationWait> {
+    pub(crate) fn wait(&self, facts: &Facts<'_>) -> Option<RotationWait> {
+        let records = facts.records;
         if records.is_empty() || !records.are_trusted() {
             return Some(RotationWait::Records);
         }
@@ -116,8 +131,23 @@ impl Rotation {
             let confirmed = self.confirmed.get(&map.cell);
             map.active()
                 .filter(move |member| confirmed.is_none_or(|all| !all.contains(&member.id())))
+                .filter(|member| !is_given_up(facts, map, member))
         });
         let names: Vec<String> = awaited.map(|member| member.name.clone()).collect();
         (!names.is_empty()).then_some(RotationWait::Members(names))
     }
+}
+
+/// Whether the rotation goes on without a member, because its kubelet has long been silent and so
+/// will not deliver the keys. Voters are always waited for, because the leases depend on them.
+fn is_given_up(facts: &Facts<'_>, map: &Map, member: &Member) -> bool {
+    let unready_since = facts.roster.unready_since(member);
+    let is_voter = map
+        .leases
+        .as_ref()
+        .is_some_and(|leases| leases.voters.contains(&member.id()));
+    facts.node_is_lost(member)
+        && unready_since.is_some_and(|since| facts.now >= since + LOST_NODE_WAIT)
+        && kubernetes_is_credible(facts)
+        && !is_voter
 }

@@ -52,6 +52,16 @@ pub(crate) struct Sequence {
 }
 
 impl Sequence {
+    /// A sequence whose last victim got no successors.
+    pub(crate) fn stopped(slots: SlotSet, victims: Vec<Victim>, last_death: Instant) -> Self {
+        Self {
+            slots,
+            victims,
+            last_death,
+            has_unproven_successors: false,
+        }
+    }
+
     pub(crate) fn names(&self) -> Vec<String> {
         self.victims.iter().map(|(_, name)| name.clone()).collect()
     }

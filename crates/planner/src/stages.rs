@@ -62,7 +62,7 @@ use crate::records::Records;
 use crate::rotation::Rotation;
 use crate::sequence::DeathSequences;
 use crate::voters::Election;
-use crate::{Changes, LoadGain, PlanError, Policy, Write};
+use crate::{Changes, Inheritance, Inventory, LoadGain, PlanError, Policy, Write};
 use slotmesh_mesh::plan::{Move, Reach};
 
 /// Time after the first join for which the first map waits for agents that are still missing.
@@ -71,8 +71,8 @@ const FIRST_MAP_WAIT: Duration = Duration::from_secs(10);
 /// Time in which a pod that has got a lease answers the requests that waited for it.
 const WAITING_REQUESTS_TIME: Duration = Duration::from_secs(1);
 
-/// What the stages remember from round to round. None of it is needed for safety: a new operator
-/// starts with empty state.
+/// What the stages remember from round to round. A new operator has only its [`Inheritance`].
+/// `docs/operations.md` says what the loss of the rest costs, so add new state there too.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Stages {
     pub(crate) freezes: Freezes,
@@ -173,6 +173,16 @@ impl Stages {
         finish(writes, drafts)
     }
 
+    pub(crate) fn inherit(&mut self, inventory: &Inventory, inheritance: Inheritance) {
+        self.quarantine = Quarantine::inherited(inventory, inheritance.quarantines);
+        let waiting = inheritance.waiting_slots.iter();
+        let deadlines = waiting.filter_map(|wait| Some((wait.pod.clone(), wait.until?)));
+        self.slots_in_use.departures.inherited = deadlines.collect();
+        // They are reported on until the first round, which a paused cluster does not get.
+        self.slots_in_use.waiting = inheritance.waiting_slots;
+        self.copies.hold_clock.lacked_taker = inheritance.has_hold_without_end;
+    }
+
     /// Updates the state from a map that this planner has recorded.
     pub(crate) fn follow(&mut self, now: Instant, map: &Map, changes: &Changes) {
         self.sequences.follow(now, map, changes);
@@ -193,6 +203,9 @@ impl Stages {
             self.election.follow(facts.now, map);
         }
         self.load.follow_listed(facts, known);
+        if known.is_empty() {
+            self.history.taken_over_at = Some(facts.now);
+        }
         // Beside selected pods, a member that is listed as failed may have died alone.
         if facts.inventory.selected.is_none() {
             let members: Vec<_> = facts

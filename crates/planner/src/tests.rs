@@ -7,6 +7,8 @@ mod harness;
 mod loads;
 mod owners;
 mod plan;
+mod restore;
+mod rotation;
 mod sequence;
 mod successors;
 mod verdict_time;
@@ -51,6 +53,7 @@ fn candidate(n: u8, process: u8) -> Candidate {
         client_address: address(7402),
         capacity: 100,
         wire_version: WIRE_VERSION,
+        last_map: None,
     }
 }
 

@@ -8,10 +8,12 @@ use std::time::{Duration, SystemTime};
 
 use rcgen::{CertificateParams, DnType, KeyPair, SanType};
 use rustls_pki_types::{CertificateDer, PrivateKeyDer, PrivatePkcs8KeyDer};
-use slotmesh_map::identity::{Keypair, PublicKey, Uid};
+use slotmesh_map::identity::{Epoch, Keypair, PublicKey, Uid};
+use slotmesh_map::map::Map;
 use slotmesh_mesh::machine::PeerIdentity;
 use thiserror::Error;
 use x509_parser::certificate::X509Certificate;
+use x509_parser::certification_request::X509CertificationRequest;
 use x509_parser::extensions::GeneralName;
 use x509_parser::oid_registry::OID_SIG_ED25519;
 use x509_parser::prelude::FromDer;
@@ -82,7 +84,7 @@ pub fn certificate_key(keypair: &Keypair) -> Result<KeyPair, IdentityError> {
         .map_err(|error| IdentityError::Key(error.to_string()))
 }
 
-/// A certificate signing request for a member.
+/// A certificate signing request for a member that has had no map yet.
 ///
 /// # Errors
 /// When the library refuses the key.
@@ -91,12 +93,44 @@ pub fn signing_request(
     cluster: Uid,
     pod: Uid,
 ) -> Result<Vec<u8>, IdentityError> {
+    signing_request_after(None, keypair, cluster, pod)
+}
+
+/// A certificate signing request that names the newest map which the member has had, as
+/// `CELL/ERA/EPOCH`. That stands in the subject, because operators of every release accept any
+/// subject, while they refuse a join request with a field that they do not know.
+///
+/// # Errors
+/// When the library refuses the key.
+pub fn signing_request_after(
+    last_map: Option<&Map>,
+    keypair: &Keypair,
+    cluster: Uid,
+    pod: Uid,
+) -> Result<Vec<u8>, IdentityError> {
     let key = certificate_key(keypair)?;
-    let parameters = parameters(&member_uri(cluster, pod))?;
+    let mut parameters = parameters(&member_uri(cluster, pod))?;
+    if let Some(map) = last_map {
+        let name = format!("{}/{}/{}", map.cell, map.era, map.epoch);
+        parameters
+            .distinguished_name
+            .push(DnType::OrganizationalUnitName, name);
+    }
     let request = parameters
         .serialize_request(&key)
         .map_err(|error| IdentityError::Key(error.to_string()))?;
     Ok(request.der().to_vec())
+}
+
+/// Cell, era and epoch of the map that [`signing_request_after`] has named.
+#[must_use]
+pub fn last_map_of_request(request_der: &[u8]) -> Option<(String, (u32, Epoch))> {
+    let (_, request) = X509CertificationRequest::from_der(request_der).ok()?;
+    let subject = &request.certification_request_info.subject;
+    let name = subject.iter_organizational_unit().next()?.as_str().ok()?;
+    let (cell, version) = name.split_once('/')?;
+    let (era, epoch) = version.split_once('/')?;
+    Some((cell.to_owned(), (era.parse().ok()?, epoch.parse().ok()?)))
 }
 
 /// Parameters of a certificate with one URI.

@@ -7,6 +7,7 @@
 mod reach;
 
 use std::collections::BTreeMap;
+use std::io;
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
@@ -22,8 +23,8 @@ use slotmesh_map::join::{JoinRequest, JoinResponse};
 use slotmesh_map::limits;
 use slotmesh_mesh::machine::PeerIdentity;
 use thiserror::Error;
+use tokio::runtime;
 use tokio::sync::{Semaphore, mpsc, watch};
-use tokio_util::task::AbortOnDropHandle;
 
 use crate::endpoint::{self, Credentials, EndpointError};
 use crate::identity::{cluster_of_server_name, peer_of};
@@ -285,13 +286,13 @@ impl ResolvesServerCert for Certificates {
     }
 }
 
-/// The operator's side of the join port.
+/// The operator's side of the join port. It has a thread of its own, so that a leader whose other
+/// thread is busy is still heard by the operators that stand by.
 #[derive(Debug)]
 pub struct Listener {
     requests: mpsc::Receiver<Request>,
     leads: watch::Sender<bool>,
     address: SocketAddr,
-    _task: AbortOnDropHandle<()>,
     endpoint: Endpoint,
 }
 
@@ -313,18 +314,28 @@ impl Listener {
         tls.alpn_protocols = joins.into();
         tls.alpn_protocols.push(settings::ALPN_LEADER.to_vec());
         let config = endpoint::quic_server(tls)?;
-        let endpoint = endpoint::endpoint(address, EndpointConfig::default(), Some(config))?;
-        let bound = endpoint
-            .local_addr()
-            .map_err(|source| EndpointError::Bind { address, source })?;
         let (sender, requests) = mpsc::channel(REQUESTS_MAX);
         let (leads, leading) = watch::channel(false);
-        let task = tokio::spawn(listen(endpoint.clone(), sender, leading));
+        let (opened, open) = std::sync::mpsc::channel();
+        let serve = async move {
+            // An endpoint is driven by the runtime in which it is made.
+            match endpoint::endpoint(address, EndpointConfig::default(), Some(config)) {
+                Ok(endpoint) => {
+                    let _ = opened.send(Ok(endpoint.clone()));
+                    listen(&endpoint, sender, leading).await;
+                    let _ = tokio::time::timeout(CLOSE_TIMEOUT, endpoint.wait_idle()).await;
+                }
+                Err(error) => drop(opened.send(Err(error))),
+            }
+        };
+        let failed = |source| EndpointError::Bind { address, source };
+        run_on_own_thread(serve).map_err(failed)?;
+        let endpoint = open.recv().map_err(io::Error::other).map_err(failed)??;
+        let bound = endpoint.local_addr().map_err(failed)?;
         Ok(Self {
             requests,
             leads,
             address: bound,
-            _task: AbortOnDropHandle::new(task),
             endpoint,
         })
     }
@@ -358,8 +369,18 @@ impl Drop for Listener {
     }
 }
 
+fn run_on_own_thread(task: impl Future<Output = ()> + Send + 'static) -> io::Result<()> {
+    let thread = std::thread::Builder::new().name("join-port".to_owned());
+    let run = || match runtime::Builder::new_current_thread().enable_all().build() {
+        Ok(runtime) => runtime.block_on(task),
+        Err(error) => tracing::error!(%error, "the join port has no runtime"),
+    };
+    thread.spawn(run).map(drop)
+}
+
+/// Returns when the endpoint is closed.
 async fn listen(
-    endpoint: Endpoint,
+    endpoint: &Endpoint,
     requests: mpsc::Sender<Request>,
     leading: watch::Receiver<bool>,
 ) {

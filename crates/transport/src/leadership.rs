@@ -151,14 +151,15 @@ pub enum Gone {
 
 /// Calls `on_heard` when the leader at this address is heard, and returns when it is gone. If the
 /// leader was never heard, its silence means nothing. Then this function tries for ever, and the
-/// Lease has to expire.
+/// Lease has to expire. `longer_wait` says by how much the usual second of silence is extended.
 pub async fn watch_leader(
     local: IpAddr,
     leader: SocketAddr,
     fingerprint: Fingerprint,
+    longer_wait: impl Fn() -> Duration,
     on_heard: impl FnOnce(),
 ) -> Gone {
-    let mut connection = loop {
+    let hear = async || loop {
         match connect(local, leader, fingerprint).await {
             Ok(connection) => break connection,
             Err(error) => {
@@ -167,17 +168,15 @@ pub async fn watch_leader(
             }
         }
     };
+    let mut connection = hear().await;
     on_heard();
     loop {
         match listen(&connection.1).await {
             Gone::Resigned => return Gone::Resigned,
-            Gone::Silent => {
-                let second = timeout(SECOND_TRY, connect(local, leader, fingerprint)).await;
-                match second {
-                    Ok(Ok(next)) => connection = next,
-                    _ => return Gone::Silent,
-                }
-            }
+            Gone::Silent => match timeout(SECOND_TRY + longer_wait(), hear()).await {
+                Ok(next) => connection = next,
+                Err(_) => return Gone::Silent,
+            },
         }
     }
 }

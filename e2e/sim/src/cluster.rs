@@ -45,7 +45,7 @@ use agenda::Agenda;
 use agents::Request;
 use gossip::{Gossip, Notice, OperatorId};
 use incidents::Incident;
-use invariants::{Acting, Ledger, PlannedMove, TokenOwners};
+use invariants::{Acting, Ledger, PlannedMove, TokenOwners, Waits};
 pub use invariants::{Rule, Violation};
 use kubernetes::Kubernetes;
 pub use life::{Life, live};
@@ -130,6 +130,7 @@ struct Cluster {
     ledger: Ledger,
     acting: Acting,
     token_owners: TokenOwners,
+    waits: Waits,
     trace: Trace,
 }
 
@@ -161,6 +162,7 @@ impl Cluster {
             ledger: Ledger::default(),
             acting: Acting::default(),
             token_owners: TokenOwners::default(),
+            waits: Waits::default(),
             trace: Trace::new(traced),
         }
     }
@@ -231,6 +233,8 @@ impl Cluster {
             Due::Tick => {
                 self.agenda.push(self.now + self.tick, Due::Tick);
                 self.operators.send_all(&Message::Tick);
+                self.check_last_change()?;
+                self.disturb_waits();
                 self.rotate_keys()?;
                 self.poison_owner();
                 if self.setup.has_servers() {

@@ -10,7 +10,8 @@ use slotmesh_mesh::load::{LoadReport, ServerProblem};
 use slotmesh_mesh::packet_loss::LossyPlace;
 use slotmesh_planner::driver::WriteOutcome;
 use slotmesh_planner::{
-    Changes, FrozenCause, Inventory, KeyChange, Report, RotationWait, WaitCause, WaitingSlots, some,
+    Changes, FrozenCause, Inventory, KeyChange, Report, RotationStep, RotationWait, WaitCause,
+    WaitingSlots, some,
 };
 use slotmesh_transport::clock;
 use tokio::sync::{mpsc, watch};
@@ -53,6 +54,7 @@ pub(super) struct Reporter {
     losses: Losses,
     packet_loss: PacketLoss,
     pub(super) rotation_wait: Option<RotationWait>,
+    pub(super) rotation_step: Option<RotationStep>,
     /// The operator lacks a permission without which it cannot record maps.
     forbidden: Option<String>,
     /// Why the next map was not recorded.
@@ -88,6 +90,7 @@ impl Reporter {
             losses: Losses::default(),
             packet_loss: PacketLoss::inheriting(clock::now(), named_loss),
             rotation_wait: Some(RotationWait::Records),
+            rotation_step: None,
             forbidden: None,
             unrecorded: None,
             unreachable_routers: BTreeMap::new(),
@@ -202,6 +205,17 @@ impl Reporter {
             slotmesh_map::limits::MEMBERS_MAX
         );
         self.join_refused(pod, "CellFull", &message);
+    }
+
+    /// Reports that an agent has had a newer map than the record. The agent keeps waiting.
+    pub(super) fn is_ahead_of_record(&mut self, pod: &str) {
+        let message = format!(
+            "it has had a newer map than the record, as after a restore of etcd, so its tokens \
+             would fall; if no other agent confirms that, the cluster goes on without it. To let \
+             it forget its map: kubectl -n {} delete pod {pod}",
+            self.cluster.namespace
+        );
+        self.join_refused(pod, "AheadOfRecord", &message);
     }
 
     /// Logs and counts a recorded map, and emits its events.
@@ -389,6 +403,7 @@ impl Reporter {
             unrecorded: self.unrecorded.clone(),
             packet_loss: self.packet_loss.places.clone(),
             rotation_wait: self.rotation_wait.clone(),
+            rotation_step: self.rotation_step,
             planner: report,
         };
         status.members.sort_by(|a, b| a.name.cmp(&b.name));

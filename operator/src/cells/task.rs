@@ -2,6 +2,8 @@
 //! actions.
 
 use std::collections::BTreeMap;
+use std::convert::Infallible;
+use std::error::Error;
 use std::sync::Arc;
 use std::task::Poll;
 use std::time::SystemTime;
@@ -14,19 +16,20 @@ use slotmesh_planner::driver::{
 };
 use slotmesh_planner::{Candidate, Inventory, Joining, Policy};
 use slotmesh_transport::clock;
-use tokio::sync::{mpsc, oneshot, watch};
+use tokio::sync::{oneshot, watch};
 
-use crate::interface::{ClusterId, Kubernetes};
+use crate::interface::{CellSettings, ClusterId, Kubernetes};
 use crate::join::{Admission, JoinEvent};
 
-use super::certificate::Certificate;
 use super::deselected_pods::DeselectedPods;
-use super::mesh::{CellMesh, MeshSettings};
+use super::keyring::Keyring;
+use super::mesh::CellMesh;
 use super::missing_pods::MissingPods;
 use super::renewals::Certificates;
 use super::report::Reporter;
 use super::store::Store;
 use super::use_polls::UsePolls;
+use super::{CellsError, Shared};
 
 /// The way to an agent that has asked to join.
 type Reply = oneshot::Sender<Admission>;
@@ -36,24 +39,31 @@ pub(super) struct DriverTask<K> {
     pub(super) driver: PlannerDriver<Reply>,
     pub(super) inventory: watch::Receiver<Inventory>,
     pub(super) policy: watch::Receiver<Policy>,
-    pub(super) join_events: mpsc::Receiver<JoinEvent>,
+    pub(super) settings: watch::Receiver<CellSettings>,
+    pub(super) keyring: Keyring,
+    pub(super) shared: Shared,
     pub(super) store: Store<K>,
     pub(super) missing_pods: MissingPods<K>,
     pub(super) deselected_pods: DeselectedPods<K>,
     pub(super) use_polls: UsePolls,
-    pub(super) mesh_settings: MeshSettings,
     pub(super) meshes: BTreeMap<String, CellMesh>,
-    pub(super) certificate: Certificate,
     pub(super) renewals: Certificates,
     pub(super) reporter: Reporter,
 }
 
 impl<K: Kubernetes> DriverTask<K> {
-    /// Runs until the channels of inventory and policy are closed.
-    pub(super) async fn run(mut self) -> Result<(), watch::error::RecvError> {
+    /// Runs until the cluster's task drops its channels, or sends keys that cannot be used.
+    pub(super) async fn run(mut self) {
+        let Err(cause) = self.serve().await;
+        tracing::debug!(cluster = %self.cluster, %cause, "the cells end");
+    }
+
+    async fn serve(&mut self) -> Result<Infallible, Box<dyn Error + Send + Sync>> {
         self.tell_time();
         self.take_policy();
         self.take_inventory();
+        self.driver
+            .inherit(self.settings.borrow().inheritance.clone());
         let mut due = self.act().await;
         while !self.driver.takes_input() {
             sleep_until(due).await;
@@ -63,13 +73,14 @@ impl<K: Kubernetes> DriverTask<K> {
         tick.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
         loop {
             tokio::select! {
-                Some(event) = self.join_events.recv() => self.on_join_event(event),
+                Some(event) = self.keyring.join_events.recv() => self.on_join_event(event),
                 (cell, event) = next_event(&mut self.meshes) => {
                     self.driver.on_event(clock::now(), &cell, &event);
                     self.report_mesh_event(&cell, &event);
                 }
                 changed = self.inventory.changed() => changed.map(|()| self.take_inventory())?,
                 changed = self.policy.changed() => changed.map(|()| self.take_policy())?,
+                changed = self.settings.changed() => changed.map(|()| self.take_settings())??,
                 Some(uid) = self.missing_pods.next_gone() => {
                     self.driver.pod_gone(clock::now(), uid);
                 }
@@ -81,8 +92,8 @@ impl<K: Kubernetes> DriverTask<K> {
                         self.driver.end_use_poll(clock::now(), &poll, answers);
                     }
                 }
-                () = self.certificate.is_due() => {
-                    self.certificate.renew(&self.cluster, SystemTime::now());
+                () = self.keyring.certificate.is_due() => {
+                    self.keyring.certificate.renew(&self.cluster, SystemTime::now());
                 }
                 _ = tick.tick() => self.tick().await,
                 () = sleep_until(due) => {}
@@ -144,6 +155,21 @@ impl<K: Kubernetes> DriverTask<K> {
         self.driver.set_wall_clock(clock::now(), unix);
     }
 
+    fn take_settings(&mut self) -> Result<(), CellsError> {
+        let settings = self.settings.borrow_and_update().clone();
+        let (now, keys) = (clock::now(), settings.keys);
+        self.driver
+            .set_heartbeat_interval(now, settings.heartbeat_interval_ms);
+        if !Arc::ptr_eq(&keys, &self.keyring.keys) {
+            let inventory = self.inventory.clone();
+            self.keyring = Keyring::new(&self.cluster, keys.clone(), inventory, &self.shared)?;
+            self.use_polls.token = keys.operator_token();
+            self.driver
+                .set_keys(now, keys.signing.map.clone(), keys.step);
+        }
+        Ok(())
+    }
+
     fn take_policy(&mut self) {
         let policy = *self.policy.borrow_and_update();
         self.driver.set_policy(clock::now(), policy);
@@ -188,6 +214,7 @@ impl<K: Kubernetes> DriverTask<K> {
         match self.driver.join(clock::now(), candidate.clone(), reply) {
             Joining::Listed => return tracing::info!(%cluster, %pod, "certificate renewed"),
             Joining::Full => self.reporter.cell_is_full_for(pod),
+            Joining::Ahead => self.reporter.is_ahead_of_record(pod),
             Joining::Waiting => {}
         }
         tracing::info!(%cluster, %pod, node = %candidate.node, "agent asks to join");
@@ -216,7 +243,7 @@ impl<K: Kubernetes> DriverTask<K> {
         if let Some(mesh) = self.meshes.get_mut(cell) {
             mesh.publish(&signed).await;
         } else {
-            let settings = self.mesh_settings.clone();
+            let settings = self.keyring.mesh_settings.clone();
             let mesh = CellMesh::start(settings, signed.clone(), publication.is_successor);
             self.meshes.insert(cell.clone(), mesh);
         }
@@ -250,7 +277,8 @@ impl<K: Kubernetes> DriverTask<K> {
         let report = planner.report(clock::now());
         let unopened = self.meshes.values().find_map(CellMesh::unopened);
         self.reporter.knows_records = self.driver.knows_records();
-        self.reporter.rotation_wait = planner.rotation_wait();
+        self.reporter.rotation_wait = planner.rotation_wait(clock::now());
+        self.reporter.rotation_step = self.keyring.keys.step;
         self.reporter.unreachable_routers = self.use_polls.unreachable();
         self.reporter
             .report(report, &self.inventory.borrow(), unopened);

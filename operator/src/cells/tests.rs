@@ -2,13 +2,14 @@ use std::collections::BTreeSet;
 use std::net::Ipv4Addr;
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
-use slotmesh_map::identity::Uid;
+use slotmesh_map::identity::{Keypair, Uid};
 use slotmesh_map::map::Map;
 use slotmesh_map::seal::SealKey;
 use slotmesh_planner::PodFacts;
 use slotmesh_planner::fixture::map;
+use slotmesh_transport::authority::Authority;
 
 use crate::interface::ca::CaKey;
 use crate::interface::{
@@ -172,6 +173,7 @@ fn operator(store: &Arc<Store>, members_max: usize) -> Operator {
         heartbeat_interval_ms: 200,
         lease_ms: None,
         first_epoch: 1,
+        inheritance: slotmesh_planner::Inheritance::default(),
         named_loss: Vec::new(),
     };
     let shared = Shared {

@@ -39,7 +39,7 @@ pub(super) struct UsePolls {
     running: JoinSet<(UsePoll, Outcomes)>,
     call_offs: JoinSet<()>,
     /// Shows routers that a request to park comes from the operator.
-    token: String,
+    pub(super) token: String,
     failures: Failures,
 }
 

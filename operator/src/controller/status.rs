@@ -22,8 +22,8 @@ use std::collections::BTreeMap;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{Condition, Time};
 use slotmesh_api::conditions::{reasons, types};
 use slotmesh_api::{
-    AgentVersion, CellMode, CellSummary, GossipCluster, GossipClusterStatus, MapConvergence,
-    PlanSummary, names,
+    AgentVersion, CellMode, CellSummary, FAILED_PODS_MAX, GossipCluster, GossipClusterStatus,
+    MapConvergence, PlanSummary, QUARANTINES_MAX, QuarantineStatus, names,
 };
 use slotmesh_planner::{CellReport, DeadOwners, Restructuring};
 
@@ -231,6 +231,7 @@ fn fill(status: &mut GossipClusterStatus, cell: &CellStatus, known: &Known<'_>) 
     status.waiting_slots = slots_in_use::waiting_slots(cell);
     status.replication = replicas::replication(cell);
     status.held_slots = holds::held_slots(cell);
+    status.quarantines = quarantines(cell);
     status.packet_loss = cell.packet_loss.iter().map(packet_loss::entry).collect();
     status.plan = cell.planner.preview.as_ref().map(|plan| PlanSummary {
         parent_epoch: i64::try_from(plan.parent_epoch).unwrap_or(i64::MAX),
@@ -259,6 +260,25 @@ fn fill(status: &mut GossipClusterStatus, cell: &CellStatus, known: &Known<'_>) 
     };
     status.cells = cell.planner.cells.iter().map(summary).collect();
     status.cell_count = count(status.cells.len());
+}
+
+fn quarantines(cell: &CellStatus) -> Vec<QuarantineStatus> {
+    let quarantines = cell.planner.quarantines.iter().take(QUARANTINES_MAX);
+    let entries = quarantines.map(|quarantine| {
+        let earlier = quarantine.failed_pods.len().saturating_sub(FAILED_PODS_MAX);
+        QuarantineStatus {
+            slots: quarantine.slots.to_string(),
+            failed_pods: quarantine
+                .failed_pods
+                .iter()
+                .skip(earlier)
+                .cloned()
+                .collect(),
+            pod_uid: quarantine.pod.to_string(),
+            since: Time(cell.clock.second(quarantine.since)),
+        }
+    });
+    entries.collect()
 }
 
 fn convergence(spread: &crate::interface::MapConvergence) -> MapConvergence {

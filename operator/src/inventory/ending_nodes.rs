@@ -92,6 +92,7 @@ mod tests {
             readiness: Readiness::Ready,
             readiness_is_probed: true,
             ending: ends_at.is_some(),
+            ending_since: None,
             ends_at,
             workload: "StatefulSet/cache".into(),
             revision: String::new(),

@@ -5,6 +5,7 @@ use std::cell::LazyCell;
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::sync::Arc;
+use std::time::Duration;
 
 use k8s_openapi::api::core::v1::{Container, Pod, PodCondition};
 use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
@@ -209,6 +210,8 @@ fn facts(
     let (workload, revision) = made_from(pod);
     let annotation = pod.annotations().get(ANNOTATION_CAPACITY);
     let deletion = pod.metadata.deletion_timestamp.as_ref();
+    let grace = pod.metadata.deletion_grace_period_seconds;
+    let grace = grace.map(|seconds| Duration::from_secs(seconds.unsigned_abs()));
     let facts = SelectedPod {
         name: pod.name_any(),
         node,
@@ -221,6 +224,9 @@ fn facts(
         },
         readiness_is_probed: readiness_is_probed(pod),
         ending: deletion.is_some(),
+        ending_since: deletion
+            .zip(grace)
+            .map(|(at, grace)| clock.instant(at.0) - grace),
         ends_at: deletion.map(|at| clock.instant(at.0)),
         workload,
         revision,

@@ -6,9 +6,10 @@ use std::time::{Duration, SystemTime};
 use slotmesh_api::names;
 use slotmesh_map::identity::Uid;
 use slotmesh_map::join::JoinRequest;
-use slotmesh_planner::Candidate;
 use slotmesh_planner::PodFacts;
+use slotmesh_planner::{Candidate, LastMap};
 use slotmesh_transport::authority::{Authority, key_of_request};
+use slotmesh_transport::identity::last_map_of_request;
 
 use crate::interface::{ClusterId, Kubernetes, ReviewFailure, TokenFacts};
 
@@ -82,6 +83,8 @@ pub(super) async fn admit<K: Kubernetes>(
         capacity: pod.capacity,
         // The caller replaces it with the version that the connection negotiated.
         wire_version: 1,
+        last_map: last_map_of_request(&request.csr_der)
+            .map(|(cell, version)| LastMap { cell, version }),
     })
 }
 

@@ -13,7 +13,7 @@ use kube::api::{Patch, PatchParams};
 use parking_lot::Mutex;
 use serde_json::json;
 
-use crate::call;
+use crate::call::{self, CallError};
 use crate::interface::ClusterId;
 
 use super::rotation::Data;
@@ -131,6 +131,7 @@ impl KeyStore {
                 Some(_) => "edited",
                 None => "deleted",
             };
+            self.confirm_lead().await?;
             match self.recreate(&name, cluster, content, found).await {
                 Ok(written) => {
                     let version = written.resource_version();
@@ -164,6 +165,7 @@ impl KeyStore {
             self.held.insert(name, &found);
             return Ok(found);
         }
+        self.confirm_lead().await?;
         let mut data = held.data.clone();
         change(&mut data);
         let removed = held.data.keys().map(|name| (name, None));
@@ -180,6 +182,13 @@ impl KeyStore {
         let changed = call::write(&self.tenure, patch).await?;
         self.held.insert(name, &changed);
         Ok(changed)
+    }
+
+    /// Call it between reading a Secret and writing it. What looks like an edit may be a step of a
+    /// rotation that the next leader has taken, whose keys must not be lost.
+    async fn confirm_lead(&self) -> Result<(), CallError> {
+        let is_confirmed = self.tenure.is_confirmed().await;
+        is_confirmed.then_some(()).ok_or(CallError::NotLeader)
     }
 
     async fn recreate(

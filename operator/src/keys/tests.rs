@@ -1,6 +1,14 @@
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::time::Duration;
+
+use axum::http::{Method, Request, Response};
+use kube::client::Body;
 use slotmesh_map::identity::Uid;
+use tokio::time::Instant;
 
 use super::*;
+
+const SECOND: Duration = Duration::from_secs(1);
 
 fn cluster() -> ClusterId {
     ClusterId {
@@ -66,4 +74,39 @@ fn an_invalid_entry_is_named_with_the_next_command() {
     data.insert(SEAL_KEY.into(), ByteString(vec![1; 31]));
     let error = read_map_keys(&secret(data), &cluster()).err().unwrap();
     assert!(error.to_string().contains("no valid seal.key"), "{error}");
+}
+
+/// Returns how often an operator writes, when it takes a step of a rotation that another operator
+/// has begun too. Its tenure is valid all along.
+async fn writes_of_a_leader(is_deposed: bool) -> usize {
+    let held = secret(new_map_keys(&cluster()).unwrap());
+    let mut stored = held.clone();
+    let added = ("next.map.key".to_owned(), ByteString(vec![1]));
+    stored.data.as_mut().unwrap().extend([added]);
+    let writes = Arc::new(AtomicUsize::new(0));
+    let counted = writes.clone();
+    let service = tower::service_fn(move |request: Request<Body>| {
+        counted.fetch_add((request.method() != Method::GET).into(), Ordering::Relaxed);
+        let body = Body::from(serde_json::to_vec(&stored).unwrap());
+        async move { Ok::<_, kube::Error>(Response::new(body)) }
+    });
+    let (tenure, term) = (Tenure::none(), || {
+        Instant::now()..Instant::now() + 10 * SECOND
+    });
+    tenure.set(Some(term()));
+    let keys = KeyStore::new(Client::new(service, "system"), "system", tenure.clone());
+    keys.held.insert("keys", &held);
+    let next_renewal = async {
+        tokio::time::sleep(2 * SECOND).await;
+        tenure.set((!is_deposed).then(term));
+    };
+    let (changed, ()) = tokio::join!(keys.change("keys", BTreeMap::clear), next_renewal);
+    assert_eq!(changed.is_err(), is_deposed);
+    writes.load(Ordering::Relaxed)
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_leader_that_is_deposed_and_does_not_know_it_leaves_the_secrets_alone() {
+    assert_eq!(writes_of_a_leader(true).await, 0);
+    assert_eq!(writes_of_a_leader(false).await, 1);
 }

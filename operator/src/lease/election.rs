@@ -17,6 +17,9 @@ use thiserror::Error;
 /// Longest duration that is believed of a Lease that another process wrote, in seconds.
 const FOREIGN_LEASE_SECONDS_MAX: i32 = 600;
 
+/// A needless takeover makes this process more patient for this time.
+const TAKEOVER_REMEMBERED: Duration = Duration::from_secs(600);
+
 /// The times of an election.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Times {
@@ -115,6 +118,16 @@ struct Observed {
     since: Duration,
 }
 
+/// Another operator took the Lease from this one, which had only been slow.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct NeedlessTakeover {
+    /// How much longer than usual this process now waits for a leader that is silent. Leaders on a
+    /// starved machine would otherwise take turns, and each would begin its work anew.
+    pub longer_wait: Duration,
+    /// When it waits as usual again.
+    pub forgotten_at: Duration,
+}
+
 /// One candidate. Times are durations since an origin of the caller's monotonic clock.
 #[derive(Clone, Debug)]
 pub struct Election {
@@ -127,6 +140,7 @@ pub struct Election {
     stale: bool,
     /// When the last answer arrived that showed the Lease.
     answered_at: Duration,
+    needless_takeover: Option<NeedlessTakeover>,
 }
 
 impl Election {
@@ -140,6 +154,7 @@ impl Election {
             renewed_at: None,
             stale: true,
             answered_at: Duration::ZERO,
+            needless_takeover: None,
         }
     }
 
@@ -157,6 +172,18 @@ impl Election {
     pub fn leads_until(&self) -> Option<Duration> {
         self.renewed_at
             .map(|renewed| renewed + self.times.renew_deadline)
+    }
+
+    /// When the last successful write was sent, while this process holds the Lease.
+    #[must_use]
+    pub fn renewed_at(&self) -> Option<Duration> {
+        self.renewed_at
+    }
+
+    /// The last time that this process lost the Lease although it had not run out.
+    #[must_use]
+    pub fn needless_takeover(&self) -> Option<NeedlessTakeover> {
+        self.needless_takeover
     }
 
     /// When a process that cannot renew the Lease stops its cells; `None` if it has seen another
@@ -218,7 +245,17 @@ impl Election {
         if view.holder == self.identity {
             return Step::Write(self.renewal(view));
         }
-        self.renewed_at = None;
+        let silence = self.renewed_at.take().map(|at| now.saturating_sub(at));
+        if let Some(silence) = silence.filter(|silence| *silence < self.times.lease) {
+            let last = self
+                .needless_takeover
+                .filter(|last| now < last.forgotten_at);
+            let doubled = last.map_or(Duration::ZERO, |last| 2 * last.longer_wait);
+            self.needless_takeover = Some(NeedlessTakeover {
+                longer_wait: silence.max(doubled).min(self.times.lease),
+                forgotten_at: now + TAKEOVER_REMEMBERED,
+            });
+        }
         let expired = now.saturating_sub(*since) >= self.keeps_away(view);
         if view.holder.is_empty() || expired || holder_is_gone {
             Step::Write(Intent {

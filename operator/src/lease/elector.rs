@@ -22,7 +22,7 @@ use tracing::{debug, info, warn};
 
 use crate::call::{self, CallError};
 
-use super::election::{Election, Intent, LeaseView, Role, Step, Times};
+use super::election::{Election, Intent, LeaseView, NeedlessTakeover, Role, Step, Times};
 use super::holder::{HolderWatch, join_address};
 use super::tenure::Tenure;
 
@@ -61,6 +61,8 @@ pub struct Candidacy {
     pub certificate: Fingerprint,
     /// Counts how often the Lease was seen to pass to another holder.
     pub changes: IntCounter,
+    /// Counts how often another operator took the Lease from this one before it had run out.
+    pub needless_takeovers: IntCounter,
 }
 
 /// A candidate for one Lease.
@@ -74,6 +76,7 @@ pub struct Elector {
     join_address: SocketAddr,
     certificate: Fingerprint,
     changes: IntCounter,
+    needless_takeovers: IntCounter,
     /// Address at which another leader answers joins.
     leader: watch::Sender<Option<SocketAddr>>,
     holder: HolderWatch,
@@ -109,6 +112,7 @@ impl Elector {
             join_address: candidacy.join_address,
             certificate: candidacy.certificate,
             changes: candidacy.changes,
+            needless_takeovers: candidacy.needless_takeovers,
             leader: watch::channel(None).0,
             holder: HolderWatch::new(candidacy.join_address.ip()),
             newest: 0,
@@ -190,14 +194,14 @@ impl Elector {
             let deadline = self.origin + tenure_ends.unwrap_or(gives_up_at);
             self.advance(Some(deadline)).await;
         }
-        self.tenure.set_end(None);
+        self.tenure.set(None);
         warn!(lease = %self.name, "leading no longer");
     }
 
     /// Gives up the Lease, so that the next leader need not wait until it runs out. Call this when
     /// everything that writes has stopped.
     pub async fn release(&mut self) {
-        self.tenure.set_end(None);
+        self.tenure.set(None);
         self.calls.clear();
         let Some(view) = self.election.resign() else {
             return;
@@ -235,8 +239,9 @@ impl Elector {
             self.next_attempt = Instant::now() + self.times.retry;
             self.send(self.election.attempt(), STEPS_PER_ATTEMPT_MAX);
         }
-        let end = self.election.leads_until();
-        self.tenure.set_end(end.map(|end| self.origin + end));
+        let term = self.election.renewed_at().zip(self.election.leads_until());
+        self.tenure
+            .set(term.map(|(begin, end)| self.origin + begin..self.origin + end));
     }
 
     fn send(&mut self, step: Step, steps_left: usize) {
@@ -296,7 +301,12 @@ impl Elector {
                 self.note(lease.as_ref());
                 let view = lease.as_ref().map(view);
                 let is_gone = self.holder.is_gone() || call.holder_is_deleted;
+                let known = self.election.needless_takeover();
                 let step = self.election.on_read(now, view, is_gone);
+                let takeover = self.election.needless_takeover();
+                if let Some(takeover) = takeover.filter(|_| takeover != known) {
+                    self.on_needless_takeover(takeover);
+                }
                 self.send(step, call.steps_left);
             }
             (Some(_), Err(error)) if matches!(error.code(), Some(404 | 409)) => {
@@ -312,6 +322,18 @@ impl Elector {
                 }
             }
         }
+    }
+
+    fn on_needless_takeover(&self, takeover: NeedlessTakeover) {
+        warn!(
+            longer_wait = ?takeover.longer_wait,
+            next_step = "give the operators more CPU, and check the network between them",
+            "another operator took over because this one was not heard; this one waits longer \
+             before it does the same"
+        );
+        self.needless_takeovers.inc();
+        let until = self.origin + takeover.forgotten_at;
+        self.holder.wait_longer(takeover.longer_wait, until);
     }
 
     fn lease(&self, intent: &Intent) -> Lease {

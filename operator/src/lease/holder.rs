@@ -2,11 +2,13 @@
 //! ([`slotmesh_transport::leadership`]).
 
 use std::net::{IpAddr, SocketAddr};
+use std::time::Duration;
 
 use k8s_openapi::api::coordination::v1::Lease;
 use slotmesh_api::names::{ANNOTATION_JOIN_ADDRESS, ANNOTATION_LEADER_CERTIFICATE};
 use slotmesh_transport::leadership::{Fingerprint, Gone, watch_leader};
 use tokio::sync::watch;
+use tokio::time::Instant;
 use tokio_util::task::AbortOnDropHandle;
 
 /// One process that leads.
@@ -50,6 +52,8 @@ pub(super) struct HolderWatch {
     watched: Option<(Holder, AbortOnDropHandle<()>)>,
     contact: watch::Sender<Contact>,
     contact_changes: watch::Receiver<Contact>,
+    /// How much longer than usual a holder may be silent, and until when that holds.
+    longer_wait: watch::Sender<(Duration, Instant)>,
 }
 
 impl HolderWatch {
@@ -60,6 +64,7 @@ impl HolderWatch {
             watched: None,
             contact,
             contact_changes,
+            longer_wait: watch::Sender::new((Duration::ZERO, Instant::now())),
         }
     }
 
@@ -74,6 +79,11 @@ impl HolderWatch {
         self.contact.send_replace(Contact::None);
         let Some(holder) = holder else { return };
         let (local, contact) = (self.local, self.contact.clone());
+        let longer_wait = self.longer_wait.subscribe();
+        let longer_wait = move || match *longer_wait.borrow() {
+            (wait, until) if Instant::now() < until => wait,
+            _ => Duration::ZERO,
+        };
         let task = tokio::spawn(async move {
             let Holder {
                 address,
@@ -82,7 +92,7 @@ impl HolderWatch {
             let on_heard = || {
                 contact.send_replace(Contact::Heard);
             };
-            match watch_leader(local, address, fingerprint, on_heard).await {
+            match watch_leader(local, address, fingerprint, longer_wait, on_heard).await {
                 Gone::Resigned => tracing::info!(leader = %address, "the leader resigned"),
                 Gone::Silent => {
                     tracing::warn!(leader = %address, "the leader is not heard any more")
@@ -91,6 +101,11 @@ impl HolderWatch {
             contact.send_replace(Contact::Lost);
         });
         self.watched = Some((holder, AbortOnDropHandle::new(task)));
+    }
+
+    /// Lets each holder be silent for that much longer than usual, until that time.
+    pub(super) fn wait_longer(&self, by: Duration, until: Instant) {
+        self.longer_wait.send_replace((by, until));
     }
 
     /// Whether the holder is known to be gone.

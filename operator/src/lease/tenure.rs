@@ -1,30 +1,42 @@
 //! The time during which this operator may write.
 
-use std::sync::Arc;
+use std::ops::Range;
 
-use parking_lot::Mutex;
+use tokio::sync::watch;
 use tokio::time::Instant;
 
 /// The time for which the Lease was last renewed. Clones share one end, which each renewal moves
 /// on. It is checked before every write, so that a process that was paused beyond its Lease writes
 /// nothing when it wakes up.
 #[derive(Clone, Debug)]
-pub struct Tenure(Arc<Mutex<Option<Instant>>>);
+pub struct Tenure(watch::Sender<Option<Range<Instant>>>);
 
 impl Tenure {
     /// A tenure that has not begun.
     #[must_use]
     pub fn none() -> Self {
-        Self(Arc::default())
+        Self(watch::Sender::default())
     }
 
     /// Whether this operator may write now.
     #[must_use]
     pub fn is_valid(&self) -> bool {
-        self.0.lock().is_some_and(|end| Instant::now() < end)
+        let term = self.0.borrow();
+        term.as_ref().is_some_and(|term| Instant::now() < term.end)
     }
 
-    pub(crate) fn set_end(&self, end: Option<Instant>) {
-        *self.0.lock() = end;
+    /// Waits for a renewal that is sent from now on, and returns whether there was one. If so, no
+    /// other operator has led in the meantime. [`Tenure::is_valid`] does not prove that, because
+    /// operators take the Lease early from a leader that they do not hear.
+    pub async fn is_confirmed(&self) -> bool {
+        let (asked_at, mut terms) = (Instant::now(), self.0.subscribe());
+        let renewal = terms.wait_for(|term| term.as_ref().is_none_or(|term| term.start > asked_at));
+        let renewal = tokio::time::timeout(crate::call::TIMEOUT, renewal).await;
+        matches!(renewal, Ok(Ok(term)) if term.is_some())
+    }
+
+    /// `term` begins when the last successful renewal was sent.
+    pub(crate) fn set(&self, term: Option<Range<Instant>>) {
+        self.0.send_replace(term);
     }
 }

@@ -3,7 +3,7 @@
 
 use prometheus::{GaugeVec, IntCounterVec, IntGaugeVec, Opts, Registry};
 use slotmesh_api::conditions::{reasons, types};
-use slotmesh_api::{GossipClusterStatus, PacketLoss, ReplicationStatus};
+use slotmesh_api::{GossipClusterStatus, KeyRotationStep, PacketLoss, ReplicationStatus};
 
 use crate::interface::ClusterId;
 
@@ -52,7 +52,7 @@ impl Shown<'_> {
     }
 }
 
-const GAUGES: [Gauge; 18] = [
+const GAUGES: [Gauge; 19] = [
     (
         "slotmesh_cluster_ready",
         "1 while every slot has a live owner and, with spec.router, a router is available \
@@ -124,6 +124,16 @@ const GAUGES: [Gauge; 18] = [
         "slotmesh_cluster_held_slots",
         "Slots that nobody serves, because they wait for a pod to return with its disk.",
         |cluster| number(cluster.status.held_slots.as_ref().map(|held| held.slots)),
+    ),
+    (
+        "slotmesh_cluster_rotating_keys",
+        "1 while a rotation of the secrets is asked for, and not done.",
+        |cluster| {
+            let mut rotation = cluster.status.key_rotation.iter();
+            rotation
+                .any(|rotation| rotation.step != KeyRotationStep::Done)
+                .into()
+        },
     ),
     (
         "slotmesh_cluster_replicas",

@@ -25,6 +25,8 @@ use crate::inventory::{
 use crate::views::SelectedView;
 use crate::wall_clock::WallClock;
 
+use super::epochs::Epochs;
+
 /// What the inventory of one cluster is made from, beside the views that all clusters share.
 #[derive(Debug, Default)]
 pub(super) struct Sources {
@@ -92,6 +94,7 @@ impl Sources {
         cluster: &GossipCluster,
         id: &ClusterId,
         voters: &[MemberId],
+        epochs: Epochs,
     ) -> Option<Inventory> {
         let views = &context.views;
         let nodes = views.nodes.read();
@@ -126,12 +129,9 @@ impl Sources {
             next.ended
                 .extend(proven.into_iter().map(|uid| (uid, Epoch::MAX)));
         }
-        // An agent is ready only once it has a map. An epoch from before the cluster's creation
-        // proves nothing: that status was restored from a backup.
-        let status = cluster.status.as_ref();
-        let epoch = status.and_then(|status| Epoch::try_from(status.epoch?).ok());
+        // An agent is ready only once it has a map.
         next.had_map =
-            epoch >= Some(first_epoch(cluster)) || next.pods.values().any(|pod| pod.ready);
+            epochs.own_status(cluster).is_some() || next.pods.values().any(|pod| pod.ready);
         next.records = views.records.of(&name);
         self.unclear_capacities = unclear_capacities(&next, &nodes);
         Some(next)
@@ -143,13 +143,6 @@ fn start_view(context: &Context, id: &ClusterId, selector: &Selector) -> Selecte
     let (name, changes) = (id.namespaced_name(), context.views.changes.clone());
     let notify = move || changes.notify(name.clone());
     SelectedView::start(&context.client, &id.namespace, selector, notify)
-}
-
-/// The epoch of a cluster's first map: the Unix time of its creation, in seconds.
-pub(super) fn first_epoch(cluster: &GossipCluster) -> Epoch {
-    let created = cluster.metadata.creation_timestamp.as_ref();
-    let seconds = created.and_then(|time| Epoch::try_from(time.0.as_second()).ok());
-    seconds.unwrap_or(1).max(1)
 }
 
 /// What the operator may do with the cells of a cluster.

@@ -3,8 +3,12 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use kube::Resource;
-use slotmesh_api::conditions::events::{KEY_ROTATION_STARTED, KEYS_ROTATED};
+use slotmesh_api::conditions::events::{
+    KEY_ROTATION_STARTED, KEY_ROTATION_WITHDRAWN, KEYS_ROTATED,
+};
+use slotmesh_api::names::ANNOTATION_ROTATE_KEYS;
 use slotmesh_api::{AWAITED_MEMBERS_MAX, GossipCluster, KeyRotationStatus, KeyRotationStep};
 use slotmesh_planner::{RotationStep, RotationWait, some};
 use tokio_util::task::AbortOnDropHandle;
@@ -12,6 +16,7 @@ use tokio_util::task::AbortOnDropHandle;
 use crate::context::Context;
 use crate::events;
 use crate::interface::{ClusterId, ClusterKeys};
+use crate::wall_clock::WallClock;
 
 /// Pause after a step could not be stored.
 const RETRY: Duration = Duration::from_secs(5);
@@ -22,6 +27,8 @@ pub(super) struct Rotation {
     write: Option<AbortOnDropHandle<Result<ClusterKeys, String>>>,
     /// Why the last write failed.
     failure: Option<String>,
+    /// The status that was last returned; `None` before the first time.
+    last: Option<Option<KeyRotationStatus>>,
 }
 
 impl Rotation {
@@ -34,7 +41,17 @@ impl Rotation {
         keys: &Arc<ClusterKeys>,
         wait: Option<&RotationWait>,
     ) -> Option<KeyRotationStatus> {
-        let mut status = status(cluster, keys, wait)?;
+        let stored = || cluster.status.as_ref()?.key_rotation.clone();
+        let last = self.last.take().unwrap_or_else(stored);
+        let next = status(cluster, keys, wait, last.as_ref());
+        // A request that is being stored can no longer be withdrawn.
+        if let Some(last) = last.filter(|_| self.write.is_none())
+            && is_withdrawn(&last, next.as_ref())
+        {
+            report_withdrawal(context, cluster, &last.request);
+        }
+        self.last = Some(next.clone());
+        let mut status = next?;
         if status.step == KeyRotationStep::Done {
             return Some(status);
         }
@@ -76,6 +93,23 @@ impl Rotation {
     }
 }
 
+/// Whether a request that was waiting has been taken back. A newer request stands for it.
+fn is_withdrawn(last: &KeyRotationStatus, next: Option<&KeyRotationStatus>) -> bool {
+    last.step == KeyRotationStep::Pending
+        && next
+            .is_none_or(|next| next.step == KeyRotationStep::Done && next.request != last.request)
+}
+
+fn report_withdrawal(context: &Context, cluster: &GossipCluster, request: &str) {
+    let note = format!(
+        "the request {request:?} was taken back before it began, so the keys stay; if a GitOps \
+         tool has put the annotation {ANNOTATION_ROTATE_KEYS} back, change it in Git"
+    );
+    let event = events::warning(KEY_ROTATION_WITHDRAWN, "Rotate", note);
+    let (recorder, about) = (context.recorder.clone(), cluster.object_ref(&()));
+    tokio::spawn(async move { recorder.publish(&event, &about).await });
+}
+
 fn event_of(step: Option<RotationStep>) -> Option<events::Event> {
     let (reason, note) = match step {
         Some(RotationStep::Publishing) => (
@@ -98,6 +132,7 @@ fn status(
     cluster: &GossipCluster,
     keys: &ClusterKeys,
     wait: Option<&RotationWait>,
+    last: Option<&KeyRotationStatus>,
 ) -> Option<KeyRotationStatus> {
     let begun = keys.request.as_deref();
     let asked = cluster.key_rotation_request();
@@ -129,7 +164,12 @@ fn status(
             )
         }
     };
+    let known = last
+        .filter(|last| last.step == step)
+        .and_then(|last| last.since.clone());
+    let now = || Time(WallClock::default().second(slotmesh_transport::clock::now()));
     Some(KeyRotationStatus {
+        since: (step != KeyRotationStep::Done).then(|| known.unwrap_or_else(now)),
         request: request.unwrap_or_default().to_owned(),
         step,
         message,

@@ -5,22 +5,33 @@ use std::sync::Arc;
 use kube::{Resource, ResourceExt};
 use slotmesh_api::GossipCluster;
 use slotmesh_api::names::ANNOTATION_ACCEPT_KEY_LOSS;
+use slotmesh_map::identity::Epoch;
 
 use crate::context::Context;
 use crate::error::Error;
 use crate::interface::{ClusterId, ClusterKeys};
-use crate::keys::WhenMissing;
+use crate::keys::{KeysError, WhenMissing};
 use crate::kubernetes::RecordContext;
 
-/// Returns the cluster's keys, and makes them for a new cluster. `None` while a cluster that has no
+/// What the operator's Secrets hold about a cluster.
+pub(super) struct Loaded {
+    pub(super) keys: Arc<ClusterKeys>,
+    /// The keys were made just now, so the cluster has had no map.
+    pub(super) is_new: bool,
+    pub(super) epoch_ceiling: Epoch,
+}
+
+/// Reads the cluster's keys, and makes them for a new cluster. `None` while a cluster that has no
 /// keys yet is paused.
 pub(super) async fn load(
     context: &Context,
     cluster: &GossipCluster,
     id: &ClusterId,
-) -> Result<Option<Arc<ClusterKeys>>, Error> {
+) -> Result<Option<Loaded>, Error> {
     // A new leader may have deaths to record, so existing keys cost it only one round trip.
-    let stored = context.keys.read(id).await?;
+    let (stored, ceiling) = tokio::join!(context.keys.read(id), context.keys.epoch_ceiling(id));
+    let (stored, epoch_ceiling) = (stored?, ceiling.map_err(KeysError::Call)?);
+    let had_no_keys = stored.is_empty();
     let mut missing = WhenMissing::Refuse;
     if !stored.are_complete(id) {
         missing = when_missing(context, cluster, id).await?;
@@ -29,12 +40,17 @@ pub(super) async fn load(
         }
     }
     let keys = Arc::new(context.keys.complete(id, stored, missing).await?);
+    let is_new = had_no_keys && missing == WhenMissing::Create;
     use_for_records(context, cluster, id, keys.clone());
     // Records that a lost key sealed get the new seal before the cells read them.
     if let Some(era) = keys.seals_from_era {
         context.api.reseal(id, era).await?;
     }
-    Ok(Some(keys))
+    Ok(Some(Loaded {
+        keys,
+        is_new,
+        epoch_ceiling,
+    }))
 }
 
 /// Makes all further calls open and seal the cluster's records with these keys.

@@ -18,10 +18,11 @@ use crate::error::Error;
 use crate::failover::Failover;
 use crate::interface::{CellHandle, CellPhase, CellSettings, ClusterId, ClusterKeys, RouterPods};
 
-use super::inputs::{Sources, first_epoch, policy_of};
+use super::epochs::{self, Epochs};
+use super::inputs::{Sources, policy_of};
 use super::reachability::Reachability;
 use super::rotation::Rotation;
-use super::{Report, Reports, failover, secrets};
+use super::{Report, Reports, failover, inheritance, secrets};
 
 /// Pause after a failure.
 const RETRY: Duration = Duration::from_secs(5);
@@ -37,6 +38,7 @@ pub(super) async fn run(
         context,
         id,
         keys: None,
+        epochs: Epochs::default(),
         sources: Sources::default(),
         inventory: watch::Sender::default(),
         policy: watch::Sender::default(),
@@ -65,6 +67,7 @@ struct ClusterRuntime {
     context: Arc<Context>,
     id: ClusterId,
     keys: Option<Arc<ClusterKeys>>,
+    epochs: Epochs,
     sources: Sources,
     inventory: watch::Sender<Inventory>,
     policy: watch::Sender<Policy>,
@@ -78,9 +81,9 @@ struct ClusterRuntime {
 /// The running cells of a cluster.
 struct Cells {
     handle: CellHandle,
-    heartbeat_interval_ms: i32,
     /// Writes their events to the API server.
     _events: AbortOnDropHandle<()>,
+    _epoch_ceiling: AbortOnDropHandle<()>,
 }
 
 impl ClusterRuntime {
@@ -91,7 +94,10 @@ impl ClusterRuntime {
             // The selected pods are listed while the keys are read. An error is reported below.
             let _ = self.sources.watch(&self.context, &cluster, &self.id);
             match secrets::load(&self.context, &cluster, &self.id).await {
-                Ok(Some(keys)) => self.keys = Some(keys),
+                Ok(Some(loaded)) => {
+                    self.epochs = Epochs::of(&cluster, &loaded);
+                    self.keys = Some(loaded.keys);
+                }
                 without_keys => {
                     return Some(Report {
                         generation: cluster.metadata.generation,
@@ -111,7 +117,11 @@ impl ClusterRuntime {
         }
         let forbidden = cells.as_ref().and_then(|cells| cells.forbidden.clone());
         let wait = match &cells {
-            Some(cells) if cells.phase != CellPhase::Starting => cells.rotation_wait.as_ref(),
+            Some(cells)
+                if cells.phase != CellPhase::Starting && cells.rotation_step == keys.step =>
+            {
+                cells.rotation_wait.as_ref()
+            }
             _ => Some(&RotationWait::Records),
         };
         let key_rotation = self
@@ -136,10 +146,9 @@ impl ClusterRuntime {
         })
     }
 
-    /// Goes on to the next step of a key rotation. The next update starts the cells with its keys.
+    /// Goes on to the next step of a key rotation. The next update passes its keys to the cells.
     fn change_keys(&mut self, next: Option<ClusterKeys>) {
         if let Some((cluster, keys)) = self.cluster().zip(next.map(Arc::new)) {
-            self.cells = None;
             secrets::use_for_records(&self.context, &cluster, &self.id, keys.clone());
             self.keys = Some(keys);
         }
@@ -165,7 +174,10 @@ impl ClusterRuntime {
             .map(|cells| cells.handle.status.borrow());
         let voters = status.map(|status| status.planner.leases.voters.clone());
         let voters = voters.unwrap_or_default();
-        match self.sources.inventory(context, cluster, id, &voters) {
+        match self
+            .sources
+            .inventory(context, cluster, id, &voters, self.epochs)
+        {
             Some(inventory) => send_if_changed(&self.inventory, inventory),
             // While the pods of a new selector are listed, the previous inventory stays in force.
             None if self.cells.is_some() => {}
@@ -182,15 +194,14 @@ impl ClusterRuntime {
         }
         send_if_changed(&self.policy, policy);
 
-        let interval = cluster.heartbeat_interval_milliseconds();
         let cells = match self.cells.take() {
-            Some(cells) if cells.heartbeat_interval_ms == interval => cells,
-            outdated => {
-                drop(outdated);
+            Some(cells) => cells,
+            None => {
                 self.failover = None;
                 self.start_cells(cluster, keys)?
             }
         };
+        cells.handle.update(keys, heartbeat_interval_ms(cluster));
         let status = self.cells.insert(cells).handle.status.clone();
         let running = self.failover.take();
         let policy = self.policy.subscribe();
@@ -204,16 +215,20 @@ impl ClusterRuntime {
         keys: &Arc<ClusterKeys>,
     ) -> Result<Cells, Error> {
         let context = &self.context;
-        let heartbeat_interval_ms = cluster.heartbeat_interval_milliseconds();
         let lease_seconds = cluster
             .lease_seconds()
             .and_then(|seconds| u32::try_from(seconds).ok());
         let settings = CellSettings {
             cluster: self.id.clone(),
             keys: keys.clone(),
-            heartbeat_interval_ms: u32::try_from(heartbeat_interval_ms).unwrap_or(200),
+            heartbeat_interval_ms: heartbeat_interval_ms(cluster),
             lease_ms: lease_seconds.map(|seconds| seconds * 1000),
-            first_epoch: first_epoch(cluster),
+            first_epoch: self.epochs.first,
+            inheritance: self
+                .epochs
+                .own_status(cluster)
+                .map(|status| inheritance::of(status, &self.inventory.borrow()))
+                .unwrap_or_default(),
             named_loss: cluster
                 .status
                 .iter()
@@ -235,9 +250,11 @@ impl ClusterRuntime {
                 recorder.publish(&event, &about).await;
             }
         });
+        let (id, status) = (self.id.clone(), handle.status.clone());
+        let ceiling = epochs::raise_ceiling(context.clone(), id, status);
         Ok(Cells {
             handle,
-            heartbeat_interval_ms,
+            _epoch_ceiling: AbortOnDropHandle::new(tokio::spawn(ceiling)),
             _events: AbortOnDropHandle::new(events),
         })
     }
@@ -252,6 +269,10 @@ async fn cells_changed(running: &mut Option<Cells>) {
     if cells.handle.status.changed().await.is_err() {
         *running = None;
     }
+}
+
+fn heartbeat_interval_ms(cluster: &GossipCluster) -> u32 {
+    cluster.heartbeat_interval_milliseconds().unsigned_abs()
 }
 
 fn send_if_changed<T: PartialEq>(sender: &watch::Sender<T>, next: T) {

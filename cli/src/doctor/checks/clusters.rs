@@ -8,6 +8,7 @@ use super::conditions::{Subject, findings_of_conditions, place};
 use crate::doctor::facts::{Facts, Release};
 use crate::doctor::pods::START_SECONDS;
 use crate::doctor::report::{Check, Finding};
+use crate::rotate_keys;
 use crate::screen::count;
 
 const NAMES: [&str; 7] = [
@@ -95,11 +96,19 @@ pub(super) fn all(facts: &Facts) -> Vec<Check> {
     } else {
         heard
     });
-    checks.push(says(
+    let renewed = says(
         certificates,
         Subject::Certificates,
         "agents renew them, and the keys are there",
-    ));
+    );
+    let rotations = found
+        .iter()
+        .filter_map(|cluster| stalled_rotation(facts, cluster));
+    checks.push(if is_any_current {
+        renewed.and(rotations.collect())
+    } else {
+        renewed
+    });
     checks.push(says(
         records,
         Subject::Records,
@@ -176,6 +185,26 @@ fn served(facts: &Facts, cluster: &GossipCluster) -> Vec<Finding> {
         return vec![Finding::wrong(what, next)];
     }
     findings_of_conditions(cluster, Subject::Spec, facts.now)
+}
+
+/// A rotation of the secrets that stands still, so that the old ones are still accepted.
+fn stalled_rotation(facts: &Facts, cluster: &GossipCluster) -> Option<Finding> {
+    let rotation = cluster.status.as_ref()?.key_rotation.as_ref()?;
+    if !rotation.stands_still(facts.now) {
+        return None;
+    }
+    let what = format!(
+        "{}: the rotation of its secrets stands still at {}",
+        place(cluster),
+        rotate_keys::progress(rotation)
+    );
+    let (namespace, name) = crate::clusters::place(cluster);
+    let next = match rotation.waiting_for.first() {
+        // A kubelet that delivers no keys would not confirm the deletion either.
+        Some(agent) => format!("kubectl -n {namespace} delete pod {agent} --force"),
+        None => format!("kubectl slotmesh status {name} -n {namespace}"),
+    };
+    Some(Finding::wrong(what, next))
 }
 
 /// Members that did not apply the newest map, though the operator sent it.

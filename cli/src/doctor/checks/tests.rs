@@ -489,6 +489,18 @@ fn a_policy_keeps_agents_from_joining() {
 }
 
 #[test]
+fn a_rotation_stands_still() {
+    let mut facts = facts();
+    let status = facts.clusters.as_mut().unwrap()[0].status.as_mut().unwrap();
+    status.key_rotation = from_yaml(
+        "{request: now, step: Publishing, since: '2020-01-01T00:00:00Z', waitingFor: [agent-a]}",
+    );
+    let (what, next) = finding(&facts, "certificates");
+    assert!(what.contains("stands still at step Publishing"), "{what}");
+    assert!(next.ends_with("delete pod agent-a --force"), "{next}");
+}
+
+#[test]
 fn members_do_not_get_the_newest_map() {
     let mut facts = facts();
     let status = facts.clusters.as_mut().unwrap()[0].status.as_mut().unwrap();

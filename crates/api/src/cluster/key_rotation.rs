@@ -1,5 +1,7 @@
 //! The request to rotate a cluster's keys, and its progress in the status.
 
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
+use k8s_openapi::jiff::Timestamp;
 use kube::{KubeSchema, ResourceExt};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -11,6 +13,7 @@ use crate::names::ANNOTATION_ROTATE_KEYS;
 const REQUEST_BYTES_MAX: usize = 256;
 /// Members that `status.keyRotation.waitingFor` names.
 pub const AWAITED_MEMBERS_MAX: usize = 8;
+const STEP_MINUTES_MAX: i64 = 10;
 
 /// The progress of a key rotation.
 #[derive(KubeSchema, Serialize, Deserialize, Clone, Debug, PartialEq, Eq)]
@@ -19,6 +22,9 @@ pub struct KeyRotationStatus {
     /// The value of the annotation `slotmesh.dev/rotate-keys` that asked for it.
     pub request: String,
     pub step: KeyRotationStep,
+    /// When this step began. A rotation that is done has no time.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub since: Option<Time>,
     /// What it waits for.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub message: String,
@@ -38,6 +44,15 @@ pub enum KeyRotationStep {
     Switching,
     Retiring,
     Done,
+}
+
+impl KeyRotationStatus {
+    /// Whether the step has lasted longer than any kubelet needs to deliver the keys.
+    #[must_use]
+    pub fn stands_still(&self, now: Timestamp) -> bool {
+        let since = self.since.as_ref();
+        since.is_some_and(|since| now.duration_since(since.0).as_mins() >= STEP_MINUTES_MAX)
+    }
 }
 
 impl GossipCluster {

@@ -5,8 +5,8 @@ use kube::KubeSchema;
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    CellMode, HeldSlots, KeyRotationStatus, PacketLoss, ReplicationStatus, RouterStatus,
-    WaitingSlots,
+    CellMode, HeldSlots, KeyRotationStatus, PacketLoss, QuarantineStatus, ReplicationStatus,
+    RouterStatus, WaitingSlots,
 };
 
 /// The observed state of a `GossipCluster`. At rest, every condition but `Ready` is False.
@@ -92,6 +92,12 @@ pub struct GossipClusterStatus {
     /// any.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub held_slots: Option<HeldSlots>,
+
+    /// The slots that may kill their owner, while the cluster is Frozen/OwnersDyingInSequence.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    #[schemars(length(max = 32))]
+    #[x_kube(merge_strategy = ListMerge::Atomic)]
+    pub quarantines: Vec<QuarantineStatus>,
 
     /// The plan that waits to be carried out, while a mode is Preview.
     #[serde(default, skip_serializing_if = "Option::is_none")]

@@ -10,6 +10,9 @@
 //! The operator may never have heard of the death. Then its maps still have the owner's old token,
 //! which stores refuse by now. So the agent goes on showing its own tokens, and asks the operator
 //! for higher ones.
+//!
+//! Each change of owners uses up one of the few tokens below the next epoch. When they run low, an
+//! owner that returns no longer gets its slots back, so that the rest is left for further deaths.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -21,9 +24,12 @@ use slotmesh_map::slot::SlotSet;
 use super::{
     FIRST_TOKENS, OwnerHealth, PROVISIONAL_TOKENS, PodLifecycle, ProbeResult, ProbeState,
     Succession, first_successors, has_first_successors, is_single_death, provisional_after,
-    replace_dead_owners,
+    provisional_owners, replace_dead_owners,
 };
 use crate::time::Instant;
+
+/// A returning owner gets its slots back only while more tokens than these are left.
+const TOKENS_FOR_DEATHS: u64 = 6;
 
 /// What a member knows of deaths.
 #[derive(Clone, Copy, Debug)]
@@ -58,6 +64,11 @@ pub struct ShownMap {
 }
 
 impl ShownMap {
+    fn has_few_tokens_left(&self) -> bool {
+        let highest = tokens(&self.map).iter().map(|(token, _)| token).max();
+        highest.unwrap_or(0) + TOKENS_FOR_DEATHS >= self.map.epoch + PROVISIONAL_TOKENS
+    }
+
     /// Whether this map has shown tokens that the recorded map neither confirms nor outranks.
     fn outlasts(&self, recorded: &Map) -> bool {
         self.revision > 0
@@ -77,7 +88,10 @@ pub struct ProvisionalOwners {
     version: (u32, Epoch),
     /// When each dead owner is replaced, unless a newer map has come.
     replaced_at: BTreeMap<Uid, Instant>,
+    /// The owners that readers see without their slots.
     replaced: BTreeSet<Uid>,
+    /// Changes of owners for which no higher token was left.
+    shared_tokens: u64,
     shown: Option<ShownMap>,
 }
 
@@ -111,7 +125,18 @@ impl ProvisionalOwners {
             *at = due.min(*at);
         }
         let late = self.replaced_at.iter().filter(|(_, at)| now >= **at);
-        let late: BTreeSet<Uid> = late.map(|(uid, _)| *uid).collect();
+        let mut late: BTreeSet<Uid> = late.map(|(uid, _)| *uid).collect();
+        if !is_new
+            && self
+                .shown
+                .as_ref()
+                .is_some_and(ShownMap::has_few_tokens_left)
+        {
+            let with_returned = &late | &self.replaced;
+            if replaces_as_many(map, &with_returned, &late) {
+                late = with_returned;
+            }
+        }
         let shown = match self.shown.take() {
             Some(before) if !is_new && late == self.replaced => before,
             None if late.is_empty() => ShownMap {
@@ -126,6 +151,7 @@ impl ProvisionalOwners {
                 let moved_from = same.map_or(map, |before| &before.map).clone();
                 let before = before.map_or_else(|| map.clone(), |before| before.map);
                 let mut next = with_provisional_owners(map, &before, &late, revision);
+                self.shared_tokens += u64::from(shares_a_token(&moved_from, &next));
                 next.moves = moves(&moved_from, &next, &late, failed);
                 ShownMap {
                     map: Arc::new(next),
@@ -138,6 +164,20 @@ impl ProvisionalOwners {
         shown
     }
 
+    /// How often slots have changed their owner without a higher token, since the last call.
+    pub fn take_shared_tokens(&mut self) -> u64 {
+        std::mem::take(&mut self.shared_tokens)
+    }
+
+    /// The owners that live again, and have not got their slots back for lack of tokens.
+    #[must_use]
+    pub fn returned(&self) -> BTreeSet<Uid> {
+        let replaced = self.replaced.iter().copied();
+        replaced
+            .filter(|uid| !self.replaced_at.contains_key(uid))
+            .collect()
+    }
+
     /// When the next dead owner is replaced provisionally, if nothing else happens.
     #[must_use]
     pub fn due(&self) -> Option<Instant> {
@@ -147,16 +187,42 @@ impl ProvisionalOwners {
     }
 }
 
+/// Whether the slots of the dead get provisional owners even if more owners are left out.
+fn replaces_as_many(map: &Map, left_out: &BTreeSet<Uid>, dead: &BTreeSet<Uid>) -> bool {
+    let replaced = |owners| {
+        provisional_owners(map, owners)
+            .values()
+            .collect::<SlotSet>()
+    };
+    replaced(dead).difference(&replaced(left_out)).is_empty()
+}
+
+/// Whether a slot has another owner and no higher token. Both maps list the same owners.
+fn shares_a_token(before: &Map, next: &Map) -> bool {
+    let raised = higher(&tokens(next), &tokens(before));
+    let mut owners = before.owners().zip(next.owners());
+    owners.any(|((_, was), (_, is))| {
+        !was.slots
+            .difference(&is.slots)
+            .difference(&raised)
+            .is_empty()
+    })
+}
+
 /// Asks for a new token for each recorded owner that readers see with a higher one than the record
-/// has.
+/// has. The next map also gives the owners in `returned` their slots back.
 #[must_use]
-pub fn outdated_tokens(recorded: &Map, shown: &Map) -> Vec<ProbeResult> {
+pub fn outdated_tokens(recorded: &Map, shown: &Map, returned: &BTreeSet<Uid>) -> Vec<ProbeResult> {
     let known = tokens(recorded);
     let outdated = higher(&tokens(shown), &known).difference(&recorded.outgoing());
     let outdated = known.within(&outdated);
     let mut results = Vec::new();
     for ((_, owner), (_, as_shown)) in recorded.owners().zip(shown.owners()) {
-        let of_owner = outdated.within(&owner.slots.intersection(&as_shown.slots));
+        let of_owner = if returned.contains(&owner.uid) {
+            outdated.within(&owner.slots)
+        } else {
+            outdated.within(&owner.slots.intersection(&as_shown.slots))
+        };
         results.extend(
             of_owner
                 .iter()

@@ -52,15 +52,18 @@ fn hold_time(facts: &Facts<'_>, map: &Map) -> Option<Duration> {
 pub(super) fn deadline(facts: &Facts<'_>, pods: &Pods, map: &Map, disk: &Disk) -> Option<Instant> {
     let since = Duration::from_secs(disk.away_since?);
     let mut time = hold_time(facts, map).unwrap_or_default();
-    let is_endless = time.as_secs() >= Folders::HOLD_WITHOUT_END.into();
     if disk.slots.is_empty() {
-        if is_endless {
+        if is_endless(time) {
             time = HOLD_DEFAULT; // Row 2.
         }
-    } else if !has_taker(pods) || is_endless {
+    } else if !has_taker(pods) || is_endless(time) {
         return None; // Rows 3 and 4.
     }
     Some(facts.clock.instant(since.saturating_add(time)))
+}
+
+fn is_endless(hold_time: Duration) -> bool {
+    hold_time.as_secs() >= Folders::HOLD_WITHOUT_END.into()
 }
 
 fn has_taker(pods: &Pods) -> bool {
@@ -69,22 +72,27 @@ fn has_taker(pods: &Pods) -> bool {
 
 /// Row 3. A night at zero replicas must not use up the time that the pods have to return.
 #[derive(Clone, Debug, Default)]
-pub(super) struct HoldClock {
+pub(crate) struct HoldClock {
     /// In the last round no pod could have taken the slots that wait.
-    lacked_taker: bool,
+    pub(crate) lacked_taker: bool,
 }
 
 impl HoldClock {
     pub(super) fn update(&mut self, facts: &Facts<'_>, pods: &Pods, drafts: &mut [Draft]) {
         let has_taker = has_taker(pods);
-        if self.lacked_taker && has_taker {
+        if self.lacked_taker && has_taker && !facts.policy.hold.is_some_and(is_endless) {
             let now = facts.clock.unix_seconds(facts.now);
             let disks = drafts.iter_mut().flat_map(|draft| &mut draft.map.disks);
             for disk in disks.filter(|disk| !disk.slots.is_empty()) {
                 disk.away_since = Some(now);
             }
         }
-        self.lacked_taker = !has_taker;
+        // A new operator has not heard yet that pods work, which is no reason to wait any longer.
+        let is_unheard = |pod: &Pod| {
+            let began = facts.observations.of(&pod.cell).began;
+            pod.state == CopyState::Starting && !facts.has_passed(began + PROBE_WAIT)
+        };
+        self.lacked_taker = !has_taker && (self.lacked_taker || !pods.all().any(is_unheard));
     }
 }
 

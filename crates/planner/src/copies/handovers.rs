@@ -156,11 +156,14 @@ fn decide<'a>(
     // Row 3.
     let selected = facts.inventory.selected_pod(owner.uid);
     let ends_at = selected.and_then(|pod| pod.ends_at);
-    let grace = ends_at.map_or(GRACE_DEFAULT, |at| at.saturating_since(since));
+    let time_from = |at| ends_at.map_or(GRACE_DEFAULT, |end| end.saturating_since(at));
+    // It may have been deleted long before this operator began to lead.
+    let deleted_at = selected.and_then(|pod| pod.ending_since);
+    let began = deleted_at.map_or(since, |deleted_at| deleted_at.min(since));
     let until = match selected {
         None => since + VANISHED_WAIT,
         // The other half is left for moving the keys to other primaries.
-        Some(_) if terminates => since + grace / 2,
+        Some(_) if terminates => began + time_from(began) / 2,
         Some(_) => since + DRAIN_WAIT,
     };
     let is_replicated = desired_primaries(facts, map.protocol.wire_version).is_some();
@@ -171,7 +174,7 @@ fn decide<'a>(
     // Row 4. A pod that is deleted by force is listed as terminating for a moment before it
     // vanishes. What becomes of its slots must not depend on whether a round sees that moment.
     let has_just_vanished = selected.is_none() && !facts.has_passed(until);
-    if has_disk && (grace <= GRACE_TOO_SHORT || has_just_vanished) {
+    if has_disk && (time_from(since) <= GRACE_TOO_SHORT || has_just_vanished) {
         return Handover::WaitForDisk;
     }
 

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 
-use slotmesh_map::identity::{MemberId, PublicKey, Uid};
+use slotmesh_map::identity::{Epoch, MemberId, PublicKey, Uid};
 use slotmesh_map::limits;
 use slotmesh_map::map::{Map, Member};
 use slotmesh_mesh::time::Instant;
@@ -35,11 +35,48 @@ pub struct Candidate {
     pub capacity: u16,
     /// The newest wire version that it speaks.
     pub wire_version: u16,
+    /// What it says about the newest map that it has had; `None` for a new agent, and for one of
+    /// 0.4.0 or earlier.
+    pub last_map: Option<LastMap>,
+}
+
+/// Names a map.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct LastMap {
+    pub cell: String,
+    /// Era and epoch.
+    pub version: (u32, Epoch),
+}
+
+impl LastMap {
+    /// The recorded maps that should be newer than this one, and are not. That happens when etcd
+    /// is restored from a backup. A cell without a record may have been split off since then.
+    fn outdates<'a>(&self, records: &'a Records) -> Vec<&'a Map> {
+        let own = records.get(&self.cell);
+        let maps = Vec::from_iter(
+            records
+                .all()
+                .filter(|map| own.is_none_or(|own| own.cell == map.cell)),
+        );
+        let is_newest = maps.iter().all(|map| map.version() < self.version);
+        let outdated = maps.into_iter().filter(|_| is_newest);
+        outdated.map(AsRef::as_ref).collect()
+    }
+}
+
+impl Candidate {
+    fn is_ahead_of(&self, records: &Records) -> bool {
+        let last_map = self.last_map.as_ref();
+        last_map.is_some_and(|last_map| !last_map.outdates(records).is_empty())
+    }
 }
 
 /// What becomes of a request to join.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Joining {
+    /// It has had a newer map than the record, so its tokens would fall. It waits until the record
+    /// is newer.
+    Ahead,
     /// A map lists this very process already.
     Listed,
     /// A coming map will list it.
@@ -51,6 +88,8 @@ pub enum Joining {
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Roster {
     pub(crate) candidates: BTreeMap<Uid, Candidate>,
+    /// Agents that become candidates when the records have caught up with them.
+    ahead: BTreeMap<Uid, Candidate>,
     pub(crate) first_join: Option<Instant>,
     /// The newest wire version of each pod's process, as far as it was reported to this operator.
     /// Without a key it holds for all processes of the pod.
@@ -86,6 +125,14 @@ impl Roster {
         if listed.any(|member| member.key == agent.key && !member.failed) {
             return Joining::Listed;
         }
+        self.ahead.remove(&agent.uid);
+        if agent.is_ahead_of(records) {
+            self.candidates.remove(&agent.uid);
+            if self.ahead.len() < CANDIDATES_MAX {
+                self.ahead.insert(agent.uid, agent);
+            }
+            return Joining::Ahead;
+        }
         if self.candidates.len() >= CANDIDATES_MAX && !self.candidates.contains_key(&agent.uid) {
             return Joining::Full;
         }
@@ -99,13 +146,27 @@ impl Roster {
         }
     }
 
+    /// For each outdated record, the newest version that two agents have had. One agent alone may
+    /// be wrong, and must not be able to freeze a cluster.
+    pub(crate) fn witnessed_versions(&self, records: &Records) -> Vec<(String, (u32, Epoch))> {
+        let mut by_cell: BTreeMap<&String, Vec<(u32, Epoch)>> = BTreeMap::new();
+        for last_map in self.ahead.values().flat_map(|agent| &agent.last_map) {
+            for map in last_map.outdates(records) {
+                by_cell.entry(&map.cell).or_default().push(last_map.version);
+            }
+        }
+        let witnessed = by_cell.into_iter().filter_map(|(cell, mut versions)| {
+            versions.sort_unstable();
+            Some((cell.clone(), *versions.iter().nth_back(1)?))
+        });
+        witnessed.collect()
+    }
+
     pub(crate) fn withdraw(&mut self, uid: Uid, key: PublicKey) {
-        if self
-            .candidates
-            .get(&uid)
-            .is_some_and(|candidate| candidate.key == key)
-        {
-            self.candidates.remove(&uid);
+        for waiting in [&mut self.candidates, &mut self.ahead] {
+            if waiting.get(&uid).is_some_and(|agent| agent.key == key) {
+                waiting.remove(&uid);
+            }
         }
     }
 
@@ -178,6 +239,12 @@ impl Roster {
     /// Notes since when the pods of members are away or unready, and forgets processes that no map
     /// lists.
     pub(crate) fn refresh(&mut self, now: Instant, records: &Records, inventory: &Inventory) {
+        let caught_up = self
+            .ahead
+            .extract_if(.., |_, agent| !agent.is_ahead_of(records));
+        for (_, agent) in Vec::from_iter(caught_up) {
+            self.join(now, records, agent);
+        }
         let members = records.current().flat_map(|map| &map.members);
         let listed: BTreeSet<MemberId> = members.map(Member::id).collect();
         let pods: BTreeSet<Uid> = listed.iter().map(|id| id.uid).collect();

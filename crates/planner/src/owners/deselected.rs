@@ -94,6 +94,7 @@ impl Deselected {
                     readiness_is_probed: false,
                     // Unlike a drain, this holds also where balancing is switched off.
                     ending: true,
+                    ending_since: None,
                     ends_at: ends_at.map(|unix| clock.instant(unix)),
                     workload: String::new(),
                     revision: String::new(),

@@ -56,6 +56,8 @@ pub(crate) struct History {
     /// Since when pods that never were Ready own slots.
     never_ready: BTreeMap<Uid, Instant>,
     failures: BTreeMap<Uid, Failures>,
+    /// When this operator took over from another one, which may have known of failing pods.
+    pub(crate) taken_over_at: Option<Instant>,
 }
 
 impl History {
@@ -89,6 +91,8 @@ impl History {
                 || starting.is_some_and(|starting| starting.has_failed)
             {
                 probe.is_none() && waited()
+            } else if probe.is_none() && !map.is_in_service(owner) && self.awaits_probes(facts) {
+                false
             } else {
                 pod.readiness_is_probed || probe == Some(ProbeState::Unheard) || waited()
             }
@@ -101,6 +105,11 @@ impl History {
         }
     }
 
+    fn awaits_probes(&self, facts: &Facts<'_>) -> bool {
+        self.taken_over_at
+            .is_some_and(|at| !facts.has_passed(at + PROBE_WAIT))
+    }
+
     /// Whether a pod that the selection lacks is certainly gone.
     pub(crate) fn is_deleted(&self, uid: Uid, probe: Option<ProbeState>) -> bool {
         self.terminating.contains(&uid)
@@ -110,6 +119,7 @@ impl History {
     /// Updates the history from the judged owners of all cells.
     pub(crate) fn note(&mut self, facts: &Facts<'_>, cells: &[JudgedCell<'_>]) {
         let mut before = std::mem::take(self);
+        self.taken_over_at = before.taken_over_at;
         let owners = cells
             .iter()
             .flat_map(|cell| cell.owners.iter().map(|judged| (cell.map, judged)));

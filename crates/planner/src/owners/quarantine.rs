@@ -16,7 +16,7 @@ use slotmesh_mesh::time::Instant;
 use crate::draft::Draft;
 use crate::facts::Facts;
 use crate::sequence::{DeathSequences, SEQUENCE_PAUSE, SEQUENCE_WINDOW, Sequence};
-use crate::some;
+use crate::{Inventory, QuarantinedSlots, some};
 
 use super::{JudgedCell, Role};
 
@@ -37,6 +37,38 @@ struct Suspects {
 pub(crate) struct Quarantine(BTreeMap<Uid, Suspects>);
 
 impl Quarantine {
+    pub(crate) fn inherited(inventory: &Inventory, quarantines: Vec<QuarantinedSlots>) -> Self {
+        let victim = |name: String| {
+            let selected = inventory.selected.iter();
+            let mut pods = selected.flat_map(|selected| &selected.pods);
+            // A pod that is gone cannot fail again, so its UID does not matter.
+            let found = pods.find(|(_, pod)| pod.name == name);
+            (
+                found.map_or(Uid::from_bytes([0; 16]), |(uid, _)| *uid),
+                name,
+            )
+        };
+        let suspects = quarantines.into_iter().map(|known| {
+            let victims = known.failed_pods.into_iter().map(victim).collect();
+            let suspects = Suspects {
+                sequence: Sequence::stopped(known.slots, victims, known.since),
+                survives_since: None,
+            };
+            (known.pod, suspects)
+        });
+        Self(suspects.collect())
+    }
+
+    pub(crate) fn report(&self) -> Vec<QuarantinedSlots> {
+        let quarantines = self.0.iter().map(|(uid, suspects)| QuarantinedSlots {
+            pod: *uid,
+            slots: suspects.sequence.slots.clone(),
+            failed_pods: suspects.sequence.names(),
+            since: suspects.sequence.last_death,
+        });
+        quarantines.collect()
+    }
+
     /// Begins and ends quarantines, and keeps their pods from taking other slots.
     pub(crate) fn update(
         &mut self,

@@ -98,7 +98,7 @@ impl PinnedSlots {
 /// What is remembered from round to round about the slots that wait for their users.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct SlotsInUse {
-    departures: Departures,
+    pub(crate) departures: Departures,
     /// The owners of the last round, with their roles and capacities.
     owners: Vec<(Uid, Role, u16)>,
     next_batch: Instant,

@@ -49,6 +49,7 @@ impl Report {
             dead_nodes: dead_nodes(facts),
             restructuring: restructuring(facts),
             waiting_slots: stages.slots_in_use.waiting.clone(),
+            quarantines: stages.quarantine.report(),
             slots_in_use: facts.usage.reported().len(),
             unknown_use: facts
                 .use_policy()

@@ -21,6 +21,7 @@ pub(super) fn pod(n: u8, node: u8) -> SelectedPod {
         readiness: Readiness::Ready,
         readiness_is_probed: false,
         ending: false,
+        ending_since: None,
         ends_at: None,
         workload: "Deployment/rooms".into(),
         revision: "a".into(),
@@ -722,4 +723,20 @@ fn in_mode_exclusive_a_restarted_pod_waits_until_its_successors_had_their_leases
         cell.run();
         assert_eq!(cell.slot_counts(), [4096; 4]);
     }
+}
+
+#[test]
+fn a_new_leader_hears_the_probes_before_it_gives_slots_to_a_ready_pod() {
+    let mut cell = Cell::new(4);
+    cell.pod(101).readiness_is_probed = true;
+    cell.run();
+    cell.states.insert(uid(101), ProbeState::Refuses);
+    cell.run();
+    assert!(cell.slots()["rooms-101"].is_empty());
+
+    cell.take_over();
+    let states = std::mem::take(&mut cell.states);
+    assert_eq!(cell.run_for(1000), []);
+    cell.states = states;
+    assert_eq!(cell.run(), []);
 }

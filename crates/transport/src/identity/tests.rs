@@ -110,3 +110,23 @@ fn a_server_name_identifies_the_cluster() {
     assert_eq!(cluster_of_server_name(&server_name(uid(7))), Some(uid(7)));
     assert_eq!(cluster_of_server_name("slotmesh.dev"), None);
 }
+
+#[test]
+fn a_request_names_the_last_map_and_gets_a_certificate_all_the_same() {
+    let map = slotmesh_map::fixture::map(2);
+    let request = signing_request_after(Some(&map), &keypair(1), uid(200), uid(1)).unwrap();
+    assert_eq!(
+        last_map_of_request(&request),
+        Some((map.cell.clone(), map.version()))
+    );
+    let now = std::time::SystemTime::now();
+    let authority = crate::authority::Authority::generate(uid(200), now).unwrap();
+    let lifetime = crate::authority::CERTIFICATE_LIFETIME;
+    let (_, key) = authority
+        .issue(&request, uid(200), uid(1), now, lifetime)
+        .unwrap();
+    assert_eq!(key, keypair(1).public());
+
+    let first = signing_request(&keypair(1), uid(200), uid(1)).unwrap();
+    assert_eq!(last_map_of_request(&first), None);
+}

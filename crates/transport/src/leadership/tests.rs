@@ -33,7 +33,13 @@ async fn a_leader_that_resigns_is_gone_at_once() {
     let (leader, fingerprint) = leader(1);
     leader.set_leading(true);
     let address = leader.address();
-    let watching = tokio::spawn(watch_leader(address.ip(), address, fingerprint, || ()));
+    let watching = tokio::spawn(watch_leader(
+        address.ip(),
+        address,
+        fingerprint,
+        Duration::default,
+        || (),
+    ));
     tokio::time::sleep(A_WHILE).await;
     assert!(!watching.is_finished(), "it leads");
     leader.set_leading(false);
@@ -46,7 +52,13 @@ async fn a_leader_that_falls_silent_is_gone() {
     let (leader, fingerprint) = leader(1);
     leader.set_leading(true);
     let address = leader.address();
-    let mut watching = tokio::spawn(watch_leader(address.ip(), address, fingerprint, || ()));
+    let mut watching = tokio::spawn(watch_leader(
+        address.ip(),
+        address,
+        fingerprint,
+        Duration::default,
+        || (),
+    ));
     assert!(timeout(A_WHILE, &mut watching).await.is_err(), "it leads");
     // The port closes without a message that another operator may lead.
     drop(leader);
@@ -61,7 +73,38 @@ async fn a_leader_that_was_never_heard_does_not_count_as_gone() {
     other.set_leading(true);
     // One operator does not lead, and the other shows a certificate that is not in the Lease.
     for address in [silent.address(), other.address()] {
-        let watching = watch_leader(address.ip(), address, fingerprint, || panic!("heard"));
+        let watching = watch_leader(
+            address.ip(),
+            address,
+            fingerprint,
+            Duration::default,
+            || panic!("heard"),
+        );
         assert!(timeout(A_WHILE, watching).await.is_err());
     }
+}
+
+#[tokio::test]
+async fn a_leader_whose_main_thread_is_busy_is_still_heard() {
+    let (leader, fingerprint) = leader(1);
+    leader.set_leading(true);
+    let address = leader.address();
+    let (heard, was_heard) = tokio::sync::oneshot::channel();
+    let standby = std::thread::spawn(move || {
+        let mut runtime = tokio::runtime::Builder::new_current_thread();
+        let on_heard = || heard.send(()).unwrap();
+        let watching = watch_leader(
+            address.ip(),
+            address,
+            fingerprint,
+            Duration::default,
+            on_heard,
+        );
+        runtime.enable_all().build().unwrap().block_on(watching)
+    });
+    was_heard.await.unwrap();
+    std::thread::sleep(A_WHILE);
+    assert!(!standby.is_finished());
+    leader.set_leading(false);
+    assert_eq!(standby.join().unwrap(), Gone::Resigned);
 }

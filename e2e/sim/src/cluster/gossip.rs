@@ -63,7 +63,7 @@ pub(super) trait Gossip: Debug {
         request: &ObservationRequest,
         kubernetes: &Kubernetes,
     ) -> Option<MeshObservation>;
-    /// Operators that start from now on have these keys, and so have new agents.
+    /// The meshes that operators open from now on have these keys, and so have new agents.
     fn sign_with(&mut self, _keys: Keys) {}
     /// An agent reads its trust volume. It fails with the membership that cannot go on.
     fn trust(&mut self, _now: Instant, _uid: Uid, _keys: Keys) -> Result<(), MemberId> {

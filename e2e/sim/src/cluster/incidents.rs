@@ -190,7 +190,7 @@ impl Cluster {
         self.signal_agents();
         self.agenda
             .retain(|due| !matches!(due, Due::Write(_) | Due::Inventory(_)));
-        (self.records, self.ledger) = Default::default();
+        (self.records, self.ledger, self.waits) = Default::default();
         (self.ledger.hindered_at, self.ledger.written_at) = (self.now, self.now);
         self.restart_drivers();
     }

@@ -8,6 +8,7 @@ mod recovery;
 mod rest;
 mod routed;
 mod successors;
+mod waits;
 
 use thiserror::Error;
 
@@ -15,6 +16,7 @@ pub(super) use acting::Acting;
 pub(super) use ledger::Ledger;
 pub(super) use routed::PlannedMove;
 pub(super) use successors::TokenOwners;
+pub(super) use waits::Waits;
 
 /// What must hold.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -76,6 +78,9 @@ pub enum Rule {
     CellsAreInOrder,
     /// Always: no member that the records list has to join again because of a key rotation.
     RotationsKeepMembers,
+    /// After a step of a rotation, and under a new leader: slots stay in quarantine, no deadline
+    /// begins anew, and it is known which slots are idle.
+    NothingIsForgotten,
     /// At rest: each key rotation is done.
     RotationsEnd,
     /// At rest: `Ready` is true exactly if all slots are served.

@@ -80,6 +80,7 @@ pub(super) struct Pod {
     /// its grace period ends.
     pub(super) leaving_since: Option<Instant>,
     pub(super) ends_at: Option<Instant>,
+    pub(super) deleted_at: Option<Instant>,
     /// The API server still has it.
     pub(super) listed: bool,
     pub(super) readiness: Readiness,
@@ -216,6 +217,7 @@ impl Kubernetes {
                 pod.leaving_since.get_or_insert(now);
                 // One grace period is shorter than the longest wait, and one is longer.
                 let grace = Duration::from_secs(if pod.number % 2 == 0 { 30 } else { 90 });
+                pod.deleted_at = pod.deleted_at.or(pod.terminating.then_some(now));
                 pod.ends_at = pod.ends_at.or(pod.terminating.then_some(now + grace));
             }
         }

@@ -54,6 +54,7 @@ impl Cluster {
             pause += Duration::from_secs(50);
         }
         let mut over_at = self.now;
+        self.waits.are_disturbed = true;
         for _ in 0..self.rng.random_range(1..=INCIDENTS_MAX) {
             self.run_for(pause)?;
             if self.rotation.is_drawn() {
@@ -95,6 +96,7 @@ impl Cluster {
             pause = self.some_time(if self.setup.has_servers() { 16 } else { 15 });
         }
         self.run_for(over_at.saturating_since(self.now) + pause)?;
+        self.waits.are_disturbed = false;
         if self.kubernetes.wire_version < WIRE_VERSION {
             self.inflict(Incident::RollAgents);
         }

@@ -25,6 +25,7 @@ use super::calls::SlowCalls;
 use super::gossip::{OperatorId, Published};
 use super::kubernetes::millis;
 use super::records::{Records, Versions};
+use super::rotation::Keys;
 use super::{CLUSTER, Cluster, Due, Flaw, Violation};
 use api::AwaitedCall;
 pub(super) use api::SlowWrite;
@@ -194,6 +195,12 @@ impl Operators {
         (self.running.len() == 1 && holder.has_lease).then_some(holder.driver.planner())
     }
 
+    /// Whether all operators would take an input now.
+    pub(super) fn waits_for_input(&self) -> bool {
+        let mut operators = self.running.values();
+        operators.all(|operator| operator.call.is_none() && operator.driver.takes_input())
+    }
+
     pub(super) fn send(&mut self, id: OperatorId, message: Message) {
         if let Some(operator) = self.running.get_mut(&id) {
             operator.inbox.push(message);
@@ -262,6 +269,9 @@ impl Cluster {
         }
         driver.set_policy(self.now, self.setup.policy());
         driver.set_inventory(self.now, self.inventory());
+        if self.setup.flaw != Some(Flaw::IgnoresStatus) {
+            driver.inherit(self.waits.status.clone());
+        }
         Operator {
             id,
             driver,
@@ -289,6 +299,26 @@ impl Cluster {
         }
     }
 
+    /// The operators go on with the keys of the next step of a rotation.
+    pub(super) fn change_keys(&mut self, keys: Keys) {
+        if self.setup.flaw == Some(Flaw::IgnoresStatus) {
+            return self.restart_drivers();
+        }
+        for operator in self.operators.running.values_mut() {
+            operator
+                .driver
+                .set_keys(self.now, keys.signing(), keys.step);
+            // Requests to join end with the certificates that were issued for them.
+            operator.inbox.0.remove(&Channel::Joins);
+            operator.inbox.0.remove(&Channel::Meshes);
+            operator.wakes_at = Some(self.now);
+        }
+        self.ledger.hindered_at = self.now;
+        self.requests
+            .values_mut()
+            .for_each(|request| request.at = None);
+    }
+
     pub(super) fn start_operator(&mut self) {
         self.operators.started += 1;
         let id = self.operators.started;
@@ -307,6 +337,7 @@ impl Cluster {
     }
 
     fn hand_over(&mut self, how: Handover) {
+        self.note_waits();
         let id = self.operators.holder;
         let Some(leader) = self.operators.running.get_mut(&id) else {
             return;

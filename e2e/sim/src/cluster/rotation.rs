@@ -81,7 +81,11 @@ impl Rotation {
     }
 
     pub(super) fn is_drawn(&mut self) -> bool {
-        self.rng.random_ratio(1, ROTATION_ROUNDS)
+        self.draws(1, ROTATION_ROUNDS)
+    }
+
+    pub(super) fn draws(&mut self, numerator: u32, denominator: u32) -> bool {
+        self.rng.random_ratio(numerator, denominator)
     }
 
     /// What the volume of an agent holds.
@@ -105,12 +109,12 @@ impl Cluster {
         self.deliver_keys()?;
         let planner = self.operators.sole_planner();
         let may_go_on = self.rotation.is_under_way()
-            && planner.is_some_and(|planner| planner.rotation_wait().is_none())
-            // A new planner could not write a deleted record again.
-            && self.records.lost.is_empty();
-        let Some(leader) = self.operators.leader().filter(|_| may_go_on) else {
+            && planner.is_some_and(|planner| planner.rotation_wait(self.now).is_none())
+            && self.operators.waits_for_input();
+        if !may_go_on {
             return Ok(());
-        };
+        }
+        self.note_waits();
         let (rotation, pods) = (&mut self.rotation, &self.kubernetes.pods);
         for (uid, _) in pods.iter().filter(|(_, pod)| pod.is_agent) {
             rotation.outdated.entry(*uid).or_insert(rotation.stored);
@@ -120,10 +124,8 @@ impl Cluster {
         let keys = rotation.stored;
         self.trace.counts.rotations += u64::from(keys.step.is_none());
         self.trace.note(self.now, || format!("stored: {keys:?}"));
-        // The real operator starts its cells anew, which is the same to them as a new process.
-        self.end_operator(leader);
         self.mesh.sign_with(keys);
-        self.start_operator();
+        self.change_keys(keys);
         Ok(())
     }
 
@@ -158,7 +160,7 @@ impl Cluster {
 
     pub(super) fn check_rotation(&self) -> Result<(), Violation> {
         let planner = self.operators.planner();
-        let wait = planner.and_then(slotmesh_planner::Planner::rotation_wait);
+        let wait = planner.and_then(|planner| planner.rotation_wait(self.now));
         let is_excused = match &wait {
             Some(RotationWait::Records) => self.records.maps.is_empty(),
             // A cell that has lost its majority lists its dead until Kubernetes gives them up.

@@ -92,6 +92,9 @@ pub enum Flaw {
     IgnoresReadiness,
     /// It does not say that slots in use are to stay.
     IgnoresUse,
+    /// It starts a new planner for each step of a rotation, and tells no planner what the status
+    /// says.
+    IgnoresStatus,
     /// Routers park nothing.
     IgnoresParking,
     /// It does not tell the time, so deadlines in the maps mean nothing to it.

@@ -6,6 +6,7 @@ mod rotation;
 mod routed;
 mod servers;
 mod slow_api;
+mod waits;
 
 use super::incidents::Nodes;
 use super::*;
@@ -50,7 +51,7 @@ impl Cluster {
 
 #[test]
 fn random_lives_keep_all_rules() {
-    let lives = (1..=400).map(|seed| {
+    let lives = (1..=450).map(|seed| {
         let life = live(Setup::random(seed), false);
         if let Some(violation) = life.violation {
             panic!("{violation}\nagain: cargo run -p slotmesh-sim -- life --seed {seed}");
@@ -66,6 +67,7 @@ fn random_lives_keep_all_rules() {
         all.splits,
         all.merges,
         all.rotations,
+        all.changes_in_waits,
         all.transfers,
         all.leases,
         all.waiting_maps,

@@ -29,6 +29,8 @@ pub struct Counts {
     pub merges: u64,
     /// Key rotations that came to their end.
     pub rotations: u64,
+    /// Changes of the keys or the leader while the operator waited for something.
+    pub changes_in_waits: u64,
     /// Maps that give slots to another cell.
     pub transfers: u64,
     /// Leases that were granted or renewed.
@@ -70,6 +72,7 @@ impl std::iter::Sum for Counts {
             splits: a.splits + b.splits,
             merges: a.merges + b.merges,
             rotations: a.rotations + b.rotations,
+            changes_in_waits: a.changes_in_waits + b.changes_in_waits,
             transfers: a.transfers + b.transfers,
             leases: a.leases + b.leases,
             waiting_maps: a.waiting_maps + b.waiting_maps,

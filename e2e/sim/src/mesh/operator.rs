@@ -378,6 +378,7 @@ pub(super) fn candidate(
         client_address: address,
         capacity: CAPACITY_DEFAULT,
         wire_version: WIRE_VERSION,
+        last_map: None,
     }
 }
 

@@ -526,7 +526,11 @@ pub fn whole_status() -> Value {
         },
         "keyRotation": {
             "request": "1", "step": "Publishing", "message": "", "waitingFor": ["a-agent-x"],
+            "since": "2026-01-01T00:00:00Z",
         },
+        "quarantines": [{
+            "slots": "7", "failedPods": ["a-0"], "podUid": "1", "since": "2026-01-01T00:00:00Z",
+        }],
         "packetLoss": [{
             "fromNode": "a", "toNode": "b", "fromZone": "c", "toZone": "d",
             "lostPerMille": 20, "message": "",

@@ -61,6 +61,7 @@ fn a_pod_is_read_as_an_owner() {
         readiness: Readiness::Ready,
         readiness_is_probed: false,
         ending: false,
+        ending_since: None,
         ends_at: None,
         workload: "ReplicaSet/rooms".into(),
         revision: "5d8f".into(),

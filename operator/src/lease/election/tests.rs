@@ -297,3 +297,17 @@ fn times_out_of_order_are_refused() {
         Err(TimesError::RetryTooLong { .. })
     ));
 }
+
+#[test]
+fn each_needless_takeover_doubles_the_wait_until_it_is_forgotten() {
+    let mut election = election();
+    let mut wait_after = |led_at, deposed_at| {
+        election.on_written(at(led_at), at(led_at), view(1, ME, 1));
+        election.on_read(at(deposed_at), Some(view(2, OTHER, 2)), false);
+        let takeover = election.needless_takeover();
+        takeover.map(|takeover| takeover.longer_wait.as_secs())
+    };
+    assert_eq!(wait_after(0, 15), None, "the Lease had run out");
+    let waits = [100, 200, 300, 400, 1003].map(|since| wait_after(since, since + 3));
+    assert_eq!(waits, [3, 6, 12, 15, 3].map(Some));
+}

@@ -62,6 +62,7 @@ fn elector(latency: fn(usize) -> u64, lease: Option<Value>) -> Elector {
         identity: "me".into(),
         join_address: (Ipv4Addr::LOCALHOST, 7401).into(),
         certificate: certificate.fingerprint(),
+        needless_takeovers: IntCounter::new("takeovers", "Needless takeovers.").unwrap(),
         changes: IntCounter::new("changes", "Changes of the holder.").unwrap(),
     };
     Elector::new(Client::new(service, "system"), candidacy, Times::default())

@@ -74,6 +74,7 @@ fn agent(node: u8) -> Candidate {
         client_address: address(7402),
         capacity: 100,
         wire_version: WIRE_VERSION,
+        last_map: None,
     }
 }
 
@@ -286,6 +287,7 @@ impl Cluster {
             let pod = &mut staying[0];
             pod.terminates_since = Some(now);
             pod.facts.ending = true;
+            pod.facts.ending_since = Some(instant(now));
             pod.facts.ends_at = Some(instant(now + GRACE_PERIOD));
         } else if staying.len() < self.replicas || is_rolling {
             self.start_pod(rng);
@@ -305,6 +307,7 @@ impl Cluster {
             readiness: Readiness::Ready,
             readiness_is_probed: false,
             ending: false,
+            ending_since: None,
             ends_at: None,
             workload: "Deployment/web".into(),
             revision: self.revision.to_string(),

@@ -130,7 +130,7 @@ fn no_token_falls_with_a_map_whose_operator_knows_of_no_death() {
         provisional_owners.follow(late, &map, &[dead].into(), &nobody());
         let shown = provisional_owners.follow(late, &unaware(8), &[dead].into(), &nobody());
         assert_eq!(token(&shown), 8, "the provisional owner keeps its token");
-        assert_eq!(outdated_tokens(&unaware(8), &shown.map), []);
+        assert_eq!(outdated_tokens(&unaware(8), &shown.map, &[].into()), []);
         if joins_again {
             provisional_owners = ProvisionalOwners::after(Some(shown));
         }
@@ -138,7 +138,7 @@ fn no_token_falls_with_a_map_whose_operator_knows_of_no_death() {
             let shown =
                 provisional_owners.follow(late, &unaware(epoch), &BTreeSet::new(), &nobody());
             assert_eq!((token(&shown), &shown.map.members), (10, &map.members));
-            let asked = outdated_tokens(&unaware(epoch), &shown.map);
+            let asked = outdated_tokens(&unaware(epoch), &shown.map, &[].into());
             assert_eq!(asked, [ProbeResult::OutdatedToken(owner.uid, 7)]);
         }
         let renewed = self::map(26);
@@ -319,4 +319,68 @@ fn no_token_falls_when_a_pod_returns_and_dies_again() {
         shown.each_ref().map(tokens_of_first_pod),
         [[101], [104], [105]]
     );
+}
+
+/// Lets each of these members die for two seconds. Returns owner and token of that slot after each
+/// death and each return.
+fn flap(
+    owners: &mut ProvisionalOwners,
+    map: &Arc<Map>,
+    members: &[usize],
+    slot: u16,
+) -> Vec<(Uid, u64)> {
+    let slot = slotmesh_map::slot::Slot::new(slot).unwrap();
+    let (mut now, mut seen) = (Instant::ZERO, Vec::new());
+    for member in members {
+        for failed in [[map.members[*member].id()].into(), BTreeSet::new()] {
+            owners.follow(now, map, &failed, &nobody());
+            now = now + Duration::from_secs(2);
+            let shown = owners.follow(now, map, &failed, &nobody()).map;
+            let mut all = shown.owners().map(|(_, owner)| owner);
+            let owner = all.find(|owner| owner.slots.contains(slot)).unwrap().uid;
+            let tokens = tokens(&shown);
+            let (token, _) = tokens
+                .iter()
+                .find(|(_, slots)| slots.contains(slot))
+                .unwrap();
+            seen.push((owner, token));
+        }
+    }
+    seen
+}
+
+#[test]
+fn an_owner_that_returns_too_often_waits_for_the_next_map_and_asks_for_it() {
+    let (map, mut owners) = (map(7), ProvisionalOwners::default());
+    let seen = flap(&mut owners, &map, &[1; 12], 9000);
+    for pair in seen.windows(2) {
+        assert!(pair[0] == pair[1] || pair[0].1 < pair[1].1, "{seen:?}");
+    }
+    let flapping = map.members[1].uid;
+    assert_eq!(seen[1].0, flapping);
+    assert_ne!(seen.last().unwrap().0, flapping);
+    assert_eq!(owners.take_shared_tokens(), 0);
+
+    let shown = owners.follow(Instant::ZERO, &map, &[].into(), &nobody());
+    let asked = outdated_tokens(&map, &shown.map, &owners.returned());
+    assert_eq!(asked, [ProbeResult::OutdatedToken(flapping, 7)]);
+    let next = self::map(23);
+    let shown = owners.follow(Instant::ZERO, &next, &[].into(), &nobody());
+    assert!(Arc::ptr_eq(&shown.map, &next));
+}
+
+#[test]
+fn a_dead_owner_is_replaced_even_without_a_token_and_that_is_counted() {
+    let (map, mut owners) = (map(7), ProvisionalOwners::default());
+    let deaths = [0, 1].repeat(15);
+    let seen = flap(&mut owners, &map, &deaths, 9000);
+    for (dead, (owner, _)) in deaths.iter().zip(seen.iter().step_by(2)) {
+        assert_ne!(*owner, map.members[*dead].uid);
+    }
+    let shared = seen
+        .windows(2)
+        .filter(|pair| pair[0].0 != pair[1].0 && pair[0].1 == pair[1].1);
+    let shared = shared.count() as u64;
+    assert!(shared > 0);
+    assert_eq!(owners.take_shared_tokens(), shared);
 }

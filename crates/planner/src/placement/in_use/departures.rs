@@ -13,6 +13,8 @@ use crate::{UsePolicy, WaitCause, WaitingSlots};
 
 /// The last slots leave a pod this long before it is killed, so that running requests can finish.
 const BEFORE_KILL: Duration = Duration::from_secs(5);
+/// The status has whole seconds.
+const ROUNDING: Duration = Duration::from_secs(1);
 
 /// The slots of one round, by the state of their pods.
 pub(super) struct DepartingSlots {
@@ -27,9 +29,21 @@ pub(super) struct DepartingSlots {
     pub(super) of_living: SlotSet,
 }
 
-/// Since when this planner knows that a pod departs.
+/// When a pod's longest wait ends, if `maxWaitSeconds` stays as it was. The beginning would not do
+/// as an instant, because it may lie before the start of this machine's clock.
+#[derive(Clone, Copy, Debug)]
+struct Departure {
+    ends: Instant,
+    max_wait: Duration,
+}
+
 #[derive(Clone, Debug, Default)]
-pub(super) struct Departures(BTreeMap<Uid, Instant>);
+pub(crate) struct Departures {
+    pods: BTreeMap<Uid, Departure>,
+    /// The deadlines that the former leader has set, by the name of the pod, until the first round.
+    /// Kubernetes does not say since when a pod is drained.
+    pub(crate) inherited: BTreeMap<String, Instant>,
+}
 
 impl Departures {
     /// Sorts the slots of all owners. Drained pods depart only with `drains`.
@@ -40,7 +54,7 @@ impl Departures {
         cells: &[JudgedCell<'_>],
         drains: bool,
     ) -> DepartingSlots {
-        self.follow_pods(facts, drains);
+        self.follow_pods(facts, policy.max_wait, drains);
         let (mut waiting, mut overdue, mut stopped) = (Vec::new(), Vec::new(), Vec::new());
         let mut of_living = Vec::new();
         for cell in cells {
@@ -78,13 +92,29 @@ impl Departures {
         }
     }
 
-    fn follow_pods(&mut self, facts: &Facts<'_>, drains: bool) {
+    fn follow_pods(&mut self, facts: &Facts<'_>, max_wait: Duration, drains: bool) {
         // Unlike the drafts, the inventory also has the pods of a cell that is being split.
         let selected = facts.inventory.selected.iter();
         let pods = selected.flat_map(|selected| &selected.pods);
         let departing = pods.filter(|(_, pod)| pod.ending || drains && pod.capacity == 0);
-        let since = |uid: &Uid| self.0.get(uid).copied().unwrap_or(facts.now);
-        self.0 = departing.map(|(uid, _)| (*uid, since(uid))).collect();
+        let inherited = std::mem::take(&mut self.inherited);
+        let departures = departing.map(|(uid, pod)| {
+            // A deadline that the pod's grace period has set says nothing about the longest wait.
+            let is_longest_wait = |at: &Instant| {
+                pod.ends_at
+                    .is_none_or(|end| *at + ROUNDING < end - BEFORE_KILL)
+            };
+            let inherited = inherited.get(&pod.name).copied().filter(is_longest_wait);
+            let ends = inherited
+                .into_iter()
+                .chain(pod.ending_since.map(|at| at + max_wait));
+            let new = Departure {
+                ends: ends.fold(facts.now + max_wait, Instant::min),
+                max_wait,
+            };
+            (*uid, self.pods.get(uid).copied().unwrap_or(new))
+        });
+        self.pods = departures.collect();
     }
 
     /// Why an owner departs, and when its last slots go. `None` for an owner that stays.
@@ -101,7 +131,8 @@ impl Departures {
             Role::Takes | Role::StandsBy => WaitCause::Drained,
             Role::Keeps | Role::Unready | Role::Fails | Role::Retires => return None,
         };
-        let longest_wait = *self.0.get(&uid)? + policy.max_wait;
+        let departure = self.pods.get(&uid)?;
+        let longest_wait = departure.ends + policy.max_wait - departure.max_wait;
         let deadline = match facts.inventory.selected_pod(uid)?.ends_at {
             Some(killed_at) => longest_wait.min(killed_at - BEFORE_KILL),
             None => longest_wait,

@@ -485,3 +485,34 @@ fn the_manual_says_how_many_keys_leave_room_for_new_pods() {
     }
     assert!(missing.is_empty(), "{missing:#?}");
 }
+
+#[test]
+fn the_deadline_of_a_drained_pod_outlasts_a_paused_leader_and_follows_the_spec() {
+    let mut cell = Cell::in_use(4, 100);
+    cell.pod(101).capacity = 0;
+    cell.run();
+    let deadline = |cell: &Cell| {
+        let mut waiting = cell.report().waiting_slots.into_iter();
+        waiting.find(|wait| wait.pod == "rooms-101")?.until
+    };
+    let first = deadline(&cell).unwrap();
+    for paused in [true, false] {
+        let waiting_slots = cell.report().waiting_slots;
+        cell.policy.paused = paused;
+        cell.take_over();
+        cell.planner.inherit(Inheritance {
+            waiting_slots,
+            ..Inheritance::default()
+        });
+        cell.run();
+        assert_eq!(deadline(&cell), Some(first), "paused: {paused}");
+    }
+    let mut policy = cell.policy;
+    policy.balancing.keep_slots_in_use = Some(UsePolicy {
+        max_wait: 2 * USE.max_wait,
+        ..USE
+    });
+    cell.set_policy(policy);
+    cell.run();
+    assert_eq!(deadline(&cell), Some(first + USE.max_wait));
+}

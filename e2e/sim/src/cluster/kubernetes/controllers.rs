@@ -224,6 +224,7 @@ impl Kubernetes {
             has_synced: false,
             leaving_since: None,
             ends_at: None,
+            deleted_at: None,
             listed: true,
             readiness: Readiness::NotYet,
             readiness_since: now,

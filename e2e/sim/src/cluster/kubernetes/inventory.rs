@@ -72,6 +72,7 @@ impl Kubernetes {
             client_address: pod.address(PORT_HTTP),
             capacity: facts.capacity,
             wire_version: pod.wire_version,
+            last_map: None,
         })
     }
 
@@ -104,6 +105,7 @@ impl Kubernetes {
             readiness: pod.readiness,
             readiness_is_probed: self.setup.readiness_probes,
             ending: pod.terminating,
+            ending_since: pod.deleted_at,
             ends_at: pod.ends_at,
             workload: match self.setup.store {
                 Some(_) => "StatefulSet/app".to_owned(),

@@ -181,9 +181,8 @@ async fn api_server(known: &'static [&'static str]) -> (Client, Arc<Mutex<Vec<St
 
 async fn apply(client: &Client, child: &Child) -> Result<Value, ApplyError> {
     let (tenure, cluster) = (Tenure::none(), cluster());
-    tenure.set_end(Some(
-        tokio::time::Instant::now() + std::time::Duration::from_secs(600),
-    ));
+    let now = tokio::time::Instant::now();
+    tenure.set(Some(now..now + std::time::Duration::from_secs(600)));
     let target = Target::new(client, &tenure, &cluster, child);
     target.apply(target.get().await?, None).await
 }

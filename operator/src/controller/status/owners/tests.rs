@@ -39,6 +39,7 @@ fn with_pods(count: u8, node: &str) -> Selection {
             readiness: Readiness::Ready,
             readiness_is_probed: false,
             ending: false,
+            ending_since: None,
             ends_at: None,
             workload: String::new(),
             revision: String::new(),

@@ -1,0 +1,26 @@
+//! Slots that may kill the pod that owns them.
+
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
+use kube::KubeSchema;
+use serde::{Deserialize, Serialize};
+
+/// Entries of `status.quarantines`.
+pub const QUARANTINES_MAX: usize = 32;
+/// Names in `failedPods` of each entry.
+pub const FAILED_PODS_MAX: usize = 8;
+
+/// Slots whose owners failed one after another. Only the last of these pods gets them.
+#[derive(KubeSchema, Serialize, Deserialize, Clone, Debug, PartialEq)]
+#[serde(rename_all = "camelCase")]
+pub struct QuarantineStatus {
+    /// The slots, such as `0-99,150`.
+    pub slots: String,
+    /// Names of the last eight pods that failed with them, in that order.
+    #[schemars(length(max = 8))]
+    #[x_kube(merge_strategy = ListMerge::Atomic)]
+    pub failed_pods: Vec<String>,
+    /// UID of the last one.
+    pub pod_uid: String,
+    /// When it failed.
+    pub since: Time,
+}

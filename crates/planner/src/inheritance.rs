@@ -1,0 +1,30 @@
+//! What a new leader takes from the status that the former one has left. All else that a promise
+//! rests on is in the records, or is told again by pods, agents and routers. `docs/operations.md`
+//! lists what is lost.
+
+use slotmesh_map::identity::Uid;
+use slotmesh_map::slot::SlotSet;
+use slotmesh_mesh::time::Instant;
+
+use crate::WaitingSlots;
+
+/// The part of a [`Report`](crate::Report) that the next planner needs.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Inheritance {
+    pub quarantines: Vec<QuarantinedSlots>,
+    pub waiting_slots: Vec<WaitingSlots>,
+    /// Slots were waiting for a disk, with no end in sight.
+    pub has_hold_without_end: bool,
+}
+
+/// Slots that may kill their owner, and so go to one pod only.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct QuarantinedSlots {
+    /// That pod. It is the last one that failed.
+    pub pod: Uid,
+    pub slots: SlotSet,
+    /// Names of the pods that failed with these slots, in that order.
+    pub failed_pods: Vec<String>,
+    /// When the last of them failed.
+    pub since: Instant,
+}

@@ -1,0 +1,188 @@
+//! What the operator waits for must outlast a step of a rotation, and a change of leaders.
+
+use std::time::Duration;
+
+use slotmesh_mesh::time::Instant;
+use slotmesh_planner::{Inheritance, Report};
+
+use crate::cluster::incidents::Incident;
+use crate::cluster::kubernetes::Pod;
+use crate::cluster::operators::Handover;
+use crate::cluster::{Cluster, Rule, Violation};
+
+/// After this time a new leader has read the records, and has heard agents and routers.
+const CAUGHT_UP: Duration = Duration::from_secs(5);
+/// The status has whole seconds.
+const ROUNDING: Duration = Duration::from_secs(1);
+/// No quarantine ends earlier, unless its pod is gone.
+const QUARANTINE_MIN: Duration = Duration::from_secs(30);
+
+#[derive(Debug, Default)]
+pub(in crate::cluster) struct Waits {
+    /// What the last leader has left in the status.
+    pub(in crate::cluster) status: Inheritance,
+    /// Whether changes of keys and leaders are drawn while something waits.
+    pub(in crate::cluster) are_disturbed: bool,
+    last_change: Option<Change>,
+}
+
+/// The state in which the keys or the leader changed.
+#[derive(Debug)]
+struct Change {
+    at: Instant,
+    report: Report,
+    /// How many pods had got back the slots that waited for them.
+    returns: u64,
+}
+
+impl Cluster {
+    /// Call it before the keys or the leader change.
+    pub(in crate::cluster) fn note_waits(&mut self) {
+        let Some(planner) = self.operators.planner() else {
+            return;
+        };
+        let report = planner.report(self.now);
+        // An operator that has not read the records leaves the status as it is.
+        if report.cells.is_empty() {
+            return;
+        }
+        let mut held = report.held.iter();
+        self.waits.status = Inheritance {
+            quarantines: report.quarantines.clone(),
+            waiting_slots: report.waiting_slots.clone(),
+            has_hold_without_end: held.any(|held| held.slots > 0 && held.until.is_none()),
+        };
+        self.trace.counts.changes_in_waits += u64::from(has_waits(&report));
+        let is_current = self.operators.are_unhindered() && self.operators.know(&self.records);
+        self.waits.last_change = is_current.then(|| Change {
+            at: self.now,
+            report,
+            returns: self.trace.counts.returns,
+        });
+    }
+
+    /// Runs at each tick. Random incidents alone would seldom meet the short states of waiting.
+    pub(in crate::cluster) fn disturb_waits(&mut self) {
+        let may_disturb = self.waits.are_disturbed
+            && self.waits.last_change.is_none()
+            && self.operators.are_unhindered()
+            && self.operators.handover.is_none()
+            && self.records.lost.is_empty();
+        if !may_disturb || !self.rotation.draws(1, 15) || !has_waits(&self.report()) {
+            return;
+        }
+        let incident = if self.rotation.draws(1, 3) {
+            Incident::RotateKeys
+        } else {
+            Incident::Handover {
+                after_writes: 0,
+                how: Handover::Dies(Duration::ZERO),
+            }
+        };
+        self.inflict(incident);
+    }
+
+    /// Runs at each tick.
+    pub(in crate::cluster) fn check_last_change(&mut self) -> Result<(), Violation> {
+        let is_due = |change: &mut Change| self.now >= change.at + CAUGHT_UP;
+        let Some(change) = self.waits.last_change.take_if(is_due) else {
+            return Ok(());
+        };
+        if !self.operators.are_unhindered() || self.ledger.hindered_at > change.at + self.tick {
+            return Ok(());
+        }
+        let report = self.report();
+        self.check_quarantines(&change, &report)?;
+        self.check_deadlines(&change, &report)?;
+        self.check_holds(&change, &report)?;
+        let are_routers_heard = self.sessions.unreported_at < Some(change.at - 12 * CAUGHT_UP);
+        let was_known = change.report.unknown_use.is_none() && are_routers_heard;
+        Rule::NothingIsForgotten.demands(!was_known || report.unknown_use.is_none(), || {
+            format!("the use of slots is unknown: {:?}", report.unknown_use)
+        })
+    }
+
+    fn check_quarantines(&self, change: &Change, report: &Report) -> Result<(), Violation> {
+        for before in &change.report.quarantines {
+            let pod = self.kubernetes.pods.get(&before.pod);
+            let stays = pod.is_some_and(|pod| !pod.terminating && self.has_working_agent(pod));
+            let must_last =
+                stays && self.now < before.since + QUARANTINE_MIN && self.setup.store.is_none();
+            let lasts = report
+                .quarantines
+                .iter()
+                .any(|after| after.pod == before.pod);
+            Rule::NothingIsForgotten.demands(lasts || !must_last, || {
+                format!("the quarantine at {:?} has ended", before.failed_pods)
+            })?;
+        }
+        Ok(())
+    }
+
+    fn check_deadlines(&self, change: &Change, report: &Report) -> Result<(), Violation> {
+        let mut pods = self.kubernetes.pods.values();
+        let is_delayed = |pod: &&Pod| {
+            let deadline = |report: &Report| {
+                let mut waiting = report.waiting_slots.iter();
+                waiting.find(|wait| wait.pod == pod.name)?.until
+            };
+            let has_left_since = pod.leaving_since.is_some_and(|since| since < change.at);
+            let deadlines = deadline(&change.report).zip(deadline(report));
+            has_left_since && deadlines.is_some_and(|(before, after)| after > before + ROUNDING)
+        };
+        match pods.find(is_delayed) {
+            Some(pod) => {
+                Err(Rule::NothingIsForgotten.broken(format!("{} has more time", pod.name)))
+            }
+            None => Ok(()),
+        }
+    }
+
+    fn check_holds(&self, change: &Change, report: &Report) -> Result<(), Violation> {
+        // The time of a hold begins anew when there was no pod that could have taken the slots.
+        let mut pods = self.kubernetes.pods.values();
+        let had_taker = pods.any(|pod| {
+            !pod.is_agent
+                && !pod.terminating
+                && self.has_long_been_well(pod)
+                && self.has_working_agent(pod)
+        });
+        let is_same_wait = self.trace.counts.returns == change.returns;
+        for before in change
+            .report
+            .held
+            .iter()
+            .filter(|held| held.slots > 0 && had_taker)
+        {
+            let after = report.held.iter().find(|after| after.pod == before.pod);
+            let ends = before.until.zip(after.and_then(|after| after.until));
+            let is_delayed = is_same_wait && ends.is_some_and(|(before, after)| after > before);
+            Rule::NothingIsForgotten.demands(!is_delayed, || {
+                format!("the wait for the disk of {} has begun anew", before.pod)
+            })?;
+        }
+        Ok(())
+    }
+
+    /// Whether the agent beside a pod has been a member for longer than the last change.
+    fn has_working_agent(&self, pod: &Pod) -> bool {
+        let mut agents = self.kubernetes.pods.values();
+        agents.any(|agent| {
+            agent.is_agent
+                && agent.node == pod.node
+                && self.kubernetes.is_healthy(agent)
+                && agent
+                    .member_since
+                    .is_some_and(|since| since + 2 * CAUGHT_UP < self.now)
+        })
+    }
+}
+
+fn has_waits(report: &Report) -> bool {
+    let mut shards = report.replication.iter().flat_map(|all| &all.shards);
+    !report.quarantines.is_empty()
+        || !report.waiting_slots.is_empty()
+        || !report.held.is_empty()
+        || !report.frozen.is_empty()
+        || shards.any(|shard| shard.hands_over_by.is_some())
+}

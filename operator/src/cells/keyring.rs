@@ -1,0 +1,83 @@
+//! All that the operator makes from a cluster's keys, and so makes anew at each step of a rotation.
+
+use std::sync::Arc;
+use std::time::SystemTime;
+
+use slotmesh_map::identity::Keypair;
+use slotmesh_map::trust::TrustDigest;
+use slotmesh_planner::Inventory;
+use slotmesh_transport::authority::Authority;
+use slotmesh_transport::identity::IdentityError;
+use tokio::sync::{mpsc, watch};
+
+use crate::interface::{ClusterId, ClusterKeys, KeySet};
+use crate::join::JoinEvent;
+
+use super::certificate::{Certificate, Issuer};
+use super::mesh::MeshSettings;
+use super::{CellsError, Shared};
+
+pub(super) struct Keyring {
+    pub(super) keys: Arc<ClusterKeys>,
+    pub(super) certificate: Certificate,
+    /// The requests of agents that got their certificates from these keys.
+    pub(super) join_events: mpsc::Receiver<JoinEvent>,
+    pub(super) mesh_settings: MeshSettings,
+}
+
+impl Keyring {
+    /// From now on the join port serves the cluster with these keys.
+    pub(super) fn new(
+        cluster: &ClusterId,
+        keys: Arc<ClusterKeys>,
+        inventory: watch::Receiver<Inventory>,
+        shared: &Shared,
+    ) -> Result<Self, CellsError> {
+        let now = SystemTime::now();
+        let authority_of =
+            |keys: &KeySet| Authority::from_pem(keys.ca.certificate_pem(), keys.ca.key_pem());
+        let authority = Arc::new(authority_of(&keys.signing)?);
+        let (mut roots, mut map_keys) = (Vec::new(), Vec::new());
+        for trusted in keys.trusted() {
+            roots.push(authority_of(trusted)?.certificate().clone());
+            map_keys.push(trusted.map.public());
+        }
+        let rotation = keys
+            .step
+            .map(|_| (TrustDigest::of(&roots, &map_keys), map_keys.get(1).copied()));
+        let issuer = Issuer {
+            cluster: cluster.uid,
+            authority: authority.clone(),
+            keypair: Keypair::from_seed(random_seed()?),
+            lifetime: shared.joins.lifetime(),
+            metrics: shared.metrics.clone(),
+        };
+        let credentials = issuer.issue(now)?;
+        let (registered, join_events) =
+            shared
+                .joins
+                .register(cluster, authority, &credentials, inventory)?;
+        let certificate = Certificate::new(issuer, registered, credentials, now);
+        let mesh_settings = MeshSettings {
+            map_key: keys.signing.map.clone(),
+            roots,
+            rotation,
+            credentials: certificate.shown(),
+            local: shared.local,
+            join_address: shared.join_address,
+            running: shared.metrics.cells.clone(),
+        };
+        Ok(Self {
+            keys,
+            certificate,
+            join_events,
+            mesh_settings,
+        })
+    }
+}
+
+fn random_seed() -> Result<[u8; 32], CellsError> {
+    let mut seed = [0; 32];
+    getrandom::fill(&mut seed).map_err(|error| IdentityError::Key(error.to_string()))?;
+    Ok(seed)
+}

@@ -1,0 +1,136 @@
+//! Remembers how high the epochs of each cluster may have been, beyond the cluster's deletion.
+//!
+//! A cluster's first epoch is the Unix time of its creation, so that one which is made again goes
+//! on above the tokens of its predecessor. But a busy cluster's epochs outrun the clock. So the
+//! operator stores a *ceiling* for each name, well ahead of the epochs, and the next cluster of that
+//! name begins above it. An entry goes when the clock has passed it.
+//!
+//! All ceilings are in one Secret, because that is the only kind that the operator may keep in its
+//! own namespace.
+
+use std::collections::BTreeMap;
+
+use k8s_openapi::ByteString;
+use k8s_openapi::api::core::v1::Secret;
+use kube::ResourceExt;
+use kube::api::{ObjectMeta, Patch, PatchParams};
+use serde_json::json;
+use slotmesh_api::names::OPERATOR_NAME;
+use slotmesh_map::identity::Epoch;
+
+use crate::call::{self, CallError};
+use crate::interface::ClusterId;
+
+use super::KeyStore;
+
+const SECRET: &str = "slotmesh-epoch-ceilings";
+/// A ceiling is raised while this many epochs are left, which last for 32 maps. So no map has to
+/// wait for it.
+const HEADROOM: Epoch = 512;
+
+/// The ceiling to store for a cluster at that epoch, if one is due. `now` is the Unix time.
+fn next_ceiling(epoch: Epoch, stored: Epoch, now: Epoch) -> Option<Epoch> {
+    (epoch + HEADROOM > stored.max(now)).then_some(epoch + 2 * HEADROOM)
+}
+
+impl KeyStore {
+    /// The ceiling of the clusters that had this name; 0 if there is none.
+    ///
+    /// # Errors
+    /// If the call to the API server fails.
+    pub async fn epoch_ceiling(&self, cluster: &ClusterId) -> Result<Epoch, CallError> {
+        let secret = call::with_timeout(self.secrets.get_opt(SECRET)).await?;
+        let ceilings = secret.as_ref().map(ceilings_in).unwrap_or_default();
+        Ok(ceilings.get(&entry_of(cluster)).copied().unwrap_or(0))
+    }
+
+    /// Makes sure that the stored ceiling, or the clock, is well ahead of that epoch. `now` is the Unix time.
+    ///
+    /// # Errors
+    /// If a call to the API server fails, or another operator has written at the same time.
+    pub async fn raise_epoch_ceiling(
+        &self,
+        cluster: &ClusterId,
+        epoch: Epoch,
+        now: Epoch,
+    ) -> Result<(), CallError> {
+        let Some(ceiling) = next_ceiling(epoch, 0, now) else {
+            return Ok(());
+        };
+        // Clusters take turns, because all but one of their writes would meet a conflict.
+        let _turn = self.ceilings_turn.lock().await;
+        let entry = entry_of(cluster);
+        let Some(secret) = call::with_timeout(self.secrets.get_opt(SECRET)).await? else {
+            return self.create(&new_secret(entry, ceiling)).await.map(drop);
+        };
+        let stored = ceilings_in(&secret);
+        if next_ceiling(epoch, stored.get(&entry).copied().unwrap_or(0), now).is_none() {
+            return Ok(());
+        }
+        let passed = stored.into_iter().filter(|(_, ceiling)| *ceiling < now);
+        let mut changes = BTreeMap::from_iter(passed.map(|(entry, _)| (entry, None)));
+        changes.insert(entry, Some(encode(ceiling)));
+        let patch = Patch::Merge(json!({
+            "metadata": {"resourceVersion": secret.resource_version()},
+            "data": changes,
+        }));
+        let parameters = PatchParams::default();
+        let patch = self.secrets.patch_metadata(SECRET, &parameters, &patch);
+        call::write(&self.tenure, patch).await.map(drop)
+    }
+}
+
+fn entry_of(cluster: &ClusterId) -> String {
+    format!("{}.{}", cluster.namespace, cluster.name)
+}
+
+fn encode(ceiling: Epoch) -> ByteString {
+    ByteString(ceiling.to_string().into_bytes())
+}
+
+/// Leaves out what is no epoch that the API server could record.
+fn ceilings_in(secret: &Secret) -> BTreeMap<String, Epoch> {
+    let ceilings = secret.data.iter().flatten().filter_map(|(entry, value)| {
+        let ceiling: Epoch = str::from_utf8(&value.0).ok()?.trim().parse().ok()?;
+        (ceiling < 1 << 53).then(|| (entry.clone(), ceiling))
+    });
+    ceilings.collect()
+}
+
+fn new_secret(entry: String, ceiling: Epoch) -> Secret {
+    let labels = [(
+        "app.kubernetes.io/managed-by".to_owned(),
+        OPERATOR_NAME.to_owned(),
+    )];
+    Secret {
+        metadata: ObjectMeta {
+            name: Some(SECRET.to_owned()),
+            labels: Some(labels.into()),
+            ..ObjectMeta::default()
+        },
+        data: Some([(entry, encode(ceiling))].into()),
+        ..Secret::default()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_ceiling_stays_ahead_of_a_busy_cluster_with_few_writes() {
+        let (now, mut ceiling, mut writes) = (1_800_000_000, 0, 0);
+        for epoch in (now..).step_by(16).take(1000) {
+            if let Some(next) = next_ceiling(epoch, ceiling, now) {
+                (ceiling, writes) = (next, writes + 1);
+            }
+            assert!(ceiling >= epoch + 31 * 16);
+        }
+        assert_eq!(writes, 31);
+    }
+
+    #[test]
+    fn a_cluster_far_behind_the_clock_needs_no_ceiling() {
+        assert_eq!(next_ceiling(1_800_000_000, 0, 1_800_000_600), None);
+    }
+}

@@ -1,0 +1,85 @@
+//! Makes a cluster's epochs, and so its tokens, go on above those of its predecessor of that name.
+
+use std::sync::Arc;
+use std::time::{Duration, SystemTime};
+
+use slotmesh_api::{GossipCluster, GossipClusterStatus};
+use slotmesh_map::identity::Epoch;
+use tokio::sync::watch;
+
+use crate::context::Context;
+use crate::interface::{CellStatus, ClusterId};
+
+use super::secrets::Loaded;
+
+/// Least time between two looks at the stored ceiling.
+const PAUSE: Duration = Duration::from_secs(2);
+
+/// Where the epochs of a cluster begin.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Epochs {
+    /// The epoch of the first map, if that is still to be made.
+    pub(super) first: Epoch,
+    /// A status with a lower epoch is that of a predecessor, restored from a backup.
+    own_from: Epoch,
+}
+
+impl Epochs {
+    pub(super) fn of(cluster: &GossipCluster, loaded: &Loaded) -> Self {
+        let created = cluster.metadata.creation_timestamp.as_ref();
+        let created = created.and_then(|time| Epoch::try_from(time.0.as_second()).ok());
+        let created = created.unwrap_or(1).max(1);
+        // The clock counts too, because a ceiling that it has passed since the creation is gone.
+        let first = created.max(unix_seconds()).max(loaded.epoch_ceiling + 1);
+        Self {
+            first,
+            own_from: if loaded.is_new { first } else { created },
+        }
+    }
+
+    /// The status, if it tells of a map of this very cluster.
+    pub(super) fn own_status(self, cluster: &GossipCluster) -> Option<&GossipClusterStatus> {
+        let is_own = epoch_in_status(cluster) >= Some(self.own_from);
+        cluster.status.as_ref().filter(|_| is_own)
+    }
+}
+
+fn epoch_in_status(cluster: &GossipCluster) -> Option<Epoch> {
+    Epoch::try_from(cluster.status.as_ref()?.epoch?).ok()
+}
+
+fn unix_seconds() -> u64 {
+    SystemTime::UNIX_EPOCH
+        .elapsed()
+        .unwrap_or_default()
+        .as_secs()
+}
+
+/// Keeps the stored ceiling ahead of the epochs, until the cells end. It looks after new maps only,
+/// and so also writes a ceiling again that somebody has deleted.
+pub(super) async fn raise_ceiling(
+    context: Arc<Context>,
+    id: ClusterId,
+    mut status: watch::Receiver<CellStatus>,
+) {
+    let (mut covered, mut has_failed) = (0, false);
+    loop {
+        let changed = status.wait_for(|status| status.epoch() > covered).await;
+        let Ok(epoch) = changed.map(|status| status.epoch()) else {
+            return;
+        };
+        match context
+            .keys
+            .raise_epoch_ceiling(&id, epoch, unix_seconds())
+            .await
+        {
+            Ok(()) => (covered, has_failed) = (epoch, false),
+            Err(error) if !std::mem::replace(&mut has_failed, true) => {
+                tracing::warn!(cluster = %id, %error, "the ceiling of the epochs is not stored, so \
+                    tokens may fall if this cluster is made again; trying on");
+            }
+            Err(_) => {}
+        }
+        tokio::time::sleep(PAUSE).await;
+    }
+}

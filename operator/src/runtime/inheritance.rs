@@ -1,0 +1,45 @@
+//! Reads what the former leader has left in a cluster's status.
+
+use slotmesh_api::{GossipClusterStatus, QuarantineStatus};
+use slotmesh_planner::{Inheritance, Inventory, QuarantinedSlots, WaitCause, WaitingSlots};
+
+use crate::wall_clock::WallClock;
+
+pub(super) fn of(status: &GossipClusterStatus, inventory: &Inventory) -> Inheritance {
+    let clock = WallClock::default();
+    let is_terminating = |name: &String| {
+        let mut pods = inventory
+            .selected
+            .iter()
+            .flat_map(|selected| selected.pods.values());
+        pods.any(|pod| pod.ending && pod.name == *name)
+    };
+    let quarantined = |entry: &QuarantineStatus| {
+        Some(QuarantinedSlots {
+            pod: entry.pod_uid.parse().ok()?,
+            slots: entry.slots.parse().ok()?,
+            failed_pods: entry.failed_pods.clone(),
+            since: clock.instant(entry.since.0),
+        })
+    };
+    let waiting = status
+        .waiting_slots
+        .iter()
+        .flat_map(|waiting| &waiting.pods);
+    let waiting = waiting.map(|pod| WaitingSlots {
+        pod: pod.name.clone(),
+        slots: pod.slots.try_into().unwrap_or(0),
+        cause: match &pod.until {
+            None => WaitCause::Rebalance,
+            Some(_) if is_terminating(&pod.name) => WaitCause::Terminating,
+            Some(_) => WaitCause::Drained,
+        },
+        until: pod.until.as_ref().map(|until| clock.instant(until.0)),
+    });
+    let mut awaited = status.held_slots.iter().flat_map(|held| &held.pods);
+    Inheritance {
+        quarantines: status.quarantines.iter().filter_map(quarantined).collect(),
+        waiting_slots: waiting.collect(),
+        has_hold_without_end: awaited.any(|pod| pod.slots > 0 && pod.until.is_none()),
+    }
+}
