@@ -88,8 +88,8 @@ impl Upstream {
         *since = unhealthy.then(|| since.unwrap_or_else(Instant::now));
     }
 
-    /// Withholds requests from a pod that has refused a connection, as from an unhealthy one. It may
-    /// be back before its slots are taken from it, and sessions that began there would be lost
+    /// Withholds requests from a pod that has refused a connection, as from an unhealthy one. It
+    /// may be back before its slots are taken from it, and sessions that began there would be lost
     /// again. The router's agent cannot tell, if the pod is in another cell.
     pub fn expect_successor(&self, now: Instant) {
         self.state.lock().crashed_at.get_or_insert(now);

@@ -7,8 +7,8 @@
 //! | `KEY-slotmesh`, or `router.cookie.name` | the visitor's [`Record`] | those routers would pass anything after the tag to the pod |
 //! | the same with `-stream` | nothing; it says that a stream was opened | a slow answer may overwrite the record with one from before the stream |
 //!
-//! [`cookies`] reads and writes them, and [`place`] decides where a visitor goes. A router remembers
-//! nothing about a visitor, so all routers with the same map decide alike.
+//! [`cookies`] reads and writes them, and [`place`] decides where a visitor goes. A router
+//! remembers nothing about a visitor, so all routers with the same map decide alike.
 
 pub mod cookies;
 pub mod place;

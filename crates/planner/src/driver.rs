@@ -133,9 +133,9 @@ enum Step {
 
 /// Drives the planner of one cluster.
 ///
-/// Give it wall clock, policy, inventory and inheritance. Then carry out each [`PlannerDriver::next_action`]
-/// until [`Action::Wait`], pass on one input, and begin again. Inputs have to wait until
-/// [`PlannerDriver::takes_input`].
+/// Give it wall clock, policy, inventory and inheritance. Then carry out each
+/// [`PlannerDriver::next_action`] until [`Action::Wait`], pass on one input, and begin again.
+/// Inputs have to wait until [`PlannerDriver::takes_input`].
 #[derive(Debug)]
 pub struct PlannerDriver<Reply> {
     planner: Planner,

@@ -1,5 +1,5 @@
-//! Asks a cluster's routers which slots are in use, gives them the merged answers, and has them park
-//! the slots that are about to move. The planner says when to ask, and judges the answers.
+//! Asks a cluster's routers which slots are in use, gives them the merged answers, and has them
+//! park the slots that are about to move. The planner says when to ask, and judges the answers.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

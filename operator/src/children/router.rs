@@ -188,8 +188,8 @@ fn deployment(
     }))
 }
 
-/// How long a terminating router keeps its streams. If `podOverrides` set a grace period, the router
-/// must be done before that ends.
+/// How long a terminating router keeps its streams. If `podOverrides` set a grace period, the
+/// router must be done before that ends.
 fn keep_streams_seconds(router: &RouterSpec, keeps_slots: bool) -> i64 {
     let wanted = match router.keep_streams_seconds {
         Some(seconds) => seconds.into(),

@@ -2,8 +2,8 @@
 //!
 //! A cluster's first epoch is the Unix time of its creation, so that one which is made again goes
 //! on above the tokens of its predecessor. But a busy cluster's epochs outrun the clock. So the
-//! operator stores a *ceiling* for each name, well ahead of the epochs, and the next cluster of that
-//! name begins above it. An entry goes when the clock has passed it.
+//! operator stores a *ceiling* for each name, well ahead of the epochs, and the next cluster of
+//! that name begins above it. An entry goes when the clock has passed it.
 //!
 //! All ceilings are in one Secret, because that is the only kind that the operator may keep in its
 //! own namespace.
@@ -44,7 +44,8 @@ impl KeyStore {
         Ok(ceilings.get(&entry_of(cluster)).copied().unwrap_or(0))
     }
 
-    /// Makes sure that the stored ceiling, or the clock, is well ahead of that epoch. `now` is the Unix time.
+    /// Makes sure that the stored ceiling, or the clock, is well ahead of that epoch. `now` is the
+    /// Unix time.
     ///
     /// # Errors
     /// If a call to the API server fails, or another operator has written at the same time.

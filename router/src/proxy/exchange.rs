@@ -17,8 +17,8 @@ use crate::telemetry::metrics::Counted;
 use crate::upstream::Upstream;
 use crate::upstream::connection::Connection;
 
-/// A terminating router closes its streams over this time, so that their clients do not all reconnect
-/// at once.
+/// A terminating router closes its streams over this time, so that their clients do not all
+/// reconnect at once.
 const STREAMS_SPREAD: Duration = Duration::from_secs(15);
 /// The spread grows by this with each open stream, so that a few streams close sooner.
 const SPREAD_A_STREAM: Duration = Duration::from_millis(20);

@@ -11,8 +11,8 @@ use crate::router::{Phase, Router};
 const ENDPOINTS_WAIT: Duration = Duration::from_secs(5);
 /// After this time without a request, no further request is expected.
 const QUIET: Duration = Duration::from_secs(2);
-/// Time for the last clients after the streams are closed. The operator gives the pod a grace period
-/// that is 5 s longer.
+/// Time for the last clients after the streams are closed. The operator gives the pod a grace
+/// period that is 5 s longer.
 const DRAIN_MAX: Duration = Duration::from_secs(30);
 
 pub async fn drain(router: &Router) {

@@ -422,8 +422,9 @@ impl Cookies {
 
 /// The record by which a visitor is placed, of those in the order in which the browser sent them.
 ///
-/// After the cookie's path or domain was widened, the first request in the new scope begins a second
-/// visitor in the same browser. Browsers send the cookies of the narrower and older scope first.
+/// After the cookie's path or domain was widened, the first request in the new scope begins a
+/// second visitor in the same browser. Browsers send the cookies of the narrower and older scope
+/// first.
 fn leading_record(sent: &[Record], key: Option<TaggedKey>) -> Option<Record> {
     // A key that the record does not know is newer: the application has begun a session, or a
     // router of 0.3.0 has placed the visitor.

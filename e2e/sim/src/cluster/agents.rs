@@ -116,6 +116,16 @@ impl Cluster {
         }
     }
 
+    /// The operators drop their requests. Agents ask again, and those that join take a new key.
+    pub(super) fn break_off_requests(&mut self) {
+        let asked = self
+            .requests
+            .extract_if(.., |_, request| request.at.is_some());
+        for (uid, request) in Vec::from_iter(asked) {
+            self.request(uid, request.is_check_in.then_some(request.key));
+        }
+    }
+
     /// Takes the request that an operator answers, unless the agent has given it up.
     fn take_request(&mut self, operator: OperatorId, (uid, key): Asker) -> Option<Request> {
         let request = self.requests.get(&uid)?;

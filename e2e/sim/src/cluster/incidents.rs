@@ -132,6 +132,9 @@ impl Cluster {
                 }
             }
             Incident::Drain(pods, drained) => {
+                if !drained {
+                    self.waits.drain_ended_at = now;
+                }
                 for uid in named(pods) {
                     (kubernetes.pods.entry(uid)).and_modify(|pod| pod.drained = drained);
                 }

@@ -314,9 +314,7 @@ impl Cluster {
             operator.wakes_at = Some(self.now);
         }
         self.ledger.hindered_at = self.now;
-        self.requests
-            .values_mut()
-            .for_each(|request| request.at = None);
+        self.break_off_requests();
     }
 
     pub(super) fn start_operator(&mut self) {

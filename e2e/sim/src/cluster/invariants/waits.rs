@@ -23,6 +23,7 @@ pub(in crate::cluster) struct Waits {
     pub(in crate::cluster) status: Inheritance,
     /// Whether changes of keys and leaders are drawn while something waits.
     pub(in crate::cluster) are_disturbed: bool,
+    pub(in crate::cluster) drain_ended_at: Instant,
     last_change: Option<Change>,
 }
 
@@ -126,7 +127,9 @@ impl Cluster {
                 let mut waiting = report.waiting_slots.iter();
                 waiting.find(|wait| wait.pod == pod.name)?.until
             };
-            let has_left_since = pod.leaving_since.is_some_and(|since| since < change.at);
+            // A drain that is ended, and a deletion after it, rightly set another deadline.
+            let has_left_since = pod.leaving_since.is_some_and(|since| since < change.at)
+                && self.waits.drain_ended_at + CAUGHT_UP < change.at;
             let deadlines = deadline(&change.report).zip(deadline(report));
             has_left_since && deadlines.is_some_and(|(before, after)| after > before + ROUNDING)
         };
