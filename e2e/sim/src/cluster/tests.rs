@@ -51,7 +51,7 @@ impl Cluster {
 
 #[test]
 fn random_lives_keep_all_rules() {
-    let lives = (1..=450).map(|seed| {
+    let lives = (1..=500).map(|seed| {
         let life = live(Setup::random(seed), false);
         if let Some(violation) = life.violation {
             panic!("{violation}\nagain: cargo run -p slotmesh-sim -- life --seed {seed}");

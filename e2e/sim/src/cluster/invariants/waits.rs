@@ -55,7 +55,7 @@ impl Cluster {
         };
         self.trace.counts.changes_in_waits += u64::from(has_waits(&report));
         let is_current = self.operators.are_unhindered() && self.operators.know(&self.records);
-        self.waits.last_change = is_current.then(|| Change {
+        self.waits.last_change = is_current.then_some(Change {
             at: self.now,
             report,
             returns: self.trace.counts.returns,
