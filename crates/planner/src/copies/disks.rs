@@ -92,7 +92,9 @@ impl HoldClock {
             let began = facts.observations.of(&pod.cell).began;
             pod.state == CopyState::Starting && !facts.has_passed(began + PROBE_WAIT)
         };
-        self.lacked_taker = !has_taker && (self.lacked_taker || !pods.all().any(is_unheard));
+        // And a round does not see the pods of a cell that is being split or merged.
+        let knows_all = !pods.all().any(is_unheard) && facts.records.retired().next().is_none();
+        self.lacked_taker = !has_taker && (self.lacked_taker || knows_all);
     }
 }
 
