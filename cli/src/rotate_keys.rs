@@ -79,14 +79,14 @@ pub async fn run(
         let cluster = connection.call(&what, &can_i, api.get(name)).await?;
         let asked = cluster.key_rotation_request().map(str::to_owned);
         let now = rotation(cluster);
-        match request.fate(asked.as_deref(), now.as_ref()) {
-            Fate::Done => return Ok(true),
-            Fate::Withdrawn => {
+        match request.state(asked.as_deref(), now.as_ref()) {
+            RequestState::Done => return Ok(true),
+            RequestState::Withdrawn => {
                 let since = withdrawn_since.get_or_insert_with(Instant::now);
                 is_withdrawn = since.elapsed() >= STATUS_LAG_MAX;
                 return Ok(is_withdrawn);
             }
-            Fate::Open => withdrawn_since = None,
+            RequestState::Open => withdrawn_since = None,
         }
         if let Some(now) = now.filter(|now| now.step != KeyRotationStep::Done) {
             if last.as_ref().is_none_or(|last| last.step != now.step) {
@@ -137,7 +137,7 @@ struct Request {
 }
 
 #[derive(Debug, PartialEq, Eq)]
-enum Fate {
+enum RequestState {
     Open,
     /// All members refuse the keys from before the request.
     Done,
@@ -147,21 +147,21 @@ enum Fate {
 impl Request {
     /// `asked` is the present value of the annotation. If somebody else has asked since, that
     /// request stands for this one.
-    fn fate(&mut self, asked: Option<&str>, status: Option<&KeyRotationStatus>) -> Fate {
+    fn state(&mut self, asked: Option<&str>, status: Option<&KeyRotationStatus>) -> RequestState {
         let is_new = |request: &str| {
             request == self.own || self.earlier.iter().all(|earlier| earlier != request)
         };
         let begun = status.filter(|status| status.step != KeyRotationStep::Pending);
         match begun.filter(|status| is_new(&status.request)) {
-            Some(status) if status.step == KeyRotationStep::Done => Fate::Done,
+            Some(status) if status.step == KeyRotationStep::Done => RequestState::Done,
             Some(_) => {
                 self.has_begun = true;
-                Fate::Open
+                RequestState::Open
             }
             // The next rotation can follow at once, and waits for the end of this one.
-            None if self.has_begun => Fate::Done,
-            None if asked.is_some_and(is_new) => Fate::Open,
-            None => Fate::Withdrawn,
+            None if self.has_begun => RequestState::Done,
+            None if asked.is_some_and(is_new) => RequestState::Open,
+            None => RequestState::Withdrawn,
         }
     }
 }
@@ -181,14 +181,14 @@ mod tests {
 
     use super::*;
 
-    /// The fates of the request "own", made after "git", for these annotations and statuses.
-    fn fates(seen: &[(&str, &str, KeyRotationStep)]) -> Vec<Fate> {
+    /// The states of the request "own", made after "git", for these annotations and statuses.
+    fn states(seen: &[(&str, &str, KeyRotationStep)]) -> Vec<RequestState> {
         let mut request = Request {
             own: "own".to_owned(),
             earlier: vec!["git".to_owned()],
             has_begun: false,
         };
-        let fates = seen.iter().map(|&(asked, shown, step)| {
+        let states = seen.iter().map(|&(asked, shown, step)| {
             let status = KeyRotationStatus {
                 request: shown.to_owned(),
                 step,
@@ -196,9 +196,9 @@ mod tests {
                 message: String::new(),
                 waiting_for: Vec::new(),
             };
-            request.fate(Some(asked), Some(&status))
+            request.state(Some(asked), Some(&status))
         });
-        fates.collect()
+        states.collect()
     }
 
     #[test]
@@ -208,18 +208,25 @@ mod tests {
             ("own", "own", Pending),
             ("git", "git", Done),
         ];
-        assert_eq!(fates(&seen), [Fate::Open, Fate::Open, Fate::Withdrawn]);
+        assert_eq!(
+            states(&seen),
+            [
+                RequestState::Open,
+                RequestState::Open,
+                RequestState::Withdrawn
+            ]
+        );
     }
 
     #[test]
     fn a_request_that_has_begun_is_done_when_the_next_one_is_shown() {
         let seen = [("git", "own", Switching), ("git", "git", Pending)];
-        assert_eq!(fates(&seen), [Fate::Open, Fate::Done]);
+        assert_eq!(states(&seen), [RequestState::Open, RequestState::Done]);
     }
 
     #[test]
     fn a_newer_request_stands_for_this_one() {
         let seen = [("newer", "git", Done), ("newer", "newer", Done)];
-        assert_eq!(fates(&seen), [Fate::Open, Fate::Done]);
+        assert_eq!(states(&seen), [RequestState::Open, RequestState::Done]);
     }
 }
