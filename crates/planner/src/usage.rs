@@ -78,19 +78,17 @@ impl UsePoll {
             },
             within_seconds: within.as_secs() + u64::from(within.subsec_nanos() > 0),
             wants_merged_use: self.idle_times.is_none() && asked.is_none(),
-            update: self.update(router.and_then(|router| router.updated)),
+            update: self.update(router.and_then(|router| router.knows_until)),
         }
     }
 
-    /// For a router that had the whole merged use at the time `updated`.
-    fn update(&self, updated: Option<Instant>) -> Option<MergedUseUpdate> {
-        // Slots that were reported at that time or later stay in use beyond this.
-        let after = updated.map_or(self.began, |at| at + self.idle - Duration::from_micros(1));
+    fn update(&self, knows_until: Option<Instant>) -> Option<MergedUseUpdate> {
+        let after = knows_until.map_or(self.began, |until| until - Duration::from_micros(1));
         let slots = self
             .idle_times
             .as_ref()?
             .export(time(self.began), time(after));
-        let is_whole = updated.is_none();
+        let is_whole = knows_until.is_none();
         (is_whole || !slots.is_empty()).then_some(MergedUseUpdate { slots, is_whole })
     }
 }
@@ -160,8 +158,8 @@ struct Router {
     served: Instant,
     /// When it was asked the last question that it answered.
     asked: Option<Instant>,
-    /// When the last poll began that has left it with the whole merged use.
-    updated: Option<Instant>,
+    /// It has the merged use of all slots that fall idle before this time.
+    knows_until: Option<Instant>,
     terminating: bool,
     /// It did not answer the last poll, and nothing shows that it has ended.
     is_silent: bool,
@@ -190,7 +188,7 @@ enum ParkingStep {
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Usage {
     /// When this planner found slots that another operator had given out, until a router has passed
-    /// on that operator's merged use.
+    /// on that operator's merged use, or the idle time has passed.
     took_over: Option<Instant>,
     /// When the last poll began that has ended.
     polled: Option<Instant>,
@@ -315,12 +313,14 @@ impl Usage {
             ParkingStep::Asked => self.parking = ParkingStep::None,
             ParkingStep::None | ParkingStep::Answered(..) => {}
         }
-        let knows_earlier_use = self.took_over.is_none_or(|at| now >= at + policy.idle);
+        // This is final. If a longer idle time undid it, routers would get no more updates, and the
+        // next leader would take their old merged use for the whole.
+        self.took_over.take_if(|at| now >= *at + policy.idle);
         UsePoll {
             began: now,
             idle: policy.idle,
             routers: self.routers.clone(),
-            idle_times: knows_earlier_use.then(|| self.idle_times.clone()),
+            idle_times: self.took_over.is_none().then(|| self.idle_times.clone()),
             parking,
         }
     }
@@ -357,7 +357,7 @@ impl Usage {
                     self.add_report(now, poll.idle, &report);
                     router.asked = Some(poll.began);
                     let is_updated = report.is_up_to_date && poll.idle_times.is_some();
-                    router.updated = is_updated.then_some(poll.began);
+                    router.knows_until = is_updated.then_some(poll.began + poll.idle);
                     router.terminating = report.terminating;
                     router.is_silent = false;
                 }

@@ -60,6 +60,14 @@ enum Incident {
     NewLeaderWithout(usize),
 }
 
+struct Crash {
+    pod: String,
+    slots: SlotSet,
+    /// From the crash until the pod has lost its slots or runs again. The first takes long if no
+    /// other pod exists.
+    outage: Range<Duration>,
+}
+
 struct World {
     now: Duration,
     rng: Pcg64Mcg,
@@ -69,8 +77,7 @@ struct World {
     clients: Vec<Client>,
     /// The requests of each client that wait in a router.
     waiting: Vec<(usize, Uid, Request)>,
-    /// When a pod crashed, and the slots that it had.
-    crashes: Vec<(Duration, SlotSet)>,
+    crashes: Vec<Crash>,
     /// For each process of a router that has ended, when it last answered the operator.
     last_answers: BTreeMap<u64, Duration>,
     /// When leaders changed, and whether a router had the merged use then.
@@ -150,8 +157,10 @@ impl World {
             Incident::Scale(replicas) => self.cluster.replicas = replicas,
             Incident::RollPods => self.cluster.revision += 1,
             Incident::CrashPod => {
-                let slots = self.cluster.crash_pod(self.now, &mut self.rng);
-                self.crashes.extend(slots.map(|slots| (self.now, slots)));
+                if let Some((pod, slots)) = self.cluster.crash_pod(self.now, &mut self.rng) {
+                    let outage = self.now..self.now;
+                    self.crashes.push(Crash { pod, slots, outage });
+                }
             }
             Incident::CrashRouter => self.crash_routers(1),
             Incident::RollRouters => self.roll_routers(),
@@ -229,6 +238,11 @@ impl World {
 
     fn run_operator(&mut self) {
         let now = self.now;
+        if let Some(crash) = self.crashes.last_mut()
+            && self.cluster.is_down_with_slots(&crash.pod)
+        {
+            crash.outage.end = now;
+        }
         if self.cluster.step(now, &mut self.routers, &mut self.rng) {
             self.say(|| self.cluster.describe());
             for router in self.routers.values_mut() {
@@ -294,19 +308,19 @@ impl World {
 
     /// Why a client may have lost the session of its last request.
     fn excuse(&self, before: &Served) -> Option<&'static str> {
-        let is_failing_over = |(at, slots): &(Duration, SlotSet)| {
-            slots.contains(before.slot) && before.at < *at + FAIL_OVER
+        let is_failing_over = |Crash { slots, outage, .. }: &Crash| {
+            slots.contains(before.slot)
+                && (outage.start..outage.end + FAIL_OVER).contains(&before.at)
         };
         let last_answer = self.last_answers.get(&before.process);
         let is_forgotten = |(at, has_survivor): &(Duration, bool)| {
             before.at <= *at && *has_survivor && *at < before.at + MERGING
         };
-        let mut recent_crashes = self.crashes.iter();
         if self.cluster.has_failed_since(&before.pod, before.at) {
             Some("the pod has crashed")
         } else if self.cluster.is_past_deadline(&before.pod, self.now) {
             Some("the pod's time is over")
-        } else if recent_crashes.any(|crash| is_failing_over(crash) && crash.0 <= before.at) {
+        } else if self.crashes.iter().any(is_failing_over) {
             Some("the session began in the middle of a fail-over")
         } else if last_answer.is_some_and(|at| *at <= before.at) {
             Some("its router has ended before it could report the request")

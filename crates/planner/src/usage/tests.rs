@@ -194,3 +194,18 @@ fn no_poll_comes_between_a_parking_and_its_round() {
     assert_eq!(poll(Instant::ZERO), expiry);
     assert_eq!(poll(expiry), expiry + POLL_INTERVAL, "no round has come");
 }
+
+#[test]
+fn routers_get_every_update_although_the_idle_time_is_raised() {
+    let mut usage = Usage::default();
+    usage.take_over(at(0));
+    usage.poll(20, says("1"));
+    let longer = UsePolicy {
+        idle: Duration::from_secs(600),
+        ..POLICY
+    };
+    let poll = usage.begin_poll(at(21), longer, &Records::default());
+    let update = poll.question(ROUTER).update.unwrap();
+    assert_eq!(update.slots.to_string(), "19:1");
+    assert_eq!(usage.unknown(at(21), longer), None);
+}

@@ -158,8 +158,8 @@ impl Cluster {
         self.planner.set_records(now, records);
     }
 
-    /// Returns the slots of the pod, if one has crashed.
-    pub fn crash_pod(&mut self, now: Duration, rng: &mut Pcg64Mcg) -> Option<SlotSet> {
+    /// Returns the name and the slots of the pod, if one has crashed.
+    pub fn crash_pod(&mut self, now: Duration, rng: &mut Pcg64Mcg) -> Option<(String, SlotSet)> {
         let mut crashes = self.pods.values().filter_map(|pod| pod.crashed_at);
         if crashes.any(|at| now < at + BETWEEN_CRASHES) {
             return None;
@@ -170,12 +170,18 @@ impl Cluster {
         let pod = self.pods.get_mut(&owner.name)?;
         pod.crashed_at = Some(now);
         pod.runs_from = now + Duration::from_millis(rng.random_range(200..10_000));
-        Some(owner.slots.clone())
+        Some((owner.name.clone(), owner.slots.clone()))
     }
 
     pub fn is_running(&self, name: &str) -> bool {
         let is_listed = self.listed.values().any(|listed| listed == name);
         is_listed && self.now >= self.pods[name].runs_from
+    }
+
+    pub fn is_down_with_slots(&self, name: &str) -> bool {
+        let mut owners = self.shown.iter().flat_map(|(shown, _)| shown.map.owners());
+        !self.is_running(name)
+            && owners.any(|(_, owner)| owner.name == name && !owner.slots.is_empty())
     }
 
     pub fn has_failed_since(&self, name: &str, since: Duration) -> bool {
