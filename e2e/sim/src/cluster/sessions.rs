@@ -17,6 +17,7 @@ use slotmesh_map::slot::{SLOT_COUNT, Slot, SlotSet};
 use slotmesh_mesh::time::Instant;
 use slotmesh_planner::{NoReport, RouterAnswer, UsePoll};
 
+use super::gossip::OperatorId;
 use super::kubernetes::millis;
 use super::setup::USE_POLICY;
 use super::{Cluster, Due, Flaw, Setup, Violation};
@@ -189,7 +190,12 @@ impl Sessions {
     }
 
     /// Gives a parking, or its call-off, to the routers that the operator reaches.
-    pub(super) fn park(&mut self, now: Instant, parking: &Parking) {
+    pub(super) fn park(&mut self, now: Instant, operator: OperatorId, parking: &Parking) {
+        // The ID is a time. Real operators each count theirs from another moment; these share one.
+        let parking = &Parking {
+            id: parking.id ^ (operator as u64) << 48,
+            ..parking.clone()
+        };
         let reached = self.routers.values_mut().filter(|router| !router.is_silent);
         for router in reached.filter(|_| self.routers_park) {
             router.park(now, parking);
@@ -200,10 +206,11 @@ impl Sessions {
     pub(super) fn answer(
         &mut self,
         now: Instant,
+        operator: OperatorId,
         poll: &UsePoll,
     ) -> (Instant, BTreeMap<Uid, RouterAnswer>) {
         if let Some(parking) = &poll.parking {
-            self.park(now, parking);
+            self.park(now, operator, parking);
         }
         let mut ends = now + millis(&mut self.rng, 1..20);
         let mut answers = BTreeMap::new();

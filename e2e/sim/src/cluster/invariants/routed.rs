@@ -9,7 +9,7 @@ use slotmesh_map::map::{Map, Owner, WIRE_VERSION_WITH_TRANSFERS};
 use slotmesh_map::parking::PARKING_TIME;
 use slotmesh_map::slot::{Slot, SlotSet};
 use slotmesh_mesh::time::Instant;
-use slotmesh_planner::{Readiness, Write};
+use slotmesh_planner::{Planner, Readiness, Write};
 
 use super::{Rule, Violation};
 use crate::cluster::kubernetes::Pod;
@@ -170,14 +170,14 @@ impl Cluster {
         Ok(())
     }
 
-    /// Checks all writes of a plan against the maps that its operator knows, and the slots that it
-    /// knows to be `in_use`.
+    /// Checks all writes of a plan against the maps and the slots in use that its planner knows.
     pub(in crate::cluster) fn check_spread(
         &self,
-        known: &[&Map],
+        planner: &Planner,
         writes: &[&Write],
-        in_use: &SlotSet,
     ) -> Result<(), Violation> {
+        let known: Vec<&Map> = planner.maps().map(AsRef::as_ref).collect();
+        let in_use = planner.slots_in_use();
         let next = |before: &'_ Map| {
             writes.iter().find_map(|write| match write {
                 Write::Put { map, .. } if map.cell == before.cell => Some(map.clone()),
@@ -188,10 +188,12 @@ impl Cluster {
             .iter()
             .map(|before| next(before).map_or_else(|| Map::clone(before), |map| Map::clone(&map)))
             .collect();
-        // While slots are on their way between cells, each cell plans for itself.
+        // While slots are on their way between cells, or a record is missing, each cell plans for
+        // itself.
         let is_settled = |map: &&Map| map.transfers.is_empty() && map.delegation.is_empty();
         let has_transfers = |map: &&Map| map.protocol.wire_version >= WIRE_VERSION_WITH_TRANSFERS;
-        if !known.iter().all(is_settled) || !known.iter().all(has_transfers) {
+        let shares_slots = known.iter().all(is_settled) && known.iter().all(has_transfers);
+        if !shares_slots || planner.has_record_faults() {
             return Ok(());
         }
         let owned_before = |uid: Uid| -> SlotSet {
@@ -207,6 +209,9 @@ impl Cluster {
         });
         let planned = in_use.intersection(&of_living.map(|owner| &owner.slots).collect());
 
+        let quarantines = planner.report(self.now).quarantines;
+        let quarantined: SlotSet = quarantines.iter().map(|found| &found.slots).collect();
+
         // Each pod that takes slots: its name, capacity, slots in use, and whether it gains some.
         let mut takers = Vec::new();
         for map in &after {
@@ -221,7 +226,8 @@ impl Cluster {
                 // A pod without any slot may be one that the plan had to leave out.
                 let could_gain = !gained.is_empty() && pod.is_some()
                     || pod.is_some_and(|pod| self.has_long_been_well(pod) && pod.ends_at.is_none());
-                if could_gain {
+                // A pod with slots in quarantine gets no others.
+                if could_gain && owner.slots.intersection(&quarantined).is_empty() {
                     takers.push((owner, u32::from(slots.intersection(in_use).len()), gains));
                 }
             }

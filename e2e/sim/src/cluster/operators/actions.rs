@@ -84,7 +84,7 @@ impl Cluster {
                     }
                 }
                 Action::PollRouters(poll) => self.poll_routers(operator, poll),
-                Action::CallOff(parking) => self.sessions.park(self.now, &parking),
+                Action::CallOff(parking) => self.sessions.park(self.now, operator.id, &parking),
                 Action::PlanRefused(error) => return Err(Rule::PlansAreValid.broken(error)),
                 Action::Unsigned(error) => return Err(Rule::PlansAreValid.broken(error)),
                 Action::Report => self.trace.status(self.now, operator.driver.planner()),
@@ -111,7 +111,7 @@ impl Cluster {
         }
         if self.setup.keeps_slots && !writes.is_empty() {
             let writes = Vec::from_iter(writes.iter().map(|record| &record.write));
-            self.check_spread(&known, &writes, operator.driver.planner().slots_in_use())?;
+            self.check_spread(operator.driver.planner(), &writes)?;
         }
         Ok(())
     }
@@ -144,7 +144,7 @@ impl Cluster {
     }
 
     fn poll_routers(&mut self, operator: &mut Operator, poll: UsePoll) {
-        let (ends, answers) = self.sessions.answer(self.now, &poll);
+        let (ends, answers) = self.sessions.answer(self.now, operator.id, &poll);
         if let Some(parking) = &poll.parking {
             let slots = parking.all_slots();
             self.trace.note(self.now, || {

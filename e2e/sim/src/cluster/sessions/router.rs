@@ -61,8 +61,10 @@ impl Router {
     }
 
     pub(super) fn serves(&self, now: Instant) -> bool {
-        now >= self.started + PARKING_TIME
-            && self.terminating_since.is_none_or(|at| now < at + SERVES_ON)
+        // A pod that terminates before it is Ready never gets into its Service.
+        let ready_at = self.started + PARKING_TIME;
+        let serves_on = |since| ready_at <= since && now < since + SERVES_ON;
+        now >= ready_at && self.terminating_since.is_none_or(serves_on)
     }
 
     pub(super) fn has_exited(&self, now: Instant) -> bool {
