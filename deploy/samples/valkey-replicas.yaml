@@ -102,10 +102,23 @@ spec:
             - --cluster-node-timeout 1000
             # For balancing.objective: Load.
             - --cluster-slot-stats-enabled yes
+            # A replica syncs from whichever server has its primary's address. One of another installation lacks this user.
+            - --user $(REPLICATION_USER) on >$(REPLICATION_PASSWORD) ~* +@all
+            - --primaryuser $(REPLICATION_USER)
+            - --primaryauth $(REPLICATION_PASSWORD)
           env:
             - name: POD_UID
               valueFrom:
                 fieldRef: {fieldPath: metadata.uid}
+            - name: POD_NAMESPACE
+              valueFrom:
+                fieldRef: {fieldPath: metadata.namespace}
+            - name: APP
+              valueFrom:
+                fieldRef: {fieldPath: "metadata.labels['app']"}
+            - {name: REPLICATION_USER, value: $(APP).$(POD_NAMESPACE)}
+            # These servers let everybody in. If you give them a password, take this one from a Secret too.
+            - {name: REPLICATION_PASSWORD, value: no-secret}
           ports:
             - {name: valkey, containerPort: 6379}
           # A new pod is Ready once it has its keys, as a replica or as a primary, so roll-outs and drains wait for each sync.
@@ -118,6 +131,12 @@ spec:
                 - -c
                 - |
                   valkey-cli ping | grep -q PONG || { echo "loads its keys"; exit 1; }
+                  ! valkey-cli info clients | grep -Eq 'paused_timeout_milliseconds:[0-9]{5}' || { echo "was replaced"; exit 1; }
+                  # In a roll-out, the older servers of this cluster may not have the user or its password yet.
+                  valkey-cli cluster nodes | awk '$3 ~ /^master/ && $3 !~ /,fail/ && $8 == "connected" { sub(/:[0-9]+@.*/, "", $2); print $2 }' |
+                    while read -r peer; do
+                      timeout 1 valkey-cli -h "$peer" acl setuser "$REPLICATION_USER" on ">$REPLICATION_PASSWORD" '~*' +@all > /dev/null 2>&1
+                    done
                   grep -qs "$POD_UID" synced || valkey-cli info replication | grep -q master_link_status:up || {
                     grep -q 'myself.* connected [0-9]' nodes.conf && valkey-cli cluster info | grep -q cluster_state:ok
                   } || { echo "has no slots, and is not in sync with a primary"; exit 1; }
@@ -127,11 +146,17 @@ spec:
             timeoutSeconds: 5
             # An hour, to load and to sync.
             failureThreshold: 1800
-          # A frozen server still accepts connections, hence PING. The link to the primary must not count here: a replica
-          # would stop being Ready just when it has to take over.
+          # A frozen server still accepts connections, hence PING. The agent pauses the writes of a server that was replaced,
+          # always for more than 10 s, and such a server must get no clients. Without an agent the pause runs out.
+          # The link to the primary must not count here: a replica would stop being Ready just when it has to take over.
           readinessProbe:
             exec:
-              command: [sh, -c, valkey-cli ping | grep -q PONG]
+              command:
+                - sh
+                - -c
+                - |
+                  valkey-cli ping | grep -q PONG || { echo "does not answer"; exit 1; }
+                  ! valkey-cli info clients | grep -Eq 'paused_timeout_milliseconds:[0-9]{5}' || { echo "was replaced"; exit 1; }
             periodSeconds: 5
             timeoutSeconds: 5
           lifecycle:

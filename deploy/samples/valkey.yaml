@@ -37,6 +37,9 @@ spec:
   template:
     metadata:
       labels: {app: cache}
+      annotations:
+        # Otherwise cluster-autoscaler removes no node that runs a server.
+        cluster-autoscaler.kubernetes.io/safe-to-evict-local-volumes: data
     spec:
       topologySpreadConstraints:
         - maxSkew: 1

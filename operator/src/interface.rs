@@ -22,8 +22,8 @@ use std::time::Duration;
 
 use slotmesh_map::identity::{Epoch, Uid};
 use slotmesh_map::map::Map;
-use slotmesh_mesh::load::{Loss, ServerProblem};
 use slotmesh_mesh::packet_loss::LossyPlace;
+use slotmesh_mesh::server_reports::{Loss, ServerProblem};
 pub use slotmesh_planner::driver::{RecordFailure, RecordList, RecordVersion, Recorded};
 use slotmesh_planner::{
     DeselectedPod, FrozenCause, Inheritance, PodFacts, Report, RotationStep, RotationWait,

@@ -7,8 +7,8 @@ use slotmesh_map::identity::Uid;
 use slotmesh_map::map::{Map, ServerId};
 use slotmesh_map::slot::SlotSet;
 use slotmesh_mesh::limits;
-use slotmesh_mesh::load::{Loss, ServerProblem, ServerReport};
 use slotmesh_mesh::owners::ProbeResult;
+use slotmesh_mesh::server_reports::{Loss, ServerProblem, ServerReport};
 use slotmesh_valkey::Findings;
 
 /// The state of each server, by the UID of its pod.

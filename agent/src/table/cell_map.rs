@@ -141,6 +141,9 @@ pub(crate) struct Disk {
     /// The slots that wait now. They have no owner.
     #[serde(with = "text")]
     pub(crate) slots: SlotSet,
+    /// The pod is a replica that is away. Known only for this agent's cell.
+    #[serde(skip)]
+    pub(crate) is_of_replica: bool,
 }
 
 /// How slots came to their owners.
@@ -184,6 +187,7 @@ impl CellMap {
         let disk = |disk: &map::Disk| Disk {
             name: disk.name.clone(),
             slots: disk.slots.clone(),
+            is_of_replica: disk.replica_of.is_some(),
         };
         // Provisional owners change slots and roles only, so both maps list the same owners in the
         // same order.

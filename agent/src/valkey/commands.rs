@@ -3,6 +3,7 @@
 
 use std::collections::{BTreeMap, HashMap};
 use std::net::SocketAddr;
+use std::time::Duration;
 
 use redis::{Cmd, InfoDict, RedisResult, Value, cmd};
 use slotmesh_map::slot::SLOT_COUNT;
@@ -33,6 +34,8 @@ pub(super) struct Memory {
     pub(super) at_start: u64,
     /// The number of its function libraries, which `INFO` has in the same section.
     pub(super) libraries: u64,
+    /// When it is full, it evicts any key to make room.
+    pub(super) evicts: bool,
 }
 
 impl Connection {
@@ -63,17 +66,36 @@ impl Connection {
     pub(super) async fn memory(&mut self) -> RedisResult<Memory> {
         let info: InfoDict = self.ask(cmd("INFO").arg("memory")).await?;
         let number = |name| info.get(name).unwrap_or(0);
+        let policy: Option<String> = info.get("maxmemory_policy");
         Ok(Memory {
             limit: number("maxmemory"),
             used: number("used_memory"),
             at_start: number("used_memory_startup"),
             libraries: number("number_of_libraries"),
+            evicts: policy.is_some_and(|policy| policy.starts_with("allkeys-")),
         })
     }
 
     pub(super) async fn info(&mut self) -> RedisResult<Info> {
         let text: String = self.ask(cmd("INFO").arg(&Info::SECTIONS)).await?;
         Ok(Info::read(&text))
+    }
+
+    /// Whether a command may have given slots to the server since its start.
+    pub(super) async fn has_got_slots(&mut self) -> RedisResult<bool> {
+        let text: String = self.ask(cmd("INFO").arg("commandstats")).await?;
+        Ok(Info::has_got_slots(&text))
+    }
+
+    /// Makes clients that write wait, for that time or until [`Connection::resume_writes`].
+    pub(super) async fn pause_writes(&mut self, time: Duration) -> RedisResult<()> {
+        let milliseconds = time.as_millis().to_string();
+        self.ask(cmd("CLIENT").arg(("PAUSE", milliseconds, "WRITE")))
+            .await
+    }
+
+    pub(super) async fn resume_writes(&mut self) -> RedisResult<()> {
+        self.ask(cmd("CLIENT").arg("UNPAUSE")).await
     }
 
     /// Whether any key is in a slot of the server or, if it is a replica, of its primary.

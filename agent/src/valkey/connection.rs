@@ -15,7 +15,7 @@ use rustls::{
 };
 use rustls_pki_types::pem::PemObject;
 use rustls_pki_types::{CertificateDer, ServerName, UnixTime};
-use slotmesh_mesh::load::ServerProblem;
+use slotmesh_mesh::server_reports::ServerProblem;
 use tokio::io::{AsyncBufReadExt, AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, BufReader};
 use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
@@ -93,7 +93,11 @@ impl Access {
                 tracing::debug!(%server, %error, "TLS handshake with a server failed");
                 Err(ServerProblem::TlsRefused(tls_cause(&error).as_str().into()))
             }
-            Err(_) => Err(ServerProblem::Unreachable),
+            // A server without TLS takes the handshake for the start of a command, and waits.
+            Err(_) => Err(ServerProblem::TlsRefused(
+                "the server does not answer the handshake: it speaks no TLS there, or it hangs"
+                    .into(),
+            )),
         }
     }
 
@@ -191,6 +195,8 @@ pub(super) fn problem_of(error: &RedisError) -> ServerProblem {
     match error.code() {
         Some("WRONGPASS" | "NOAUTH") => ServerProblem::PasswordRefused,
         Some("BUSY") => ServerProblem::Busy,
+        // Before Valkey 8, a server answers no command about the cluster while it loads.
+        Some("LOADING") => ServerProblem::Loading,
         // A transaction is refused as a whole if one of its commands is.
         Some("NOPERM" | "EXECABORT") => ServerProblem::CommandRefused,
         _ if error.kind() == redis::ErrorKind::AuthenticationFailed => {
@@ -257,6 +263,13 @@ impl ServerCertVerifier for AnyName {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_server_that_refuses_commands_while_it_loads_is_loading() {
+        let answer = redis::parse_redis_value(b"-LOADING the dataset is being loaded\r\n");
+        let error = answer.unwrap().extract_error().unwrap_err();
+        assert_eq!(problem_of(&error), ServerProblem::Loading);
+    }
 
     #[test]
     fn secrets_are_read_as_editors_write_them() {

@@ -1,74 +1,52 @@
 //! Reads from the table what the maps want of one server.
 
-use std::collections::BTreeMap;
 use std::net::SocketAddr;
 
 use slotmesh_map::identity::Uid;
-use slotmesh_map::slot::SlotSet;
-use slotmesh_valkey::{Desired, Listed};
+use slotmesh_valkey::{Cell, Desired, Disk, Pod, Share};
 
 use crate::table::Table;
-use crate::table::cell_map::union;
 
 pub(super) fn desired(table: &Table, me: Uid, address: SocketAddr) -> Desired {
-    let mut claims: BTreeMap<(Uid, bool), Vec<&SlotSet>> = BTreeMap::new();
-    for claim in table.cells().flat_map(|cell| &cell.claims) {
-        if let Some(owner) = &claim.owner {
-            let slots = claims.entry((owner.uid, claim.in_transit)).or_default();
-            slots.push(&claim.slots);
-        }
-    }
-    let slots = |uid, in_transit| {
-        let parts = claims.get(&(uid, in_transit)).into_iter();
-        union(parts.flatten().copied())
-    };
-    let maps = || table.cells().map(|cell| &cell.map);
-    // A cell without members has no agents that probe its servers or make them hand over their
-    // keys.
-    let has_members = |cell| {
-        let other = table.own().other(cell);
-        other.is_none_or(|other| !other.entries.is_empty())
-    };
-    // The map of a cell that was just split is stale too, and those of its parts are on their way.
-    let awaits_maps = !table.has_heard_all();
-    let peers = maps()
-        .filter(|map| (awaits_maps || !map.stale) && has_members(&map.cell))
-        .flat_map(|map| &map.owners)
-        .filter(|owner| !owner.unhealthy && owner.address != address);
-    let mut servers = Vec::new();
-    for map in maps() {
-        let is_probed = (awaits_maps || !map.stale) && has_members(&map.cell);
-        servers.extend(map.owners.iter().map(|owner| {
+    let cells = table.cells().map(|cell| {
+        let map = &cell.map;
+        let pods = map.owners.iter().map(|owner| {
             let replica = map.replicas.iter().find(|replica| replica.uid == owner.uid);
-            let primary = replica.and_then(|replica| map.owner(replica.primary));
-            let is_own_cell = map.cell == table.own().cell;
-            let listed = Listed {
+            Pod {
                 uid: owner.uid,
                 name: owner.name.clone(),
-                is_healthy: !owner.unhealthy && (is_probed || is_own_cell),
-                slots: slots(owner.uid, false),
-                replica_of: primary.map(|primary| primary.address),
-                is_ready: replica.is_some_and(|replica| replica.ready),
+                address: owner.address,
+                passes_probes: !owner.unhealthy,
+                replica: replica.map(|replica| (replica.primary, replica.ready)),
+            }
+        });
+        let shares = cell.claims.iter().filter_map(|claim| {
+            Some(Share {
+                pod: claim.owner.as_ref()?.uid,
+                slots: claim.slots.clone(),
+                in_transit: claim.in_transit,
+            })
+        });
+        let disks = map.disks.iter().map(|entry| {
+            let disk = Disk {
+                slots: entry.slots.clone(),
+                is_of_replica: entry.is_of_replica,
             };
-            (owner.address, listed)
-        }));
-    }
-    // A new pod may have the address of a dead one. The last entry of an address counts.
-    servers.sort_by_key(|(_, listed)| listed.is_healthy);
-    let disks = maps().flat_map(|map| &map.disks);
-    Desired {
-        address,
-        slots: slots(me, false),
-        in_transit: slots(me, true),
-        peers: peers
-            .map(|peer| (peer.address, slots(peer.uid, false)))
-            .collect(),
-        is_stale: table.own().stale,
-        awaits_maps,
-        servers: servers.into_iter().collect(),
-        disks: disks.map(|disk| disk.name.clone()).collect(),
-        folders: table.own().folders.clone(),
-    }
+            (entry.name.clone(), disk)
+        });
+        let entry = table.own().other(&map.cell);
+        Cell {
+            is_own: map.cell == table.own().cell,
+            is_stale: map.stale,
+            has_members: entry.is_none_or(|entry| !entry.entries.is_empty()),
+            pods: pods.collect(),
+            shares: shares.collect(),
+            disks: disks.collect(),
+            folders: map.folders.clone(),
+        }
+    });
+    let cells: Vec<Cell> = cells.collect();
+    Desired::of(me, address, &cells, !table.has_heard_all())
 }
 
 #[cfg(test)]

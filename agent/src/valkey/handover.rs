@@ -91,6 +91,8 @@ fn room(target: Memory, sources: u64) -> u64 {
     let percent = target.limit / 100;
     match (target.limit - percent * RESERVE_PERCENT).saturating_sub(target.used) {
         _ if target.limit == 0 => u64::MAX,
+        // It is always full, and makes room for each portion by evicting older keys.
+        room if target.evicts => room.max(percent * RESERVE_PERCENT) / sources.max(1),
         // Each portion costs the source a fork, which the last percent is not worth.
         room if room < percent => 0,
         room => room / sources.max(1),
@@ -107,6 +109,7 @@ mod tests {
             used,
             at_start: 0,
             libraries: 0,
+            evicts: false,
         }
     }
 
@@ -116,6 +119,10 @@ mod tests {
         let keys = (1..=100).map(|slot| (slot, 1)).chain([(0, 100)]);
         let sizes = Sizes::new(keys.collect(), memory(0, 2000));
         let slots = "0-101".parse().unwrap();
+        let full_and_evicting = Memory {
+            evicts: true,
+            ..memory(1000, 1000)
+        };
         for (target, sources, portion) in [
             (memory(0, 5000), 1, "0-101"),
             (memory(10_000, 500), 1, "0-101"),
@@ -123,6 +130,7 @@ mod tests {
             (memory(1000, 500), 1, "1-20,101"),
             (memory(1000, 500), 4, "1-5,101"),
             (memory(1000, 950), 1, "101"),
+            (full_and_evicting, 1, "1-5,101"),
         ] {
             let found = Handover::default().portion(&slots, &sizes, target, sources);
             assert_eq!(found.to_string(), portion, "{target:?}");

@@ -2,9 +2,9 @@
 
 use std::net::SocketAddr;
 
-use slotmesh_mesh::load::{Cause, ServerProblem};
+use slotmesh_mesh::server_reports::{Cause, ServerProblem};
 use slotmesh_mesh::time::Instant;
-use slotmesh_valkey::{Command, Desired, Wait};
+use slotmesh_valkey::{Command, Decision, Desired, Permit, Replaced, Wait};
 
 /// Digits of a server's ID that a person needs to find it in `CLUSTER NODES`.
 const ID_DIGITS: usize = 8;
@@ -13,7 +13,7 @@ const ID_DIGITS: usize = 8;
 /// server lacks.
 pub(super) fn of_waits(
     desired: &Desired,
-    waits: &[(Command, Wait)],
+    decision: &Decision,
     missing: u16,
     unix_seconds: impl Fn(Instant) -> u64,
 ) -> Option<ServerProblem> {
@@ -21,7 +21,13 @@ pub(super) fn of_waits(
         Some(pod) => Cause::from(&pod.name),
         None => Cause::from(address.to_string()),
     };
-    let problems = waits
+    // A server with a new ID is met if it has no keys to lose.
+    let is_met = |permit: &Permit| matches!(permit.command(), Command::Meet(other) if *other != desired.address);
+    if decision.replaced == Some(Replaced::WithNewId) && !decision.permits.iter().any(is_met) {
+        return Some(ServerProblem::ConflictingKeys(name(&desired.address)));
+    }
+    let problems = decision
+        .waits
         .iter()
         .filter_map(|(command, wait)| match (command, wait) {
             (_, Wait::Decision(rival)) => Some((0, ServerProblem::ConflictingKeys(name(rival)))),

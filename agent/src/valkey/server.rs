@@ -13,7 +13,7 @@ use redis::RedisResult;
 use slotmesh_map::identity::Uid;
 use slotmesh_map::map::ServerId;
 use slotmesh_mesh::limits;
-use slotmesh_mesh::load::{Loss, ServerProblem};
+use slotmesh_mesh::server_reports::{Loss, ServerProblem};
 use slotmesh_mesh::time::Instant;
 use slotmesh_transport::clock;
 use slotmesh_valkey::{
@@ -49,6 +49,9 @@ const MISSING_SLOTS_TIMEOUT: Duration = Duration::from_secs(30);
 const SYNC_TIMEOUT: Duration = Duration::from_secs(60);
 /// For this long a loss is reported, because a poll can fail and the operator can change.
 const LOSS_REPEATED_FOR: Duration = Duration::from_secs(600);
+/// Each poll pauses the writes of a replaced server for this long, which outlasts a restart of the
+/// agent. The sample's probes fail while more than 10 s are left; other pauses are shorter.
+const REPLACED_PAUSE: Duration = Duration::from_secs(20);
 
 /// A server, and what is known about it.
 pub(super) struct Server {
@@ -66,6 +69,8 @@ pub(super) struct Server {
     /// Since when it is a replica that gets nothing from its living primary.
     unlinked_since: Option<Instant>,
     losses: Vec<Loss>,
+    /// It was replaced, so this agent has paused its writes.
+    is_paused: bool,
     /// The Unix time of [`Instant::ZERO`]. It is read once, so that a deadline does not jitter.
     unix_offset: Duration,
     costs: SlotCosts,
@@ -101,6 +106,7 @@ impl Server {
             lacks_since: None,
             unlinked_since: None,
             losses: Vec::new(),
+            is_paused: false,
             unix_offset: unix_time.saturating_sub(clock::now().saturating_since(Instant::ZERO)),
             costs: SlotCosts::default(),
             next_costs: None,
@@ -184,9 +190,11 @@ impl Server {
             _ = newer.changed() => return None,
         };
         self.note_loss(decision.loss);
+        let paused = self.pause_if_replaced(server, desired, &decision).await;
         let done = self
             .carry_out(server, &poll, &decision, &migrations, newer)
-            .await;
+            .await
+            .and(paused);
         let own = &poll.survey.own;
         if own.me().is_primary && !own.info.is_loading {
             self.count_costs(server).await;
@@ -251,7 +259,12 @@ impl Server {
             // Slots of a migration that has just ended must not look as if they still had to move.
             report = server.report(self.address).await?.unwrap_or(report);
         }
+        // Later, somebody may have reset the statistics.
+        let may_have_restarted_empty = info.has_started_empty
+            && info.uptime < LOSS_REPEATED_FOR
+            && !report.me().slots.is_empty();
         let activity = Activity {
+            has_restarted_empty: may_have_restarted_empty && !server.has_got_slots().await?,
             is_migrating: migrations.iter().any(|migration| migration.is_running),
             is_writable: !differs || info.migrates_keys || server.is_writable().await?,
             may_change_role: self.role_change.is_due(clock::now()),
@@ -270,11 +283,35 @@ impl Server {
             match self.follower.advance(clock::now(), desired, poll) {
                 Next::Done(decision) => return decision,
                 Next::Ask(addresses) => {
-                    let answers = self.surveyor.ask(&self.access, desired, &addresses).await;
-                    poll.survey.add(addresses, answers);
+                    let replies = self.surveyor.ask(&self.access, desired, &addresses).await;
+                    poll.survey.add(addresses, replies);
                 }
             }
         }
+    }
+
+    async fn pause_if_replaced(
+        &mut self,
+        server: &mut Connection,
+        desired: &Desired,
+        decision: &Decision,
+    ) -> Result<(), ServerProblem> {
+        let done = match decision.replaced {
+            Some(why) => {
+                if !std::mem::replace(&mut self.is_paused, true) {
+                    tracing::warn!(server = %self.address, ?why, "replaced: its writes are paused");
+                }
+                server.pause_writes(REPLACED_PAUSE).await
+            }
+            // A stale map gives no verdict, so the pause runs out by itself.
+            None if self.is_paused && !desired.is_stale => {
+                self.is_paused = false;
+                tracing::info!(server = %self.address, "no longer replaced: its writes go on");
+                server.resume_writes().await
+            }
+            None => Ok(()),
+        };
+        done.map_err(|error| problem_of(&error))
     }
 
     /// Executes the permits in their order. Stops at a problem that the next poll cannot mend.
@@ -377,9 +414,7 @@ impl Server {
         let is_unlinked = own.topology.primary().is_some_and(|primary| primary.is_up) && !is_linked;
         let never_syncs = lasts(&mut self.unlinked_since, is_unlinked, SYNC_TIMEOUT);
 
-        let waits = problems::of_waits(desired, &decision.waits, missing, |at| {
-            self.unix_seconds(at)
-        });
+        let waits = problems::of_waits(desired, decision, missing, |at| self.unix_seconds(at));
         let mut handovers = self.handovers.values();
         if waits.is_some() {
             waits
@@ -392,8 +427,8 @@ impl Server {
         } else if let Some(failure) = &self.role_change.failure {
             Some(ServerProblem::ReplicationFailed(failure.into()))
         } else if never_syncs {
-            let cause = "its sync has not begun for a minute; check primaryuser, primaryauth and \
-                         that user's commands";
+            let cause = "its sync has not begun for a minute; its primary may refuse primaryuser, \
+                         primaryauth, that user's commands, or TLS";
             Some(ServerProblem::ReplicationFailed(cause.into()))
         } else if desired.is_replicated() && own.me().may_fail_over {
             Some(ServerProblem::FailsOverItself)

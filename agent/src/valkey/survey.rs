@@ -5,9 +5,10 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use futures::StreamExt;
-use slotmesh_valkey::{Desired, Report};
+use slotmesh_mesh::server_reports::ServerProblem;
+use slotmesh_valkey::{Desired, Reply};
 
-use super::connection::{Access, Connection};
+use super::connection::{Access, Connection, problem_of};
 
 /// Time for the answer of a server that the map does not call healthy. A fail-over waits for this,
 /// and most such servers never answer.
@@ -29,43 +30,49 @@ impl Surveyor {
         self.last_poll = std::mem::take(&mut self.this_poll);
     }
 
-    /// The reports of the servers that answer.
+    /// The replies of the servers that answer.
     pub(super) async fn ask(
         &mut self,
         access: &Access,
         desired: &Desired,
         addresses: &BTreeSet<SocketAddr>,
-    ) -> Vec<Report> {
+    ) -> Vec<Reply> {
         let ask = |(address, open): (SocketAddr, Option<Connection>)| async move {
             let is_healthy = desired.is_healthy(Some(address));
             let timeout = if is_healthy { TIMEOUT } else { DEAD_TIMEOUT };
-            let answer = tokio::time::timeout(timeout, report(access, address, open));
-            answer.await.ok().flatten()
+            let answer = tokio::time::timeout(timeout, reply(access, address, open));
+            Some((address, answer.await.ok()??))
         };
         let with_connection = |address: &SocketAddr| (*address, self.last_poll.remove(address));
         let servers: Vec<_> = addresses.iter().map(with_connection).collect();
         let asked = futures::stream::iter(servers).map(ask);
         let answers: Vec<_> = asked.buffer_unordered(AT_ONCE).collect().await;
-        let mut reports = Vec::new();
-        for (report, connection) in answers.into_iter().flatten() {
-            self.this_poll.insert(report.address, connection);
-            reports.push(report);
+        let mut replies = Vec::new();
+        for (address, (reply, connection)) in answers.into_iter().flatten() {
+            self.this_poll.insert(address, connection);
+            replies.push(reply);
         }
-        reports
+        replies
     }
 }
 
-async fn report(
+async fn reply(
     access: &Access,
     address: SocketAddr,
     open: Option<Connection>,
-) -> Option<(Report, Connection)> {
+) -> Option<(Reply, Connection)> {
     // A server that has restarted must not look silent because its old connection is closed.
     if let Some(mut server) = open
         && let Ok(Some(report)) = server.report(address).await
     {
-        return Some((report, server));
+        return Some((Reply::Report(report), server));
     }
     let mut server = access.connect(address).await.ok()?;
-    Some((server.report(address).await.ok()??, server))
+    let reply = match server.report(address).await {
+        Err(error) if problem_of(&error) == ServerProblem::NotInClusterMode => {
+            Reply::Standalone(address, server.info().await.ok()?)
+        }
+        report => Reply::Report(report.ok()??),
+    };
+    Some((reply, server))
 }

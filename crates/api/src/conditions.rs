@@ -109,6 +109,7 @@ pub mod events {
     pub const OWNER_RETURNED: &str = "OwnerReturned";
     /// The keys of an application. `KeysLost` is about those with which the operator signs.
     pub const DATA_LOST: &str = "DataLost";
+    pub const FOREIGN_COPY_DROPPED: &str = "ForeignCopyDropped";
     pub const OWNERS_UNREADY: &str = "OwnersUnready";
     pub const OWNER_DRAINED: &str = "OwnerDrained";
     pub const MAP_APPLIED: &str = "MapApplied";

@@ -25,6 +25,7 @@ pub mod owners;
 pub mod pace;
 pub mod packet_loss;
 pub mod plan;
+pub mod server_reports;
 pub mod statement;
 pub mod time;
 pub mod verdict;

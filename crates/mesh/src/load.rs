@@ -1,15 +1,12 @@
-//! What members report when the operator polls them: the load of slots, and the state of their
-//! Valkey servers. These reports are not gossiped.
+//! What members report when the operator polls them: the load of slots, together with
+//! [`crate::server_reports`]. These reports are not gossiped.
 
 use serde::{Deserialize, Serialize};
 use slotmesh_map::identity::Uid;
-use slotmesh_map::limits::REASON_BYTES_MAX;
-use slotmesh_map::map::{
-    ServerId, WIRE_VERSION_WITH_FOLDERS, WIRE_VERSION_WITH_REPLICAS, WIRE_VERSION_WITH_TRANSFERS,
-};
-use slotmesh_map::slot::SlotSet;
+use slotmesh_map::map::WIRE_VERSION_WITH_FOLDERS;
 
 use crate::limits;
+use crate::server_reports::{ServerProblem, ServerReport};
 use crate::wire::Frame;
 
 /// The load per second that applications reported to an agent, in thousandths of the application's
@@ -26,159 +23,6 @@ pub struct LoadReport {
     /// the bytes of the other fields: see [`Frame::LoadAndServers`].
     #[serde(skip)]
     pub servers: Vec<(Uid, ServerReport)>,
-}
-
-/// What an agent saw of a Valkey server on its node.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
-pub struct ServerReport {
-    /// Its ID.
-    pub id: ServerId,
-    /// At most [`limits::LOSSES_MAX`]. The agent repeats each for 10 minutes, because a poll can
-    /// fail, and the operator can change.
-    pub losses: Vec<Loss>,
-    /// Its slots, if it cannot migrate them and they are at most [`limits::FIXED_RANGES_MAX`]
-    /// ranges.
-    pub fixed_slots: Option<SlotSet>,
-}
-
-/// A server took slots without all of their keys.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
-pub struct Loss {
-    /// When it took them, by its agent's clock.
-    pub at_unix_seconds: u64,
-    /// Number of the slots.
-    pub slots: u16,
-    /// Why their keys were not waited for.
-    pub cause: LossCause,
-    /// A replica that was not in sync took over. Otherwise the slots started empty.
-    pub took_old_copy: bool,
-}
-
-/// Why keys were given up.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
-pub enum LossCause {
-    /// The hold time ended, or is 0, while a disk is away.
-    HoldOver,
-    /// The pod returned with an empty or another volume.
-    FolderLost,
-    /// The server is gone or restarted empty, and had no disk and no replica in sync.
-    NoCopy,
-}
-
-/// What keeps a Valkey server from having the slots that the map gives it.
-#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
-pub enum ServerProblem {
-    /// The agent has no password, because the Secret or its key is missing.
-    PasswordMissing,
-    /// The agent has no CA certificate, because the Secret or its key is missing.
-    CaMissing,
-    /// The server accepts neither the user nor the password.
-    PasswordRefused,
-    /// The user may not run a command that is needed.
-    CommandRefused,
-    /// The server's certificate is not accepted, or it speaks no TLS.
-    TlsFailed,
-    /// The server does not run in cluster mode.
-    NotInClusterMode,
-    /// It is a replica of another server.
-    Replica,
-    /// It does not answer the agent.
-    Unreachable,
-    /// It has lacked slots for a while, for another reason.
-    Differs,
-    /// TLS fails, with the cause. This variant and the following ones need wire version 3.
-    TlsRefused(Cause),
-    /// The server at its address is in a cluster with servers that no map lists.
-    OfAnotherCluster,
-    /// The server cannot migrate keys. The cause names the target and the servers' error.
-    MoveFailed(Cause),
-    /// It lacks `cluster-replica-no-failover yes`. This variant and the following ones need wire
-    /// version 4.
-    FailsOverItself,
-    /// Replicas need Valkey 9 or later.
-    TooOldForReplicas,
-    /// It cannot attach to its primary, sync with it or take over from it.
-    ReplicationFailed(Cause),
-    /// It does not take its slots, because their keys are on a server that is away. The cause names
-    /// that server.
-    AwaitsKeys(Cause),
-    /// It does not take slots, because the servers' own records say that their keys are on the disk
-    /// of a server that is away. This variant and the following ones need wire version 5.
-    AwaitsDisk {
-        /// Name of that server's pod, if it is known.
-        pod: Option<Cause>,
-        /// That server, as in "server 3f9a1c2e, last at 10.0.1.7".
-        server: Cause,
-        /// Number of the slots.
-        slots: u16,
-        /// When the wait ends; `None` if it is without end.
-        until_unix_seconds: Option<u64>,
-    },
-    /// It does not take slots, because a server that may have their keys lives, and does not answer
-    /// this agent. The cause is that server's pod or address.
-    AwaitsAnswer(Cause),
-    /// The server at that address still serves slots that this one should have. No map lists it, so
-    /// no agent migrates them.
-    SourceWithoutAgent(Cause),
-    /// It and that pod belong to two clusters which both have some of the same slots. Joining them
-    /// would delete the keys of one side, so they stay apart until a person deletes the pods and
-    /// volumes of the side to give up.
-    ConflictingKeys(Cause),
-    /// It has slots, and still reads their keys from its disk.
-    Loading,
-    /// A script or a function has blocked it for so long that it answers `BUSY`.
-    Busy,
-}
-
-impl ServerProblem {
-    /// The closest problem that an operator of that wire version can decode. The operator would
-    /// refuse a report with an unknown variant.
-    #[must_use]
-    pub fn at_wire_version(self, version: u16) -> Self {
-        match self {
-            _ if version >= WIRE_VERSION_WITH_FOLDERS => self,
-            Self::AwaitsDisk { pod, server, .. } => {
-                Self::AwaitsKeys(pod.unwrap_or(server)).at_wire_version(version)
-            }
-            Self::AwaitsAnswer(server) => Self::AwaitsKeys(server).at_wire_version(version),
-            Self::SourceWithoutAgent(_) | Self::ConflictingKeys(_) | Self::Loading => Self::Differs,
-            Self::Busy => Self::Unreachable,
-            _ if version >= WIRE_VERSION_WITH_REPLICAS => self,
-            Self::FailsOverItself
-            | Self::TooOldForReplicas
-            | Self::ReplicationFailed(_)
-            | Self::AwaitsKeys(_) => Self::Differs,
-            _ if version >= WIRE_VERSION_WITH_TRANSFERS => self,
-            Self::TlsRefused(_) => Self::TlsFailed,
-            Self::OfAnotherCluster | Self::MoveFailed(_) => Self::Differs,
-            known => known,
-        }
-    }
-}
-
-/// Text for a condition's message: one line of at most [`REASON_BYTES_MAX`] bytes, whatever
-/// a server or a member sent.
-#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
-#[serde(from = "String")]
-pub struct Cause(Box<str>);
-
-impl<T: AsRef<str>> From<T> for Cause {
-    fn from(text: T) -> Self {
-        let printable = |c: char| if c.is_ascii_graphic() { c } else { ' ' };
-        Self(
-            text.as_ref()
-                .chars()
-                .take(REASON_BYTES_MAX)
-                .map(printable)
-                .collect(),
-        )
-    }
-}
-
-impl std::fmt::Display for Cause {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.write_str(&self.0)
-    }
 }
 
 impl LoadReport {
@@ -205,69 +49,6 @@ mod tests {
     use super::*;
 
     #[test]
-    fn problems_keep_the_bytes_of_wire_version_2_until_all_speak_3() {
-        for (problem, released) in [
-            (ServerProblem::Differs, 8),
-            (ServerProblem::TlsRefused("expired".into()), 4),
-            (ServerProblem::OfAnotherCluster, 8),
-            (ServerProblem::MoveFailed("OOM".into()), 8),
-        ] {
-            let bytes =
-                |version| postcard::to_stdvec(&problem.clone().at_wire_version(version)).unwrap();
-            assert_eq!(bytes(2), [released]);
-            assert_eq!(postcard::from_bytes(&bytes(3)), Ok(problem));
-        }
-    }
-
-    #[test]
-    fn problems_of_replicas_and_disks_wait_for_wire_version_4() {
-        for problem in [
-            ServerProblem::FailsOverItself,
-            ServerProblem::TooOldForReplicas,
-            ServerProblem::ReplicationFailed("NOPERM".into()),
-            ServerProblem::AwaitsKeys("store-0".into()),
-        ] {
-            assert_eq!(problem.clone().at_wire_version(3), ServerProblem::Differs);
-            assert_eq!(problem.clone().at_wire_version(4), problem);
-        }
-    }
-
-    #[test]
-    fn waits_for_servers_are_known_problems_until_all_speak_5() {
-        let awaits_disk = |pod: Option<&str>| ServerProblem::AwaitsDisk {
-            pod: pod.map(Into::into),
-            server: "server 3f9a1c2e".into(),
-            slots: 7,
-            until_unix_seconds: None,
-        };
-        let awaits_keys = |cause: &str| ServerProblem::AwaitsKeys(cause.into());
-        for (problem, index, at_4) in [
-            (awaits_disk(Some("store-0")), 16, awaits_keys("store-0")),
-            (awaits_disk(None), 16, awaits_keys("server 3f9a1c2e")),
-            (
-                ServerProblem::AwaitsAnswer("a".into()),
-                17,
-                awaits_keys("a"),
-            ),
-            (
-                ServerProblem::SourceWithoutAgent("a".into()),
-                18,
-                ServerProblem::Differs,
-            ),
-            (
-                ServerProblem::ConflictingKeys("a".into()),
-                19,
-                ServerProblem::Differs,
-            ),
-            (ServerProblem::Loading, 20, ServerProblem::Differs),
-        ] {
-            let at = |version| problem.clone().at_wire_version(version);
-            assert_eq!([at(3), at(4)], [ServerProblem::Differs, at_4]);
-            assert_eq!(postcard::to_stdvec(&at(5)).unwrap()[0], index);
-        }
-    }
-
-    #[test]
     fn servers_are_reported_from_wire_version_5() {
         let servers = vec![(Uid::NIL, ServerReport::default())];
         let report = LoadReport {
@@ -277,12 +58,5 @@ mod tests {
         assert_eq!(report.frame(4).encode(), [11, 0, 0, 0]);
         let expected = Frame::LoadAndServers(LoadReport::default(), servers);
         assert_eq!(Frame::decode(&report.frame(5).encode()), Ok(expected));
-    }
-
-    #[test]
-    fn a_cause_that_arrives_is_one_short_line() {
-        let bytes = postcard::to_stdvec(&"a\n".repeat(1000)).unwrap();
-        let cause: Cause = postcard::from_bytes(&bytes).unwrap();
-        assert_eq!(cause.to_string(), "a ".repeat(REASON_BYTES_MAX / 2));
     }
 }

@@ -27,7 +27,8 @@ use crate::convergence::Counts;
 use crate::lease::Request;
 use crate::lease::voter::Answer;
 use crate::limits;
-use crate::load::{LoadReport, ServerReport};
+use crate::load::LoadReport;
+use crate::server_reports::ServerReport;
 use crate::statement::{SignerTag, Statement, SummaryEntry};
 
 /// Why bytes from a peer are refused.

@@ -16,7 +16,8 @@ use slotmesh_map::limits;
 use slotmesh_map::map::{Map, Member, Owner, Protocol};
 use slotmesh_map::signed::SignedMap;
 use slotmesh_map::slot::SlotSet;
-use slotmesh_mesh::load::{LoadReport, ServerProblem};
+use slotmesh_mesh::load::LoadReport;
+use slotmesh_mesh::server_reports::ServerProblem;
 use slotmesh_mesh::statement::{Statement, SummaryEntry};
 use slotmesh_mesh::wire::{Datagram, Frame};
 

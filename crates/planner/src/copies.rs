@@ -233,6 +233,7 @@ impl Copies {
             // 4. A pod that is back gets its slots, even in the round in which its time is over.
             disks::restore(&pods, transfers, draft);
             disks::update_entries(facts, &pods, &known, &mut draft.map);
+            self.hold_clock.release_replicas(facts, &pods, draft);
             disks::expire(facts, &pods, draft);
             // 5. Last, because it depends on who the primaries are by now.
             promotion::clear_readiness(&pods, &mut draft.map);

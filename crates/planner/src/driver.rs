@@ -368,7 +368,9 @@ impl<Reply> PlannerDriver<Reply> {
 
     /// What to do next.
     pub fn next_action(&mut self, moment: Moment) -> Action<Reply> {
-        if let Some(cell) = self.unobserved.pop_front() {
+        // A mesh that is about to be closed would report on the keys of the step before.
+        let publishes = matches!(self.actions.front(), Some(Action::Publish { .. }));
+        if let Some(cell) = self.unobserved.pop_front_if(|_| !publishes) {
             return Action::Observe(self.observation_request(moment, cell));
         }
         loop {

@@ -1,6 +1,6 @@
 //! The pods of one cluster, as the API lists them.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
 
 use slotmesh_map::identity::{Epoch, Uid};
@@ -51,6 +51,8 @@ pub struct SelectedPods {
     pub probe: Option<OwnerProbe>,
     /// The selected pods that run on a node and have an address.
     pub pods: BTreeMap<Uid, SelectedPod>,
+    /// The names of the others: they wait for a node, a volume or an address.
+    pub pending: BTreeSet<String>,
 }
 
 /// What the API lists about a pod that the spec selects.

@@ -11,6 +11,7 @@ use slotmesh_map::map::{Map, Member};
 use slotmesh_map::parking::Parking;
 use slotmesh_map::slot::SlotSet;
 use slotmesh_mesh::machine::Event;
+use slotmesh_mesh::server_reports::ServerProblem;
 use slotmesh_mesh::time::Instant;
 
 use crate::batch::{BATCH, Batch};
@@ -416,6 +417,10 @@ impl Planner {
         }
         let facts = self.inputs.at(now);
         if let Some(reports) = observation.loads.take() {
+            let mut problems = reports.values().flat_map(|report| &report.problems);
+            if problems.any(|(_, problem)| matches!(problem, ServerProblem::AwaitsDisk { .. })) {
+                self.stages.copies.hold_clock.waited_at = now;
+            }
             let has_other_servers = self.stages.servers.observe(cell, &reports);
             if self.stages.observe_loads(&facts, cell, reports) || has_other_servers {
                 self.batch.begin(now);

@@ -22,7 +22,7 @@ impl Absences {
         let servers = servers.filter(|id| !observed.node(id).is_some_and(|node| node.is_up));
         let healthy = desired.servers.values().filter(|pod| pod.is_healthy);
         let healthy: BTreeSet<&String> = healthy.map(|pod| &pod.name).collect();
-        let pods = desired.disks.iter().filter(|name| !healthy.contains(name));
+        let pods = desired.disks.keys().filter(|name| !healthy.contains(name));
         let since = |name: &String| (name.clone(), self.since(name).unwrap_or(now));
         self.0 = servers.chain(pods).map(since).collect();
     }

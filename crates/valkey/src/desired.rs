@@ -1,7 +1,7 @@
 //! What the maps want of one server, and what they say about the others, in whichever cell they
 //! are.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::time::Duration;
 
@@ -28,8 +28,8 @@ pub struct Desired {
     pub awaits_maps: bool,
     /// All servers that a map lists, healthy or not, and this one too.
     pub servers: BTreeMap<SocketAddr, Listed>,
-    /// The names of the pods whose disks keep their keys, also of those that are away.
-    pub disks: BTreeSet<String>,
+    /// The pods whose disks keep their keys, by name, also those that are away.
+    pub disks: BTreeMap<String, Disk>,
     /// None while the cell has agents, an operator or a CRD of 0.3.0.
     pub folders: Option<Folders>,
 }
@@ -46,7 +46,108 @@ pub struct Listed {
     pub is_ready: bool,
 }
 
+/// The disk of a pod.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Disk {
+    /// The slots that wait for it now.
+    pub slots: SlotSet,
+    /// The pod is a replica that is away, and is expected back.
+    pub is_of_replica: bool,
+}
+
+/// What an agent knows of one cell.
+#[derive(Clone, Debug, Default)]
+pub struct Cell {
+    /// The agent is a member of it.
+    pub is_own: bool,
+    pub is_stale: bool,
+    /// Without members, no agent probes its servers or makes them hand over their keys.
+    pub has_members: bool,
+    pub pods: Vec<Pod>,
+    /// The slots about which this cell's map has the last word.
+    pub shares: Vec<Share>,
+    pub disks: BTreeMap<String, Disk>,
+    pub folders: Option<Folders>,
+}
+
+/// An owner in the map of a cell.
+#[derive(Clone, Debug)]
+pub struct Pod {
+    pub uid: Uid,
+    pub name: String,
+    pub address: SocketAddr,
+    pub passes_probes: bool,
+    /// Its primary, and whether it could take over from that one.
+    pub replica: Option<(Uid, bool)>,
+}
+
+/// Some slots of a pod.
+#[derive(Clone, Debug)]
+pub struct Share {
+    pub pod: Uid,
+    pub slots: SlotSet,
+    /// They go to another cell.
+    pub in_transit: bool,
+}
+
 impl Desired {
+    /// For the server in the pod `me`, at that address.
+    #[must_use]
+    pub fn of(me: Uid, address: SocketAddr, cells: &[Cell], awaits_maps: bool) -> Self {
+        let mut shares: BTreeMap<(Uid, bool), Vec<&SlotSet>> = BTreeMap::new();
+        for share in cells.iter().flat_map(|cell| &cell.shares) {
+            let parts = shares.entry((share.pod, share.in_transit)).or_default();
+            parts.push(&share.slots);
+        }
+        let slots = |pod, in_transit| -> SlotSet {
+            let parts = shares.get(&(pod, in_transit)).into_iter();
+            parts.flatten().copied().collect()
+        };
+        let (mut servers, mut peers) = (Vec::new(), BTreeMap::new());
+        for cell in cells {
+            // The map of a cell that was just split is stale too, and those of its parts are on
+            // their way.
+            let is_probed = (awaits_maps || !cell.is_stale) && cell.has_members;
+            for pod in &cell.pods {
+                let primary = pod
+                    .replica
+                    .and_then(|(primary, _)| cell.pods.iter().find(|other| other.uid == primary));
+                let listed = Listed {
+                    uid: pod.uid,
+                    name: pod.name.clone(),
+                    is_healthy: pod.passes_probes && (is_probed || cell.is_own),
+                    slots: slots(pod.uid, false),
+                    replica_of: primary.map(|primary| primary.address),
+                    is_ready: pod.replica.is_some_and(|(_, is_ready)| is_ready),
+                };
+                if pod.passes_probes && is_probed && pod.address != address {
+                    peers.insert(pod.address, listed.slots.clone());
+                }
+                servers.push((pod.address, listed));
+            }
+        }
+        // A new pod may have the address of a dead one. The last entry of an address counts.
+        servers.sort_by_key(|(_, listed)| listed.is_healthy);
+        let mut disks: BTreeMap<String, Disk> = BTreeMap::new();
+        for (name, disk) in cells.iter().flat_map(|cell| &cell.disks) {
+            let known = disks.entry(name.clone()).or_default();
+            known.slots = known.slots.union(&disk.slots);
+            known.is_of_replica |= disk.is_of_replica;
+        }
+        let own = cells.iter().find(|cell| cell.is_own);
+        Self {
+            address,
+            slots: slots(me, false),
+            in_transit: slots(me, true),
+            peers,
+            is_stale: own.is_none_or(|own| own.is_stale),
+            awaits_maps,
+            servers: servers.into_iter().collect(),
+            disks,
+            folders: own.and_then(|own| own.folders.clone()),
+        }
+    }
+
     pub(crate) fn server(&self, address: Option<SocketAddr>) -> Option<&Listed> {
         self.servers.get(&address?)
     }
@@ -106,6 +207,17 @@ impl Desired {
         let id = ServerId::of_node_id(id)?;
         let mut known = self.known_folders();
         known.find(|folder| folder.server == id || folder.lost == Some(id))
+    }
+
+    /// Whether the pod of the server with this ID exists, or the map waits for it. Otherwise a person
+    /// has scaled it away, and its shard has gone on without it. `None` if the map does not know the
+    /// server, as after a reinstall, or long after it was scaled away.
+    #[must_use]
+    pub fn expects(&self, id: &str) -> Option<bool> {
+        let pod = &self.folder_of(id)?.pod;
+        let disk = self.disks.get(pod);
+        let is_awaited = disk.is_some_and(|disk| disk.is_of_replica || !disk.slots.is_empty());
+        Some(is_awaited || self.servers.values().any(|listed| listed.name == *pod))
     }
 
     /// Whether the pod of that server has returned with another one.

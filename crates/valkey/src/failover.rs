@@ -13,6 +13,8 @@
 //!
 //! The best replica has the highest offset. If none is in sync and their offsets cannot be
 //! compared, it has the most keys. Among equals the map's choice wins, which saves a switchover.
+//! One that has just come from another shard is the last choice: it has only the keys that have
+//! migrated from there.
 
 use std::time::Duration;
 
@@ -59,7 +61,13 @@ pub(crate) fn propose(
         } else {
             replica.info.keys
         };
-        (has_offset, progress, is_chosen, &replica.me().id)
+        (
+            !replica.info.is_reattached,
+            has_offset,
+            progress,
+            is_chosen,
+            &replica.me().id,
+        )
     })?;
     Some(Command::TakeOver {
         replica: best.address,

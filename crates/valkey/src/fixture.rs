@@ -10,7 +10,8 @@ use slotmesh_map::slot::SlotSet;
 use slotmesh_mesh::time::Instant;
 
 use crate::{
-    Activity, Decision, Desired, Follower, Info, Link, Listed, Next, Node, Report, Topology,
+    Activity, Decision, Desired, Disk, Follower, Info, Link, Listed, Next, Node, Reply, Report,
+    Topology,
 };
 
 pub(crate) const FIRST: &str = "0-7999";
@@ -20,6 +21,7 @@ pub(crate) const IDLE: Activity = Activity {
     is_migrating: false,
     is_writable: true,
     may_change_role: true,
+    has_restarted_empty: false,
 };
 
 pub(crate) fn id(number: u8) -> String {
@@ -81,6 +83,11 @@ pub(crate) struct Servers {
     pub(crate) remembered: Vec<Node>,
     /// Whether the map has heard of the disks.
     pub(crate) map_has_disks: bool,
+    /// The entries of disks that are away.
+    pub(crate) away: BTreeMap<u8, Disk>,
+    /// Servers that are not in cluster mode.
+    pub(crate) standalone: BTreeMap<u8, Info>,
+    pub(crate) activity: Activity,
     pub(crate) folders: Folders,
     /// The map is of 0.3.0, and so has no folders.
     pub(crate) map_is_old: bool,
@@ -130,6 +137,9 @@ impl Servers {
             all: all.map(server).into(),
             remembered: Vec::new(),
             map_has_disks: false,
+            away: BTreeMap::new(),
+            standalone: BTreeMap::new(),
+            activity: IDLE,
             map_is_old: false,
             folders: Folders {
                 hold_seconds: HOLD_SECONDS,
@@ -239,6 +249,7 @@ impl Servers {
             .iter()
             .filter(|(other, pod)| **other != address(me) && pod.is_healthy);
         let disks = self.folders.known.iter().filter(|_| self.map_has_disks);
+        let away = self.away.iter();
         Desired {
             address: address(me),
             slots: servers[&address(me)].slots.clone(),
@@ -248,7 +259,10 @@ impl Servers {
                 .collect(),
             is_stale: false,
             awaits_maps: false,
-            disks: disks.map(|folder| folder.pod.clone()).collect(),
+            disks: disks
+                .map(|folder| (folder.pod.clone(), Disk::default()))
+                .chain(away.map(|(number, disk)| (name(*number), disk.clone())))
+                .collect(),
             folders: (!self.map_is_old).then(|| self.folders.clone()),
             servers,
         }
@@ -303,7 +317,7 @@ impl Servers {
             self.second += 1;
             let (now, desired) = (at(self.second), self.desired(me));
             let mut poll = follower
-                .begin(now, &desired, self.report(me), IDLE)
+                .begin(now, &desired, self.report(me), self.activity)
                 .unwrap();
             last = loop {
                 match follower.advance(now, &desired, &mut poll) {
@@ -312,8 +326,12 @@ impl Servers {
                         let answering = self.all.iter().filter(|(number, server)| {
                             server.answers && addresses.contains(&address(**number))
                         });
-                        let answers = answering.map(|(number, _)| self.report(*number)).collect();
-                        poll.survey.add(addresses, answers);
+                        let reports = answering.map(|(number, _)| self.report(*number));
+                        let standalone = self.standalone.iter();
+                        let standalone = standalone
+                            .map(|(number, info)| Reply::Standalone(address(*number), *info));
+                        let replies = reports.map(Reply::Report).chain(standalone).collect();
+                        poll.survey.add(addresses, replies);
                     }
                 }
             };

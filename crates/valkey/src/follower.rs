@@ -14,7 +14,7 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use slotmesh_map::slot::SlotSet;
-use slotmesh_mesh::load::{LossCause, ServerProblem};
+use slotmesh_mesh::server_reports::{LossCause, ServerProblem};
 use slotmesh_mesh::time::Instant;
 
 use crate::absences::Absences;
@@ -22,6 +22,8 @@ use crate::command::Command;
 use crate::desired::Desired;
 use crate::findings::Findings;
 use crate::gate::{Gate, Permit, Proof, Wait};
+use crate::replaced::{self, Replaced};
+use crate::restarts::Restarts;
 use crate::steps::{Activity, StepPlanner};
 use crate::survey::{Report, Survey};
 use crate::sync::{LAG_MAX, Replicas};
@@ -45,8 +47,7 @@ pub struct Follower {
     is_frozen: bool,
     /// The slots whose claim the gate allowed in the last poll.
     claimable: SlotSet,
-    /// The server's replication ID when it last had slots and keys.
-    had_keys_under: Option<u64>,
+    restarts: Restarts,
 }
 
 /// A poll that is under way.
@@ -54,7 +55,7 @@ pub struct Follower {
 pub struct Poll {
     pub survey: Survey,
     steps: Vec<Command>,
-    may_change_role: bool,
+    activity: Activity,
     has_compared_offsets: bool,
 }
 
@@ -77,11 +78,14 @@ pub struct Decision {
     pub is_urgent: bool,
     /// Keys that the server has lost by a restart.
     pub loss: Option<KeyLoss>,
+    /// Set if the server must take no writes.
+    pub replaced: Option<Replaced>,
     pub findings: Findings,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct KeyLoss {
+    /// 0 if a stranger's keys have overwritten those of a replica.
     pub slots: u16,
     pub cause: LossCause,
     /// An older copy has taken over. Otherwise the slots have started empty.
@@ -92,8 +96,16 @@ impl Poll {
     /// The keys that are lost once that permit is carried out.
     #[must_use]
     pub fn loss_by(&self, permit: &Permit) -> Option<KeyLoss> {
-        let Proof::GivenUp(cause) = permit.proof() else {
-            return None;
+        let cause = match permit.proof() {
+            Proof::GivenUp(cause) => cause,
+            Proof::ForeignCopy => {
+                return Some(KeyLoss {
+                    slots: 0,
+                    cause: LossCause::NoCopy,
+                    took_old_copy: false,
+                });
+            }
+            _ => return None,
         };
         let (slots, took_old_copy) = match permit.command() {
             Command::Claim(claim) => (&claim.slots, false),
@@ -133,7 +145,7 @@ impl Follower {
         // Keys that only this server has in its memory are worth waiting for.
         let has_other_copy = desired.primary().is_some()
             || desired.replicas().any(|(_, replica)| replica.is_ready)
-            || own.is_some_and(|own| desired.disks.contains(&own.name));
+            || own.is_some_and(|own| desired.disks.contains_key(&own.name));
         self.is_frozen = is_silent && (self.is_frozen || has_other_copy);
         if self.is_frozen {
             self.replicas.note_frozen();
@@ -174,14 +186,15 @@ impl Follower {
         Ok(Poll {
             survey: Survey::new(own),
             steps,
-            may_change_role: activity.may_change_role,
+            activity,
             has_compared_offsets: false,
         })
     }
 
     pub fn advance(&mut self, now: Instant, desired: &Desired, poll: &mut Poll) -> Next {
         let survey = &poll.survey;
-        let unasked = survey.unasked(Replicas::shard(desired, &survey.own.topology));
+        let shard = Replicas::shard(desired, &survey.own.topology);
+        let unasked = survey.unasked(shard.into_iter().chain(survey.own.source()));
         if !unasked.is_empty() {
             return Next::Ask(unasked);
         }
@@ -205,13 +218,29 @@ impl Follower {
             return Next::Ask(unasked);
         }
         let is_cache = gate.is_cache();
+        if !is_cache && !desired.is_stale && !survey.own.me().slots.is_empty() {
+            let heard = survey.own.topology.heard_addresses();
+            let peers = desired.peers.keys().copied();
+            let unasked = survey.unasked(peers.filter(|address| !heard.contains(address)));
+            // A server that is slow to answer must not delay a takeover.
+            let mut commands = decision.permits.iter().map(Permit::command);
+            let takes_over = commands.any(|command| matches!(command, Command::TakeOver { .. }));
+            if !unasked.is_empty() && !takes_over {
+                return Next::Ask(unasked);
+            }
+            decision.replaced = replaced::judge(desired, survey);
+        }
         if !is_cache {
             self.confirm_claims(&mut decision);
         }
         self.absences.update(now, desired, survey);
-        decision.loss = self
-            .loss_by_restart(survey, &decision)
-            .filter(|_| !is_cache);
+        let gives_up = |permit: &Permit| matches!(permit.proof(), Proof::GivenUp(_));
+        if decision.replaced.is_some() || decision.permits.iter().any(gives_up) {
+            self.restarts.write_off(now, &survey.own);
+        }
+        let has_restarted_empty = poll.activity.has_restarted_empty;
+        let loss = self.restarts.loss(now, survey, has_restarted_empty);
+        decision.loss = loss.filter(|_| !is_cache);
         decision.findings = Findings::of(desired, &survey.own, &self.replicas);
         Next::Done(decision)
     }
@@ -232,9 +261,13 @@ impl Follower {
 
         let shard = observed.primary().unwrap_or(&observed.me);
         decision.submit(gate, take_over(shard))?;
-        let change = roles::propose(desired, observed);
+        let change = if survey.copies_stranger(&survey.own) {
+            Some(Command::Detach)
+        } else {
+            roles::propose(desired, observed)
+        };
         decision.changes_role = change.is_some();
-        if decision.permits.is_empty() && poll.may_change_role {
+        if decision.permits.is_empty() && poll.activity.may_change_role {
             decision.submit(
                 gate,
                 change.filter(|change| roles::can_begin(change, &survey.own.info)),
@@ -302,36 +335,6 @@ impl Follower {
             claim.slots.difference(&before).is_empty()
         });
         decision.is_urgent = !self.claimable.is_empty();
-    }
-
-    /// A primary that has restarted without its keys goes on with its slots, and needs no command.
-    fn loss_by_restart(&mut self, survey: &Survey, decision: &Decision) -> Option<KeyLoss> {
-        let (me, info) = (survey.own.me(), &survey.own.info);
-        let is_reported = |permit: &Permit| matches!(permit.proof(), Proof::GivenUp(_));
-        if !me.is_primary || decision.permits.iter().any(is_reported) {
-            self.had_keys_under = None;
-        }
-        if me.slots.is_empty() || info.is_loading {
-            self.had_keys_under
-                .take_if(|history| *history == info.replication_id);
-            return None;
-        }
-        if !info.is_empty() {
-            self.had_keys_under = Some(info.replication_id);
-            return None;
-        }
-        if survey
-            .replicas_of(me)
-            .any(|replica| replica.has_keys_of_primary)
-        {
-            return None;
-        }
-        let history = self.had_keys_under.take()?;
-        (history != info.replication_id).then_some(KeyLoss {
-            slots: me.slots.len(),
-            cause: LossCause::NoCopy,
-            took_old_copy: false,
-        })
     }
 }
 

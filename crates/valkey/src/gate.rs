@@ -11,7 +11,17 @@
 //! | meet, forget | `gate/members.rs` |
 //! | for all: when the keys of a server that does not answer are given up | `gate/silent.rs` |
 //!
-//! Servers without replicas and disks are a cache. There a server that has died is not waited for.
+//! A function named `require_…` returns what the command has to wait for, if its condition fails.
+//!
+//! In a cache, a server that has died is not waited for. The first row that fits decides:
+//!
+//! | | what map and survey show | a cache? |
+//! |---|---|---|
+//! | 1 | the map lists a replica | no |
+//! | 2 | this server is a replica, or knows one that a map lists or has listed | no |
+//! | 3 | the hold time is 0 | yes |
+//! | 4 | the map lists a disk, the spec sets `holdSeconds`, or a server logs its writes or loads | no |
+//! | 5 | anything else | yes |
 
 mod members;
 mod replicas;
@@ -22,7 +32,7 @@ use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use slotmesh_mesh::load::LossCause;
+use slotmesh_mesh::server_reports::LossCause;
 use slotmesh_mesh::time::Instant;
 
 use crate::absences::Absences;
@@ -49,6 +59,8 @@ pub enum Proof {
     NewerCopyStays,
     /// The copy that stays was in sync until its primary failed.
     InSync,
+    /// The keys are a stranger's, and that one still has them.
+    ForeignCopy,
     /// The keys no longer exist, or were given up by a person or by the hold time.
     GivenUp(LossCause),
 }
@@ -138,16 +150,23 @@ impl Gate<'_> {
     }
 
     pub(crate) fn is_cache(&self) -> bool {
+        let mut pods = self.desired.servers.values();
+        if pods.any(|pod| pod.replica_of.is_some()) {
+            return false; // Row 1.
+        }
         let observed = &self.survey.own.topology;
         let is_our_replica = |node: &Node| !node.is_primary && self.once_listed.contains(&node.id);
-        let mut pods = self.desired.servers.values();
-        let has_replicas = pods.any(|pod| pod.replica_of.is_some())
-            || !observed.me.is_primary
-            || observed.others.iter().any(is_our_replica);
-        !has_replicas && (!self.has_disks() || self.hold_time == Some(Duration::ZERO))
+        if !observed.me.is_primary || observed.others.iter().any(is_our_replica) {
+            return false; // Row 2.
+        }
+        if self.hold_time == Some(Duration::ZERO) {
+            return true; // Row 3.
+        }
+        !self.has_disks() // Rows 4 and 5.
     }
 
-    fn ask(&self, addresses: impl IntoIterator<Item = SocketAddr>) -> Result<(), Wait> {
+    /// These servers have been asked in this poll, whether they have answered or not.
+    fn require_asked(&self, addresses: impl IntoIterator<Item = SocketAddr>) -> Result<(), Wait> {
         let unasked = self.survey.unasked(addresses);
         if unasked.is_empty() {
             Ok(())
@@ -156,9 +175,9 @@ impl Gate<'_> {
         }
     }
 
-    /// Hears every listed server that is healthy.
-    fn hear_all(&self) -> Result<(), Wait> {
-        self.ask(self.desired.servers.keys().copied())?;
+    /// Every listed server that is healthy has answered.
+    fn require_all_answers(&self) -> Result<(), Wait> {
+        self.require_asked(self.desired.servers.keys().copied())?;
         let mut addresses = self.desired.servers.keys().map(|address| Some(*address));
         let silent = addresses.find(|address| {
             self.desired.is_healthy(*address) && self.survey.at(*address).is_none()
@@ -168,21 +187,19 @@ impl Gate<'_> {
             .map_or(Ok(()), |address| Err(Wait::Answer(address)))
     }
 
-    /// Asks the listed servers that this one does not hear. They may know of changes that it has
-    /// missed. The others gossip their changes to it, and asking them would delay a failover.
-    fn ask_those_unknown_to(&self, server: &Report) -> Result<(), Wait> {
-        let heard = server.topology.others.iter();
-        let heard = heard.filter(|node| node.is_up && !node.is_new);
-        let heard: BTreeSet<_> = heard.filter_map(|node| node.address).collect();
+    /// The listed servers that this one does not hear may know of changes that it has missed. The
+    /// others gossip their changes to it, and asking them would delay a failover.
+    fn require_asked_unheard_by(&self, server: &Report) -> Result<(), Wait> {
+        let heard = server.topology.heard_addresses();
         let listed = self.desired.servers.keys().copied();
-        self.ask(listed.filter(|address| !heard.contains(address)))
+        self.require_asked(listed.filter(|address| !heard.contains(address)))
     }
 
     /// If a healthy server answers neither this agent nor its server, these two may be the ones
     /// that are cut off, and others may have their slots by now.
-    fn is_not_cut_off(&self) -> Result<(), Wait> {
+    fn require_not_cut_off(&self) -> Result<(), Wait> {
         let own = &self.survey.own;
-        self.ask_those_unknown_to(own)?;
+        self.require_asked_unheard_by(own)?;
         let mut peers = self.desired.peers.keys().map(|address| Some(*address));
         let is_heard = |address| {
             own.topology
@@ -198,7 +215,7 @@ impl Gate<'_> {
     }
 
     /// A server's next epoch is above those of all others only if it hears them.
-    fn is_joined_with_all(&self, server: &Report) -> Result<(), Wait> {
+    fn require_joined_with_all(&self, server: &Report) -> Result<(), Wait> {
         let reports = self.survey.reports();
         let mut listed = reports.filter(|report| self.desired.lists(Some(report.address)));
         require(listed.all(|report| {
@@ -211,7 +228,7 @@ impl Gate<'_> {
     /// does, that one has the keys.
     fn silent_later_owners(&self, owner: &Node) -> Result<Vec<&Node>, Wait> {
         let later = self.survey.later_owners(owner);
-        self.ask(later.iter().filter_map(|owner| owner.address))?;
+        self.require_asked(later.iter().filter_map(|owner| owner.address))?;
         require(later.iter().all(|owner| {
             let mut copies = self.survey.replicas_of(owner);
             self.survey.of(&owner.id).is_none() && !copies.any(Report::may_have_copy)
@@ -221,7 +238,7 @@ impl Gate<'_> {
 
     /// A server that raises its epoch wins every slot that it believes to have. So it must not have
     /// missed the loss of one.
-    fn may_raise_epoch(&self, server: &Node) -> Result<(), Wait> {
+    fn require_current_slots(&self, server: &Node) -> Result<(), Wait> {
         require(self.survey.later_owners(server).is_empty())
     }
 }

@@ -1,12 +1,15 @@
 //! What a server says about itself: the answer to `INFO`.
 
 use std::collections::BTreeMap;
+use std::net::IpAddr;
 use std::time::Duration;
 
 /// The first major version of Valkey that moves slots with their keys.
 const MIGRATES_KEYS_SINCE: u32 = 9;
 /// The replication offset that a replica shows while it shares no history with its primary.
 const NO_HISTORY: u64 = 1;
+/// How the subcommands of `CLUSTER` begin by which a server gets slots.
+const GIVING_SLOTS: [&str; 4] = ["addslots", "setslot", "syncslots", "failover"];
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[expect(
@@ -39,6 +42,12 @@ pub struct Info {
     /// snapshot, and the first offset after that.
     pub continued: Option<(u64, u64)>,
     pub link: Link,
+    /// It was the replica of another shard, and has not synced since.
+    pub is_reattached: bool,
+    /// Where a replica syncs from. It does not check which server is there.
+    pub source: Option<IpAddr>,
+    /// It has found neither a log nor any key at its start.
+    pub has_started_empty: bool,
 }
 
 /// The state of a replica's connection to its primary.
@@ -100,7 +109,21 @@ impl Info {
             replication_id: history("master_replid").unwrap_or(0),
             continued: history("master_replid2").zip(number("second_repl_offset")),
             link,
+            is_reattached: offset == NO_HISTORY
+                && seconds("master_link_down_since_seconds").is_some(),
+            source: fields.get("master_host").and_then(|host| host.parse().ok()),
+            // Even a log without keys has a base file of some bytes.
+            has_started_empty: is("rdb_last_load_keys_loaded", "0")
+                && number("aof_base_size").is_none_or(|bytes| bytes == 0),
         }
+    }
+
+    /// Whether a command may have given slots to this process, by the section `commandstats`.
+    #[must_use]
+    pub fn has_got_slots(commandstats: &str) -> bool {
+        let lines = commandstats.lines();
+        let mut called = lines.filter_map(|line| line.strip_prefix("cmdstat_cluster|"));
+        called.any(|line| GIVING_SLOTS.iter().any(|name| line.starts_with(name)))
     }
 
     #[must_use]
@@ -171,6 +194,7 @@ mod tests {
                  master_link_down_since_seconds:{down_for} master_repl_offset:7"
             ));
             assert_eq!((info.link, info.offset), (link, offset), "{case}");
+            assert_eq!(info.is_reattached, case == "given another primary");
         }
     }
 
@@ -215,6 +239,22 @@ mod tests {
         let lua = "module:name=lua,options=[handle-repl-async-load|handle-atomic-slot-migration]";
         assert!(!read(lua).has_unprepared_module);
         assert!(read(&format!("module:name=old,options=[] {lua}")).has_unprepared_module);
+    }
+
+    /// The values are those of Valkey 9.1 and Redis 7.0.
+    #[test]
+    fn a_server_shows_that_it_has_started_without_its_files() {
+        for (case, loaded, log, expected) in [
+            ("log removed", 0, "aof_base_size:0", true),
+            ("log without keys in its base", 0, "aof_base_size:89", false),
+            ("no snapshot", 0, "", true),
+            ("snapshot", 5, "", false),
+        ] {
+            let info = read(&format!("rdb_last_load_keys_loaded:{loaded} {log}"));
+            assert_eq!(info.has_started_empty, expected, "{case}");
+        }
+        assert!(Info::has_got_slots("cmdstat_cluster|addslotsrange:calls=1"));
+        assert!(!Info::has_got_slots("cmdstat_cluster|meet:calls=1"));
     }
 
     #[test]

@@ -9,7 +9,8 @@
 //!
 //! **The map says who should be the primary, and the servers say who has the keys.** The three
 //! modules in the middle propose commands. Only [`gate`] makes a [`Permit`], and the agent sends no
-//! command without one. [`Follower`] runs all of it for one server.
+//! command without one. [`Follower`] runs all of it for one server. It also finds out whether that
+//! server was [`replaced`], and so must take no writes.
 //!
 //! # Who takes over from a primary
 //!
@@ -30,6 +31,8 @@ mod fixture;
 mod follower;
 pub mod gate;
 mod info;
+pub mod replaced;
+mod restarts;
 pub mod roles;
 mod steps;
 mod survey;
@@ -37,11 +40,12 @@ pub mod sync;
 mod topology;
 
 pub use command::{Claim, Command, Move};
-pub use desired::{Desired, Listed};
+pub use desired::{Cell, Desired, Disk, Listed, Pod, Share};
 pub use findings::Findings;
 pub use follower::{Decision, Follower, KeyLoss, Next, Poll};
 pub use gate::{Permit, Proof, Wait};
 pub use info::{Info, Link};
+pub use replaced::Replaced;
 pub use steps::Activity;
-pub use survey::{Report, Survey};
+pub use survey::{Reply, Report, Survey};
 pub use topology::{Node, Topology};

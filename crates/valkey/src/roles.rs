@@ -13,6 +13,9 @@
 //! | 3 | is a replica without slots to get, and its primary is giving all slots away | stay until they have left |
 //! | 4 | has a living server to copy | attach to it |
 //! | 5 | is a replica, and is to own slots | detach |
+//!
+//! Before all that, a replica that copies a stranger detaches. It then has no copy, so that nobody
+//! has to remember where its keys came from.
 
 use crate::command::Command;
 use crate::desired::Desired;

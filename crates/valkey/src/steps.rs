@@ -9,7 +9,7 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use slotmesh_map::slot::SlotSet;
-use slotmesh_mesh::load::ServerProblem;
+use slotmesh_mesh::server_reports::ServerProblem;
 use slotmesh_mesh::time::Instant;
 
 use crate::command::{Claim, Command, Move};
@@ -33,6 +33,7 @@ const FORGET_AFTER: Duration = Duration::from_secs(10);
 
 /// What a server is doing, beyond what its report says.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[expect(clippy::struct_excessive_bools, reason = "they are independent")]
 pub struct Activity {
     /// It sends or receives the keys of slots.
     pub is_migrating: bool,
@@ -40,12 +41,15 @@ pub struct Activity {
     pub is_writable: bool,
     /// False during the pause after a change of role that has failed.
     pub may_change_role: bool,
+    /// It has started without keys a short time ago, and has its slots from its `nodes.conf`.
+    pub has_restarted_empty: bool,
 }
 
 /// Plans the steps for one server, and remembers what it needs from one poll to the next.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct StepPlanner {
-    knows_peer_slots: bool,
+    /// Every peer has told this server its slots.
+    has_heard_all_peers: bool,
     /// For each other server, its `heard_at` when it first appeared in this server's topology.
     first_heard: BTreeMap<String, u64>,
     wait: Option<Handover>,
@@ -152,10 +156,10 @@ impl StepPlanner {
         let is_alone =
             observed.me.slots == SlotSet::full() && !observed.others.iter().any(|node| node.is_up);
         let share = desired.peers.get(&other.address);
-        let is_a_cache = theirs.me.slots == SlotSet::full()
+        let is_foreign_single_server = theirs.me.slots == SlotSet::full()
             && share.is_some_and(|share| *share != theirs.me.slots)
             && !is_alone;
-        let is_foreign = is_a_cache || self.is_foreign(desired, theirs);
+        let is_foreign = is_foreign_single_server || self.is_foreign(desired, theirs);
         !is_known && (observed.is_related_to(theirs) || !is_foreign)
     }
 
@@ -211,14 +215,14 @@ impl StepPlanner {
         steps
     }
 
-    /// Whether the server knows by now which slots the others have. It learns a peer's slots from
-    /// each message but the first, and a restarted server knows no peer.
-    fn knows_peer_slots(&mut self, observed: &Topology, peers: &[Peer<'_>]) -> bool {
+    /// Updates `has_heard_all_peers`. A server learns a peer's slots from each message but the
+    /// first, and a restarted server knows no peer.
+    fn listen_to_peers(&mut self, observed: &Topology, peers: &[Peer<'_>]) {
         if !peers.is_empty() && observed.others.is_empty() {
             self.first_heard.clear();
-            self.knows_peer_slots = false;
+            self.has_heard_all_peers = false;
         }
-        if !self.knows_peer_slots {
+        if !self.has_heard_all_peers {
             let mut has_reported_slots = |node: &Node| {
                 let first = self.first_heard.entry(node.id.clone());
                 node.heard_at > *first.or_insert(node.heard_at)
@@ -228,9 +232,8 @@ impl StepPlanner {
                 .map(|(.., node)| node.filter(|node| node.is_up && !node.is_new));
             // `count` visits every peer, so that the wait for all of them begins now.
             let silent = known.filter(|node| !node.is_some_and(&mut has_reported_slots));
-            self.knows_peer_slots = silent.count() == 0;
+            self.has_heard_all_peers = silent.count() == 0;
         }
-        self.knows_peer_slots
     }
 
     fn claim(
@@ -245,8 +248,11 @@ impl StepPlanner {
         // To claim a slot in transit back from its taker would delete the keys there.
         let unowned = desired.in_transit.difference(&observed.owned_by_others());
         let mut missing = desired.slots.union(&unowned).difference(&observed.me.slots);
-        let knows_peers = self.knows_peer_slots || !desired.awaits_maps;
-        let coming = if knows_peers && self.knows_peer_slots(observed, peers) {
+        // While a map is missing, so are peers, and it proves nothing to have heard the others.
+        if self.has_heard_all_peers || !desired.awaits_maps {
+            self.listen_to_peers(observed, peers);
+        }
+        let coming = if self.has_heard_all_peers {
             let living = peers.iter().filter_map(|(.., node)| *node);
             let unlisted = observed
                 .others

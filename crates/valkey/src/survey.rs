@@ -3,7 +3,7 @@
 //! One server's records can be outdated, by days if it has just read them from its disk. So before
 //! a command that can discard keys, the agent asks the others directly.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 
 use slotmesh_map::slot::SlotSet;
@@ -27,6 +27,12 @@ impl Report {
         &self.topology.me
     }
 
+    /// Where an agent finds the server to which this replica has a link.
+    pub(crate) fn source(&self) -> Option<SocketAddr> {
+        let ip = self.info.source.filter(|_| self.info.link == Link::Up)?;
+        Some(SocketAddr::new(ip, self.address.port()))
+    }
+
     /// Whether it is a replica with a complete, though perhaps old, copy of its primary. A replica
     /// in its first sync has no keys, or those of its former primary.
     pub(crate) fn has_copy(&self) -> bool {
@@ -40,11 +46,20 @@ impl Report {
     }
 }
 
+/// What a server that was asked has said.
+#[derive(Clone, Debug)]
+pub enum Reply {
+    Report(Report),
+    /// The server at that address is not in cluster mode, and so none of ours.
+    Standalone(SocketAddr, Info),
+}
+
 /// The answers of the agent's own server and of others.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Survey {
     pub own: Report,
     others: Vec<Report>,
+    standalone: BTreeMap<SocketAddr, Info>,
     /// Those of them without a report have not answered.
     asked: BTreeSet<SocketAddr>,
 }
@@ -54,14 +69,20 @@ impl Survey {
         Self {
             asked: [own.address].into(),
             others: Vec::new(),
+            standalone: BTreeMap::new(),
             own,
         }
     }
 
     /// Adds the answers of those among the `asked` servers that have answered.
-    pub fn add(&mut self, asked: BTreeSet<SocketAddr>, answers: Vec<Report>) {
+    pub fn add(&mut self, asked: BTreeSet<SocketAddr>, replies: Vec<Reply>) {
         self.asked.extend(asked);
-        self.others.extend(answers);
+        for reply in replies {
+            match reply {
+                Reply::Report(report) => self.others.push(report),
+                Reply::Standalone(address, info) => drop(self.standalone.insert(address, info)),
+            }
+        }
     }
 
     pub(crate) fn unasked(
@@ -92,6 +113,27 @@ impl Survey {
     pub(crate) fn replicas_of(&self, primary: &Node) -> impl Iterator<Item = &Report> + Clone {
         self.reports()
             .filter(|report| report.me().replica_of.as_ref() == Some(&primary.id))
+    }
+
+    /// Whether a replica has synced from another server that has got its primary's address. Only
+    /// that server's own word counts: it is a primary with the replica's history.
+    pub(crate) fn copies_stranger(&self, replica: &Report) -> bool {
+        let (Some(address), Some(primary)) = (replica.source(), replica.topology.primary()) else {
+            return false;
+        };
+        // Another replica of the shard may have taken over, and have that address now.
+        let is_of_shard = |source: &&Report| {
+            source.me().id == primary.id
+                || replica.topology.node(&source.me().id).is_some()
+                    && source.me().has_any_of(&primary.slots)
+        };
+        let stranger = self.at(Some(address)).filter(|source| !is_of_shard(source));
+        let stranger = stranger.map(|source| &source.info);
+        stranger
+            .or_else(|| self.standalone.get(&address))
+            .is_some_and(|info| {
+                info.source.is_none() && info.replication_id == replica.info.replication_id
+            })
     }
 
     /// What the servers that have answered remember of those that have not. A server appears once

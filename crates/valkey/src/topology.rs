@@ -1,5 +1,6 @@
 //! What a server says about the cluster of servers: the answer to `CLUSTER NODES`.
 
+use std::collections::BTreeSet;
 use std::net::{IpAddr, SocketAddr};
 
 use slotmesh_map::slot::{SLOT_COUNT, SlotSet};
@@ -92,6 +93,12 @@ impl Topology {
     #[must_use]
     pub fn has_replica(&self) -> bool {
         self.replicas_of(&self.me).next().is_some()
+    }
+
+    /// The addresses of the servers whose gossip reaches this one.
+    pub(crate) fn heard_addresses(&self) -> BTreeSet<SocketAddr> {
+        let heard = self.others.iter().filter(|node| node.is_up && !node.is_new);
+        heard.filter_map(|node| node.address).collect()
     }
 
     /// The slots for which this server knows an owner.

@@ -65,6 +65,8 @@ fn valkey_layer(fetched: &Path) -> Result<Vec<u8>> {
         ("usr/bin/valkey-server", "valkey-check-rdb"),
         ("usr/bin/sh", "busybox"),
         ("usr/bin/grep", "busybox"),
+        ("usr/bin/awk", "busybox"),
+        ("usr/bin/timeout", "busybox"),
         ("usr/bin/sleep", "busybox"),
     ] {
         tar.append_link(&mut header(tar::EntryType::Symlink, 0), link, target)?;

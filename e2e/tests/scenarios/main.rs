@@ -153,6 +153,11 @@ const BUSY: &[Scenario] = &[
     ("recipes_mcp", "only when named, or by `recipes`: MCP, as docs/recipes.md says", |s| Box::pin(recipes::run(s, "mcp"))),
     ("recipes_tus", "only when named, or by `recipes`: tus, as docs/recipes.md says", |s| Box::pin(recipes::run(s, "tus"))),
     ("recipes_hocuspocus", "only when named, or by `recipes`: Hocuspocus, as docs/recipes.md says", |s| Box::pin(recipes::run(s, "hocuspocus"))),
+    ("valkey_cures_password", "only when named, or by `valkey_cures`: a running store gets a password", |s| Box::pin(valkey::store::protection::password(s))),
+    ("valkey_cures_tls", "only when named, or by `valkey_cures`: a running store gets TLS", |s| Box::pin(valkey::store::protection::tls(s))),
+    ("valkey_cures_stranger", "only when named, or by `valkey_cures`: a stranger has a primary's address, before and after the servers get a user", |s| Box::pin(valkey::store::returns::stranger(s))),
+    ("valkey_cures_replicas", "only when named, or by `valkey_cures`: wrong settings of replicas, and a move into a full server", |s| Box::pin(valkey::store::settings::with_replicas(s))),
+    ("valkey_cures_cache", "only when named, or by `valkey_cures`: wrong settings of a Redis cache, a script, a wrong selector", |s| Box::pin(valkey::store::settings::without_replicas(s))),
     ("from_agents", "make test-upgrade: agents own the slots, in two cells", |s| Box::pin(from_commit::agents(s))),
     ("from_mixed", "make test-upgrade: agents of both commits in one cell die and join", |s| Box::pin(from_commit::mixed(s))),
     ("from_pods", "make test-upgrade: pods own the slots, under requests", |s| Box::pin(from_commit::pods(s))),
@@ -170,6 +175,7 @@ const BUSY: &[Scenario] = &[
 const QUIET: &[Scenario] = &[
     ("leaders", "the lead is handed over during a join; certificates expire while no operator leads", |s| Box::pin(leaders::run(s))),
     ("valkey_late", "a Valkey volume or agent is late after an adoption, a new installation, a scale to zero; a volume is lost", |s| Box::pin(valkey::store::late::disks(s))),
+    ("valkey_replaced", "a former Valkey primary returns before its successor, or without nodes.conf: it takes no writes; a log is lost", |s| Box::pin(valkey::store::returns::replaced(s))),
     ("valkey_frozen", "a frozen Valkey primary is replaced, a stale replica never wins; a second database and functions in a move", |s| Box::pin(valkey::store::frozen::run(s))),
     ("router_sessions", "no session is reset by a scale-out, a scale-in, a new leader, new routers or a crashed one", |s| Box::pin(router_sessions::run(s))),
     ("reconcile_killed", "operators are killed at each step in which a cluster is made", |s| Box::pin(reconcile_killed::run(s))),
@@ -214,7 +220,12 @@ const QUIET: &[Scenario] = &[
 ];
 /// Scenarios that take too long for every run: they run only when their whole name is given.
 /// An entry also stands for the scenarios whose names begin with it.
-const ONLY_BY_NAME: [&str; 3] = ["failover_installed", "sessions_cells", "recipes"];
+const ONLY_BY_NAME: [&str; 4] = [
+    "failover_installed",
+    "sessions_cells",
+    "recipes",
+    "valkey_cures",
+];
 /// Scenarios that need nodes in network namespaces.
 const ISOLATED: [&str; 6] = [
     "packet_loss",

@@ -4,7 +4,8 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use slotmesh_map::identity::Uid;
-use slotmesh_mesh::load::{LoadReport, Loss};
+use slotmesh_mesh::load::LoadReport;
+use slotmesh_mesh::server_reports::Loss;
 use slotmesh_mesh::time::Instant;
 
 use crate::interface::ServerLoss;
@@ -49,7 +50,7 @@ fn numbered(pod: Uid, losses: &[Loss]) -> impl Iterator<Item = ServerLoss> {
 
 #[cfg(test)]
 mod tests {
-    use slotmesh_mesh::load::{LossCause, ServerReport};
+    use slotmesh_mesh::server_reports::{LossCause, ServerReport};
 
     use super::*;
 

@@ -6,8 +6,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use slotmesh_map::identity::{Epoch, Uid};
 use slotmesh_map::map::{Map, Member};
 use slotmesh_mesh::convergence::Convergence;
-use slotmesh_mesh::load::{LoadReport, ServerProblem};
+use slotmesh_mesh::load::LoadReport;
 use slotmesh_mesh::packet_loss::LossyPlace;
+use slotmesh_mesh::server_reports::ServerProblem;
 use slotmesh_planner::driver::WriteOutcome;
 use slotmesh_planner::{
     Changes, FrozenCause, Inventory, KeyChange, Report, RotationStep, RotationWait, WaitCause,

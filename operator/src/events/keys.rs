@@ -4,7 +4,7 @@
 use jiff::Timestamp;
 use slotmesh_api::conditions::{events, reasons};
 use slotmesh_map::identity::Epoch;
-use slotmesh_mesh::load::LossCause;
+use slotmesh_mesh::server_reports::LossCause;
 use slotmesh_planner::{KeyChange, KeyOutcome, some};
 
 use crate::interface::ServerLoss;
@@ -109,12 +109,22 @@ pub(crate) fn server_lost_keys(name: &str, reported: &ServerLoss) -> Event {
              replica in sync; find out why it ended; next: kubectl get pods -o wide"
         }
     };
-    let note = format!("{name} took {slots} slots{at} {what}: {why}");
+    let event = if slots == 0 {
+        let note = format!(
+            "the replica {name} has synced from another server at the address of its absent \
+             primary, and has dropped that copy{at}; the keys now depend on the primary's volume; \
+             to prevent this, give the servers a primaryuser that no others have"
+        );
+        warning(events::FOREIGN_COPY_DROPPED, "Rehome", note)
+    } else {
+        let note = format!("{name} took {slots} slots{at} {what}: {why}");
+        warning(events::DATA_LOST, "Rehome", note)
+    };
     let (cause, old) = (loss.cause as u8, u8::from(loss.took_old_copy));
     Event {
         id: Some(format!(
             "{pod}.{seconds}-{slots}-{cause}{old}{equal_before}"
         )),
-        ..warning(events::DATA_LOST, "Rehome", note)
+        ..event
     }
 }

@@ -1,5 +1,5 @@
 use slotmesh_map::identity::Uid;
-use slotmesh_mesh::load::{Loss, LossCause};
+use slotmesh_mesh::server_reports::{Loss, LossCause};
 
 use crate::interface::ServerLoss;
 

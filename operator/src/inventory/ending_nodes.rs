@@ -100,8 +100,8 @@ mod tests {
         let mut inventory = Inventory {
             pods: agents.collect(),
             selected: Some(SelectedPods {
-                probe: None,
                 pods: [(Uid::NIL, server)].into(),
+                ..SelectedPods::default()
             }),
             ..Inventory::default()
         };

@@ -2,7 +2,6 @@
 //! clusters.
 
 use std::cell::LazyCell;
-use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
@@ -65,7 +64,7 @@ pub fn select(
     let mut selection = Selection {
         selected: SelectedPods {
             probe: probe_of(owners.probe.clone().unwrap_or_default()),
-            pods: BTreeMap::new(),
+            ..SelectedPods::default()
         },
         ..Selection::default()
     };
@@ -95,6 +94,8 @@ pub fn select(
         }
         if let Some((uid, pod)) = facts(pod, port, nodes, clock) {
             selection.selected.pods.insert(uid, pod);
+        } else {
+            selection.selected.pending.insert(pod.name_any());
         }
     }
     selection.shared.sort();

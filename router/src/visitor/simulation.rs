@@ -289,6 +289,8 @@ impl World {
     fn check_session(&mut self, number: usize, served: &Served) -> Result<(), String> {
         let client = &self.clients[number];
         let Some(before) = client.session(served.at, seconds(IDLE_SECONDS[0])) else {
+            // Its requests may have waited until it was idle.
+            self.clients[number].is_placed_anew = true;
             return Ok(());
         };
         if before.pod == served.pod && !self.cluster.has_failed_since(&before.pod, before.at) {

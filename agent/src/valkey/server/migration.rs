@@ -32,13 +32,15 @@ impl Server {
             let mut target = self.access.connect(moved.address).await.ok()?;
             Some((target.memory().await.ok()?, target))
         };
-        let Some((of_target, mut target)) = asked.await else {
+        let Some((mut of_target, mut target)) = asked.await else {
             self.note_failed_move(
                 moved,
                 "this node's agent cannot read how much memory it has",
             );
             return Ok(None);
         };
+        // A cache soon takes the slots without their keys, which spares those of the target.
+        of_target.evicts &= !is_cache;
         // A target that was a replica a moment ago still has its old keys in its log.
         let info = target.info().await;
         if info.is_ok_and(|info| info.is_empty() && info.is_rewriting) {
@@ -82,7 +84,8 @@ impl Server {
         if portion.is_empty() {
             let (used, limit, count) = (of_target.used, of_target.limit, moved.slots.len());
             let cause = format!(
-                "no room for the keys of {count} slots (used_memory {used}, maxmemory {limit})"
+                "no room for the keys of {count} slots (used_memory {used}, maxmemory {limit}); \
+                 raise its maxmemory"
             );
             self.note_failed_move(moved, &cause);
             return Ok(None);

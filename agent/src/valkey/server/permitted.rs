@@ -4,7 +4,7 @@
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use redis::{Pipeline, RedisResult, cmd};
+use redis::{Pipeline, RedisResult};
 use slotmesh_map::slot::SlotSet;
 use slotmesh_valkey::{Claim, Command, Link, Move, Permit, Poll, Proof, Topology};
 use tokio::time::{Instant, sleep, timeout_at};
@@ -206,7 +206,7 @@ impl Server {
         let mut owner = self.connect_to(owner).await?;
         let paused_at = pause_writes(&mut owner).await?;
         if !owner.info().await?.is_empty() || paused_at.elapsed() > CATCH_UP_TIMEOUT {
-            resume_writes(&mut owner).await?;
+            owner.resume_writes().await?;
             return Ok(Outcome::Postponed);
         }
         self.claim(server, claim, me).await?;
@@ -256,7 +256,7 @@ impl Server {
             caught_up.unwrap_or_else(|_| Err(timed_out("the replica does not catch up")));
         if !matches!(caught_up, Ok(CatchUp::Complete)) || paused_at.elapsed() > 2 * CATCH_UP_TIMEOUT
         {
-            resume_writes(&mut old).await?;
+            old.resume_writes().await?;
             return caught_up.map(|_| Outcome::Postponed);
         }
         server
@@ -341,15 +341,8 @@ async fn detach(server: &mut Connection, is_persistent: bool) -> RedisResult<()>
 /// Returns when the pause began at the earliest.
 async fn pause_writes(server: &mut Connection) -> RedisResult<Instant> {
     let begun = Instant::now();
-    let milliseconds = WRITE_PAUSE.as_millis().to_string();
-    server
-        .ask::<()>(cmd("CLIENT").arg(("PAUSE", milliseconds, "WRITE")))
-        .await?;
+    server.pause_writes(WRITE_PAUSE).await?;
     Ok(begun)
-}
-
-async fn resume_writes(server: &mut Connection) -> RedisResult<()> {
-    server.ask(cmd("CLIENT").arg("UNPAUSE")).await
 }
 
 /// Writes that a server accepts before it has heard that its slots are gone would be lost.
@@ -366,7 +359,7 @@ async fn resume_writes_when(
         {
             sleep(POLL_PAUSE).await;
         }
-        resume_writes(server).await
+        server.resume_writes().await
     };
     let resumed = timeout_at(paused_at + WRITE_PAUSE, resumed).await;
     resumed.map_err(|_| timed_out("the former owner has not heard of the change"))?

@@ -1,5 +1,5 @@
-//! Whether replicas and disks can keep the data: a primary must outlive its hand-over, and a pod
-//! that is waited for must come back under its name.
+//! Whether replicas and disks can keep the data: a primary must outlive its hand-over, a replica
+//! must not sync from a stranger, and a pod that is waited for must come back under its name.
 
 use k8s_openapi::api::core::v1::Pod;
 use kube::ResourceExt;
@@ -10,6 +10,9 @@ use super::sessions::hook_seconds;
 use crate::doctor::facts::Facts;
 use crate::doctor::report::{Check, Finding};
 
+/// As in deploy/samples/valkey-replicas.yaml.
+const SAMPLE_PASSWORD: &str = "no-secret";
+
 /// `None` if no cluster asks for replicas or for a hold.
 pub(super) fn data(facts: &Facts) -> Option<Check> {
     let clusters = facts
@@ -18,8 +21,12 @@ pub(super) fn data(facts: &Facts) -> Option<Check> {
         .ok()
         .filter(|clusters| !clusters.is_empty())?;
     let findings = clusters.iter().flat_map(|(cluster, pods)| {
-        let early = ends_before_its_hand_over(cluster, pods);
-        early.into_iter().chain(never_returns(cluster, pods))
+        let checks = [
+            ends_before_its_hand_over,
+            replicates_with_anybody,
+            never_returns,
+        ];
+        checks.into_iter().filter_map(|check| check(cluster, pods))
     });
     let summary = "pods can hand over, and return under their names";
     Some(Check::new("data", findings.collect(), summary))
@@ -37,6 +44,43 @@ fn ends_before_its_hand_over(cluster: &GossipCluster, pods: &[Pod]) -> Option<Fi
         pod.name_any()
     );
     let next = "in its pod template, add the preStop hook of deploy/samples/valkey-replicas.yaml";
+    Some(Finding::wrong(what, next))
+}
+
+/// A configuration file cannot be read from here. Servers that ask the agents for a password are
+/// taken to ask their replicas too.
+fn replicates_with_anybody(cluster: &GossipCluster, pods: &[Pod]) -> Option<Finding> {
+    cluster.primaries()?;
+    let valkey = cluster.spec.owners.as_ref()?.valkey.as_ref()?;
+    let has_word = |pod: &Pod, is_meant: fn(&str) -> bool| {
+        let containers = pod.spec.iter().flat_map(|spec| &spec.containers);
+        let mut words = containers.flat_map(|container| {
+            let values = container.env.iter().flatten();
+            let values = values.filter_map(|variable| variable.value.as_ref());
+            let command = container.command.iter().chain(&container.args).flatten();
+            command.chain(values)
+        });
+        words.any(|word| is_meant(word))
+    };
+    let (place, mut pods) = (place(cluster), pods.iter());
+    if valkey.password_secret_ref.is_some() {
+        let pod = pods.find(|pod| has_word(pod, |word| word == SAMPLE_PASSWORD))?;
+        let what = format!(
+            "{place}: {} has the sample's REPLICATION_PASSWORD, with which anybody can read all \
+             keys",
+            pod.name_any()
+        );
+        return Some(Finding::wrong(what, "take that variable from a Secret"));
+    }
+    let logs_in = |word: &str| word.contains("primaryauth") || word.contains("masterauth");
+    let pod = pods.find(|pod| !has_word(pod, logs_in))?;
+    let what = format!(
+        "{place}: {} shows no primaryauth, so as a replica it syncs from any server that gets its \
+         primary's address, and loses its copy",
+        pod.name_any()
+    );
+    let next =
+        "give the servers a user for replication, as deploy/samples/valkey-replicas.yaml does";
     Some(Finding::wrong(what, next))
 }
 

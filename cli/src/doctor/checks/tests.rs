@@ -526,12 +526,28 @@ fn a_pod_that_is_being_deleted_is_no_agent() {
 #[test]
 fn pods_that_cannot_keep_their_data_are_named() {
     let hook = "lifecycle: {preStop: {sleep: {seconds: 5}}}";
+    let logs_in = format!("{hook}, args: [--primaryauth, x]");
+    let as_sample = format!("{hook}, env: [{{name: REPLICATION_PASSWORD, value: no-secret}}]");
+    let (open, protected) = (
+        "primaries: 3, valkey: {}",
+        "primaries: 3, valkey: {passwordSecretRef: {name: a, key: b}}",
+    );
+    let sample = include_str!("../../../../deploy/samples/valkey-replicas.yaml");
+    assert!(sample.contains("{name: REPLICATION_PASSWORD, value: no-secret}"));
     for (owners, kind, container, words) in [
-        ("primaries: 3, valkey: {}", "StatefulSet", hook, None),
+        (open, "StatefulSet", logs_in.as_str(), None),
+        (open, "StatefulSet", hook, Some("shows no primaryauth")),
+        (protected, "StatefulSet", hook, None),
+        (
+            protected,
+            "StatefulSet",
+            &as_sample,
+            Some("anybody can read"),
+        ),
         (
             "primaries: 3, valkey: {}",
             "StatefulSet",
-            "",
+            "args: [--masterauth, x]",
             Some("no preStop hook"),
         ),
         ("primaries: 3", "ReplicaSet", "", None),

@@ -3,7 +3,7 @@ use slotmesh_map::fixture::{keypair, map};
 use slotmesh_map::map::ServerId;
 
 use super::*;
-use crate::load::{Loss, LossCause, ServerProblem};
+use crate::server_reports::{Loss, LossCause, ServerProblem};
 
 fn statement() -> Statement {
     let map = map(2);

@@ -9,9 +9,10 @@
 //! | | the entry of a pod that is away | ends |
 //! |---|---|---|
 //! | 1 | the hold time is 0 | at once |
-//! | 2 | has no slots | after the hold time, or [`HOLD_DEFAULT`] if that is without end |
-//! | 3 | has slots, and no healthy pod could take them | not: the hold time begins anew with the first such pod |
-//! | 4 | has slots | after the hold time, if that has an end |
+//! | 2 | is that of a Valkey replica | not, unless [the replica was scaled away](HoldClock::release_replicas) |
+//! | 3 | has no slots | after the hold time, or [`HOLD_DEFAULT`] if that is without end |
+//! | 4 | has slots, and no pod could take them | not: the hold time begins anew with the first such pod |
+//! | 5 | has slots | after the hold time, if that has an end |
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -33,6 +34,11 @@ use super::pods::{CopyState, Pod, Pods};
 use super::promotion::promote;
 use super::{SlotOwner, note};
 
+/// A StatefulSet replaces a pod at once. One that has not existed for this long was scaled away.
+const SCALED_AWAY_AFTER: Duration = Duration::from_secs(10);
+/// Time in which the operator hears that a server waits for a disk.
+const WAIT_REPORTED_WITHIN: Duration = Duration::from_secs(30);
+
 /// Whether a pod that replaces this one has the same name and volumes.
 pub(super) fn keeps_name(pod: &SelectedPod) -> bool {
     pod.workload.starts_with("StatefulSet/")
@@ -48,16 +54,19 @@ fn hold_time(facts: &Facts<'_>, map: &Map) -> Option<Duration> {
     })
 }
 
-/// When the wait for a pod ends, by rows 2 to 4; `None` while it lives, or no end is in sight.
+/// When the wait for a pod ends, by rows 2 to 5; `None` while it lives, or no end is in sight.
 pub(super) fn deadline(facts: &Facts<'_>, pods: &Pods, map: &Map, disk: &Disk) -> Option<Instant> {
     let since = Duration::from_secs(disk.away_since?);
     let mut time = hold_time(facts, map).unwrap_or_default();
+    if facts.policy.servers_follow && disk.replica_of.is_some() {
+        return None; // Row 2.
+    }
     if disk.slots.is_empty() {
         if is_endless(time) {
-            time = HOLD_DEFAULT; // Row 2.
+            time = HOLD_DEFAULT; // Row 3.
         }
-    } else if !has_taker(pods) || is_endless(time) {
-        return None; // Rows 3 and 4.
+    } else if !has_taker(facts, pods) || is_endless(time) {
+        return None; // Rows 4 and 5.
     }
     Some(facts.clock.instant(since.saturating_add(time)))
 }
@@ -66,20 +75,26 @@ fn is_endless(hold_time: Duration) -> bool {
     hold_time.as_secs() >= Folders::HOLD_WITHOUT_END.into()
 }
 
-fn has_taker(pods: &Pods) -> bool {
-    pods.all().any(|pod| pod.state == CopyState::Healthy)
+/// A Valkey server that was replaced is not Ready for as long as its slots wait.
+fn has_taker(facts: &Facts<'_>, pods: &Pods) -> bool {
+    pods.all().any(|pod| {
+        pod.state == CopyState::Healthy
+            || pod.state == CopyState::Unready && facts.policy.servers_follow
+    })
 }
 
-/// Row 3. A night at zero replicas must not use up the time that the pods have to return.
+/// Row 4. A night at zero replicas must not use up the time that the pods have to return.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct HoldClock {
     /// In the last round no pod could have taken the slots that wait.
     pub(crate) lacked_taker: bool,
+    /// When the map or a server last waited for a disk.
+    pub(crate) waited_at: Instant,
 }
 
 impl HoldClock {
     pub(super) fn update(&mut self, facts: &Facts<'_>, pods: &Pods, drafts: &mut [Draft]) {
-        let has_taker = has_taker(pods);
+        let has_taker = has_taker(facts, pods);
         if self.lacked_taker && has_taker && !facts.policy.hold.is_some_and(is_endless) {
             let now = facts.clock.unix_seconds(facts.now);
             let disks = drafts.iter_mut().flat_map(|draft| &mut draft.map.disks);
@@ -95,6 +110,38 @@ impl HoldClock {
         // And a round does not see the pods of a cell that is being split or merged.
         let knows_all = !pods.all().any(is_unheard) && facts.records.retired().next().is_none();
         self.lacked_taker = !has_taker && (self.lacked_taker || knows_all);
+    }
+
+    /// Takes Valkey replicas that were scaled away out of their shards, so that no server will ever
+    /// wait for their old copies. That happens only while their shards go on without them.
+    pub(super) fn release_replicas(&mut self, facts: &Facts<'_>, pods: &Pods, draft: &mut Draft) {
+        let selected = facts.inventory.selected.as_ref();
+        let Some(selected) = selected.filter(|_| facts.policy.servers_follow) else {
+            return;
+        };
+        if !draft.before.held().is_empty() || !draft.map.held().is_empty() {
+            self.waited_at = facts.now;
+        }
+        let may_wait_since = self
+            .waited_at
+            .max(facts.observations.of(&draft.map.cell).began);
+        for disk in &mut draft.map.disks {
+            let (Some(primary), Some(since)) = (disk.replica_of, disk.away_since) else {
+                continue;
+            };
+            let mut names = selected.pods.values().map(|pod| &pod.name);
+            let exists =
+                selected.pending.contains(&disk.name) || names.any(|name| *name == disk.name);
+            let gone_at = facts
+                .clock
+                .instant(Duration::from_secs(since) + SCALED_AWAY_AFTER);
+            if !exists
+                && pods.state(primary) == CopyState::Healthy
+                && facts.has_passed(gone_at.max(may_wait_since + WAIT_REPORTED_WITHIN))
+            {
+                disk.replica_of = None;
+            }
+        }
     }
 }
 

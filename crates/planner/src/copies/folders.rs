@@ -8,7 +8,8 @@ use std::collections::BTreeMap;
 use slotmesh_map::identity::Uid;
 use slotmesh_map::map::{Folder, Folders, HOLD_DEFAULT, WIRE_VERSION_WITH_FOLDERS};
 use slotmesh_map::slot::SlotSet;
-use slotmesh_mesh::load::{LoadReport, ServerReport};
+use slotmesh_mesh::load::LoadReport;
+use slotmesh_mesh::server_reports::ServerReport;
 
 use crate::draft::Draft;
 use crate::facts::Facts;

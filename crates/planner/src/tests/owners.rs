@@ -50,6 +50,7 @@ impl Cell {
         inventory.selected = Some(SelectedPods {
             probe: Some(PROBE),
             pods: pods.collect(),
+            ..SelectedPods::default()
         });
         let mut cell = Self {
             planner: planner(),

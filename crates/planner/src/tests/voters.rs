@@ -185,8 +185,8 @@ fn voters_leave_nodes_that_an_autoscaler_may_remove() {
             .clone()
             .map(|n| (uid(100 + n), owners::pod(100 + n, n)));
         pods.selected = Some(SelectedPods {
-            probe: None,
             pods: owners.collect(),
+            ..SelectedPods::default()
         });
         planner.set_inventory(at(50_000), &pods);
         pass(&mut planner, 50..130, &[]);

@@ -6,31 +6,37 @@
 //! | | the two servers | outcome |
 //! |---|---|---|
 //! | 1 | are the same: it learns its address | `NoKeys` |
-//! | 2 | are a cache | `Cache` |
-//! | 3 | remember a common server. Each claim among them has passed this gate, so epochs say which is newer | `NewerCopyStays` |
-//! | 4 | do not, and any two listed servers are of clusters that share slots and have keys | wait for a person |
-//! | 5 | any other | `NoKeys` |
+//! | 2 | do not both answer | wait |
+//! | 3 | are a cache | `Cache` |
+//! | 4 | remember a common server. Each claim among them has passed this gate, so epochs say which is newer | `NewerCopyStays` |
+//! | 5 | do not, and any two listed servers are of clusters that share slots and have keys | wait for a person |
+//! | 6 | include a blank one that is in the middle of another meeting | wait: nobody sees yet which cluster it joins |
+//! | 7 | any other | `NoKeys` |
 //!
-//! Row 4 looks at all servers, because a blank one that met both sides would join them.
+//! Row 5 looks at all servers, because a blank one that met both sides would join them.
 //!
 //! **To forget** a server erases the record of what it had, and the others refuse its ID for a
 //! minute.
 //!
 //! | | the server | outcome |
 //! |---|---|---|
-//! | 1 | has slots | as [`super::silent`] says of it and its replicas, if none of them answers |
+//! | 1 | has slots | wait while a healthy server is silent, or its replica answers; then as [`super::silent`] says of it and its replicas |
 //! | 2 | is the replica of a silent server with slots | wait |
 //! | 3 | has no disk, or its pod has returned with another folder | `NoKeys` |
-//! | 4 | has been gone longer than [`REMEMBERED_MAX`] others | `NoKeys` |
-//! | 5 | any other | wait: it may return |
+//! | 4 | is a replica that has been away for [`REPLICA_REMEMBERED_FOR`], and that the map does not expect | `NoKeys` |
+//! | 5 | has been gone longer than [`REMEMBERED_MAX`] others | `NoKeys` |
+//! | 6 | any other | wait: it may return |
 
 use std::net::SocketAddr;
+use std::time::Duration;
 
 use super::{Gate, Proof, Wait, require};
 use crate::survey::Report;
 
 /// Servers that are gone, and are remembered because their folders may return.
 const REMEMBERED_MAX: usize = 32;
+/// Half of the time for which the map goes on listing a pod without slots.
+const REPLICA_REMEMBERED_FOR: Duration = Duration::from_secs(300);
 
 impl Gate<'_> {
     pub(super) fn meet(&self, address: SocketAddr) -> Result<Proof, Wait> {
@@ -38,30 +44,31 @@ impl Gate<'_> {
         if address == own.address {
             return Ok(Proof::NoKeys); // Row 1.
         }
-        self.ask([address])?;
-        let other = self.survey.at(Some(address)).ok_or(Wait::Servers)?;
+        self.require_asked([address])?;
+        let other = self.survey.at(Some(address)).ok_or(Wait::Servers)?; // Row 2.
         if self.is_cache() {
-            return Ok(Proof::Cache); // Row 2.
+            return Ok(Proof::Cache); // Row 3.
         }
         if own.topology.is_related_to(&other.topology) {
-            return Ok(Proof::NewerCopyStays); // Row 3.
+            return Ok(Proof::NewerCopyStays); // Row 4.
         }
 
-        // Row 4.
-        self.ask(self.desired.peers.keys().copied())?;
+        // Row 5.
+        self.require_asked(self.desired.peers.keys().copied())?;
         let reports = || self.survey.reports();
         if let Some(rival) = reports().find(|report| self.are_rivals(own, report)) {
             return Err(Wait::Decision(rival.address));
         }
         require(!reports().any(|first| reports().any(|second| self.are_rivals(first, second))))?;
-        // Until a meeting is complete, nobody sees which cluster the server is joining.
+
+        // Row 6.
         let is_meeting = |report: &Report| {
             let has_records = !report.topology.recorded_slots().is_empty();
             !has_records && report.topology.others.iter().any(|node| node.is_new)
         };
         let has_slots = reports().any(|report| !report.topology.recorded_slots().is_empty());
         require(!has_slots || !is_meeting(own) && !is_meeting(other))?;
-        Ok(Proof::NoKeys) // Row 5.
+        Ok(Proof::NoKeys) // Row 7.
     }
 
     fn are_rivals(&self, first: &Report, second: &Report) -> bool {
@@ -88,7 +95,7 @@ impl Gate<'_> {
         let server = observed.node(id).ok_or(Wait::Servers)?;
         if !server.slots.is_empty() {
             // Row 1.
-            self.hear_all()?;
+            self.require_all_answers()?;
             require(self.survey.replicas_of(server).next().is_none())?;
             return self.give_up_shards(&[server]).map(Proof::GivenUp);
         }
@@ -98,9 +105,15 @@ impl Gate<'_> {
         if !self.has_disks() || self.desired.is_folder_lost(id) {
             return Ok(Proof::NoKeys); // Row 3.
         }
+        let since = self.absences.since(id).filter(|_| !server.is_primary);
+        if since.is_some_and(|since| self.now >= since + REPLICA_REMEMBERED_FOR)
+            && self.desired.expects(id) != Some(true)
+        {
+            return Ok(Proof::NoKeys); // Row 4.
+        }
         let gone = observed.others.iter().filter(|node| !node.is_up);
         let gone_later = gone.filter(|node| node.heard_at >= server.heard_at);
-        require(gone_later.count() > REMEMBERED_MAX)?; // Row 5.
-        Ok(Proof::NoKeys) // Row 4.
+        require(gone_later.count() > REMEMBERED_MAX)?; // Row 6.
+        Ok(Proof::NoKeys) // Row 5.
     }
 }

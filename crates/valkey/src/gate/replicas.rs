@@ -4,14 +4,17 @@
 //!
 //! | | what the survey shows | outcome |
 //! |---|---|---|
-//! | 1 | a later owner of the slots answers, or its replica does | wait: this replica has missed a move |
-//! | 2 | the primary has restarted without any key | `NewerCopyStays` |
-//! | 3 | it has restarted, and the agent saw the replica catch up within [`LAG_MAX`], and not fall behind the log since | `InSync` |
-//! | 4 | it has restarted without `appendonly`, and the replica is in sync | `InSync` |
-//! | 5 | it answers otherwise | wait: the replica syncs from it |
-//! | 6 | it does not answer and lives, or another replica does that may have more | wait |
-//! | 7 | it has ended, no later owner is known, and the replica is in sync, or as new as one that is | `InSync` |
-//! | 8 | it has ended | as [`super::silent`] says of it, the other replicas and later owners |
+//! | 1 | the replica copies a stranger | wait: it drops that copy |
+//! | 2 | a later owner of the slots answers, or its replica does | wait: this replica has missed a move |
+//! | 3 | the primary answers, and has other slots than the replica knows, has a later owner, or has not restarted behind the replica | wait |
+//! | 4 | it has restarted without any key | `NewerCopyStays` |
+//! | 5 | it has restarted, and the agent saw the replica catch up within [`LAG_MAX`], and not fall behind the log since | `InSync` |
+//! | 6 | it has restarted without `appendonly`, and the replica is in sync | `InSync` |
+//! | 7 | it has restarted otherwise | wait: the replica syncs from it |
+//! | 8 | it does not answer and lives, or another replica does that may have more | wait |
+//! | 9 | it has ended, no later owner is known, and the replica is in sync, or as new as one that is | `InSync` |
+//! | 10 | a healthy server does not answer or is not joined with the replica, or another replica still loads | wait: a better copy may turn up |
+//! | 11 | the primary has ended | as [`super::silent`] says of it, the other replicas and later owners |
 //!
 //! **A switchover** holds writes back until the replica has them all.
 //!
@@ -30,10 +33,11 @@
 //!
 //! | | the server | outcome |
 //! |---|---|---|
-//! | 1 | is a primary, which Valkey attaches only if it is empty; or it has no copy | `NoKeys` |
-//! | 2 | has a primary whose slots have left | `Migrated` |
-//! | 3 | has a primary that answers, and has not restarted behind it | `NewerCopyStays` |
-//! | 4 | any other | wait |
+//! | 1 | copies a stranger | `ForeignCopy` |
+//! | 2 | is a primary, which Valkey attaches only if it is empty; or it has no copy | `NoKeys` |
+//! | 3 | has a primary whose slots have left | `Migrated` |
+//! | 4 | has a primary that does not answer, is no primary any more, or has restarted behind it | wait |
+//! | 5 | any other | `NewerCopyStays` |
 //!
 //! [`LAG_MAX`]: crate::sync::LAG_MAX
 
@@ -49,27 +53,29 @@ impl Gate<'_> {
     pub(super) fn take_over(&self, replica: SocketAddr) -> Result<Proof, Wait> {
         let replica = self.survey.at(Some(replica)).ok_or(Wait::Servers)?;
         let primary = replica.topology.primary().ok_or(Wait::Servers)?;
-        self.ask(primary.address)?;
-        self.ask_those_unknown_to(replica)?;
+        self.require_asked(primary.address.into_iter().chain(replica.source()))?;
+        self.require_asked_unheard_by(replica)?;
 
-        let mut later = self.silent_later_owners(primary)?; // Row 1.
+        require(!self.survey.copies_stranger(replica))?; // Row 1.
+        let mut later = self.silent_later_owners(primary)?; // Row 2.
 
         if let Some(answer) = self.survey.of(&primary.id) {
+            // Row 3.
             let has_same_slots = answer.me().slots == primary.slots;
             require(later.is_empty() && has_same_slots && has_restarted_behind(answer, replica))?;
-            return self.replace_restarted(answer, replica); // Rows 2 to 5.
+            return self.replace_restarted(answer, replica); // Rows 4 to 7.
         }
 
-        // Row 6.
-        self.has_ended(primary)?;
+        // Row 8.
+        self.require_ended(primary)?;
         let siblings = replica.topology.replicas_of(primary);
         for sibling in siblings.filter(|node| self.desired.is_healthy(node.address)) {
             if self.survey.of(&sibling.id).is_none() {
-                self.has_ended(sibling)?;
+                self.require_ended(sibling)?;
             }
         }
 
-        // Row 7.
+        // Row 9.
         let is_as_new = |other: &Report| {
             let (ours, theirs) = (&replica.info, &other.info);
             ours.replication_id == theirs.replication_id && ours.offset >= theirs.offset
@@ -81,13 +87,13 @@ impl Gate<'_> {
             return Ok(Proof::InSync);
         }
 
-        // Row 8.
-        self.hear_all()?;
+        // Row 10.
+        self.require_all_answers()?;
         let mut siblings = self.survey.replicas_of(primary);
         require(!siblings.any(|sibling| sibling.info.is_loading))?;
-        self.is_joined_with_all(replica)?;
+        self.require_joined_with_all(replica)?;
         later.insert(0, primary);
-        self.give_up_shards(&later).map(Proof::GivenUp)
+        self.give_up_shards(&later).map(Proof::GivenUp) // Row 11.
     }
 
     /// After a restart the offsets of the two cannot be compared. The primary's file may lack its
@@ -95,27 +101,27 @@ impl Gate<'_> {
     fn replace_restarted(&self, primary: &Report, replica: &Report) -> Result<Proof, Wait> {
         let info = &primary.info;
         if info.is_empty() && !info.is_loading {
-            return Ok(Proof::NewerCopyStays); // Row 2.
+            return Ok(Proof::NewerCopyStays); // Row 4.
         }
         if self
             .replicas
             .has_just_caught_up(self.now, replica.me(), primary.me())
         {
-            return Ok(Proof::InSync); // Row 3.
+            return Ok(Proof::InSync); // Row 5.
         }
         let has_log = info.is_persistent || info.is_loading;
         if !has_log && self.replicas.is_in_sync(self.desired, replica) {
-            return Ok(Proof::InSync); // Row 4.
+            return Ok(Proof::InSync); // Row 6.
         }
-        Err(Wait::Servers) // Row 5.
+        Err(Wait::Servers) // Row 7.
     }
 
     pub(super) fn switch_over(&self, primary: &str) -> Result<Proof, Wait> {
         // Row 1.
         let own = &self.survey.own;
-        self.is_not_cut_off()?;
+        self.require_not_cut_off()?;
         let primary = self.survey.of(primary).ok_or(Wait::Servers)?;
-        self.may_raise_epoch(primary.me())?;
+        self.require_current_slots(primary.me())?;
 
         require(own.info.link == Link::Up && primary.info.continues(&own.info))?; // Row 2.
 
@@ -134,15 +140,19 @@ impl Gate<'_> {
 
     pub(super) fn drop_copy(&self) -> Result<Proof, Wait> {
         let own = &self.survey.own;
+        if self.survey.copies_stranger(own) {
+            return Ok(Proof::ForeignCopy); // Row 1.
+        }
         if own.me().is_primary || !own.may_have_copy() {
-            return Ok(Proof::NoKeys); // Row 1.
+            return Ok(Proof::NoKeys); // Row 2.
         }
         let primary = own.topology.primary();
         let Some(primary) = primary.filter(|primary| !primary.slots.is_empty()) else {
-            return Ok(Proof::Migrated); // Row 2.
+            return Ok(Proof::Migrated); // Row 3.
         };
+        // Row 4.
         let answer = self.survey.of(&primary.id).ok_or(Wait::Servers)?;
-        require(answer.me().is_primary && !has_restarted_behind(answer, own))?; // Row 4.
-        Ok(Proof::NewerCopyStays) // Row 3.
+        require(answer.me().is_primary && !has_restarted_behind(answer, own))?;
+        Ok(Proof::NewerCopyStays) // Row 5.
     }
 }

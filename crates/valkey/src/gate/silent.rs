@@ -7,18 +7,23 @@
 //! | 3 | had a pod that has returned with another folder | are gone |
 //! | 4 | has been away for the hold time, while this server could have taken its slots | are given up |
 //! | 5 | any other | are waited for |
+//!
+//! A silent replica is left out if the map says that it was scaled away ([`Desired::expects`]).
+//! Before the map forgets that, the servers forget the replica ([`super::members`]).
+//!
+//! [`Desired::expects`]: crate::Desired::expects
 
 use std::net::SocketAddr;
 
-use slotmesh_mesh::load::LossCause;
+use slotmesh_mesh::server_reports::LossCause;
 
 use super::{Gate, Wait};
 use crate::topology::Node;
 
 impl Gate<'_> {
     /// Row 1.
-    pub(super) fn has_ended(&self, server: &Node) -> Result<(), Wait> {
-        self.ask(server.address)?;
+    pub(super) fn require_ended(&self, server: &Node) -> Result<(), Wait> {
+        self.require_asked(server.address)?;
         let is_replaced = self.survey.at(server.address).is_some();
         let lives = match self.desired.server(server.address) {
             Some(pod) => pod.is_healthy,
@@ -42,15 +47,17 @@ impl Gate<'_> {
             ids.any(|id| node.replica_of.as_ref() == Some(id) || is_unknown_replica(node))
         };
         let replicas = self.survey.silent().filter(is_replica);
+        let replicas = replicas
+            .filter(|replica| replica.is_up || self.desired.expects(&replica.id) != Some(false));
         let servers: Vec<&Node> = primaries.iter().copied().chain(replicas).collect();
-        self.ask(servers.iter().filter_map(|server| server.address))?;
+        self.require_asked(servers.iter().filter_map(|server| server.address))?;
         let causes = servers.into_iter().map(|server| self.give_up(server));
         let causes = causes.collect::<Result<Vec<_>, _>>()?;
         Ok(causes.first().copied().unwrap_or(LossCause::NoCopy))
     }
 
     fn give_up(&self, server: &Node) -> Result<LossCause, Wait> {
-        self.has_ended(server)?; // Row 1.
+        self.require_ended(server)?; // Row 1.
         if !self.has_disks() {
             return Ok(LossCause::NoCopy); // Row 2.
         }

@@ -7,15 +7,21 @@
 //! | 1 | a cache, whose slots an answering server has that no map ever listed | wait for its agent |
 //! | 2 | any other cache | `Cache` |
 //! | 3 | a healthy server does not answer, still loads, or is not joined with this one yet | wait |
-//! | 4 | an answering server has the slots, has no keys, and cannot migrate | `EmptyOwner` |
-//! | 5 | any other answering server has them | wait: it migrates them |
-//! | 6 | an answering replica of a silent server has a copy of them | wait: it takes over |
-//! | 7 | no record names an owner, and a server or a disk of the map is silent | as [`super::silent`] says of all those |
-//! | 8 | no record names an owner | `NeverOwned` |
-//! | 9 | the newest record names a silent server | as [`super::silent`] says of it and its replicas |
+//! | 4 | this server, or the one that raises its epoch first, has missed the loss of a slot | wait: a higher epoch would take that slot back |
+//! | 5 | one answering server has all the slots, has no keys, and cannot migrate | `EmptyOwner` |
+//! | 6 | any other answering server has some | wait: it migrates them |
+//! | 7 | an answering replica of a silent server has a copy of them | wait: it takes over |
+//! | 8 | no record names an owner of some, and a server or a disk of the map is silent | wait, unless [`super::silent`] gives all those up |
+//! | 9 | no record names an owner of any | `NeverOwned`, or `GivenUp` after row 8 |
+//! | 10 | the newest record names a silent server | as [`super::silent`] says of it and its replicas |
 //!
-//! **To bump the epoch** of a server takes its slots back from later owners. They must be silent,
-//! have no answering replica, and be given up as [`super::silent`] says.
+//! **To bump the epoch** of a server takes its slots back from later owners.
+//!
+//! | | what the survey shows | outcome |
+//! |---|---|---|
+//! | 1 | a healthy server does not answer, or is not joined with that one yet | wait |
+//! | 2 | a later owner answers, or its replica does | wait |
+//! | 3 | the later owners are silent | as [`super::silent`] says of them and their replicas; `Cache` in a cache |
 //!
 //! **A migration** takes the keys along.
 //!
@@ -24,7 +30,7 @@
 //! | 1 | is older than Valkey 9 | wait |
 //! | 2 | has keys outside of database 0 | wait: Valkey 9.1 would put concurrent writes into the wrong database |
 //! | 3 | is a cache | `Cache` |
-//! | 4 | may be cut off, or it or its target has missed the loss of a slot | wait |
+//! | 4 | may be cut off, [was replaced](crate::replaced), or it or its target has missed the loss of a slot | wait |
 //! | 5 | has a target to which some record still gives the slots of a server that is away | wait |
 //! | 6 | any other | `Migrated` |
 //!
@@ -36,10 +42,11 @@ use std::net::SocketAddr;
 
 use slotmesh_map::map::ServerId;
 use slotmesh_map::slot::SlotSet;
-use slotmesh_mesh::load::LossCause;
+use slotmesh_mesh::server_reports::LossCause;
 
 use super::{Gate, Proof, Wait, require};
 use crate::command::{Claim, Move};
+use crate::replaced;
 use crate::survey::Report;
 use crate::topology::Node;
 
@@ -51,17 +58,19 @@ impl Gate<'_> {
         }
 
         // Row 3.
-        self.hear_all()?;
+        self.require_all_answers()?;
         let owners = self.survey.owners_of(slots);
-        self.ask(owners.iter().filter_map(|owner| owner.address))?;
-        self.is_joined_with_all(own)?;
+        self.require_asked(owners.iter().filter_map(|owner| owner.address))?;
+        self.require_joined_with_all(own)?;
         require(!self.survey.reports().any(loads_own_keys))?;
-        self.may_raise_epoch(own.me())?;
+
+        // Row 4.
+        self.require_current_slots(own.me())?;
         if let Some(helper) = self.survey.at(claim.bump_first) {
-            self.may_raise_epoch(helper.me())?;
+            self.require_current_slots(helper.me())?;
         }
 
-        // Rows 4 and 5.
+        // Rows 5 and 6.
         let mut answering = owners.iter().filter_map(|owner| self.survey.of(&owner.id));
         if let Some(owner) = answering.next() {
             let is_empty = owner.info.is_empty() && !owner.info.migrates_keys;
@@ -75,7 +84,7 @@ impl Gate<'_> {
             };
         }
 
-        // Row 6.
+        // Row 7.
         let mut copies = self
             .survey
             .reports()
@@ -91,13 +100,13 @@ impl Gate<'_> {
         let possible_owners = if slots.difference(&recorded).is_empty() {
             None
         } else {
-            self.give_up_possible_owners()? // Row 7.
+            self.give_up_possible_owners()? // Row 8.
         };
         if owners.is_empty() {
-            return Ok(possible_owners.map_or(Proof::NeverOwned, Proof::GivenUp)); // Row 8.
+            return Ok(possible_owners.map_or(Proof::NeverOwned, Proof::GivenUp)); // Row 9.
         }
         self.give_up_shards(&newest(&owners, slots))
-            .map(Proof::GivenUp) // Row 9.
+            .map(Proof::GivenUp) // Row 10.
     }
 
     fn claim_in_cache(&self, slots: &SlotSet) -> Result<Proof, Wait> {
@@ -106,7 +115,7 @@ impl Gate<'_> {
             node.is_up && node.has_any_of(slots) && !self.once_listed.contains(&node.id)
         });
         for owner in unlisted {
-            self.ask(owner.address)?;
+            self.require_asked(owner.address)?;
             let answer = self.survey.of(&owner.id);
             if let Some(answer) = answer.filter(|answer| answer.me().has_any_of(slots)) {
                 return Err(Wait::Agent(answer.address));
@@ -123,7 +132,7 @@ impl Gate<'_> {
         if !silent.is_empty() {
             cause = Some(self.give_up_shards(&silent)?);
         }
-        for pod in &self.desired.disks {
+        for pod in self.desired.disks.keys() {
             let folder = self
                 .desired
                 .known_folders()
@@ -148,11 +157,12 @@ impl Gate<'_> {
     }
 
     pub(super) fn bump_epoch(&self, address: SocketAddr) -> Result<Proof, Wait> {
-        self.hear_all()?;
+        // Row 1.
+        self.require_all_answers()?;
         let server = self.survey.at(Some(address)).ok_or(Wait::Servers)?;
-        self.is_joined_with_all(server)?;
-        let later = self.silent_later_owners(server.me())?;
-        let cause = self.give_up_shards(&later)?;
+        self.require_joined_with_all(server)?;
+        let later = self.silent_later_owners(server.me())?; // Row 2.
+        let cause = self.give_up_shards(&later)?; // Row 3.
         Ok(if self.is_cache() {
             Proof::Cache
         } else {
@@ -169,21 +179,22 @@ impl Gate<'_> {
             return Ok(Proof::Cache); // Row 3.
         }
         // Row 4: the target raises its epoch at the end.
-        self.is_not_cut_off()?;
-        self.ask([moved.address])?;
+        self.require_not_cut_off()?;
+        require(replaced::judge(self.desired, self.survey).is_none())?;
+        self.require_asked([moved.address])?;
         let target = self.survey.of(&moved.target).ok_or(Wait::Servers)?;
-        self.may_raise_epoch(own.me())?;
-        self.may_raise_epoch(target.me())?;
-        self.is_not_mistaken_for_owner(target.me())?; // Row 5.
+        self.require_current_slots(own.me())?;
+        self.require_current_slots(target.me())?;
+        self.require_not_mistaken_for_owner(target.me())?; // Row 5.
         Ok(Proof::Migrated) // Row 6.
     }
 
-    fn is_not_mistaken_for_owner(&self, server: &Node) -> Result<(), Wait> {
+    fn require_not_mistaken_for_owner(&self, server: &Node) -> Result<(), Wait> {
         let mut known = self.survey.own.topology.others.iter();
         if known.all(|node| node.is_up && self.desired.is_healthy(node.address)) {
             return Ok(());
         }
-        self.ask(self.desired.peers.keys().copied())?;
+        self.require_asked(self.desired.peers.keys().copied())?;
         let reports = || self.survey.reports();
         let records = reports().filter_map(|report| report.topology.node(&server.id));
         let recorded: SlotSet = records.map(|record| &record.slots).collect();

@@ -5,7 +5,7 @@ use slotmesh_map::slot::SlotSet;
 
 use super::*;
 use crate::fixture::{FIRST, HOLD_SECONDS, Servers, address, at, id, name, node, uid};
-use crate::{Decision, KeyLoss, Link};
+use crate::{Decision, Disk, Info, KeyLoss, Link, Replaced};
 
 /// Longer than a server waits for slots from a living one before it wants to claim them.
 const A_WHILE: u64 = 25;
@@ -600,5 +600,127 @@ fn a_server_whose_polls_time_out_is_frozen_if_another_copy_of_its_keys_exists() 
         };
         assert!(!is_frozen(60), "the agent itself may have stood still");
         assert_eq!(is_frozen(63), expected, "{number}");
+    }
+}
+
+#[test]
+fn a_server_that_returns_empty_reports_the_loss_also_to_an_agent_that_has_never_seen_it() {
+    let mut servers = Servers::new().without_replicas().with_disks();
+    servers.activity.has_restarted_empty = true;
+    let loss = servers.run(1, 1).loss.unwrap();
+    assert_eq!((loss.slots, loss.cause), (8000, LossCause::FolderLost));
+    // A first replica gives it another replication ID.
+    servers.at(1).info.replication_id += 1;
+    assert_eq!(servers.run(1, 1).loss, None);
+}
+
+#[test]
+fn a_replica_drops_the_copy_of_a_stranger_and_nobody_promotes_it() {
+    for (history, is_known) in [(77, true), (78, false)] {
+        let mut servers = failed_over(Servers::new().with_disks());
+        servers.kill(3);
+        servers.folders.hold_seconds = 0;
+        servers.listed(4).slots = SlotSet::full();
+        let replica = &mut servers.at(2).info;
+        (replica.link, replica.replication_id) = (Link::Up, 77);
+        replica.source = Some(address(1).ip());
+        let stranger = Info {
+            replication_id: history,
+            ..Info::default()
+        };
+        servers.standalone.insert(1, stranger);
+        assert_eq!(takeover(&mut servers, 4, A_WHILE).is_none(), is_known);
+        let detach = outcome(&servers.run(2, 1), |command| *command == Command::Detach);
+        assert_eq!(detach == Some(Ok(Proof::ForeignCopy)), is_known);
+    }
+}
+
+#[test]
+fn a_replica_that_has_just_changed_its_shard_is_the_last_to_take_over() {
+    let mut servers = failed_over(Servers::new());
+    (servers.listed(3).is_ready, servers.at(3).info.keys) = (false, 5);
+    let moved = &mut servers.at(2).info;
+    (moved.link, moved.is_reattached) = (Link::None, true);
+    assert_eq!(takeover(&mut servers, 2, 2).unwrap().0, address(3));
+}
+
+#[test]
+fn a_lost_folder_waits_for_a_silent_replica_only_while_the_map_expects_that() {
+    for is_of_replica in [true, false] {
+        let mut servers = Servers::new().with_disks().watched();
+        for number in 1..=3 {
+            servers.kill(number);
+        }
+        servers.dissolve();
+        let folder = &mut servers.folders.known[0];
+        (folder.server, folder.lost) = (ServerId(9), Some(ServerId(1)));
+        for number in [2, 3] {
+            servers.at(number).listed = None;
+            let disk = Disk {
+                is_of_replica,
+                ..Disk::default()
+            };
+            servers.away.insert(number, disk);
+        }
+        let outcome = claim(&mut servers, 4, A_WHILE);
+        let is_given_up = outcome == Ok(Proof::GivenUp(LossCause::FolderLost));
+        assert_eq!(is_wait_for_disk(&outcome), is_of_replica);
+        assert_eq!(is_given_up, !is_of_replica);
+    }
+}
+
+#[test]
+fn a_server_is_replaced_while_a_later_one_that_it_does_not_hear_serves_its_slots() {
+    for (known, epoch, expected) in [
+        (vec![], 0, Some(Replaced::WithNewId)),
+        (vec![3], 1, Some(Replaced::ByServer)),
+        // It is of another cluster, or has the later epoch, or is about to hear of that.
+        (vec![], 1, None),
+        (vec![3], 3, None),
+        (vec![3, 4], 1, None),
+    ] {
+        let mut servers = Servers::new().with_disks();
+        servers.dissolve();
+        let successor = servers.at(4);
+        (successor.node.slots, successor.node.epoch) = (SlotSet::full(), 2);
+        successor.knows = Some(vec![2, 3]);
+        (servers.at(1).knows, servers.at(1).node.epoch) = (Some(known.clone()), epoch);
+        assert_eq!(servers.run(1, 1).replaced, expected, "{known:?} {epoch}");
+    }
+}
+
+#[test]
+fn a_server_is_replaced_while_its_slots_wait_for_its_replica_and_not_for_the_target_of_a_move() {
+    for (away, kept, expected) in [
+        (2, "", Some(Replaced::ByDisk)),
+        (2, "0", None),
+        (4, "", None),
+    ] {
+        let mut servers = Servers::new().with_disks();
+        servers.kill(away);
+        servers.listed(1).slots = kept.parse().unwrap();
+        let disk = Disk {
+            slots: "1-7999".parse().unwrap(),
+            is_of_replica: false,
+        };
+        servers.away.insert(away, disk);
+        assert_eq!(servers.run(1, 1).replaced, expected, "{away} {kept}");
+    }
+}
+
+#[test]
+fn a_replica_that_the_map_does_not_expect_is_forgotten_after_five_minutes() {
+    for is_of_replica in [true, false] {
+        let mut servers = Servers::new().with_disks();
+        servers.kill(3);
+        servers.at(3).listed = None;
+        let disk = Disk {
+            is_of_replica,
+            ..Disk::default()
+        };
+        servers.away.insert(3, disk);
+        assert_eq!(forgetting(&mut servers, 4), Some(Err(Wait::Servers)));
+        servers.run(4, 300);
+        assert_eq!(forgetting(&mut servers, 4).unwrap().is_err(), is_of_replica);
     }
 }

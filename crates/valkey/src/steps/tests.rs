@@ -62,7 +62,7 @@ impl Case {
             servers: [1, 2]
                 .map(|number| (address(number), Listed::default()))
                 .into(),
-            disks: BTreeSet::new(),
+            disks: BTreeMap::new(),
             folders: None,
         };
         Self {

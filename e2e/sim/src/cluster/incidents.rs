@@ -9,6 +9,7 @@ use slotmesh_map::slot::Slot;
 
 use super::calls::SlowCalls;
 use super::operators::Handover;
+use super::servers::ServerFile;
 use super::sessions::RouterIncident;
 use super::{Cluster, Defect, Due, Link};
 
@@ -46,6 +47,10 @@ pub(super) enum Incident {
     },
     /// These pods are deleted with their volumes.
     DeleteVolumes(Vec<String>),
+    /// The servers of these pods crash, and a person removes that file.
+    RemoveFile(Vec<String>, ServerFile),
+    /// From now on, servers of other people get the addresses of pods that are gone, or no longer.
+    Strangers(bool),
     /// From now on just these pods do not start.
     LateVolumes(Vec<String>),
     LateAgents(Nodes),
@@ -151,6 +156,14 @@ impl Cluster {
                 }
                 pods.iter().for_each(|pod| self.servers.delete_volume(pod));
             }
+            Incident::RemoveFile(pods, file) => {
+                for uid in named(pods.clone()) {
+                    kubernetes.end_process(now, uid);
+                }
+                pods.iter()
+                    .for_each(|pod| self.servers.remove_file(pod, file));
+            }
+            Incident::Strangers(exist) => self.servers.has_strangers = exist,
             Incident::LateVolumes(pods) => kubernetes.late_volumes = pods,
             Incident::LateAgents(nodes) => kubernetes.late_agents = nodes,
             Incident::RotateKeys => self.rotation.is_requested = true,

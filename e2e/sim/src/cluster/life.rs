@@ -13,6 +13,7 @@ use super::calls::SlowCalls;
 use super::incidents::{Incident, Nodes};
 use super::kubernetes::{ZONES, millis};
 use super::operators::Handover;
+use super::servers::ServerFile;
 use super::sessions::RouterIncident;
 use super::setup::SERVERS_MAX;
 use super::{Cluster, Counts, Defect, Due, Link, Setup, Violation};
@@ -304,7 +305,7 @@ impl Cluster {
         } else {
             late_agents
         };
-        match self.rng.random_range(0..12) {
+        match self.rng.random_range(0..15) {
             0 | 1 => {
                 let frozen = Incident::SetDefect(one.clone(), Some(Defect::Frozen));
                 vec![(frozen, Some(Incident::SetDefect(one, None)))]
@@ -316,6 +317,21 @@ impl Cluster {
                 vec![late, (Incident::Scale(0), Some(back))]
             }
             5 | 6 => vec![(Incident::DeleteVolumes(one), None)],
+            12 => vec![
+                late,
+                (Incident::RemoveFile(one, ServerFile::NodesConf), None),
+            ],
+            13 => vec![late, (Incident::RemoveFile(one, ServerFile::Log), None)],
+            // All servers end together, and return one by one at other addresses.
+            14 => {
+                let all = self.pods_on(&(0..self.kubernetes.nodes.len()).collect(), false);
+                vec![
+                    (Incident::Strangers(true), Some(Incident::Strangers(false))),
+                    late,
+                    (Incident::Kill(all.clone()), None),
+                    (Incident::DeletePods(all), None),
+                ]
+            }
             // An autoscaler evicts the agents together with the servers.
             7 => {
                 let agents = Incident::DeletePods(self.pods_on(&nodes, true));

@@ -10,9 +10,11 @@ mod agents;
 mod commands;
 mod gossip;
 mod keys;
+mod replaced;
+mod strangers;
 mod valkey;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::time::Duration;
 
@@ -38,13 +40,23 @@ const IDLE_TICK: Duration = Duration::from_secs(4);
 /// A folder, by its number. It is the ID of the server that runs in it.
 type Folder = usize;
 
+/// A file in a server's folder.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum ServerFile {
+    NodesConf,
+    Log,
+}
+
 #[derive(Debug)]
 pub(super) struct Servers {
     now: Instant,
     has_disks: bool,
     hold_time: Duration,
+    pub(super) has_strangers: bool,
     /// The folders that exist.
     all: BTreeMap<Folder, Server>,
+    /// Those of the pods that exist.
+    addresses: BTreeSet<SocketAddr>,
     /// With disks by the name of the pod, otherwise by its UID.
     volumes: BTreeMap<String, Folder>,
     folders_made: Folder,
@@ -65,7 +77,9 @@ impl Servers {
                 .store
                 .map(|store| store.hold_time())
                 .unwrap_or_default(),
+            has_strangers: false,
             all: BTreeMap::new(),
+            addresses: BTreeSet::new(),
             volumes: BTreeMap::new(),
             folders_made: 0,
             agents: Agents::default(),
@@ -143,6 +157,16 @@ impl Servers {
                 format!("server {folder} starts in {} at {address}", pod.name)
             });
         }
+        self.addresses = kubernetes
+            .owners()
+            .map(|(_, pod)| pod.address(PORT))
+            .collect();
+        for (name, folder) in &self.volumes {
+            let exists = kubernetes.owners().any(|(_, pod)| pod.name == *name);
+            if let Some(server) = self.all.get_mut(folder) {
+                server.has_pod = exists;
+            }
+        }
         if !self.has_disks {
             // An emptyDir ends with its pod.
             let pods: Vec<String> = kubernetes
@@ -161,6 +185,7 @@ impl Servers {
             && !self.has_disks
         {
             server.keys.clear();
+            server.has_restarted_empty = true;
             self.write_off_destroyed_keys();
         }
     }
@@ -184,6 +209,22 @@ impl Servers {
                 )
             });
         }
+    }
+
+    /// A person removes a file from the volume of that pod.
+    pub(super) fn remove_file(&mut self, pod: &str, file: ServerFile) {
+        let Some(folder) = self.volumes.get(pod).copied() else {
+            return;
+        };
+        self.end_process(folder);
+        let Some(server) = self.all.get_mut(&folder) else {
+            return;
+        };
+        match file {
+            ServerFile::NodesConf => server.lose_identity(folder, self.rng.random()),
+            ServerFile::Log => (server.keys, server.has_lost_log) = (BTreeSet::new(), true),
+        }
+        self.write_off_destroyed_keys();
     }
 
     /// A person deletes the volume of that pod.
@@ -218,10 +259,13 @@ impl Cluster {
         let servers = &mut self.servers;
         // Agents before wire version 5 make no promise.
         let mut maps = self.records.maps.values();
-        servers.keys.are_promised |= maps.len() > 0 && maps.all(|map| map.folders.is_some());
+        servers.keys.are_promised |= maps.len() > 0
+            && maps.all(|map| map.folders.is_some())
+            && servers.agents.have_folders();
         if is_busy {
             servers.write_key();
         }
+        servers.check_no_foreign_keys()?;
         servers.check_keys_exist()
     }
 }

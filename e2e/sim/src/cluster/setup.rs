@@ -103,6 +103,10 @@ pub enum Flaw {
     IgnoresCopies,
     /// Agents also send the commands that their gate has refused.
     NoGate,
+    /// Agents do not pause the writes of a server that was replaced.
+    NoPause,
+    /// Agents take a server that is not in cluster mode for one that does not answer.
+    IgnoresStrangers,
 }
 
 impl Setup {

@@ -57,6 +57,10 @@ pub struct Counts {
     pub losses: u64,
     /// A person had to choose between two clusters of Valkey servers.
     pub decisions: u64,
+    /// An agent has paused the writes of a Valkey server that was replaced.
+    pub pauses: u64,
+    /// A replica has dropped the keys of a stranger.
+    pub foreign_copies: u64,
     /// Acknowledged keys that could be read at the end.
     pub kept_keys: u64,
 }
@@ -86,6 +90,8 @@ impl std::iter::Sum for Counts {
             takeovers: a.takeovers + b.takeovers,
             losses: a.losses + b.losses,
             decisions: a.decisions + b.decisions,
+            pauses: a.pauses + b.pauses,
+            foreign_copies: a.foreign_copies + b.foreign_copies,
             kept_keys: a.kept_keys + b.kept_keys,
         })
     }

@@ -377,7 +377,7 @@ impl PodWorker {
                 .as_ref()
                 .and_then(|from| from.field_ref.as_ref());
             let value = match (&entry.value, from) {
-                (Some(value), _) => value.clone(),
+                (Some(value), _) => expand(value, &environment),
                 (None, Some(field_ref)) if field_ref.field_path == "status.podIP" => {
                     self.ip.to_string()
                 }
@@ -415,7 +415,7 @@ impl PodWorker {
             name: pod.name_any(),
             binary: self.executable(binary),
             arguments: words
-                .map(|word| OsString::from(map_path(word, &mounts)))
+                .map(|word| OsString::from(map_path(&expand(word, &environment), &mounts)))
                 .collect(),
             environment: environment.into_iter().collect(),
             namespace: self.host.namespace_path(),
@@ -453,6 +453,14 @@ impl PodWorker {
         super::write_whole(&path, &serde_json::to_vec(&config)?)?;
         Ok(path)
     }
+}
+
+/// Replaces each `$(NAME)` of a variable that is set, as the kubelet does.
+fn expand(text: &str, environment: &BTreeMap<String, String>) -> String {
+    let variables = environment.iter();
+    variables.fold(text.to_owned(), |text, (name, value)| {
+        text.replace(&format!("$({name})"), value)
+    })
 }
 
 /// Returns when the pod is being deleted.

@@ -37,11 +37,6 @@ fn of_container(container: &Container) -> Option<String> {
     if let Some(refused) = variables.find_map(of_variable) {
         return Some(refused);
     }
-    let words = container.command.iter().flatten();
-    let mut words = words.chain(container.args.iter().flatten());
-    if let Some(word) = words.find(|word| refers(word)) {
-        return Some(format!("references as in `{word}`"));
-    }
     let probes = [
         &container.startup_probe,
         &container.readiness_probe,
@@ -58,9 +53,6 @@ fn has_unknown_hook(lifecycle: &Lifecycle) -> bool {
 
 fn of_variable(variable: &EnvVar) -> Option<String> {
     let name = &variable.name;
-    if let Some(value) = variable.value.as_ref().filter(|value| refers(value)) {
-        return Some(format!("references as in {name}=`{value}`"));
-    }
     let from = variable.value_from.as_ref()?;
     let Some(field) = &from.field_ref else {
         return Some(format!("the source of {name}"));
@@ -69,11 +61,6 @@ fn of_variable(variable: &EnvVar) -> Option<String> {
     let in_a_map = ["metadata.labels['", "metadata.annotations['"];
     let known = FIELDS.contains(&path.as_str()) || in_a_map.iter().any(|map| path.starts_with(map));
     (!known).then(|| format!("the field {path} in {name}"))
-}
-
-/// Whether Kubernetes would replace a variable in it.
-fn refers(text: &str) -> bool {
-    text.contains("$(")
 }
 
 fn of_probe(probe: &Probe) -> Option<String> {

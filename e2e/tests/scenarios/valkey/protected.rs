@@ -9,6 +9,13 @@ const PASSWORD: &str = "AGENT_PASSWORD";
 const ACL: &str = "-@all +info +multi +exec +cluster|nodes +cluster|info +cluster|meet \
     +cluster|forget +cluster|addslotsrange +cluster|delslotsrange +cluster|setslot \
     +cluster|bumpepoch";
+/// Fields of `owners.valkey`.
+pub const LOGIN: &str =
+    "username: slotmesh, passwordSecretRef: {name: cache-protected, key: password}";
+pub const TLS: &str = "tls: {caSecretRef: {name: cache-protected, key: ca.crt}}";
+/// The certificates in a pod's template.
+pub const VOLUME: &str = "volumes:\n        - {name: tls, secret: {secretName: cache-protected}}";
+pub const MOUNT: &str = "volumeMounts:\n            - {name: tls, mountPath: /tls}";
 const PAGE: &str = include_str!("../../../../docs/valkey.md");
 
 /// Protects the sample for the oldest supported server. The agents use a second port; the test's
@@ -25,19 +32,23 @@ pub async fn on_a_second_port(test_cluster: &TestCluster, sample: &str) -> Resul
 /// Protects the sample with each line of `valkey.conf` that docs/valkey.md shows: every client
 /// needs TLS and a password.
 pub async fn as_documented(test_cluster: &TestCluster, sample: &str) -> Result<String> {
-    let blocks = PAGE.split("```conf\n").skip(1);
-    let lines = blocks.flat_map(|block| block.lines().take_while(|line| *line != "```"));
+    let lines = documented(0).chain(documented(1));
     let settings: String = lines.flat_map(|line| [" --", line]).collect();
     protect(test_cluster, sample, &settings, 6379).await
 }
 
-/// Makes the Secret, and changes the sample.
-async fn protect(
-    test_cluster: &TestCluster,
-    sample: &str,
-    settings: &str,
-    port: u16,
-) -> Result<String> {
+/// The lines of the page's first block of `valkey.conf`, for passwords, or its second, for TLS.
+pub fn documented(block: usize) -> impl Iterator<Item = &'static str> + Clone {
+    let lines = PAGE
+        .split("```conf\n")
+        .nth(block + 1)
+        .unwrap_or_default()
+        .lines();
+    lines.take_while(|line| *line != "```")
+}
+
+/// Makes the Secret with the certificates and the agents' password.
+pub async fn make_secret(test_cluster: &TestCluster) -> Result<()> {
     let certificates = test_cluster.plane.certificates();
     let server = certificates.peer("valkey")?;
     let file =
@@ -50,19 +61,22 @@ async fn protect(
     ];
     let mut create = vec!["create", "secret", "generic", SECRET, "-n", NAMESPACE];
     create.extend(files.iter().map(String::as_str));
-    test_cluster.plane.kubectl(&create).await?;
+    test_cluster.plane.kubectl(&create).await.map(drop)
+}
 
+/// Makes the Secret, and changes the sample.
+async fn protect(
+    test_cluster: &TestCluster,
+    sample: &str,
+    settings: &str,
+    port: u16,
+) -> Result<String> {
+    make_secret(test_cluster).await?;
     let mut arguments = String::new();
     for word in settings.split_whitespace() {
         arguments += &format!("\n            - \"{word}\"");
     }
-    let valkey = format!(
-        "port: {port}\n    valkey:\n      username: slotmesh\n      passwordSecretRef: {{name: \
-         {SECRET}, key: password}}\n      tls:\n        caSecretRef: {{name: {SECRET}, key: \
-         ca.crt}}"
-    );
-    let volume = format!("volumes:\n        - {{name: tls, secret: {{secretName: {SECRET}}}}}");
-    let mount = "volumeMounts:\n            - {name: tls, mountPath: /tls}";
+    let valkey = format!("port: {port}\n    valkey: {{{LOGIN}, {TLS}}}");
     let mut sample = sample.to_owned();
     for (old, new) in [
         ("port: 6379\n    valkey: {}", valkey.as_str()),
@@ -70,8 +84,8 @@ async fn protect(
             "- --cluster-enabled yes",
             &format!("- --cluster-enabled yes{arguments}"),
         ),
-        ("volumes:", &volume),
-        ("volumeMounts:", mount),
+        ("volumes:", VOLUME),
+        ("volumeMounts:", MOUNT),
     ] {
         let (before, after) = sample
             .split_once(old)

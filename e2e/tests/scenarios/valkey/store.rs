@@ -4,6 +4,9 @@
 mod contents;
 pub mod frozen;
 pub mod late;
+pub mod protection;
+pub mod returns;
+pub mod settings;
 
 use std::cell::Cell;
 use std::time::{Duration, Instant};
@@ -33,6 +36,12 @@ const SHORT_GRACE: Edit = (
     "terminationGracePeriodSeconds: 60",
     "terminationGracePeriodSeconds: 3",
 );
+const WITH_REDIS: [Edit; 4] = [
+    (IMAGE, OLDEST),
+    ("- --cluster-slot-stats-enabled yes", ""),
+    ("--primary", "--master"),
+    SHORT_GRACE,
+];
 
 /// Two primaries, each with a replica, and no slots that wait for disks.
 pub async fn replicas(test_cluster: &mut TestCluster) -> Result<()> {
@@ -177,9 +186,7 @@ pub async fn disks(test_cluster: &mut TestCluster) -> Result<()> {
 /// Servers that cannot migrate keys are rolled out.
 pub async fn redis_disks(test_cluster: &mut TestCluster) -> Result<()> {
     let nodes = test_cluster.add_nodes("redis", NODES).await?;
-    let slot_stats = ("- --cluster-slot-stats-enabled yes", "");
-    let edits = [(IMAGE, OLDEST), slot_stats, SHORT_GRACE];
-    let store = Store::create_with(test_cluster, 2, "", &edits).await?;
+    let store = Store::create_with(test_cluster, 2, "", &WITH_REDIS).await?;
     store.fill(2, 2).await?;
     store.until_disks_are_recorded(2).await?;
     let before = store.slots_by_name().await?;
@@ -225,6 +232,19 @@ impl<'a> Store<'a> {
         fields: &str,
         edits: &[Edit<'_>],
     ) -> Result<Self> {
+        let store = Self(test_cluster);
+        store.edit(pods, fields, edits)?;
+        // Earlier scenarios had a cluster of the same name.
+        let about = format!("--field-selector=involvedObject.name={NAME}");
+        store
+            .kubectl(&["delete", "events", &about, "--wait=false"])
+            .await?;
+        store.apply().await?;
+        Ok(store)
+    }
+
+    /// Writes the manifest that [`Store::apply`] applies.
+    fn edit(&self, pods: usize, fields: &str, edits: &[Edit<'_>]) -> Result<()> {
         let mut sample = std::fs::read_to_string(MANIFEST)?
             .replace("holdSeconds: 2147483647", "")
             .replace("replicas: 6", &format!("replicas: {pods}"))
@@ -233,15 +253,30 @@ impl<'a> Store<'a> {
             ensure!(sample.contains(old), "the sample has no `{old}`");
             sample = sample.replace(old, new);
         }
-        let store = Self(test_cluster);
-        std::fs::write(store.manifest()?, sample)?;
-        // Earlier scenarios had a cluster of the same name.
-        let about = format!("--field-selector=involvedObject.name={NAME}");
-        store
-            .kubectl(&["delete", "events", &about, "--wait=false"])
-            .await?;
-        store.apply().await?;
-        Ok(store)
+        Ok(std::fs::write(self.manifest()?, sample)?)
+    }
+
+    /// Applies the manifest, and waits until all pods are replaced and the cluster is in order.
+    async fn roll_out(&self) -> Result<()> {
+        self.apply().await?;
+        wait::until("the roll-out to end", 3 * DEADLINE, async || {
+            self.kubectl(&["rollout", "status", "--timeout=10s", "statefulset/store"])
+                .await
+                .map(Some)
+        })
+        .await?;
+        self.in_order().await
+    }
+
+    async fn in_order(&self) -> Result<()> {
+        for (kind, reason) in [
+            ("Reconciling", "AsExpected"),
+            ("Degraded", "AsExpected"),
+            ("Ready", "AllSlotsServed"),
+        ] {
+            expect::condition(self.0, NAME, kind, reason).await?;
+        }
+        Ok(())
     }
 
     fn manifest(&self) -> Result<String> {
@@ -287,6 +322,17 @@ impl<'a> Store<'a> {
                 .disks
                 .filter(|disks| disks.pods.len() == pods)
                 .map(drop))
+        })
+        .await
+    }
+
+    async fn until_servers_are_recorded(&self, pods: usize) -> Result<()> {
+        let cells: Api<GossipCell> = Api::namespaced(self.0.plane.client(), NAMESPACE);
+        wait::until("the record to know each server", DEADLINE, async || {
+            let names = self.0.cells(NAME).await?;
+            let cell = cells.get(names.first().context("no cell")?).await?;
+            let known = cell.spec.folders.map(|folders| folders.known.len());
+            Ok((known == Some(pods)).then_some(()))
         })
         .await
     }

@@ -6,7 +6,7 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use slotmesh_api::conditions::reasons;
 use slotmesh_api::{AwaitedPod, GossipCluster, HeldSlots, WAITING_PODS_MAX};
 use slotmesh_map::slot::SLOT_COUNT;
-use slotmesh_mesh::load::ServerProblem;
+use slotmesh_mesh::server_reports::ServerProblem;
 use slotmesh_planner::some;
 
 use crate::interface::CellStatus;

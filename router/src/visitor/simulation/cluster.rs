@@ -344,6 +344,7 @@ impl Cluster {
                     failure_threshold: 3,
                 }),
                 pods: pods.collect(),
+                ..SelectedPods::default()
             }),
             ..Inventory::default()
         })

@@ -120,8 +120,10 @@ impl Cluster {
             return Ok(());
         };
         let had = self.known_ready_replicas(before, owner.uid);
-        // A primary that was cut off says of all its replicas that they are behind.
-        let may_veto = !self.has_long_been_well(primary);
+        // A primary that was cut off says of all its replicas that they are behind. So may one that
+        // has just taken over.
+        let may_veto =
+            !self.has_long_been_well(primary) || !primary.findings.replicas_behind.is_empty();
         let keeps =
             had.is_empty() || may_veto || map.replicas_of(owner.uid).any(|replica| replica.ready);
         let is_needed = |(uid, pod): &(Uid, &Pod)| has_slots(*uid) || distance(primary, pod) < 2;

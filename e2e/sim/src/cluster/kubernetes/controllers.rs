@@ -222,6 +222,7 @@ impl Kubernetes {
             findings: Findings::default(),
             server_id: None,
             has_synced: false,
+            is_paused: false,
             leaving_since: None,
             ends_at: None,
             deleted_at: None,

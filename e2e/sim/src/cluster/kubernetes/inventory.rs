@@ -4,6 +4,7 @@ use slotmesh_api::names::PORT_HTTP;
 use slotmesh_map::identity::{Epoch, PublicKey, Uid};
 use slotmesh_map::map::OwnerProbe;
 use slotmesh_planner::{Candidate, Inventory, PodFacts, Readiness, SelectedPod, SelectedPods};
+use std::collections::BTreeSet;
 
 use super::{Kubernetes, Node, Pod, ZONES};
 use crate::cluster::{CLUSTER, Flaw};
@@ -14,6 +15,7 @@ const MESH_PORT: u16 = 7400;
 impl Kubernetes {
     pub(in crate::cluster) fn inventory(&self, had_map: bool) -> Inventory {
         let (mut agents, mut apps) = (Vec::new(), Vec::new());
+        let mut pending = BTreeSet::new();
         let mut ended = self.declared_ended.clone();
         ended.extend(self.ended.iter().map(|uid| (*uid, Epoch::MAX)));
         let mut desired: Vec<bool> = self
@@ -34,6 +36,8 @@ impl Kubernetes {
                 agents.push((*uid, self.agent_facts(*uid, pod, node)));
             } else if pod.has_address {
                 apps.push((*uid, self.app_facts(pod)));
+            } else {
+                pending.insert(pod.name.clone());
             }
         }
         let probe = OwnerProbe {
@@ -48,6 +52,7 @@ impl Kubernetes {
             selected: self.replicas.map(|_| SelectedPods {
                 probe: Some(probe),
                 pods: apps.into_iter().collect(),
+                pending,
             }),
             ended,
             had_map: had_map && self.setup.flaw != Some(Flaw::ForgetsEarlierMaps),

@@ -2,18 +2,21 @@
 //! has reached it.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::SocketAddr;
 use std::sync::Arc;
+use std::time::Duration;
 
 use rand::RngExt;
 use rand::seq::SliceRandom;
 use slotmesh_map::identity::Uid;
 use slotmesh_map::map::{Map, Member, ServerId};
-use slotmesh_map::slot::SlotSet;
-use slotmesh_mesh::load::{LoadReport, ServerReport};
+use slotmesh_mesh::load::LoadReport;
 use slotmesh_mesh::owners::{CopyReports, ProbeResult, ProbeState};
+use slotmesh_mesh::server_reports::ServerReport;
 use slotmesh_mesh::time::Instant;
-use slotmesh_valkey::{Activity, Decision, Desired, Findings, Follower, Listed, Next, Proof, Wait};
+use slotmesh_valkey::{
+    Activity, Cell, Decision, Desired, Disk, Findings, Follower, Next, Pod, Proof, Replaced, Reply,
+    Share, Wait,
+};
 
 use super::valkey::Replication;
 use super::{Folder, PORT, Servers};
@@ -21,11 +24,19 @@ use crate::cluster::incidents::Incident;
 use crate::cluster::kubernetes::Kubernetes;
 use crate::cluster::{Cluster, Flaw, Link, Rule, Violation};
 
+/// As in the agent.
+const REPLACED_PAUSE: Duration = Duration::from_secs(20);
+
 /// The tasks of all agents, by the UIDs of the agent's and the server's pod.
 #[derive(Debug, Default)]
 pub(super) struct Agents(BTreeMap<(Uid, Uid), Task>);
 
 impl Agents {
+    /// Whether the maps of all are of wire version 5.
+    pub(super) fn have_folders(&self) -> bool {
+        self.0.values().all(|task| task.desired.folders.is_some())
+    }
+
     /// Whether any agent has a task for the server in that pod.
     pub(super) fn follow(&self, pod: Uid) -> bool {
         self.0.keys().any(|(_, followed)| *followed == pod)
@@ -40,57 +51,57 @@ struct Task {
     desired: Arc<Desired>,
     /// The versions of Kubernetes and of the records that `desired` shows.
     versions: (u64, u64),
+    cell: String,
     waits: Vec<Wait>,
+    replaced: Option<Replaced>,
+    /// Since when the agent could know that its server was replaced.
+    could_know_since: Option<Instant>,
 }
 
 impl Cluster {
-    /// What the records and the mesh say to the agent of a server.
-    fn desired(&self, home: &Map, pod: Uid, address: SocketAddr) -> Desired {
-        let maps = || self.records.maps.values().chain(self.records.lost.values());
-        let outgoing: Vec<SlotSet> = maps().map(|map| map.outgoing()).collect();
-        let outgoing: SlotSet = outgoing.iter().collect();
-        let (mut servers, mut in_transit) =
-            (BTreeMap::<SocketAddr, Listed>::new(), SlotSet::empty());
-        for (map, owner, decided) in self.ledger.listed_owners() {
-            let slots = owner.slots.intersection(decided);
-            let leaving = slots.intersection(&outgoing).intersection(&map.outgoing());
-            if owner.uid == pod {
-                in_transit = in_transit.union(&leaving);
-            }
-            let replica = map.replica(owner.uid);
-            let primary = replica
-                .and_then(|replica| map.owners().find(|(_, other)| other.uid == replica.primary));
-            let before = servers.remove(&owner.address).unwrap_or_default();
-            let listed = Listed {
-                uid: owner.uid,
-                name: owner.name.clone(),
-                is_healthy: self.kubernetes.probe(Link::Up, owner.uid) == ProbeState::Answers,
-                slots: before.slots.union(&slots.difference(&leaving)),
-                replica_of: primary.map(|(_, primary)| primary.address),
-                is_ready: replica.is_some_and(|replica| replica.ready),
+    /// What the records and the mesh say to an agent of the cell `home`. With `awaits_maps`, those
+    /// of the other cells have not reached it yet.
+    fn cells(&self, home: &Map, awaits_maps: bool) -> Vec<Cell> {
+        let maps = self.records.maps.values().chain(self.records.lost.values());
+        let maps = maps.filter(|map| !awaits_maps || map.cell == home.cell);
+        let cells = maps.map(|map| {
+            let disks = map.disks.iter().map(|entry| {
+                let disk = Disk {
+                    slots: entry.slots.clone(),
+                    is_of_replica: entry.replica_of.is_some(),
+                };
+                (entry.name.clone(), disk)
+            });
+            let mut cell = Cell {
+                is_own: map.cell == home.cell,
+                has_members: true,
+                disks: disks.collect(),
+                folders: map.folders.clone(),
+                ..Cell::default()
             };
-            servers.insert(owner.address, listed);
-        }
-        let peers = servers
-            .iter()
-            .filter(|(other, listed)| **other != address && listed.is_healthy);
-        let disks = maps().flat_map(|map| &map.disks);
-        Desired {
-            address,
-            slots: servers
-                .get(&address)
-                .map(|own| own.slots.clone())
-                .unwrap_or_default(),
-            in_transit,
-            peers: peers
-                .map(|(address, listed)| (*address, listed.slots.clone()))
-                .collect(),
-            is_stale: false,
-            awaits_maps: false,
-            disks: disks.map(|disk| disk.name.clone()).collect(),
-            folders: home.folders.clone(),
-            servers,
-        }
+            let listed = self.ledger.listed_owners();
+            for (map, owner, decided) in listed.filter(|(of, ..)| of.cell == map.cell) {
+                let replica = map.replica(owner.uid);
+                cell.pods.push(Pod {
+                    uid: owner.uid,
+                    name: owner.name.clone(),
+                    address: owner.address,
+                    passes_probes: self.kubernetes.probe(Link::Up, owner.uid)
+                        == ProbeState::Answers,
+                    replica: replica.map(|replica| (replica.primary, replica.ready)),
+                });
+                let slots = owner.slots.intersection(decided);
+                let leaving = slots.intersection(&map.outgoing());
+                let parts = [(slots.difference(&leaving), false), (leaving, true)];
+                cell.shares.extend(parts.map(|(slots, in_transit)| Share {
+                    pod: owner.uid,
+                    slots,
+                    in_transit,
+                }));
+            }
+            cell
+        });
+        cells.collect()
     }
 
     /// Starts and ends tasks, and gives most of those that can be reached the newest map.
@@ -113,7 +124,9 @@ impl Cluster {
                 let key = (member.uid, owner.uid);
                 listed.insert(key);
                 let is_current = tasks.get(&key).is_some_and(|task| {
-                    task.versions == self.servers.versions && !task.desired.is_stale
+                    task.versions == self.servers.versions
+                        && !task.desired.is_stale
+                        && !task.desired.awaits_maps
                 });
                 if is_current
                     || !kubernetes.reaches(member.uid)
@@ -121,17 +134,25 @@ impl Cluster {
                 {
                     continue;
                 }
-                let (desired, versions) = (
-                    Arc::new(self.desired(map, owner.uid, owner.address)),
-                    self.servers.versions,
-                );
+                // A new agent, or one whose cell has changed, lacks the other maps for a moment.
+                let is_new = tasks
+                    .get(&key)
+                    .is_none_or(|task| task.desired.awaits_maps || task.cell != map.cell);
+                let awaits_maps = is_new && !map.directory.is_empty() && self.servers.rng.random();
+                let cells = self.cells(map, awaits_maps);
+                let desired = Arc::new(Desired::of(owner.uid, owner.address, &cells, awaits_maps));
+                let versions = self.servers.versions;
                 let task = tasks.entry(key).or_insert_with(|| Task {
                     follower: Follower::default(),
                     started_at: agent.running_since,
                     desired: desired.clone(),
                     versions,
+                    cell: String::new(),
                     waits: Vec::new(),
+                    replaced: None,
+                    could_know_since: None,
                 });
+                task.cell.clone_from(&map.cell);
                 (task.desired, task.versions) = (desired, versions);
             }
         }
@@ -187,6 +208,8 @@ impl Cluster {
             pod.server_id = server
                 .filter(|_| process.is_some())
                 .and_then(|server| ServerId::of_node_id(&server.me().id));
+            let is_paused = process.is_some_and(|process| self.now < process.paused_until);
+            has_changed |= std::mem::replace(&mut pod.is_paused, is_paused) != is_paused;
             pod.has_synced = process.is_some_and(|process| {
                 matches!(
                     process.replication,
@@ -209,14 +232,22 @@ impl Cluster {
         let (servers, desired) = (&mut self.servers, task.desired.clone());
         let Some(own) = servers.reach(link, Some(desired.address)) else {
             task.waits.clear();
+            (task.replaced, task.could_know_since) = (None, None);
             let has_timed_out = servers.in_pod(pod).is_some();
             return Ok(task
                 .follower
                 .note_failure(self.now, &desired, has_timed_out));
         };
-        let Some(decision) = servers.decide(&mut task.follower, &desired, own, link) else {
+        let sees_strangers = self.setup.flaw != Some(Flaw::IgnoresStrangers);
+        let decided = servers.decide(&mut task.follower, &desired, own, link, sees_strangers);
+        let Some(decision) = decided else {
             return Ok(Findings::default());
         };
+        if !desired.is_stale {
+            servers.note_poll(own);
+        }
+        self.pause_if_replaced(task, own, decision.replaced)?;
+        let servers = &mut self.servers;
         let waits: Vec<Wait> = decision
             .waits
             .iter()
@@ -251,6 +282,7 @@ impl Cluster {
                     format!("server {own}: {command:?} by {proof:?}")
                 });
                 self.trace.counts.takeovers += u64::from(proof == Some(Proof::InSync));
+                self.trace.counts.foreign_copies += u64::from(proof == Some(Proof::ForeignCopy));
                 self.trace.counts.losses += u64::from(matches!(proof, Some(Proof::GivenUp(_))));
             }
             outcome?;
@@ -258,8 +290,38 @@ impl Cluster {
         Ok(decision.findings)
     }
 
+    fn pause_if_replaced(
+        &mut self,
+        task: &mut Task,
+        own: Folder,
+        replaced: Option<Replaced>,
+    ) -> Result<(), Violation> {
+        let now = self.now;
+        let could_know = self.servers.is_visibly_replaced(own, &task.desired) == Some(true);
+        task.could_know_since = could_know.then(|| task.could_know_since.unwrap_or(now));
+        let before = std::mem::replace(&mut task.replaced, replaced);
+        if before != replaced {
+            self.trace
+                .note(now, || format!("server {own} is replaced: {replaced:?}"));
+            self.trace.counts.pauses += u64::from(replaced.is_some());
+        }
+        let server = self.servers.all.get_mut(&own);
+        let Some(process) = server.and_then(|server| server.process.as_mut()) else {
+            return Ok(());
+        };
+        if replaced.is_some() && self.setup.flaw != Some(Flaw::NoPause) {
+            process.paused_until = now + REPLACED_PAUSE;
+        } else if before.is_some() && !task.desired.is_stale {
+            process.paused_until = now;
+        }
+        let is_due = |since| now >= since + Duration::from_secs(1);
+        let is_late = task.could_know_since.is_some_and(is_due) && now >= process.paused_until;
+        Rule::ReplacedTakeNoWrites.demands(!is_late, || format!("server {own} takes writes"))
+    }
+
     /// Where two clusters of servers have the same slots, a person deletes the pods and volumes of
-    /// the one with fewer keys. Returns whether there was any.
+    /// the one that the condition names, or else of the one with fewer keys. Returns whether there
+    /// was any.
     pub(in crate::cluster) fn decide_between_rivals(&mut self) -> bool {
         let servers = &self.servers;
         let rivals = servers.agents.0.values().find_map(|task| {
@@ -270,11 +332,16 @@ impl Cluster {
             let server = |address| servers.all.get(&servers.reach(Link::Up, Some(address))?);
             Some([server(task.desired.address)?, server(rival)?])
         });
-        let Some(loser) = rivals
+        let named = servers.agents.0.values().find_map(|task| {
+            let address =
+                Some(task.desired.address).filter(|_| task.replaced == Some(Replaced::WithNewId));
+            servers.all.get(&servers.reach(Link::Up, address)?)
+        });
+        let smaller = rivals
             .into_iter()
             .flatten()
-            .min_by_key(|server| server.keys.len())
-        else {
+            .min_by_key(|server| server.keys.len());
+        let Some(loser) = named.or(smaller) else {
             return false;
         };
         let side = servers.running().filter(|(_, server, _)| {
@@ -321,12 +388,13 @@ impl Servers {
         desired: &Desired,
         own: Folder,
         link: Link,
+        sees_strangers: bool,
     ) -> Option<Decision> {
         let report = |folder| self.all.get(&folder)?.report(self.now, self.has_disks);
         let activity = Activity {
-            is_migrating: false,
             is_writable: true,
             may_change_role: true,
+            ..Activity::default()
         };
         let mut poll = follower
             .begin(self.now, desired, report(own)?, activity)
@@ -338,8 +406,16 @@ impl Servers {
                     let reached = addresses
                         .iter()
                         .filter_map(|address| self.reach(link, Some(*address)));
-                    let answers = reached.filter_map(report).collect();
-                    poll.survey.add(addresses, answers);
+                    let strangers =
+                        addresses
+                            .iter()
+                            .filter(|_| sees_strangers)
+                            .filter_map(|address| {
+                                Some(Reply::Standalone(*address, self.stranger(link, *address)?))
+                            });
+                    let reports = reached.filter_map(report).map(Reply::Report);
+                    let replies = reports.chain(strangers).collect();
+                    poll.survey.add(addresses, replies);
                 }
             }
         }

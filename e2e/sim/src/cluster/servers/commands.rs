@@ -108,6 +108,7 @@ impl Servers {
             .filter(|server| !server.me().is_primary)?;
         server.become_primary(self.rng.random());
         server.keys.clear();
+        server.is_seen_with_stranger = false;
         server.note_write();
         server.shard = self.rng.random();
         Some(Change::Role)

@@ -7,9 +7,12 @@
 //! |---|---|
 //! | 1 | No folder and no memory has it any more: a crash or a person has destroyed it |
 //! | 2 | A replica takes over, and the key reached the primary within [`CRASH_WINDOW`] before that last worked |
-//! | 3 | All servers that have it have been away for the hold time, which without disks is zero |
+//! | 3 | All servers that have it have been away for the hold time, which without disks is zero, or are replicas that were scaled away |
 //! | 4 | The servers are a cache |
 //! | 5 | The slot moves on from a replaced server, and every server that has heard of the replacement is away |
+//! | 6 | Its primary has lost its log, and takes writes before a replica has taken over |
+//! | 7 | Its primary has no disk, has restarted and has taken writes. Either those stay, or the replica's copy does |
+//! | 8 | Its server has no pod, and no running server has a record of it |
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -43,6 +46,8 @@ pub(super) enum Change {
 pub(super) struct Keys {
     /// The server that is to serve each, and when the key reached it.
     homes: BTreeMap<Key, (Folder, Instant)>,
+    /// When each server last worked, also if its folder is gone.
+    worked_at: BTreeMap<Folder, Instant>,
     written: u32,
     pub(super) are_promised: bool,
     /// The map has replicas.
@@ -60,7 +65,7 @@ impl Servers {
                 && server
                     .process
                     .as_ref()
-                    .is_some_and(|process| !process.is_frozen)
+                    .is_some_and(|process| !process.is_frozen && self.now >= process.paused_until)
         };
         let (folder, server) = self
             .all
@@ -75,6 +80,11 @@ impl Servers {
         );
         server.keys.insert(key);
         server.note_write();
+        if server.has_lost_log {
+            // Case 6.
+            let homes = &mut self.keys.homes;
+            homes.retain(|key, (home, _)| home != folder || server.keys.contains(key));
+        }
         // The manual promises nothing for a server that was replaced and does not know it yet.
         if !server.superseded.contains(key.0) {
             self.keys.homes.insert(key, (*folder, self.now));
@@ -96,7 +106,10 @@ impl Servers {
         for (folder, server) in &mut self.all {
             if present.contains(folder) {
                 (server.worked_at, server.away_for) = (self.now, Duration::ZERO);
+                server.was_scaled_away = false;
+                self.keys.worked_at.insert(*folder, self.now);
             } else if !present.is_empty() {
+                server.was_scaled_away |= !server.has_pod;
                 server.away_for += elapsed;
             }
         }
@@ -185,12 +198,18 @@ impl Servers {
         Ok(())
     }
 
-    /// The slots of servers that are away with an epoch as high as this one's, which no working
-    /// server knows. They win these slots when they return.
+    /// The slots of servers that are away with an epoch as high as this one's, which no
+    /// server on its side of the network knows. They win these slots when they return.
     fn unwitnessed(&self, folder: Folder) -> SlotSet {
         let epoch = self.all.get(&folder).map(|server| server.me().epoch);
+        let side = self
+            .all
+            .get(&folder)
+            .and_then(|server| Some(server.process.as_ref()?.link));
         let is_known = |owner: &Node| {
-            let working = self.running().filter(|(.., process)| process.works());
+            let working = self
+                .running()
+                .filter(|(.., process)| Some(process.link) == side && !process.is_frozen);
             let mut records = working.filter_map(|(_, server, _)| server.topology.node(&owner.id));
             records.any(|record| record.epoch == owner.epoch)
         };
@@ -201,7 +220,7 @@ impl Servers {
     }
 
     fn may_lose(&self, key: Key, home: Folder, arrived_at: Instant, change: &Change) -> bool {
-        let worked_at = self.all.get(&home).map(|home| home.worked_at);
+        let worked_at = self.keys.worked_at.get(&home).copied();
         let is_recent = worked_at.is_some_and(|worked_at| arrived_at + CRASH_WINDOW >= worked_at);
         // A former owner may still have the key, and is about to delete it.
         let copies = self.all.iter().filter(|(folder, server)| {
@@ -213,6 +232,7 @@ impl Servers {
         let is_given_up = |server: &Server| {
             if self.has_disks {
                 server.away_for + 2 * IDLE_TICK >= self.hold_time
+                    || server.was_scaled_away && !server.me().is_primary
             } else {
                 server
                     .process
@@ -222,9 +242,28 @@ impl Servers {
             }
         };
         let is_cache = !self.has_disks && !self.keys.are_replicated;
+        let is_diverged = self.all.get(&home).is_some_and(|home| {
+            home.has_restarted_empty
+                && match change {
+                    Change::Takeover(_) => home.keys.contains(&key),
+                    Change::Migration(_) => !home.keys.is_empty() && !home.keys.contains(&key),
+                    _ => false,
+                }
+        });
         matches!(change, Change::Takeover(_)) && is_recent
+            || is_diverged
+            || matches!(change, Change::Claim(_)) && self.is_forgotten(home)
             || copies.map(|(_, server)| server).all(is_given_up)
             || is_cache
+    }
+
+    /// Case 8.
+    fn is_forgotten(&self, folder: Folder) -> bool {
+        self.all.get(&folder).is_some_and(|server| {
+            let mut running = self.running();
+            !server.has_pod
+                && running.all(|(_, other, _)| other.topology.node(&server.me().id).is_none())
+        })
     }
 
     /// Finds what servers delete by themselves, as after a meeting.

@@ -17,12 +17,13 @@ use crate::cluster;
 /// A link through a broken network looks up for this long.
 const REPL_TIMEOUT: Duration = Duration::from_secs(60);
 /// From a replica's request until its full sync.
-const SYNC_DELAY: Duration = Duration::from_secs(4);
+pub(super) const SYNC_DELAY: Duration = Duration::from_secs(4);
 
 /// A slot, and a number that no other key has.
 pub(super) type Key = (Slot, u32);
 
 #[derive(Debug)]
+#[expect(clippy::struct_excessive_bools, reason = "they are independent")]
 pub(super) struct Server {
     /// Its `nodes.conf`.
     pub(super) topology: Topology,
@@ -37,6 +38,14 @@ pub(super) struct Server {
     pub(super) superseded: SlotSet,
     pub(super) worked_at: Instant,
     pub(super) away_for: Duration,
+    pub(super) has_pod: bool,
+    pub(super) has_lost_log: bool,
+    /// It has no disk, and has not been part of a sync since its restart.
+    pub(super) has_restarted_empty: bool,
+    /// Since it last worked, other servers have worked while its pod did not exist.
+    pub(super) was_scaled_away: bool,
+    /// Its agent has polled it while it was linked to a stranger.
+    pub(super) is_seen_with_stranger: bool,
 }
 
 #[derive(Debug)]
@@ -50,7 +59,10 @@ pub(super) struct Process {
     pub(super) offset: u64,
     pub(super) continued: Option<(u64, u64)>,
     pub(super) replication: Replication,
-    full_sync_at: Option<Instant>,
+    is_reattached: bool,
+    pub(super) full_sync_at: Option<Instant>,
+    /// Writes wait until then.
+    pub(super) paused_until: Instant,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -79,6 +91,8 @@ impl Process {
             continued: None,
             replication: Replication::NeverSynced,
             full_sync_at: None,
+            is_reattached: false,
+            paused_until: Instant::ZERO,
         }
     }
 
@@ -121,7 +135,23 @@ impl Server {
             superseded: SlotSet::empty(),
             worked_at: Instant::ZERO,
             away_for: Duration::ZERO,
+            has_pod: true,
+            has_lost_log: false,
+            has_restarted_empty: false,
+            was_scaled_away: false,
+            is_seen_with_stranger: false,
         }
+    }
+
+    /// Without `nodes.conf` a server starts as a new primary, and takes the slots of its keys.
+    pub(super) fn lose_identity(&mut self, folder: Folder, shard: u64) {
+        let Self { topology, .. } = Self::new(folder, shard);
+        let slots: SlotSet = self.keys.iter().map(|(slot, _)| *slot).collect();
+        if !self.me().is_primary {
+            self.superseded = self.superseded.union(&slots);
+        }
+        (self.topology, self.shard, self.current_epoch) = (topology, shard, 0);
+        self.topology.me.slots = slots;
     }
 
     pub(super) fn me(&self) -> &Node {
@@ -150,6 +180,11 @@ impl Server {
             offset: process.offset,
             replication_id: process.history,
             continued: process.continued,
+            is_reattached: process.is_reattached && process.replication == Replication::NeverSynced,
+            source: self
+                .topology
+                .primary()
+                .and_then(|primary| Some(primary.address?.ip())),
             link: match process.replication {
                 Replication::NeverSynced => Link::None,
                 Replication::Up { .. } => Link::Up,
@@ -228,6 +263,7 @@ impl Server {
             if !is_same_shard {
                 process.history = !process.history;
             }
+            process.is_reattached = !is_same_shard && !was_primary;
         }
     }
 
@@ -249,7 +285,9 @@ impl Servers {
             .running()
             .filter(|(_, server, process)| !server.me().is_primary && !process.is_frozen);
         for folder in replicas.map(|(folder, ..)| folder).collect::<Vec<_>>() {
-            self.replicate_one(folder);
+            if self.copy_stranger(folder).is_none() {
+                self.replicate_one(folder);
+            }
         }
     }
 
@@ -278,6 +316,8 @@ impl Servers {
             }
             return None;
         };
+        let has_lost_log = primary.has_lost_log;
+        let pair = [Some(folder), self.reach(process.link, recorded.address)];
         let is_partial = source.continues(&replica.info(now, false)?);
         let keys = (process.offset != source.offset || !is_partial).then(|| primary.keys.clone());
         let replica = self.all.get_mut(&folder)?;
@@ -291,7 +331,11 @@ impl Servers {
         (process.history, process.offset) = (source.replication_id, source.offset);
         (process.replication, process.full_sync_at) = (Replication::Up { heard_at: now }, None);
         replica.keys = keys?;
-        if !self.has_disks {
+        (replica.is_seen_with_stranger, replica.has_lost_log) = (false, false);
+        for folder in pair.into_iter().flatten() {
+            self.all.get_mut(&folder)?.has_restarted_empty = false;
+        }
+        if !self.has_disks || has_lost_log {
             // The primary may have restarted, and no agent was in time. Valkey alone does the same.
             self.write_off_destroyed_keys();
         }

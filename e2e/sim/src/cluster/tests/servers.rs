@@ -3,6 +3,7 @@
 
 use super::*;
 use crate::cluster::operators::Handover;
+use crate::cluster::servers::ServerFile;
 
 /// Longer than the hold time of these clusters.
 const NIGHT: Duration = Duration::from_secs(300);
@@ -167,7 +168,7 @@ fn random_lives_of_valkey_keep_all_rules() {
     });
     let all: Counts = lives.sum();
     assert!(
-        all.takeovers >= 20 && all.losses >= 20 && all.kept_keys >= 10_000,
+        all.pauses >= 10 && all.takeovers >= 20 && all.losses >= 20 && all.kept_keys >= 10_000,
         "{all:?}"
     );
 }
@@ -183,4 +184,67 @@ fn random_lives_without_the_gate_lose_keys() {
         .filter_map(|setup| live(Setup { flaw, ..setup }, false).violation);
     let losses = violations.filter(|violation| violation.rule == Rule::KeysAreKept);
     assert!(losses.count() >= 5);
+}
+
+/// The story keeps all rules, and breaks this one if agents have the flaw.
+fn needs(flaw: Flaw, rule: Rule, story: impl Fn(&Cluster) -> Vec<(Incident, u64)>) -> Counts {
+    let outcome = |flaw| {
+        let mut cluster = settled(store(2, Some(1), 1));
+        cluster.setup.flaw = flaw;
+        let outcome = cluster.go_through(&story(&cluster));
+        outcome.map(|()| cluster.trace.counts)
+    };
+    assert_eq!(outcome(Some(flaw)).unwrap_err().rule, rule);
+    outcome(None).unwrap()
+}
+
+#[test]
+fn a_replaced_primary_returns_without_its_nodes_conf() {
+    let counts = needs(Flaw::NoPause, Rule::ReplacedTakeNoWrites, |cluster| {
+        let [_, primary] = cluster.pair();
+        vec![
+            (Incident::LateVolumes(primary.clone()), 0),
+            (Incident::RemoveFile(primary, ServerFile::NodesConf), 10),
+            (on_time(), 30),
+        ]
+    });
+    assert!(counts.decisions == 1 && counts.losses == 0, "{counts:?}");
+}
+
+#[test]
+fn a_replaced_primary_returns_while_its_successor_is_away() {
+    let counts = needs(Flaw::NoPause, Rule::ReplacedTakeNoWrites, |cluster| {
+        let [replica, primary] = cluster.pair();
+        vec![
+            (
+                Incident::LateVolumes([replica.clone(), primary.clone()].concat()),
+                0,
+            ),
+            (Incident::Kill(primary), 10),
+            (Incident::Kill(replica.clone()), 2),
+            (Incident::LateVolumes(replica), 25),
+            (on_time(), 30),
+        ]
+    });
+    assert_eq!(counts.losses, 0);
+}
+
+#[test]
+fn a_replica_returns_before_its_primary_and_finds_a_stranger() {
+    let counts = needs(Flaw::IgnoresStrangers, Rule::NoForeignKeys, |cluster| {
+        let [replica, primary] = cluster.pair();
+        let both = [replica, primary.clone()].concat();
+        vec![
+            (Incident::Strangers(true), 0),
+            (Incident::LateVolumes(primary.clone()), 0),
+            (Incident::Kill(both.clone()), 0),
+            (Incident::DeletePods(both), 30),
+            (Incident::DeleteVolumes(primary), 0),
+            (on_time(), 30),
+        ]
+    });
+    assert!(
+        counts.foreign_copies == 1 && counts.losses > 0,
+        "{counts:?}"
+    );
 }

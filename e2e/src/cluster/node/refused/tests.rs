@@ -56,9 +56,6 @@ fn unsupported_features_are_refused() {
             source(json!({"fieldRef": {"fieldPath": "status.podIPs"}})),
             "status.podIPs in A",
         ),
-        (json!({"env": [{"name": "A", "value": "$(B)"}]}), "A=`$(B)`"),
-        (json!({"args": ["--name=$(B)"]}), "`--name=$(B)`"),
-        (json!({"command": ["a", "$(B)"]}), "`$(B)`"),
         (json!({"livenessProbe": {"grpc": {"port": 1}}}), "probes"),
         (
             json!({"startupProbe": {"httpGet": {"port": 1}, "initialDelaySeconds": 1}}),

@@ -5,9 +5,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail, ensure};
-use kube::Api;
 use serde_json::json;
-use slotmesh_api::GossipCell;
 use slotmesh_e2e::cluster::claims;
 use slotmesh_e2e::cluster::node::Nodes;
 use slotmesh_e2e::cluster::test_cluster::{NAMESPACE, TestCluster};
@@ -103,14 +101,7 @@ async fn scaled_to_zero(store: &Store<'_>) -> Result<()> {
 /// A pod that returns with an empty volume ends even a wait without end.
 async fn volume_lost(store: &Store<'_>, nodes: &Nodes) -> Result<()> {
     store.set_owners(&json!({"holdSeconds": i32::MAX})).await?;
-    let cells: Api<GossipCell> = Api::namespaced(store.0.plane.client(), NAMESPACE);
-    wait::until("the record to know each server", DEADLINE, async || {
-        let names = store.0.cells(NAME).await?;
-        let cell = cells.get(names.first().context("no cell")?).await?;
-        let known = cell.spec.folders.map(|folders| folders.known.len());
-        Ok((known == Some(PODS)).then_some(()))
-    })
-    .await?;
+    store.until_servers_are_recorded(PODS).await?;
     // A server that still ran would hand its keys over.
     nodes.keep_down(NAMESPACE, LATE)?;
     expect::condition(store.0, NAME, "Ready", "SlotsHeld").await?;

@@ -6,7 +6,7 @@ use std::net::{IpAddr, SocketAddr};
 
 use slotmesh_api::conditions::reasons;
 use slotmesh_api::{GossipCluster, SecretKeyRef};
-use slotmesh_mesh::load::ServerProblem;
+use slotmesh_mesh::server_reports::ServerProblem;
 
 use super::{Problem, place, some};
 
@@ -41,6 +41,11 @@ pub(in crate::controller::status) fn is_wait(problem: &ServerProblem) -> bool {
     )
 }
 
+/// Whether the server has returned with its keys and without its `nodes.conf`, after it was replaced.
+fn has_new_id(pod: &str, problem: &ServerProblem) -> bool {
+    matches!(problem, ServerProblem::ConflictingKeys(other) if other.to_string() == pod)
+}
+
 /// Groups the problems, the gravest first.
 pub(in crate::controller::status) fn by_kind<'a>(
     problems: impl Iterator<Item = &'a (String, ServerProblem)>,
@@ -51,6 +56,16 @@ pub(in crate::controller::status) fn by_kind<'a>(
         let is_conflict = matches!(problem, ServerProblem::ConflictingKeys(_));
         (!is_conflict, *problem == ServerProblem::Differs, problem)
     });
+    // The others only see that they are in conflict with that one. To name them would invite a
+    // person to give up the wrong side.
+    if problems
+        .iter()
+        .any(|(pod, problem)| has_new_id(pod, problem))
+    {
+        problems.retain(|(pod, problem)| {
+            has_new_id(pod, problem) || !matches!(problem, ServerProblem::ConflictingKeys(_))
+        });
+    }
     let mut kinds: Vec<Kind<'a>> = Vec::new();
     for (pod, problem) in problems {
         let kind = kinds.last_mut();
@@ -151,6 +166,14 @@ pub(in crate::controller::status) fn look_or_give_up(
     )
 }
 
+/// Old servers then refuse both the agents and the first new server, so the roll-out never goes on.
+fn all_at_once(change: &str) -> String {
+    format!(
+        "if you are turning on {change} for running servers, their roll-out is stuck: apply the \
+         former manifests again, then take the steps in docs/valkey.md"
+    )
+}
+
 fn why(cluster: &GossipCluster, problem: &ServerProblem, pod: &str) -> String {
     let (namespace, name) = place(cluster);
     let valkey = cluster
@@ -174,7 +197,8 @@ fn why(cluster: &GossipCluster, problem: &ServerProblem, pod: &str) -> String {
         ServerProblem::CaMissing => missing(ca),
         ServerProblem::PasswordRefused => format!(
             "they refuse the agents' user or password; compare owners.valkey with the users of the \
-             server: kubectl -n {namespace} edit gossip {name}"
+             server: kubectl -n {namespace} edit gossip {name}; {}",
+            all_at_once("a password")
         ),
         ServerProblem::CommandRefused => {
             "the agents' user lacks a command; docs/valkey.md lists those that it needs".to_owned()
@@ -184,15 +208,19 @@ fn why(cluster: &GossipCluster, problem: &ServerProblem, pod: &str) -> String {
              the servers need tls-auth-clients no or optional; the agent on that node logs more at \
              agent level debug: kubectl -n {namespace} edit gossip {name}"
         ),
-        ServerProblem::TlsRefused(cause) => format!("TLS to {pod} fails: {cause}"),
+        ServerProblem::TlsRefused(cause) => {
+            format!("TLS to {pod} fails: {cause}; {}", all_at_once("TLS"))
+        }
         ServerProblem::OfAnotherCluster => format!(
             "they are in a cluster with servers that owners.selector does not select, so agents \
-             leave them alone; see with whom, then delete the pod: kubectl -n {namespace} exec \
-             {pod} -- valkey-cli cluster nodes"
+             leave them alone; see with whom: kubectl -n {namespace} exec {pod} -- valkey-cli \
+             cluster nodes; then let the selector match those too, or delete the pod with its \
+             volume"
         ),
         ServerProblem::MoveFailed(cause) => format!(
-            "{pod} cannot move keys {cause}; unless that changes, a cache moves the slots without \
-             their keys, and with replicas or disks they stay; docs/valkey.md says what moves need"
+            "{pod} cannot move keys {cause}; a cache soon moves the slots without their keys, but \
+             with replicas or disks they stay until you remove the cause, or take back the change \
+             that moves them; docs/replicas.md lists the causes"
         ),
         ServerProblem::NotInClusterMode => {
             "they are no cluster; start them with cluster-enabled yes".to_owned()
@@ -203,7 +231,8 @@ fn why(cluster: &GossipCluster, problem: &ServerProblem, pod: &str) -> String {
         ),
         ServerProblem::Unreachable => format!(
             "they do not answer the agents of their nodes; look at one: kubectl -n {namespace} \
-             logs {pod}"
+             logs {pod}; if it speaks only TLS, set owners.valkey.tls, and if it hangs, delete its \
+             pod"
         ),
         ServerProblem::FailsOverItself => "they would elect primaries of their own; start them \
             with cluster-replica-no-failover yes"
@@ -213,8 +242,10 @@ fn why(cluster: &GossipCluster, problem: &ServerProblem, pod: &str) -> String {
              kubectl -n {namespace} edit gossip {name}"
         ),
         ServerProblem::ReplicationFailed(cause) => format!(
-            "{pod} cannot copy its primary or take over from it ({cause}); docs/replicas.md says \
-             what replicas need; next: kubectl -n {namespace} logs {pod}"
+            "{pod} cannot copy its primary or take over from it ({cause}); next: kubectl -n \
+             {namespace} logs {pod}; give all servers the same users and TLS settings, as \
+             docs/valkey.md shows; {}",
+            all_at_once("a password or TLS")
         ),
         ServerProblem::AwaitsKeys(server) | ServerProblem::AwaitsDisk { server, .. } => format!(
             "{pod} does not take some slots, because their keys are on {server}, which is away; it \
@@ -240,6 +271,12 @@ fn why(cluster: &GossipCluster, problem: &ServerProblem, pod: &str) -> String {
              node: kubectl -n {namespace} edit gossip {name}",
             look_at(namespace, &server.to_string())
         ),
+        ServerProblem::ConflictingKeys(_) if has_new_id(pod, problem) => format!(
+            "{pod} has come back with a new ID and old keys, so it has lost its nodes.conf; other \
+             servers have its slots and newer keys, and its writes are paused; see its volume: \
+             kubectl -n {namespace} describe pod {pod}; then give up that volume, and no other: \
+             kubectl -n {namespace} delete pvc/CLAIM pod/{pod}"
+        ),
         ServerProblem::ConflictingKeys(other) => format!(
             "{pod} and {other} belong to two Valkey clusters that both have some of the same \
              slots; joining them would delete the keys of one, so they stay apart; see the \
@@ -257,7 +294,8 @@ fn why(cluster: &GossipCluster, problem: &ServerProblem, pod: &str) -> String {
         ),
         ServerProblem::Differs => format!(
             "they have lacked slots for a while; look at one: kubectl -n {namespace} exec {pod} -- \
-             valkey-cli cluster nodes"
+             valkey-cli cluster nodes; if it does not list all others as connected, let the \
+             servers reach each other on their port and on the cluster bus, usually 16379"
         ),
     }
 }

@@ -2,7 +2,7 @@
 
 use jiff::Timestamp;
 use serde_json::json;
-use slotmesh_mesh::load::ServerProblem;
+use slotmesh_mesh::server_reports::ServerProblem;
 use slotmesh_mesh::time::Instant;
 use slotmesh_planner::FailureDomain::{self, Node, Zone};
 use slotmesh_planner::{HeldSlots, ReplicaReport, Replication, ReplicationBlocked, ShardReport};
@@ -341,4 +341,18 @@ fn no_problem_of_a_server_hides_another() {
         let message = said(&with_problems(problems), kind);
         assert!(all.iter().all(|words| message.contains(words)), "{message}");
     }
+}
+
+#[test]
+fn of_a_conflict_with_a_server_that_has_a_new_id_only_that_one_is_named() {
+    let conflict = ServerProblem::ConflictingKeys("db-1".into());
+    let message = said(&with_problems(&[conflict.clone(), conflict]), "Ready");
+    assert!(
+        message.contains("db-1 has come back with a new ID"),
+        "{message}"
+    );
+    assert!(
+        message.contains("pod/db-1") && !message.contains("db-0"),
+        "{message}"
+    );
 }

@@ -1,5 +1,6 @@
 use slotmesh_map::map::{Folders, HOLD_DEFAULT, ServerId};
-use slotmesh_mesh::load::{LoadReport, ServerReport};
+use slotmesh_mesh::load::LoadReport;
+use slotmesh_mesh::server_reports::ServerReport;
 
 use super::*;
 
@@ -326,5 +327,35 @@ fn the_map_follows_servers_that_cannot_migrate_if_their_slots_are_as_even() {
             before.into_values().collect()
         };
         assert_eq!(Vec::from_iter(store.slots().into_values()), expected);
+    }
+}
+
+#[test]
+fn a_replica_is_expected_back_unless_its_shard_has_gone_on_without_its_pod() {
+    type Change = fn(&mut Store);
+    let is_pending: Change = |store| {
+        let selected = store.cell.inventory.selected.as_mut().unwrap();
+        selected.pending.insert("store-1".into());
+    };
+    let cases: [(&str, Change, bool); 3] = [
+        ("scaled away", |_| {}, false),
+        ("its next pod is pending", is_pending, true),
+        ("its primary is away too", |store| store.delete(100), true),
+    ];
+    for (case, change, expected) in cases {
+        let mut store = Store::new(Some(1), true, &[1, 3]);
+        store.run(30);
+        let is_expected = |store: &Store| {
+            let disk = store.map().disk("store-1");
+            disk.is_some_and(|disk| disk.replica_of.is_some())
+        };
+        store.delete(101);
+        change(&mut store);
+        store.run(5);
+        assert!(is_expected(&store), "{case}");
+        store.run(10);
+        assert_eq!(is_expected(&store), expected, "{case}");
+        store.run(HOLD_DEFAULT.as_secs());
+        assert_eq!(is_expected(&store), expected, "{case}");
     }
 }

@@ -1,0 +1,87 @@
+//! Whether a primary has restarted without its keys. It goes on with its slots and needs no command,
+//! so the gate does not see that loss.
+//!
+//! | | the agent has | keys are lost if |
+//! |---|---|---|
+//! | 1 | polled this process before | never |
+//! | 2 | polled an earlier process in this pod | that one had keys, and this one is empty or has started so |
+//! | 3 | not polled this pod before | the server says that it has restarted empty |
+
+use std::time::Duration;
+
+use slotmesh_mesh::server_reports::LossCause;
+use slotmesh_mesh::time::Instant;
+
+use crate::follower::KeyLoss;
+use crate::survey::{Report, Survey};
+
+/// Servers round their uptime.
+const ROUNDING: Duration = Duration::from_secs(2);
+
+#[derive(Clone, Copy, Debug)]
+struct Seen {
+    at: Instant,
+    replication_id: u64,
+    has_keys: bool,
+}
+
+/// What the agent last saw of its server.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Restarts(Option<Seen>);
+
+impl Restarts {
+    /// The keys that the server may have had count no longer: they have left, or their loss is
+    /// reported in another way.
+    pub(crate) fn write_off(&mut self, now: Instant, own: &Report) {
+        self.0 = Some(Seen {
+            at: now,
+            replication_id: own.info.replication_id,
+            has_keys: false,
+        });
+    }
+
+    pub(crate) fn loss(
+        &mut self,
+        now: Instant,
+        survey: &Survey,
+        has_restarted_empty: bool,
+    ) -> Option<KeyLoss> {
+        let (me, info) = (survey.own.me(), &survey.own.info);
+        if info.is_loading {
+            return None;
+        }
+        if me.slots.is_empty() {
+            self.write_off(now, &survey.own);
+            return None;
+        }
+        let is_emptied = info.is_empty() || has_restarted_empty;
+        let may_take_over =
+            |replica: &Report| replica.has_keys_of_primary && !info.continues(&replica.info);
+        if is_emptied && survey.replicas_of(me).any(may_take_over) {
+            return None;
+        }
+        let before = self.0.replace(Seen {
+            at: now,
+            replication_id: info.replication_id,
+            has_keys: !info.is_empty(),
+        });
+        let is_lost = match before {
+            Some(before) => {
+                // The ID also changes when a first replica attaches.
+                let has_restarted = before.replication_id != info.replication_id
+                    && info.uptime <= now.saturating_since(before.at) + ROUNDING;
+                has_restarted && before.has_keys && is_emptied // Rows 1 and 2.
+            }
+            None => has_restarted_empty, // Row 3.
+        };
+        is_lost.then_some(KeyLoss {
+            slots: me.slots.len(),
+            cause: if info.is_persistent {
+                LossCause::FolderLost
+            } else {
+                LossCause::NoCopy
+            },
+            took_old_copy: false,
+        })
+    }
+}

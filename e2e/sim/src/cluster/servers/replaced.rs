@@ -1,0 +1,45 @@
+//! When an agent could know that its server was replaced. This goes by what has really happened to
+//! the slots, and uses none of the agents' code.
+
+use slotmesh_valkey::Desired;
+
+use super::{Folder, Servers};
+
+impl Servers {
+    /// Whether the server still claims slots that another one has got since, and its agent can see
+    /// that: the other one answers, or the map holds the slots for a disk.
+    pub(super) fn is_visibly_replaced(&self, own: Folder, desired: &Desired) -> Option<bool> {
+        let server = self.all.get(&own)?;
+        let (me, link) = (server.me(), server.process.as_ref()?.link);
+        let lost = server.superseded.intersection(&me.slots);
+        let is_promised = self.has_disks && self.keys.are_promised;
+        if lost.is_empty() || desired.is_stale || !is_promised {
+            return Some(false);
+        }
+        let peers = desired.peers.keys();
+        let peers = peers.filter_map(|address| self.all.get(&self.reach(link, Some(*address))?));
+        // A server that hears its successor gives the slots up with the next gossip.
+        let mut unheard = peers.filter(|peer| {
+            let record = server.topology.node(&peer.me().id);
+            record.is_none_or(|record| !record.is_up)
+        });
+        let is_served = unheard.any(|peer| {
+            // Between two clusters that have never been one, a person decides.
+            let mut known = server.topology.nodes();
+            let is_related = known.any(|node| peer.topology.node(&node.id).is_some());
+            (is_related || me.epoch == 0)
+                && peer.me().has_any_of(&lost.difference(&peer.superseded))
+                && peer.me().epoch > me.epoch
+        });
+        let mut away = self.volumes.iter().filter(|(_, folder)| **folder != own);
+        let is_held = away.any(|(pod, folder)| {
+            let (Some(disk), Some(owner)) = (desired.disks.get(pod), self.all.get(folder)) else {
+                return false;
+            };
+            let was_its_replica = server.topology.node(&owner.me().id);
+            let was_its_replica = was_its_replica.is_some_and(|record| !record.is_primary);
+            was_its_replica && owner.me().has_any_of(&lost.intersection(&disk.slots))
+        });
+        Some(is_served || is_held && !me.has_any_of(&desired.slots))
+    }
+}
