@@ -12,11 +12,11 @@ use slotmesh_map::slot::SlotSet;
 pub struct ServerReport {
     /// Its ID.
     pub id: ServerId,
-    /// At most [`crate::limits::LOSSES_MAX`]. The agent repeats each for 10 minutes, because a poll can
-    /// fail, and the operator can change.
+    /// At most [`crate::limits::LOSSES_MAX`]. The agent repeats each for 10 minutes, because a poll
+    /// can fail, and the operator can change.
     pub losses: Vec<Loss>,
-    /// Its slots, if it cannot migrate them and they are at most [`crate::limits::FIXED_RANGES_MAX`]
-    /// ranges.
+    /// Its slots, if it cannot migrate them and they are at most
+    /// [`crate::limits::FIXED_RANGES_MAX`] ranges.
     pub fixed_slots: Option<SlotSet>,
 }
 

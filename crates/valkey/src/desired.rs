@@ -209,9 +209,9 @@ impl Desired {
         known.find(|folder| folder.server == id || folder.lost == Some(id))
     }
 
-    /// Whether the pod of the server with this ID exists, or the map waits for it. Otherwise a person
-    /// has scaled it away, and its shard has gone on without it. `None` if the map does not know the
-    /// server, as after a reinstall, or long after it was scaled away.
+    /// Whether the pod of the server with this ID exists, or the map waits for it. Otherwise a
+    /// person has scaled it away, and its shard has gone on without it. `None` if the map does not
+    /// know the server, as after a reinstall, or long after it was scaled away.
     #[must_use]
     pub fn expects(&self, id: &str) -> Option<bool> {
         let pod = &self.folder_of(id)?.pod;

@@ -8,8 +8,8 @@
 //! |---|---|---|
 //! | 1 | answers, and has restarted without writes that replicas have | the best of those: its next sync would wipe them within seconds |
 //! | 2 | answers otherwise | nobody |
-//! | 3 | does not answer, and the map has given its slots to a healthy server | its best replica with a copy |
-//! | 4 | does not answer, and the map has not | nobody: the operator waits for a disk, or too many have failed |
+//! | 3 | does not answer, and the map has given its slots to a healthy server, or its pod has a blank one now | its best replica with a copy |
+//! | 4 | does not answer otherwise | nobody: the operator waits for a disk, or too many have failed |
 //!
 //! The best replica has the highest offset. If none is in sync and their offsets cannot be
 //! compared, it has the most keys. Among equals the map's choice wins, which saves a switchover.
@@ -39,6 +39,7 @@ pub(crate) fn propose(
     let is_given_away = || {
         let mut pods = desired.servers.values();
         pods.any(|pod| pod.is_healthy && primary.has_any_of(&pod.slots))
+            || survey.is_blank_instead(desired, &primary.id)
     };
     let is_due = |replica: &Report| match answer {
         Some(answer) => has_restarted_behind(answer, replica), // Rows 1 and 2.

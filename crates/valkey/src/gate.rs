@@ -214,11 +214,18 @@ impl Gate<'_> {
             .map_or(Ok(()), |address| Err(Wait::Answer(address)))
     }
 
-    /// A server's next epoch is above those of all others only if it hears them.
+    /// A server's next epoch is above those of all others only if it hears them. A replica does not
+    /// wait for a blank server: that has no epoch, and the replica might sync from it meanwhile.
     fn require_joined_with_all(&self, server: &Report) -> Result<(), Wait> {
         let reports = self.survey.reports();
         let mut listed = reports.filter(|report| self.desired.lists(Some(report.address)));
         require(listed.all(|report| {
+            let is_blank = report.me().epoch == 0
+                && report.topology.others.is_empty()
+                && report.me().slots.is_empty();
+            if is_blank && !server.me().is_primary {
+                return true;
+            }
             let known = server.topology.node(&report.me().id);
             known.is_some_and(|node| node.is_up)
         }))

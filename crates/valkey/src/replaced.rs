@@ -1,5 +1,5 @@
-//! Whether a server was replaced: it serves slots whose newest keys are elsewhere, so the writes that
-//! it takes will be lost. Its agent then pauses them.
+//! Whether a server was replaced: it serves slots whose newest keys are elsewhere, so the writes
+//! that it takes will be lost. Its agent then pauses them.
 //!
 //! Valkey itself demotes a server as soon as that hears of its successor. These are the cases in
 //! which it does not hear. The first row that fits decides:
@@ -8,7 +8,7 @@
 //! |---|---|---|
 //! | 1 | has no slots, or is a cache | not replaced |
 //! | 2 | does not hear a server of its own cluster that serves some of its slots with a higher epoch | [`Replaced::ByServer`] |
-//! | 3 | has the epoch 0, and a server that it does not know serves some of its slots with a higher one | [`Replaced::WithNewId`] |
+//! | 3 | has the epoch 0, and a server that it does not know serves some of its slots, with a higher epoch or while the map gives this one none of them | [`Replaced::WithNewId`] |
 //! | 4 | is to keep some of its slots | not replaced |
 //! | 5 | has slots that the map holds for another pod's disk, and has the epoch 0 or a replica that it does not hear | [`Replaced::ByDisk`] |
 //! | 6 | any other | not replaced |
@@ -16,8 +16,8 @@
 //! Each claim, migration and takeover raises the epoch. So with the epoch 0 a server has lost its
 //! `nodes.conf`, and has taken the slots of the keys that it found.
 //!
-//! Rows 4 and 5 leave out a move whose target has failed. Only a replica can have taken over without
-//! the server's part in it.
+//! Rows 4 and 5 leave out a move whose target has failed. Only a replica can have taken over
+//! without the server's part in it.
 
 use crate::desired::Desired;
 use crate::survey::{Report, Survey};
@@ -37,21 +37,23 @@ pub enum Replaced {
 pub(crate) fn judge(desired: &Desired, survey: &Survey) -> Option<Replaced> {
     let (observed, me) = (&survey.own.topology, survey.own.me());
     let heard = observed.heard_addresses();
-    let is_successor = |other: &&Report| {
+    let is_rival = |other: &&Report| {
         desired.peers.contains_key(&other.address)
             && !heard.contains(&other.address)
-            && other.me().epoch > me.epoch
             && other.me().has_any_of(&me.slots)
     };
-    for successor in survey.reports().filter(is_successor) {
-        if observed.is_related_to(&successor.topology) {
+    let keeps_slots = me.has_any_of(&desired.slots);
+    for rival in survey.reports().filter(is_rival) {
+        let is_later = rival.me().epoch > me.epoch;
+        let is_related = observed.is_related_to(&rival.topology);
+        if is_related && is_later {
             return Some(Replaced::ByServer); // Row 2.
         }
-        if me.epoch == 0 {
+        if !is_related && me.epoch == 0 && (is_later || !keeps_slots) {
             return Some(Replaced::WithNewId); // Row 3.
         }
     }
-    if me.has_any_of(&desired.slots) {
+    if keeps_slots {
         return None; // Row 4.
     }
     let own_name = desired.server(Some(desired.address)).map(|pod| &pod.name);

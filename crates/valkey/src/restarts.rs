@@ -1,5 +1,5 @@
-//! Whether a primary has restarted without its keys. It goes on with its slots and needs no command,
-//! so the gate does not see that loss.
+//! Whether a primary has restarted without its keys. It goes on with its slots and needs no
+//! command, so the gate does not see that loss.
 //!
 //! | | the agent has | keys are lost if |
 //! |---|---|---|

@@ -17,6 +17,8 @@
 //! Before all that, a replica that copies a stranger detaches. It then has no copy, so that nobody
 //! has to remember where its keys came from.
 
+use slotmesh_map::slot::SlotSet;
+
 use crate::command::Command;
 use crate::desired::Desired;
 use crate::info::{Info, Link};
@@ -62,7 +64,14 @@ pub(crate) fn can_begin(change: &Command, info: &Info) -> bool {
 /// map's primary, or another member of the shard until the switchover.
 fn source<'a>(desired: &Desired, observed: &'a Topology) -> Option<&'a Node> {
     let primary = desired.primary().unwrap_or(desired.address);
-    let slots = &desired.servers.get(&primary)?.slots;
+    let pod = desired.servers.get(&primary)?;
+    // If this pod has lost its volume, its slots wait until it is Ready, which takes a sync.
+    let disk = desired
+        .disks
+        .get(&pod.name)
+        .filter(|_| primary == desired.address);
+    let held = disk.map(|disk| &disk.slots);
+    let slots = &SlotSet::from_iter(held.into_iter().chain([&pod.slots]));
     let living = || {
         observed
             .others

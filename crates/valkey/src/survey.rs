@@ -8,6 +8,7 @@ use std::net::SocketAddr;
 
 use slotmesh_map::slot::SlotSet;
 
+use crate::desired::Desired;
 use crate::info::{Info, Link};
 use crate::topology::{Node, Topology};
 
@@ -27,9 +28,9 @@ impl Report {
         &self.topology.me
     }
 
-    /// Where an agent finds the server to which this replica has a link.
+    /// Where an agent finds the server from which this replica syncs, or tries to.
     pub(crate) fn source(&self) -> Option<SocketAddr> {
-        let ip = self.info.source.filter(|_| self.info.link == Link::Up)?;
+        let ip = self.info.source?;
         Some(SocketAddr::new(ip, self.address.port()))
     }
 
@@ -118,7 +119,8 @@ impl Survey {
     /// Whether a replica has synced from another server that has got its primary's address. Only
     /// that server's own word counts: it is a primary with the replica's history.
     pub(crate) fn copies_stranger(&self, replica: &Report) -> bool {
-        let (Some(address), Some(primary)) = (replica.source(), replica.topology.primary()) else {
+        let source = replica.source().filter(|_| replica.info.link == Link::Up);
+        let (Some(address), Some(primary)) = (source, replica.topology.primary()) else {
             return false;
         };
         // Another replica of the shard may have taken over, and have that address now.
@@ -134,6 +136,24 @@ impl Survey {
             .is_some_and(|info| {
                 info.source.is_none() && info.replication_id == replica.info.replication_id
             })
+    }
+
+    /// Whether the pod of the server with this ID now answers with a new and empty one, from which
+    /// a replica is about to sync. The map will say so too, but too late.
+    pub(crate) fn is_blank_instead(&self, desired: &Desired, id: &str) -> bool {
+        let Some(folder) = desired.folder_of(id) else {
+            return false;
+        };
+        self.reports().any(|report| {
+            let pod = desired.server(Some(report.address));
+            pod.is_some_and(|pod| pod.name == folder.pod)
+                && desired.folder_of(&report.me().id).is_none()
+                && self
+                    .reports()
+                    .any(|replica| replica.source() == Some(report.address))
+                && report.info.is_empty()
+                && !report.info.is_loading
+        })
     }
 
     /// What the servers that have answered remember of those that have not. A server appears once

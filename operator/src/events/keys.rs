@@ -113,7 +113,7 @@ pub(crate) fn server_lost_keys(name: &str, reported: &ServerLoss) -> Event {
         let note = format!(
             "the replica {name} has synced from another server at the address of its absent \
              primary, and has dropped that copy{at}; the keys now depend on the primary's volume; \
-             to prevent this, give the servers a primaryuser that no others have"
+             if that server is of another installation, a primaryuser that it lacks prevents this"
         );
         warning(events::FOREIGN_COPY_DROPPED, "Rehome", note)
     } else {

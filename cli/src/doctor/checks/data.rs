@@ -47,8 +47,8 @@ fn ends_before_its_hand_over(cluster: &GossipCluster, pods: &[Pod]) -> Option<Fi
     Some(Finding::wrong(what, next))
 }
 
-/// A configuration file cannot be read from here. Servers that ask the agents for a password are
-/// taken to ask their replicas too.
+/// Servers that ask the agents for a password are taken to ask their replicas too. A configuration
+/// file cannot be read from here, so it may have the setting.
 fn replicates_with_anybody(cluster: &GossipCluster, pods: &[Pod]) -> Option<Finding> {
     cluster.primaries()?;
     let valkey = cluster.spec.owners.as_ref()?.valkey.as_ref()?;
@@ -72,7 +72,11 @@ fn replicates_with_anybody(cluster: &GossipCluster, pods: &[Pod]) -> Option<Find
         );
         return Some(Finding::wrong(what, "take that variable from a Secret"));
     }
-    let logs_in = |word: &str| word.contains("primaryauth") || word.contains("masterauth");
+    let logs_in = |word: &str| {
+        ["primaryauth", "masterauth", "valkey.conf", "redis.conf"]
+            .iter()
+            .any(|sign| word.contains(sign))
+    };
     let pod = pods.find(|pod| !has_word(pod, logs_in))?;
     let what = format!(
         "{place}: {} shows no primaryauth, so as a replica it syncs from any server that gets its \

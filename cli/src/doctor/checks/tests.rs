@@ -527,6 +527,7 @@ fn a_pod_that_is_being_deleted_is_no_agent() {
 fn pods_that_cannot_keep_their_data_are_named() {
     let hook = "lifecycle: {preStop: {sleep: {seconds: 5}}}";
     let logs_in = format!("{hook}, args: [--primaryauth, x]");
+    let has_file = format!("{hook}, args: [/etc/valkey.conf]");
     let as_sample = format!("{hook}, env: [{{name: REPLICATION_PASSWORD, value: no-secret}}]");
     let (open, protected) = (
         "primaries: 3, valkey: {}",
@@ -537,6 +538,7 @@ fn pods_that_cannot_keep_their_data_are_named() {
     for (owners, kind, container, words) in [
         (open, "StatefulSet", logs_in.as_str(), None),
         (open, "StatefulSet", hook, Some("shows no primaryauth")),
+        (open, "StatefulSet", &has_file, None),
         (protected, "StatefulSet", hook, None),
         (
             protected,

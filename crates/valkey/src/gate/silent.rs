@@ -61,7 +61,9 @@ impl Gate<'_> {
         if !self.has_disks() {
             return Ok(LossCause::NoCopy); // Row 2.
         }
-        if self.desired.is_folder_lost(&server.id) {
+        if self.desired.is_folder_lost(&server.id)
+            || self.survey.is_blank_instead(self.desired, &server.id)
+        {
             return Ok(LossCause::FolderLost); // Row 3.
         }
         let pod = self.desired.folder_of(&server.id).map(|folder| &folder.pod);

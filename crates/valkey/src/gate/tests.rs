@@ -724,3 +724,38 @@ fn a_replica_that_the_map_does_not_expect_is_forgotten_after_five_minutes() {
         assert_eq!(forgetting(&mut servers, 4).unwrap().is_err(), is_of_replica);
     }
 }
+
+#[test]
+fn of_two_servers_that_have_both_lost_their_nodes_conf_the_map_says_which_is_replaced() {
+    let mut servers = Servers::new().with_disks();
+    for number in [1, 2] {
+        let server = servers.at(number);
+        (server.node, server.knows) = (node(number, FIRST), Some(Vec::new()));
+        server.node.epoch = 0;
+    }
+    assert_eq!(servers.run(1, 1).replaced, None);
+    assert_eq!(servers.run(2, 1).replaced, Some(Replaced::WithNewId));
+}
+
+#[test]
+fn a_replica_takes_over_before_it_syncs_from_a_blank_server_in_the_pod_of_its_primary() {
+    for (keys, expected) in [(0, Some(Proof::GivenUp(LossCause::FolderLost))), (5, None)] {
+        let mut servers = Servers::new().with_disks();
+        servers.empty(3);
+        servers.remembered.push(Node {
+            address: None,
+            is_up: false,
+            ..node(1, FIRST)
+        });
+        servers.empty(1);
+        servers.listed(1).slots = SlotSet::empty();
+        let blank = servers.at(1);
+        (blank.node.id, blank.node.epoch, blank.info.keys) = (id(9), 0, keys);
+        (blank.knows, blank.is_new) = (Some(Vec::new()), true);
+        let replica = servers.at(2);
+        (replica.info.link, replica.info.source) = (Link::None, Some(address(1).ip()));
+        replica.knows = Some(vec![3, 4]);
+        let proof = takeover(&mut servers, 2, 1).map(|(_, proof)| proof);
+        assert_eq!(proof, expected);
+    }
+}

@@ -64,8 +64,8 @@ pub enum Rule {
     /// Always: no key that a Valkey server has acknowledged is dropped while a copy is still to
     /// come. `servers/keys.rs` has the cases in which one may be.
     KeysAreKept,
-    /// Always: a Valkey server that was replaced takes no write once its agent could have known that
-    /// for a second.
+    /// Always: a Valkey server that was replaced takes no write once its agent could have known
+    /// that for a second.
     ReplacedTakeNoWrites,
     /// Always: no Valkey server serves the keys of a stranger, if its agent has seen it copy them.
     NoForeignKeys,

@@ -1,5 +1,5 @@
-//! Servers of other people at the addresses of pods that are gone. They are not in cluster mode, and
-//! let any replica sync.
+//! Servers of other people at the addresses of pods that are gone. They are not in cluster mode,
+//! and let any replica sync.
 
 use std::net::SocketAddr;
 

@@ -1,5 +1,5 @@
-//! A running store gets a password, or TLS. Each is first applied all at once, which the status must
-//! explain, and then in the steps of docs/valkey.md.
+//! A running store gets a password, or TLS. Each is first applied all at once, which the status
+//! must explain, and then in the steps of docs/valkey.md.
 
 use std::process::Stdio;
 

@@ -27,8 +27,9 @@ pub async fn replaced(test_cluster: &mut TestCluster) -> Result<()> {
     store.fill(2, 1).await?;
     store.until_servers_are_recorded(2).await?;
     while_its_successor_is_away(&store, &nodes).await?;
-    without_nodes_conf(&store, &nodes).await?;
     store.ensure_no_loss_is_reported().await?;
+    blank_at_its_address(&store, &nodes).await?;
+    without_nodes_conf(&store, &nodes).await?;
     without_log(&store, &nodes).await?;
     store.delete().await?;
     nodes.remove().await;
@@ -106,6 +107,28 @@ async fn without_nodes_conf(store: &Store<'_>, nodes: &Nodes) -> Result<()> {
         .await
 }
 
+/// The replica has restarted, so it is not ready, and it has the only copy.
+async fn blank_at_its_address(store: &Store<'_>, nodes: &Nodes) -> Result<()> {
+    let shards = store.paired(2, 1).await?;
+    let (primary, replica) = pairs(&shards)?[0];
+    nodes.keep_down(NAMESPACE, &replica.name)?;
+    nodes.keep_down(NAMESPACE, &primary.name)?;
+    expect::condition(store.0, NAME, "Ready", "SlotsHeld").await?;
+    nodes.return_pod(NAMESPACE, &replica.name)?;
+    wait::until("the replica to have its keys", DEADLINE, async || {
+        Ok((ask::<usize>(replica, &["DBSIZE"]).await? == KEYS).then_some(()))
+    })
+    .await?;
+    let folder = store::disk(store.0, &primary.name).await?;
+    std::fs::remove_dir_all(&folder)?;
+    std::fs::create_dir(&folder)?;
+    nodes.return_pod(NAMESPACE, &primary.name)?;
+    store.paired(2, 1).await?;
+    store
+        .ensure_kept("a primary returned to its address without any file")
+        .await
+}
+
 /// The replica is scaled away first, so nobody may wait for it.
 async fn without_log(store: &Store<'_>, nodes: &Nodes) -> Result<()> {
     store
@@ -119,7 +142,7 @@ async fn without_log(store: &Store<'_>, nodes: &Nodes) -> Result<()> {
     store.replace(&["store-0"]).await?;
     println!(
         "  {}",
-        expect::event(store.0, NAME, "DataLost", "store-0 took").await?
+        expect::event(store.0, NAME, "DataLost", "without their keys").await?
     );
     Ok(())
 }

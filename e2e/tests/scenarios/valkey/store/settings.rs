@@ -1,5 +1,5 @@
-//! Settings that keep servers from following the map. The condition names each with a step, and that
-//! step ends it.
+//! Settings that keep servers from following the map. The condition names each with a step, and
+//! that step ends it.
 
 use anyhow::Result;
 use serde_json::json;

@@ -41,7 +41,8 @@ pub(in crate::controller::status) fn is_wait(problem: &ServerProblem) -> bool {
     )
 }
 
-/// Whether the server has returned with its keys and without its `nodes.conf`, after it was replaced.
+/// Whether the server has returned with its keys and without its `nodes.conf`, after it was
+/// replaced.
 fn has_new_id(pod: &str, problem: &ServerProblem) -> bool {
     matches!(problem, ServerProblem::ConflictingKeys(other) if other.to_string() == pod)
 }
@@ -272,8 +273,8 @@ fn why(cluster: &GossipCluster, problem: &ServerProblem, pod: &str) -> String {
             look_at(namespace, &server.to_string())
         ),
         ServerProblem::ConflictingKeys(_) if has_new_id(pod, problem) => format!(
-            "{pod} has come back with a new ID and old keys, so it has lost its nodes.conf; other \
-             servers have its slots and newer keys, and its writes are paused; see its volume: \
+            "{pod} has come back with a new ID, so it has lost its nodes.conf; other \
+             servers have its slots and their keys, and its writes are paused; see its volume: \
              kubectl -n {namespace} describe pod {pod}; then give up that volume, and no other: \
              kubectl -n {namespace} delete pvc/CLAIM pod/{pod}"
         ),
