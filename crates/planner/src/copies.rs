@@ -298,7 +298,11 @@ impl Copies {
                 .sort_by(|a, b| (&a.cell, a.owner).cmp(&(&b.cell, b.owner)));
             let Some(desired) = desired else {
                 map.replicas.clear();
-                map.disks.iter_mut().for_each(|disk| disk.replica_of = None);
+                // A replica that is away may have the last copy of what a server waits for.
+                let has_replicas = map.disks.iter().any(|disk| disk.replica_of.is_some());
+                if has_replicas && !self.hold_clock.may_wait(facts, &map.cell) {
+                    map.disks.iter_mut().for_each(|disk| disk.replica_of = None);
+                }
                 continue;
             };
             let primaries = map.owners().filter(|(_, owner)| !owner.slots.is_empty());

@@ -112,6 +112,12 @@ impl HoldClock {
         self.lacked_taker = !has_taker && (self.lacked_taker || knows_all);
     }
 
+    /// Whether a Valkey server of that cell may be waiting for a disk.
+    pub(super) fn may_wait(&self, facts: &Facts<'_>, cell: &str) -> bool {
+        let since = self.waited_at.max(facts.observations.of(cell).began);
+        facts.policy.servers_follow && !facts.has_passed(since + WAIT_REPORTED_WITHIN)
+    }
+
     /// Takes Valkey replicas that were scaled away out of their shards, so that no server will ever
     /// wait for their old copies. That happens only while their shards go on without them.
     pub(super) fn release_replicas(&mut self, facts: &Facts<'_>, pods: &Pods, draft: &mut Draft) {
@@ -122,9 +128,6 @@ impl HoldClock {
         if !draft.before.held().is_empty() || !draft.map.held().is_empty() {
             self.waited_at = facts.now;
         }
-        let may_wait_since = self
-            .waited_at
-            .max(facts.observations.of(&draft.map.cell).began);
         for disk in &mut draft.map.disks {
             let (Some(primary), Some(since)) = (disk.replica_of, disk.away_since) else {
                 continue;
@@ -137,7 +140,8 @@ impl HoldClock {
                 .instant(Duration::from_secs(since) + SCALED_AWAY_AFTER);
             if !exists
                 && pods.state(primary) == CopyState::Healthy
-                && facts.has_passed(gone_at.max(may_wait_since + WAIT_REPORTED_WITHIN))
+                && facts.has_passed(gone_at)
+                && !self.may_wait(facts, &draft.before.cell)
             {
                 disk.replica_of = None;
             }
