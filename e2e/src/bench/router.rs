@@ -110,11 +110,19 @@ pub(super) const TABLE: Table = Table {
         .prepare(|| Box::pin(prepare_faults())),
         Part::new(
             "rooms",
-            "200 and 1,000 live rooms, also on busy cores, rooms that outlast a roll-out, and \
-             browsers with cookies: with keepSlotsInUse and with HAProxy's affinity (needs network \
-             namespaces)",
-            30,
+            "200 and 1,000 live rooms, also on busy cores: with keepSlotsInUse and with HAProxy's \
+             affinity (needs network namespaces)",
+            22,
             |report, runs| Box::pin(rooms::measure(report, runs)),
+        )
+        .rounds(3)
+        .prepare(|| Box::pin(PACKAGES.prepare())),
+        Part::new(
+            "spread",
+            "the fullest pod after a roll-out, with rooms that outlast it and with browsers that \
+             have cookies (needs network namespaces)",
+            8,
+            |report, runs| Box::pin(rooms::measure_spread(report, runs)),
         )
         .rounds(3)
         .prepare(|| Box::pin(PACKAGES.prepare())),

@@ -126,10 +126,6 @@ struct Sizes {
 
 pub(super) async fn measure(report: &mut Report, runs: u32) -> Result<()> {
     for run in 1..=runs {
-        with_isolated_nodes(NODES, async |test_cluster, _| {
-            lasting::measure(report, test_cluster, run).await
-        })
-        .await?;
         for (rooms, is_busy) in [(200, false), (MANY_ROOMS, false), (MANY_ROOMS, true)] {
             let load = Load {
                 rooms,
@@ -141,6 +137,17 @@ pub(super) async fn measure(report: &mut Report, runs: u32) -> Result<()> {
             })
             .await?;
         }
+    }
+    Ok(())
+}
+
+/// How evenly the rooms and browsers that have to move are spread over the pods.
+pub(super) async fn measure_spread(report: &mut Report, runs: u32) -> Result<()> {
+    for run in 1..=runs {
+        with_isolated_nodes(NODES, async |test_cluster, _| {
+            lasting::measure(report, test_cluster, run).await
+        })
+        .await?;
         with_isolated_nodes(NODES, async |test_cluster, nodes| {
             browsers::measure(report, test_cluster, nodes, run).await
         })
