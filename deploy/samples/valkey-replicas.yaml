@@ -103,9 +103,12 @@ spec:
             # For balancing.objective: Load.
             - --cluster-slot-stats-enabled yes
             # A replica syncs from whichever server has its primary's address. One of another installation lacks this user.
-            - --user $(REPLICATION_USER) on >$(REPLICATION_PASSWORD) ~* +@all
             - --primaryuser $(REPLICATION_USER)
-            - --primaryauth $(REPLICATION_PASSWORD)
+            # In an argument of its own, a password may have any character.
+            - --primaryauth
+            - $(REPLICATION_PASSWORD)
+            - --user $(REPLICATION_USER) on ~* +@all
+            - ">$(REPLICATION_PASSWORD)"
           env:
             - name: POD_UID
               valueFrom:

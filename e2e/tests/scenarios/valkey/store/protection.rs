@@ -14,7 +14,7 @@ use crate::valkey::protected;
 const PODS: usize = 4;
 const FIELDS: &str = "primaries: 2\n    holdSeconds: 2147483647";
 /// The sample's last setting.
-const LAST: &str = "- --primaryauth $(REPLICATION_PASSWORD)";
+const LAST: &str = r#"- ">$(REPLICATION_PASSWORD)""#;
 const SHORTER_GRACE: Edit = (
     "terminationGracePeriodSeconds: 60",
     "terminationGracePeriodSeconds: 15",
@@ -39,7 +39,7 @@ pub async fn password(test_cluster: &mut TestCluster) -> Result<()> {
     let lines = protected::documented(0);
     let users = settings(lines.clone().filter(|line| line.starts_with("user ")));
     let all = settings(lines);
-    let secret = ("value: no-secret}", "value: SECRET}");
+    let secret = ("value: no-secret}", r#"value: 'a "secret'}"#);
     let login = format!("valkey: {{{}}}", protected::LOGIN);
     let everything = [
         (LAST, all.as_str()),

@@ -155,6 +155,8 @@ pub async fn stranger(test_cluster: &mut TestCluster) -> Result<()> {
         ("- --user $(REPLICATION_USER)", "#"),
         ("- --primaryuser", "#"),
         ("- --primaryauth", "#"),
+        ("- $(REPLICATION_PASSWORD)", "#"),
+        ("- \">$(REPLICATION_PASSWORD)", "#"),
         ("timeout 1 valkey-cli -h", "true #"),
     ];
     let store = Store::create_with(test_cluster, 2, ONE_SHARD, &as_in_0_4).await?;
