@@ -84,7 +84,7 @@ async fn protect(
             "- --cluster-enabled yes",
             &format!("- --cluster-enabled yes{arguments}"),
         ),
-        ("volumes:", VOLUME),
+        (" volumes:", &format!(" {VOLUME}")),
         ("volumeMounts:", MOUNT),
     ] {
         let (before, after) = sample

@@ -114,6 +114,13 @@ pub async fn cut_replica(test_cluster: &mut TestCluster) -> Result<()> {
             .parse()?)
     };
     nodes.silence(&replica.node)?;
+    // Otherwise the map could still promote the replica, and the primary would count as replaced.
+    wait::until("the map to give the replica up", DEADLINE, async || {
+        let status = store.0.cluster(NAME).await?.status.context("no status")?;
+        let replication = status.replication.context("no replication")?;
+        Ok((replication.ready_replicas == 0).then_some(()))
+    })
+    .await?;
     nodes.kill(NAMESPACE, &primary.name)?;
     wait::until("the primary to restart", DEADLINE, async || {
         let info = store::Info::of(primary.address, "replication").await?;
