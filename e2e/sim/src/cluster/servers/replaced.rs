@@ -11,7 +11,12 @@ impl Servers {
     pub(super) fn is_visibly_replaced(&self, own: Folder, desired: &Desired) -> Option<bool> {
         let server = self.all.get(&own)?;
         let (me, link) = (server.me(), server.process.as_ref()?.link);
-        let lost = server.superseded.intersection(&me.slots);
+        // A server without its `nodes.conf` has got none of its slots from the cluster.
+        let lost = if me.epoch == 0 {
+            me.slots.clone()
+        } else {
+            server.superseded.intersection(&me.slots)
+        };
         let is_promised = self.has_disks && self.keys.are_promised;
         if lost.is_empty() || desired.is_stale || !is_promised {
             return Some(false);
