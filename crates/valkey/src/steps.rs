@@ -48,7 +48,7 @@ pub struct Activity {
 /// Plans the steps for one server, and remembers what it needs from one poll to the next.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct StepPlanner {
-    /// Every peer has told this server its slots.
+    /// Every peer has reported its slots to this server.
     has_heard_all_peers: bool,
     /// For each other server, its `heard_at` when it first appeared in this server's topology.
     first_heard: BTreeMap<String, u64>,
