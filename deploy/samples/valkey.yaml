@@ -70,6 +70,14 @@ spec:
             - --cluster-slot-stats-enabled yes
           ports:
             - {name: valkey, containerPort: 6379}
+          # The Service must lead no client to a new server before that can redirect it: until the server has heard
+          # who has slots, and for two seconds after its start, it answers CLUSTERDOWN.
+          startupProbe:
+            exec:
+              command: [sh, -c, "grep -q 'connected [0-9]' nodes.conf && sleep 2"]
+            periodSeconds: 1
+            timeoutSeconds: 5
+            failureThreshold: 3600
           readinessProbe:
             tcpSocket: {port: valkey}
             periodSeconds: 1

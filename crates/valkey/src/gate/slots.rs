@@ -29,16 +29,18 @@
 //! |---|---|---|
 //! | 1 | is older than Valkey 9 | wait |
 //! | 2 | has keys outside of database 0 | wait: Valkey 9.1 would put concurrent writes into the wrong database |
-//! | 3 | is a cache | `Cache` |
-//! | 4 | may be cut off, [was replaced](crate::replaced), or it or its target has missed the loss of a slot | wait |
-//! | 5 | has a target to which some record still gives the slots of a server that is away | wait |
-//! | 6 | any other | `Migrated` |
+//! | 3 | has a target that has just started | wait: that would answer `CLUSTERDOWN` for the keys |
+//! | 4 | is a cache | `Cache` |
+//! | 5 | may be cut off, [was replaced](crate::replaced), or it or its target has missed the loss of a slot | wait |
+//! | 6 | has a target to which some record still gives the slots of a server that is away | wait |
+//! | 7 | any other | `Migrated` |
 //!
-//! Row 5 avoids a fault of Valkey 9.1. After a restart the server with that record tells the real
+//! Row 6 avoids a fault of Valkey 9.1. After a restart the server with that record tells the real
 //! owner that the target has its slots. With the target's new epoch it is believed, and the owner
 //! deletes their keys.
 
 use std::net::SocketAddr;
+use std::time::Duration;
 
 use slotmesh_map::map::ServerId;
 use slotmesh_map::slot::SlotSet;
@@ -49,6 +51,9 @@ use crate::command::{Claim, Move};
 use crate::replaced;
 use crate::survey::Report;
 use crate::topology::Node;
+
+/// A primary refuses all requests for two seconds after its start, and rounds its uptime.
+const SERVES_AFTER: Duration = Duration::from_secs(3);
 
 impl Gate<'_> {
     pub(super) fn claim(&self, claim: &Claim) -> Result<Proof, Wait> {
@@ -175,18 +180,21 @@ impl Gate<'_> {
         if let Some(cause) = own.info.cannot_migrate() {
             return Err(Wait::Migration(cause)); // Rows 1 and 2.
         }
+        // Row 3.
+        self.require_asked([moved.address])?;
+        let target = self.survey.of(&moved.target);
+        require(target.is_none_or(|target| target.info.uptime >= SERVES_AFTER))?;
         if self.is_cache() {
-            return Ok(Proof::Cache); // Row 3.
+            return Ok(Proof::Cache); // Row 4.
         }
-        // Row 4: the target raises its epoch at the end.
+        // Row 5: the target raises its epoch at the end.
         self.require_not_cut_off()?;
         require(replaced::judge(self.desired, self.survey).is_none())?;
-        self.require_asked([moved.address])?;
-        let target = self.survey.of(&moved.target).ok_or(Wait::Servers)?;
+        let target = target.ok_or(Wait::Servers)?;
         self.require_current_slots(own.me())?;
         self.require_current_slots(target.me())?;
-        self.require_not_mistaken_for_owner(target.me())?; // Row 5.
-        Ok(Proof::Migrated) // Row 6.
+        self.require_not_mistaken_for_owner(target.me())?; // Row 6.
+        Ok(Proof::Migrated) // Row 7.
     }
 
     fn require_not_mistaken_for_owner(&self, server: &Node) -> Result<(), Wait> {

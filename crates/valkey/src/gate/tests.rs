@@ -97,6 +97,16 @@ fn a_server_that_cannot_migrate_gives_slots_away_only_while_it_is_empty() {
 }
 
 #[test]
+fn no_keys_migrate_to_a_server_that_has_just_started() {
+    let mut servers = shrinking();
+    for (seconds, expected) in [(2, Err(Wait::Servers)), (3, Ok(Proof::Migrated))] {
+        servers.at(4).info.uptime = Duration::from_secs(seconds);
+        let is_migration = |command: &Command| matches!(command, Command::Migrate(_));
+        assert_eq!(outcome(&servers.run(1, 1), is_migration), Some(expected));
+    }
+}
+
+#[test]
 fn keys_in_a_second_database_keep_a_move_from_beginning() {
     let mut servers = shrinking();
     let migration = |servers: &mut Servers| {

@@ -45,6 +45,9 @@ async fn start_server(test_cluster: &TestCluster) -> Result<SocketAddr> {
     ] {
         *copy.pointer_mut(place).context(place)? = value;
     }
+    // That probe would wait until the server is in a cluster.
+    let container = copy.pointer_mut("/spec/template/spec/containers/0");
+    container.context("no container")?["startupProbe"] = Value::Null;
     let file = test_cluster.folder("copy")?.join("copy.json");
     std::fs::write(&file, copy.to_string())?;
     let create = ["create", "-n", NAMESPACE, "-f", &file.display().to_string()];
