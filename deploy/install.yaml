@@ -953,8 +953,9 @@ spec:
                   nodeSelector:
                     additionalProperties:
                       type: string
-                    description: Only nodes with these labels run an agent. Unset
-                      is every Linux node.
+                    description: |-
+                      Only nodes with these labels run an agent. Unset is every Linux node. The agent of a node
+                      that no longer matches is deleted at once, and the pods there lose their slots.
                     type: object
                   podOverrides:
                     description: |-
@@ -1102,8 +1103,9 @@ spec:
                   keepSlotsInUse:
                     description: |-
                       Moves only slots that nobody uses, so that scaling and roll-outs interrupt no session. The
-                      others follow when they fall idle. The slots of a dead pod move at once. Needs
-                      `spec.router`, and goes neither with the objective Load nor with the mode Exclusive.
+                      others follow when they fall idle. The slots of a dead pod move at once. Without it, slots
+                      move whether they are in use or not. Needs `spec.router`, and goes neither with the
+                      objective Load nor with the mode Exclusive.
                     nullable: true
                     properties:
                       idleSeconds:
@@ -1125,6 +1127,7 @@ spec:
                         minimum: 1
                         type: integer
                     type: object
+                    x-kubernetes-map-type: atomic
                   maxMovesPerMinute:
                     default: 512
                     description: Slots that may move within a minute because of their
@@ -1217,7 +1220,9 @@ spec:
                     type: integer
                 type: object
               owners:
-                description: The pods that own the slots. Unset, the agents own them.
+                description: |-
+                  The pods that own the slots. Unset, the agents own them. If it is removed, the pods lose all
+                  their slots at once.
                 nullable: true
                 properties:
                   holdSeconds:
@@ -1423,6 +1428,7 @@ spec:
                         nullable: true
                         type: string
                     type: object
+                    x-kubernetes-map-type: atomic
                   verifySourceAddress:
                     description: |-
                       If true, agents grant a pod's leases only to requests from its own address, and take load
@@ -1825,6 +1831,7 @@ spec:
                           "value". The requirements are ANDed.
                         type: object
                     type: object
+                    x-kubernetes-map-type: atomic
                 required:
                 - selector
                 type: object

@@ -158,7 +158,8 @@ pub struct GossipClusterSpec {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub agent: Option<AgentSpec>,
 
-    /// The pods that own the slots. Unset, the agents own them.
+    /// The pods that own the slots. Unset, the agents own them. If it is removed, the pods lose all
+    /// their slots at once.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub owners: Option<OwnersSpec>,
 
@@ -278,8 +279,9 @@ pub struct BalancingSpec {
     pub cooldown_seconds: i32,
 
     /// Moves only slots that nobody uses, so that scaling and roll-outs interrupt no session. The
-    /// others follow when they fall idle. The slots of a dead pod move at once. Needs
-    /// `spec.router`, and goes neither with the objective Load nor with the mode Exclusive.
+    /// others follow when they fall idle. The slots of a dead pod move at once. Without it, slots
+    /// move whether they are in use or not. Needs `spec.router`, and goes neither with the
+    /// objective Load nor with the mode Exclusive.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub keep_slots_in_use: Option<KeepSlotsInUseSpec>,
 }

@@ -8,13 +8,22 @@ use kube::CustomResourceExt;
 
 use crate::{GossipCell, GossipCluster};
 
+/// The objects of a spec for which `{}` means something else than that they are missing.
+const MEANINGFUL_IF_EMPTY: [[&str; 2]; 3] = [
+    ["balancing", "keepSlotsInUse"],
+    ["owners", "valkey"],
+    ["serviceFailover", "selector"],
+];
+
 /// Every kind with the file name under `crds/`.
 #[must_use]
 pub fn all() -> Vec<(&'static str, CustomResourceDefinition)> {
     vec![
         (
             "slotmesh.dev_gossipclusters.yaml",
-            as_stored(with_unobserved_status(GossipCluster::crd())),
+            as_stored(with_atomic_objects(with_unobserved_status(
+                GossipCluster::crd(),
+            ))),
         ),
         (
             "slotmesh.dev_gossipcells.yaml",
@@ -30,6 +39,23 @@ fn with_unobserved_status(mut definition: CustomResourceDefinition) -> CustomRes
         schemas(&mut definition).filter_map(|schema| schema.properties.as_mut()?.get_mut("status"));
     for status in status {
         status.default = Some(JSON(serde_json::json!({"observedGeneration": -1})));
+    }
+    definition
+}
+
+/// When a server-side apply removes the last field of an object, the API server makes the object
+/// null, although the manifest says `{}`. An atomic object is replaced as a whole instead.
+fn with_atomic_objects(mut definition: CustomResourceDefinition) -> CustomResourceDefinition {
+    for schema in schemas(&mut definition) {
+        for [parent, name] in MEANINGFUL_IF_EMPTY {
+            let mut path = ["spec", parent, name].into_iter();
+            let object = path.try_fold(&mut *schema, |object, field| {
+                object.properties.as_mut()?.get_mut(field)
+            });
+            if let Some(object) = object {
+                object.x_kubernetes_map_type = Some("atomic".into());
+            }
+        }
     }
     definition
 }

@@ -38,7 +38,8 @@ pub struct AgentSpec {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub resources: Option<AgentResources>,
 
-    /// Only nodes with these labels run an agent. Unset is every Linux node.
+    /// Only nodes with these labels run an agent. Unset is every Linux node. The agent of a node
+    /// that no longer matches is deleted at once, and the pods there lose their slots.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub node_selector: BTreeMap<String, String>,
 
