@@ -182,6 +182,17 @@ async fn a_paused_cluster_is_left_alone(test_cluster: &TestCluster) -> Result<()
     let message = condition(test_cluster, "kept", "Reconciling", "SpecNotApplied").await?;
     println!("  {message}");
     ensure!(message.contains("DaemonSet kept-agent"), "{message}");
+    // The next leader has applied nothing, and must still know what waits. A further change shows
+    // that the status is its own.
+    let operators = test_cluster.operator_pods().await?;
+    test_cluster.keep_operators_down(&operators).await?;
+    let mut next = spec(true);
+    next["cells"] = json!({"maxMembers": 100});
+    test_cluster.apply_cluster("kept", &next).await?;
+    test_cluster.return_operators(&operators)?;
+    let message = condition(test_cluster, "kept", "Reconciling", "SpecNotApplied").await?;
+    let is_right = message.contains("DaemonSet kept-agent") && !message.contains("Service");
+    ensure!(is_right, "{message}");
     let set = get(test_cluster, "daemonset", "kept-agent").await?;
     ensure!(set.pointer(surge) == Some(&json!("10%")), "{set}");
     test_cluster.apply_cluster("kept", &spec(false)).await?;

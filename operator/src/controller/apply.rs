@@ -195,10 +195,12 @@ async fn apply_all(
             .map(|cached| (cached.version(), || cached.object()));
         let judgement = memory.judge(child, cached, Instant::now());
         if cluster.is_paused() {
-            if memory.knows(child) && judgement != Judgement::Sound {
-                applied
+            match waits(context, id, child, &judgement, memory).await {
+                Ok(false) => {}
+                Ok(true) => applied
                     .paused
-                    .push(format!("{} {}", child.kind, child.name));
+                    .push(format!("{} {}", child.kind, child.name)),
+                Err(error) => applied.error = Some(classify(id, &error, child, overrides)),
             }
             continue;
         }
@@ -217,6 +219,26 @@ async fn apply_all(
         }
     }
     applied
+}
+
+/// Whether a child of a paused cluster differs from what the spec asks for. An operator that has
+/// begun to lead during the pause has never applied the child, and asks the API server.
+async fn waits(
+    context: &Context,
+    id: &ClusterId,
+    child: &Child,
+    judgement: &Judgement,
+    memory: &mut Memory,
+) -> Result<bool, ApplyError> {
+    if memory.knows(child) {
+        return Ok(*judgement != Judgement::Sound);
+    }
+    let target = Target::new(&context.client, &context.tenure, id, child);
+    let stored = target.if_up_to_date().await?;
+    if let Some(stored) = &stored {
+        memory.applied(child, stored);
+    }
+    Ok(stored.is_none())
 }
 
 /// `drift` names the field in which the cache differs from what was applied, if it does.

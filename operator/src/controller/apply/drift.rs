@@ -93,7 +93,8 @@ impl Memory {
         let difference = match cached {
             Some((version, _)) if applied.sound_at.as_deref() == Some(version) => None,
             Some((version, object)) => {
-                let difference = first_difference(&applied.ours, &part(&desired.object, &object()));
+                let found = part(&desired.object, &with_type(object(), desired));
+                let difference = first_difference(&applied.ours, &found);
                 if difference.is_none() {
                     applied.sound_at = Some(version.to_owned());
                 }
@@ -191,6 +192,16 @@ impl Corrected {
         let interval = CORRECTION_INTERVAL * (1 << self.before.min(DOUBLINGS_MAX));
         interval.saturating_sub(now.saturating_duration_since(self.last))
     }
+}
+
+/// The items of a list do not name their type. So until a child changes, it has none in a cache
+/// that was filled after the child was made, as that of a new operator.
+fn with_type(mut cached: Value, child: &Child) -> Value {
+    if let Some(fields) = cached.as_object_mut() {
+        fields.insert("apiVersion".into(), child.api_version.into());
+        fields.insert("kind".into(), child.kind.into());
+    }
+    cached
 }
 
 /// The part of a stored object that the operator owns: the fields of `desired`, with lists as a

@@ -28,6 +28,13 @@ impl From<CallError> for ApplyError {
     }
 }
 
+/// Whether the API server stores the outcome of a patch.
+#[derive(Clone, Copy, PartialEq)]
+enum Run {
+    Real,
+    Dry,
+}
+
 /// The place of one child in the API server.
 pub struct Target<'a> {
     api: Api<DynamicObject>,
@@ -72,24 +79,54 @@ impl<'a> Target<'a> {
             } else if let Some(ours) = ours {
                 // Server-side apply never removes what another manager has added to a list, and a
                 // port whose number was changed is such an addition.
-                live = Some(self.patch(Patch::Merge(ours)).await?);
+                live = Some(self.patch(Patch::Merge(ours), Run::Real).await?);
             }
         }
-        let scaled = with_live_replicas(child, live.as_ref());
-        let object = scaled.as_ref().unwrap_or(&child.object);
-        let mut stored = match (
-            self.patch(Patch::Apply(object)).await,
-            child.object_for_older(),
-        ) {
-            (Err(error), Some(older)) if matches!(error.code(), Some(400 | 422)) => {
-                self.patch(Patch::Apply(&older)).await?
-            }
-            (result, _) => result?,
-        };
+        let mut stored = self.offer(live.as_ref(), Run::Real).await?;
         if let Some(patch) = without_update(&stored) {
-            stored = self.patch(Patch::Merge(&patch)).await?;
+            stored = self.patch(Patch::Merge(&patch), Run::Real).await?;
         }
         Ok(to_value(&stored))
+    }
+
+    /// The child as it is stored, if an apply would leave it so. The API server tries that without
+    /// storing anything, because only it knows its defaults, and which fields an apply removes.
+    pub async fn if_up_to_date(&self) -> Result<Option<Value>, ApplyError> {
+        let Some(mut live) = self.get().await? else {
+            return Ok(None);
+        };
+        let mut tried = match self.offer(Some(&live), Run::Dry).await {
+            Err(error) if matches!(error.code(), Some(400 | 422)) => return Ok(None),
+            tried => tried?,
+        };
+        // Others may have written the status since it was read.
+        for object in [&mut live, &mut tried] {
+            (
+                object.metadata.managed_fields,
+                object.metadata.resource_version,
+            ) = (None, None);
+            if let Some(fields) = object.data.as_object_mut() {
+                fields.remove("status");
+            }
+        }
+        Ok((live == tried).then(|| to_value(&live)))
+    }
+
+    /// Applies the child, or what an older API server takes in its place.
+    async fn offer(
+        &self,
+        live: Option<&DynamicObject>,
+        run: Run,
+    ) -> Result<DynamicObject, CallError> {
+        let scaled = with_live_replicas(self.child, live);
+        let object = scaled.as_ref().unwrap_or(&self.child.object);
+        let applied = self.patch(Patch::Apply(object), run).await;
+        match (applied, self.child.object_for_older()) {
+            (Err(error), Some(older)) if matches!(error.code(), Some(400 | 422)) => {
+                self.patch(Patch::Apply(&older), run).await
+            }
+            (result, _) => result,
+        }
     }
 
     /// Deletes the object with that UID, and everything that it owns.
@@ -120,9 +157,10 @@ impl<'a> Target<'a> {
         }
     }
 
-    async fn patch(&self, patch: Patch<&Value>) -> Result<DynamicObject, CallError> {
+    async fn patch(&self, patch: Patch<&Value>, run: Run) -> Result<DynamicObject, CallError> {
         let mut parameters = PatchParams::apply(FIELD_MANAGER);
         parameters.force = matches!(patch, Patch::Apply(_));
+        parameters.dry_run = run == Run::Dry;
         call::write(
             self.tenure,
             self.api.patch(&self.child.name, &parameters, &patch),

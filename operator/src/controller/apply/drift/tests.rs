@@ -72,6 +72,19 @@ fn changed_fields_of_others_are_no_difference() {
 }
 
 #[test]
+fn an_item_of_a_list_is_sound_although_it_names_no_type() {
+    let (mut desired, mut applied) = (desired(), stored());
+    for object in [&mut desired.object, &mut applied] {
+        object["apiVersion"] = json!("v1");
+        object["kind"] = json!("Service");
+    }
+    let mut memory = Memory::default();
+    memory.applied(&desired, &applied);
+    let judgement = memory.judge(&desired, Some(("7", stored)), Instant::now());
+    assert_eq!(judgement, Judgement::Sound);
+}
+
+#[test]
 fn a_difference_in_our_own_fields_is_suspect() {
     let cases = [
         ("/spec/ports/0/port", json!(80), "spec.ports"),
