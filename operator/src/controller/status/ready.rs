@@ -63,7 +63,10 @@ fn slots_served(
             "no record says who owns the slots, see the condition Frozen".to_owned(),
         ),
         CellPhase::NoOwners => {
-            if let Some(why) = owners_missing(cluster, known, cell) {
+            // Without agents, nothing about the pods is the cause.
+            let has_agents = known.missing.absent.nowhere.is_none()
+                && cell.members.iter().any(|member| !member.failed);
+            if has_agents && let Some(why) = owners_missing(cluster, known, cell) {
                 return ConditionState::no(reasons::NO_OWNERS, format!("no pod owns slots; {why}"));
             }
             let why = why().unwrap_or_else(|| causes::see_pods(cluster));

@@ -34,6 +34,23 @@ fn bootstrapping() -> CellStatus {
 }
 
 #[test]
+fn without_members_the_selected_pods_are_not_blamed() {
+    let (mut cell, rollout) = (cell(), Rollout::default());
+    cell.phase = CellPhase::NoOwners;
+    let selection = crate::inventory::owners::Selection::default();
+    let ready = |cell: &CellStatus| {
+        let known = Known {
+            selection: Some(&selection),
+            ..known(Some(cell), None, &rollout)
+        };
+        shown(types::READY, &known, 5)
+    };
+    assert!(ready(&cell).contains("no pod owns slots"));
+    cell.members.clear();
+    assert!(ready(&cell).contains("no agent is a member"));
+}
+
+#[test]
 fn a_cluster_that_does_not_start_names_the_cause_and_the_next_command() {
     let (cell, rollout) = (bootstrapping(), Rollout::default());
     let reported = |missing: &Missing| {
