@@ -62,7 +62,7 @@ pub enum PodOverridesError {
 ///
 /// # Errors
 /// If the overrides cannot be parsed, or touch a field that the mesh depends on.
-pub(super) fn merge(template: Value, overrides: &Value) -> Result<Value, PodOverridesError> {
+pub(super) fn merge(mut template: Value, overrides: &Value) -> Result<Value, PodOverridesError> {
     const ROOT: &str = "podOverrides";
     refuse(&template, overrides, ROOT)?;
     let parsed = parse(overrides, ROOT)?;
@@ -74,9 +74,33 @@ pub(super) fn merge(template: Value, overrides: &Value) -> Result<Value, PodOver
     if let Some(path) = lost(overrides, &back, ROOT.to_owned()) {
         return Err(PodOverridesError::Unknown { path });
     }
+    remove_replaced_handlers(&mut template, overrides);
     let mut merged: PodTemplateSpec = serde_json::from_value(template).map_err(malformed)?;
     merged.merge_from(parsed);
     serde_json::to_value(&merged).map_err(malformed)
+}
+
+/// A probe has exactly one handler, so one of another type replaces the template's `httpGet`.
+fn remove_replaced_handlers(template: &mut Value, overrides: &Value) {
+    const CONTAINERS: &str = "/spec/containers";
+    let given = overrides.pointer(CONTAINERS).and_then(Value::as_array);
+    let ours = template
+        .pointer_mut(CONTAINERS)
+        .and_then(Value::as_array_mut);
+    for container in ours.into_iter().flatten() {
+        let mut given = given.into_iter().flatten();
+        let Some(given) = given.find(|given| given.get("name") == container.get("name")) else {
+            continue;
+        };
+        for (name, probe) in fields(given).filter(|(name, _)| name.ends_with("Probe")) {
+            let is_set = |handler| probe.get(handler).is_some_and(Value::is_object);
+            if ["exec", "grpc", "tcpSocket"].into_iter().any(is_set)
+                && let Some(Value::Object(probe)) = container.get_mut(name)
+            {
+                probe.remove("httpGet");
+            }
+        }
+    }
 }
 
 /// Parses overrides. The parser does not say where it failed, so each field is tried alone.

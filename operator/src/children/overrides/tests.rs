@@ -35,6 +35,23 @@ fn empty_overrides_change_nothing() {
 }
 
 #[test]
+fn a_handler_of_another_type_replaces_that_of_a_probe() {
+    let ours = json!({"httpGet": {"port": 7403}, "periodSeconds": 10});
+    let merged = |given| {
+        let merged = merge(
+            agent("livenessProbe", ours.clone()),
+            &agent("livenessProbe", given),
+        );
+        merged.unwrap()["spec"]["containers"][0]["livenessProbe"].clone()
+    };
+    assert_eq!(
+        merged(json!({"tcpSocket": {"port": 7403}})),
+        json!({"tcpSocket": {"port": 7403}, "periodSeconds": 10})
+    );
+    assert_eq!(merged(json!({"periodSeconds": 10})), ours);
+}
+
+#[test]
 fn overrides_are_merged_by_name() {
     let overrides = json!({
         "metadata": {"labels": {"team": "x"}, "annotations": {"a": "b"}},
