@@ -6,6 +6,10 @@ use anyhow::{Result, bail};
 
 /// Pause between two checks.
 const PAUSE: Duration = Duration::from_millis(50);
+/// After this time a check comes no sooner than each [`LATE_PAUSE`]. Most checks ask the API
+/// server, and those of long waits would take much of the CPU.
+const LONG_WAIT: Duration = Duration::from_secs(5);
+const LATE_PAUSE: Duration = Duration::from_millis(250);
 /// Pause between two checks that start a program.
 const LONG_PAUSE: Duration = Duration::from_millis(400);
 /// How often a waiting program prints what it waits for.
@@ -33,7 +37,7 @@ where
     poll(what, deadline, LONG_PAUSE, check).await
 }
 
-async fn poll<T, F>(what: &str, deadline: Duration, pause: Duration, mut check: F) -> Result<T>
+async fn poll<T, F>(what: &str, deadline: Duration, mut pause: Duration, mut check: F) -> Result<T>
 where
     F: AsyncFnMut() -> Result<Option<T>>,
 {
@@ -56,6 +60,9 @@ where
                 print_at.as_secs()
             );
             print_at += PRINT_PERIOD;
+        }
+        if begun.elapsed() > LONG_WAIT {
+            pause = pause.max(LATE_PAUSE);
         }
         // On a busy machine checks are slow, and must leave the CPU to what they wait for.
         tokio::time::sleep(asked.elapsed().clamp(pause, LONG_PAUSE)).await;

@@ -88,27 +88,40 @@ async fn renew(host: &Host) -> Result<()> {
         },
     });
     let lease: Lease = serde_json::from_value(lease)?;
-    match leases.create(&PostParams::default(), &lease).await {
-        Err(kube::Error::Api(error)) if error.code == 409 => {
-            let patch = Patch::Merge(json!({"spec": lease.spec}));
-            leases
-                .patch(&host.node, &PatchParams::default(), &patch)
-                .await?;
+    let patch = Patch::Merge(json!({"spec": lease.spec}));
+    match leases
+        .patch(&host.node, &PatchParams::default(), &patch)
+        .await
+    {
+        Err(kube::Error::Api(error)) if error.code == 404 => {
+            leases.create(&PostParams::default(), &lease).await?;
         }
         result => drop(result?),
     }
     Ok(())
 }
 
+async fn is_ready(host: &Host) -> Result<bool> {
+    let nodes: Api<Node> = Api::all(host.client.clone());
+    let status = nodes.get(&host.node).await?.status.unwrap_or_default();
+    let mut conditions = status.conditions.iter().flatten();
+    Ok(conditions.any(|condition| condition.type_ == "Ready" && condition.status == "True"))
+}
+
 pub(super) async fn heartbeat(host: Arc<Host>) {
+    let mut has_reported_boot = false;
     let mut ticks = tokio::time::interval(HEARTBEAT);
     loop {
         ticks.tick().await;
-        // Once the node controller has written Unknown, renewing the Lease alone does not make the
-        // node Ready again.
         let beat = async {
             renew(&host).await?;
-            report_ready(&host).await
+            // Like a kubelet it writes its status only when that is wrong: once the node controller
+            // has written Unknown, renewing the Lease alone does not make the node Ready again.
+            if !has_reported_boot || !is_ready(&host).await? {
+                report_ready(&host).await?;
+                has_reported_boot = true;
+            }
+            anyhow::Ok(())
         };
         if let Err(error) = beat.await {
             tracing::debug!(node = host.node, %error, "heartbeat");
