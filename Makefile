@@ -44,19 +44,14 @@ demo: ## watch SlotMesh on a real Kubernetes: install, shard a workload, kill, r
 	@$(CARGO) build --locked $(PROGRAMS) --no-default-features
 	@$(QUICK) demo $(if $(filter-out 0,$(KEEP)),--keep)
 
-test: ## what CI tests: format, lints, alerts, unit, property and simulator tests, scenarios; ends with what was skipped
-	@export SLOTMESH_SKIPS=$$(mktemp); trap 'rm "$$SLOTMESH_SKIPS"' EXIT; \
-	$(MAKE) --no-print-directory checks unit clients scenarios; code=$$?; \
-	if [ -s "$$SLOTMESH_SKIPS" ]; then echo; echo "Skipped, and so not tested:"; sort -u "$$SLOTMESH_SKIPS" | sed 's/^/  * /'; \
-	echo "This installs the programs that are missing:"; echo "  .ci/install"; \
-	[ "$$(id -u)" = 0 ] || echo "What needs root runs in a virtual machine or a privileged container, as root: .ci/run"; \
-	elif [ $$code = 0 ]; then echo "All passed, and nothing was skipped."; fi; exit $$code
+test: ## what CI tests: format, lints, alerts, unit, property and simulator tests, scenarios; ends with their times, and what was skipped
+	@.ci/test
 
 .PHONY: precheck test-long
 precheck: lint-python lint-js lint ## format, lints and unit tests: a few minutes with a warm build
 	PROPTEST_RNG_SEED=$(or $(SEED),36) $(CARGO) test --workspace --locked --all-features --lib
 
-# Nothing here depends on time, so .ci/run runs it beside the scenarios. Cargo's part comes last: it locks the target folder.
+# Nothing here depends on time, so `make test` runs it beside the scenarios. Cargo's part comes last: it locks the target folder.
 .PHONY: checks build-unit build-scenarios
 checks: lint-python lint-js rules dashboards test-install test-argocd lint ## the lints, and the tests of alerts, dashboards, `make install` and Argo CD's health check
 
@@ -110,16 +105,19 @@ lint-python: ## ruff and mypy (pip install ruff mypy)
 	else $(SKIP) "lints and types of Python, because ruff or mypy is missing"; fi
 
 .PHONY: lint-js bench-router
+# npm writes that file last, so an install that was broken off is repeated.
+NPM_TEST = { [ node_modules/.package-lock.json -nt package-lock.json ] || npm ci --ignore-scripts --no-audit --no-fund; } && npm test
 lint-js: ## ESLint and tsc (needs Node.js 20 and npm)
 	@if command -v npm >/dev/null; then for folder in examples/yjs e2e/clients/grpc e2e/clients/recipes; do \
-	(cd $$folder && npm ci --ignore-scripts --no-audit --no-fund && npm test) || exit 1; done; \
+	(cd $$folder && $(NPM_TEST)) || exit 1; done; \
 	else $(SKIP) "lints and types of JavaScript, because npm is missing"; fi
 
 build-unit:
 	$(CARGO) test --workspace --locked --all-features --no-run
 
 unit: ## unit, property and simulator tests (SEED=36 for the properties)
-	PROPTEST_RNG_SEED=$(or $(SEED),36) $(CARGO) test --workspace --locked --all-features
+	@# Many tests wait for a socket or a timer, so on two cores four threads are sooner done.
+	RUST_TEST_THREADS=$${RUST_TEST_THREADS:-$$(($$(nproc) + 2))} PROPTEST_RNG_SEED=$(or $(SEED),36) $(CARGO) test --workspace --locked --all-features
 
 clients: ## tests of the clients in Python and Go and of the examples; the conformance suite for all three clients
 	@if command -v python3 >/dev/null; then for folder in clients/python/tests examples/rooms examples/jobs; do \
@@ -144,7 +142,7 @@ test-argocd: ## tests of Argo CD's health check (needs lua5.1)
 	else $(SKIP) "tests of Argo CD's health check, because lua5.1 is missing"; fi
 
 dashboards: ## what the panels display, by Grafana's own library (needs Node.js 20 and npm)
-	@if command -v npm >/dev/null; then cd e2e/dashboards && npm ci --ignore-scripts --no-audit --no-fund && npm test; \
+	@if command -v npm >/dev/null; then cd e2e/dashboards && $(NPM_TEST); \
 	else $(SKIP) "tests of the dashboards, because npm is missing"; fi
 
 # The packages and features of `unit`: what that has compiled is not compiled again.
@@ -154,12 +152,17 @@ build-scenarios:
 	$(CARGO) build $(SCENARIOS) $(SCENARIO_PROGRAMS)
 	@$(QUICK) assets
 
-scenarios: build-scenarios ## scenarios on a real Kubernetes API, on three control planes at once
+scenarios: build-scenarios ## scenarios on a real Kubernetes API, on four control planes at once
 	$(CARGO) test $(SCENARIOS) --no-fail-fast
 
 test-long: build-scenarios ## what takes too long for CI: the scenarios that run only by name, then the demo beside eight busy loops
 	$(CARGO) test $(ON_PROCESS_NODES) -- --only-long
 	$(CARGO) test --locked --workspace --all-features --test busy_demo -- --nocapture
+
+.PHONY: test-changes
+test-changes: build-scenarios ## every change of the spec and every operation, on each kind of cluster, under work (ARGS=changes_cookies plays one kind, ROWS="router.cookie Drain" some rows, FROM=0.4.0 that version)
+	@$(if $(FROM),from=$$(e2e/released/build "$(FROM)" "$(TARGET)/releases") && SLOTMESH_UPGRADE_FROM=$$from) \
+	SLOTMESH_ROWS="$(ROWS)" $(CARGO) test $(ON_PROCESS_NODES) -- $(or $(ARGS),changes)
 
 test-upgrade: ## build the version or commit FROM, run each kind of cluster that it has, upgrade under work, and go back (ARGS="from_valkey" runs one)
 	@from=$$(e2e/released/build "$(FROM)" "$(TARGET)/releases") && $(CARGO) build $(ON_PROCESS_NODES) $(SCENARIO_PROGRAMS) && \
@@ -167,7 +170,7 @@ test-upgrade: ## build the version or commit FROM, run each kind of cluster that
 
 ON_PROCESS_NODES = --locked --workspace --all-features --test scenarios
 # Those that lean most on Kubernetes: schemas, policies, defaults, tokens, roll-outs, evictions. A word selects each name that has it.
-MAIN_SCENARIOS = api chart gitops children agents_killed drain kubectl_ rollout rooms router valkey_moves exclusive pods_refused \
+MAIN_SCENARIOS = api chart gitops children agents_killed drain kubectl_ rollout rooms router router_grpc router_load valkey_moves exclusive pods_refused \
 	other_release unauthorized across_cells two_of_three upgrade install_uninstall
 test-versions: ## the main scenarios on the oldest and the newest Kubernetes (VERSIONS="1.33" and ARGS="rooms" choose)
 	$(CARGO) build $(ON_PROCESS_NODES) $(SCENARIO_PROGRAMS)

@@ -4,6 +4,7 @@
 //!   schedule ─▶ faults ─▶ nodes, pods ─▶ pod, observers ─▶ history ─▶ checker, timeline
 //! ```
 
+pub mod changes;
 mod checker;
 mod faults;
 mod history;
@@ -98,7 +99,7 @@ async fn rounds(fixture: &mut Fixture, options: &Options, seed: u64) -> Result<b
 
     let begun = boot_seconds();
     let mut timeline = Timeline::new(seed, begun);
-    let mut schedule = Schedule::new(seed, &workloads);
+    let mut schedule = Schedule::new(seed, &workloads)?;
     let mut ledger = workloads.contains(&Workload::Store).then(Ledger::default);
     let mut excused = std::fs::File::create(output.join("excused.txt"))?;
     let (mut round, mut failed) = (0, 0);

@@ -2,6 +2,8 @@
 
 #[cfg(feature = "tools")]
 pub mod browser;
+#[cfg(feature = "tools")]
+pub mod cookie_jar;
 pub mod counters;
 #[cfg(feature = "tools")]
 pub mod jobs;

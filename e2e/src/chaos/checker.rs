@@ -1,5 +1,6 @@
 //! Judges a history by the promises. It knows nothing of maps, records or metrics, and does no I/O.
 
+pub mod changes;
 mod writes;
 
 use std::collections::BTreeMap;
@@ -23,7 +24,7 @@ const SETTLED_SECONDS: f64 = 420.0;
 /// How long a cluster may be Ready without any fault while nobody serves a key.
 const READY_LAG_SECONDS: f64 = 60.0;
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, serde::Deserialize)]
 pub enum Kind {
     TwoActors,
     TokenFell,
@@ -31,6 +32,9 @@ pub enum Kind {
     FalseStatus,
     WriteLost,
     KeyMissing,
+    RequestFailed,
+    SessionLost,
+    NotReady,
 }
 
 /// A broken promise.
@@ -104,7 +108,7 @@ fn all_served(history: &History, now: f64) -> Result<(), String> {
         successes(history).filter(|(operation, _)| operation.ended < now - QUIET_SECONDS)
     {
         let token = highest
-            .entry((operation.source.workload(), operation.key))
+            .entry((history.workload_of(operation.source), operation.key))
             .or_insert(0);
         *token = served.token.max(*token);
     }
@@ -113,7 +117,7 @@ fn all_served(history: &History, now: f64) -> Result<(), String> {
     for operation in operations.filter(|operation| operation.ended >= now - QUIET_SECONDS) {
         let about = |what: &str| format!("{:?}, key {}: {what}", operation.source, operation.key);
         let Served { pod, token } = operation.outcome.as_ref().map_err(|error| about(error))?;
-        let key = (operation.source.workload(), operation.key);
+        let key = (history.workload_of(operation.source), operation.key);
         if let Some(highest) = highest.get(&key).filter(|highest| *highest > token) {
             return Err(about(&format!("{pod} has token {token}, below {highest}")));
         }
@@ -210,7 +214,8 @@ fn falsely_ready(history: &History, since: f64) -> Option<String> {
         let ready = history
             .statuses
             .iter()
-            .filter(|status| status.workload == source.workload() && status.at >= since)
+            .filter(|status| Some(status.workload) == history.workload_of(source))
+            .filter(|status| status.at >= since)
             .map(|status| status.ready && status.operator_runs)
             .min()?;
         let silent = silent_key(history, source, since).filter(|_| ready)?;

@@ -191,6 +191,18 @@ async fn switch(
             )
             .await?;
         }
+        (
+            Fault::Change {
+                workload,
+                patch,
+                undo,
+            },
+            _,
+        ) => {
+            let (name, patch) = (workload.name(), if begins { patch } else { undo });
+            let command = ["patch", "gossip", name, "--type=merge", "-p", patch];
+            plane.kubectl(&command).await?;
+        }
         (Fault::Evict(..), true) => evict(plane, victim).await?,
         (Fault::Primaries(primaries), true) => {
             let patch = json!({"spec": {"owners": {"primaries": primaries}}});

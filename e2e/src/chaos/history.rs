@@ -14,7 +14,11 @@ use super::workloads::Workload;
 pub enum Source {
     /// A client of a router.
     Router,
-    /// The store, written by the pods behind the routers.
+    /// A client that asks any pod, and is sent on by the library there.
+    Library,
+    /// A visitor with cookies. Its key is a lane, in which one visitor follows the other.
+    Browser,
+    /// The store, written by pods in mode Affinity.
     Affinity,
     /// The store, written by pods under a lease.
     Exclusive,
@@ -22,25 +26,6 @@ pub enum Source {
     Valkey,
     /// A client of Valkey with replicas and disks.
     Store,
-}
-
-impl Source {
-    pub const ALL: [Self; 5] = [
-        Self::Router,
-        Self::Affinity,
-        Self::Exclusive,
-        Self::Valkey,
-        Self::Store,
-    ];
-
-    pub fn workload(self) -> Workload {
-        match self {
-            Self::Router | Self::Affinity => Workload::Routed,
-            Self::Exclusive => Workload::Exclusive,
-            Self::Valkey => Workload::Valkey,
-            Self::Store => Workload::Store,
-        }
-    }
 }
 
 /// A request, or a piece of work that a pod wrote to the store.
@@ -151,8 +136,14 @@ impl History {
 
     /// The observers of the workloads that run.
     pub fn sources(&self) -> impl Iterator<Item = Source> {
-        let all = Source::ALL.into_iter();
-        all.filter(|source| self.workloads.contains(&source.workload()))
+        let workloads = self.workloads.iter();
+        workloads.flat_map(|workload| workload.sources()).copied()
+    }
+
+    /// No two workloads with the same kind of observer run together.
+    pub fn workload_of(&self, source: Source) -> Option<Workload> {
+        let mut workloads = self.workloads.iter().copied();
+        workloads.find(|workload| workload.sources().contains(&source))
     }
 
     /// A round ends with each key at its highest token, so its last seconds are all that the next

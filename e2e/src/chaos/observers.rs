@@ -1,5 +1,6 @@
 //! Gathers the history: runs the clients, reads the store, and follows pods and statuses.
 
+mod browsers;
 mod clients;
 mod store;
 
@@ -35,10 +36,11 @@ const QUEUED_EVENTS: usize = 200_000;
 #[derive(Clone, Debug)]
 pub struct Pod {
     pub name: String,
+    /// Its ID. Process nodes have none.
     pub container: String,
     pub address: IpAddr,
     /// Whether a Service would send requests to the pod.
-    ready: bool,
+    pub ready: bool,
 }
 
 impl Pod {
@@ -51,7 +53,7 @@ impl Pod {
             conditions.any(|condition| condition.type_ == "Ready" && condition.status == "True");
         Some(Self {
             name: pod.name_any(),
-            container: container.container_id.clone()?,
+            container: container.container_id.clone().unwrap_or_default(),
             address: status.pod_ip.as_ref()?.parse().ok()?,
             ready: ready && pod.metadata.deletion_timestamp.is_none(),
         })
@@ -163,7 +165,17 @@ impl Observers {
 fn spawn_clients(tasks: &mut JoinSet<()>, shared: &Shared, workload: Workload) {
     let keys = keys().into_iter().enumerate();
     match workload {
-        Workload::Routed => {
+        Workload::Library => {
+            for (key, name) in keys {
+                tasks.spawn(clients::library(shared.clone(), key, name));
+            }
+        }
+        Workload::Cookies => {
+            for (lane, _) in keys {
+                tasks.spawn(browsers::visit(shared.clone(), lane));
+            }
+        }
+        Workload::Router | Workload::Routed => {
             for (key, name) in keys {
                 for router in 0..ROUTERS {
                     tasks.spawn(clients::routed(shared.clone(), router, key, name.clone()));

@@ -2,11 +2,14 @@
 
 use std::net::IpAddr;
 
+use anyhow::Result;
 use rand::seq::{IndexedRandom, SliceRandom};
 use rand::{RngExt, SeedableRng};
 use rand_pcg::Pcg64Mcg;
 use serde::Serialize;
+use serde_json::{Value, json};
 
+use super::changes::fields;
 use super::workloads::{Workload, node_count};
 
 const FAULTS_A_ROUND: usize = 7;
@@ -86,6 +89,12 @@ pub enum Fault {
     LateVolume(u8),
     /// No new agent starts on the node of a primary of `store`.
     LateAgent(u8),
+    /// A merge patch from the table of `make test-changes`, and the one that takes it back.
+    Change {
+        workload: Workload,
+        patch: String,
+        undo: String,
+    },
     /// The keys of all clusters are rotated. That takes minutes, and so meets further rounds.
     RotateKeys,
     OperatorsAway,
@@ -117,6 +126,7 @@ impl Fault {
             Self::DeleteVolume(_) => "volume deleted",
             Self::LateVolume(_) => "volume late",
             Self::LateAgent(_) => "agent late",
+            Self::Change { .. } => "change of a field",
             Self::RotateKeys => "key rotation",
             Self::OperatorsAway => "operators away",
             Self::ApiServerAway { .. } => "API server away",
@@ -139,6 +149,7 @@ impl Fault {
                 | Self::DeleteVolume(_)
                 | Self::LateVolume(_)
                 | Self::LateAgent(_)
+                | Self::Change { .. }
                 | Self::RotateKeys
                 | Self::OperatorsAway
         )
@@ -170,11 +181,31 @@ pub struct Schedule {
     maintenance: Vec<Fault>,
     /// For slow calls. It is a generator of its own, so that they change no other fault of a seed.
     latency: Pcg64Mcg,
+    /// The changes of fields that these workloads can have. Each round of faults draws from them.
+    fields: Vec<Fault>,
+}
+
+fn changes_of_fields(workloads: &[Workload]) -> Result<Vec<Fault>> {
+    let mut changes = Vec::new();
+    for field in fields::all()? {
+        let Some(workload) = field.in_chaos().filter(|kind| workloads.contains(kind)) else {
+            continue;
+        };
+        let usual = workload.spec()?;
+        let of_spec = |patch: Value| json!({"spec": patch}).to_string();
+        changes.extend(field.patches().map(|patch| Fault::Change {
+            workload,
+            undo: of_spec(fields::undoing(&patch, &usual)),
+            patch: of_spec(patch),
+        }));
+    }
+    Ok(changes)
 }
 
 impl Schedule {
-    pub fn new(seed: u64, workloads: &[Workload]) -> Self {
-        Self {
+    pub fn new(seed: u64, workloads: &[Workload]) -> Result<Self> {
+        Ok(Self {
+            fields: changes_of_fields(workloads)?,
             workloads: workloads.into(),
             nodes: node_count(workloads),
             rounds: 0,
@@ -183,7 +214,7 @@ impl Schedule {
             random: Pcg64Mcg::seed_from_u64(seed),
             deck: Vec::new(),
             latency: Pcg64Mcg::seed_from_u64(!seed),
-        }
+        })
     }
 
     pub fn round(&mut self) -> Vec<Timed> {
@@ -211,6 +242,7 @@ impl Schedule {
             faults.push(Fault::Freeze(SERVERS, self.random.random()));
             faults.extend(self.changes(1));
         }
+        faults.extend(self.fields.choose(&mut self.random).cloned());
         let mut round: Vec<Timed> = faults.into_iter().map(|fault| self.timed(fault)).collect();
         // An API server is slow just when nodes fail, so in every second round it is slow
         // throughout.
@@ -388,7 +420,7 @@ mod tests {
     use super::*;
 
     fn rounds(seed: u64, workloads: &[Workload], count: usize) -> Vec<Vec<Timed>> {
-        let mut schedule = Schedule::new(seed, workloads);
+        let mut schedule = Schedule::new(seed, workloads).unwrap();
         (0..count).map(|_| schedule.round()).collect()
     }
 
@@ -401,7 +433,7 @@ mod tests {
             let faults = Vec::from_iter(faults(seed).into_iter().map(|timed| timed.fault));
             assert_eq!(
                 BTreeSet::from_iter(faults.iter().map(Fault::name)).len(),
-                22
+                23
             );
             let freezes_server = |fault: &&Fault| matches!(fault, Fault::Freeze(SERVERS, _));
             assert!(faults.iter().filter(freezes_server).count() >= 3);
@@ -440,7 +472,7 @@ mod tests {
 
     #[test]
     fn nothing_needs_the_api_server_while_it_is_away() {
-        let mut schedule = Schedule::new(1, &Workload::ALL);
+        let mut schedule = Schedule::new(1, &Workload::ALL).unwrap();
         for _ in 0..200 {
             let round = schedule.round();
             let outage = api_outage(&round).unwrap_or_default();

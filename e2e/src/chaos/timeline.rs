@@ -128,6 +128,8 @@ impl fmt::Display for Timeline {
             y += SOURCE_ROW;
             let name = match source {
                 Source::Router => "routed: requests",
+                Source::Library => "library: requests",
+                Source::Browser => "cookies: requests",
                 Source::Affinity => "routed: writes of owners",
                 Source::Exclusive => "Exclusive: work",
                 Source::Valkey => "Valkey: requests",

@@ -5,7 +5,7 @@ use std::ops::RangeInclusive;
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 
-use anyhow::Result;
+use anyhow::{Context, Result};
 use k8s_openapi::api::apps::v1::StatefulSet;
 use kube::Api;
 use serde::{Deserialize, Serialize};
@@ -14,9 +14,11 @@ use slotmesh_api::GossipCell;
 use slotmesh_api::names;
 use slotmesh_map::slot::SLOT_COUNT;
 
+use super::history::Source;
 use crate::cluster::chart::{CHART, OPERATOR_NAMESPACE, RELEASE};
 use crate::cluster::control_plane::ControlPlane;
 use crate::cluster::test_cluster::{NAMESPACE, TestCluster};
+use crate::host::released;
 use crate::workloads::{valkey, wide};
 
 pub const NODES: u8 = wide::NODES;
@@ -25,35 +27,85 @@ pub const KEYS: usize = 24;
 pub const ROUTERS: usize = 2;
 pub(super) const PORT: u16 = 8080;
 /// A file that all nodes share. No network cut hides from it what a pod does.
-pub(super) const STORE: &str = "/store";
+const STORE: &str = "/store";
+/// Below this path a pod asks the library who owns the key that follows.
+pub(super) const LIBRARY_PATH: &str = "/library/";
+/// Here a pod answers with events that never end.
+pub(super) const STREAM_PATH: &str = "/shop/events";
+/// Process nodes run the program `slotmesh-e2e` for this image.
+pub(super) const HARNESS_IMAGE: &str = "slotmesh/slotmesh-e2e";
 /// Slower than the default, because all agents share one machine.
 const HEARTBEAT_MILLISECONDS: u32 = 500;
 
+/// A kind of cluster, with pods and clients.
 #[derive(
     Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, clap::ValueEnum,
 )]
 pub enum Workload {
+    /// Pods behind routers, in two cells.
     Routed,
+    /// Pods that work under leases.
     Exclusive,
+    /// A Valkey cache.
     Valkey,
     /// Valkey with replicas and disks.
     Store,
+    /// Pods that find the owners with the library.
+    #[value(skip)]
+    Library,
+    /// Pods behind routers, in one cell.
+    #[value(skip)]
+    Router,
+    /// Browsers with the routers' cookies, and `keepSlotsInUse`.
+    #[value(skip)]
+    Cookies,
+}
+
+/// The nodes on which pods run this very program.
+pub(super) enum Place {
+    Containers { program: PathBuf, store: PathBuf },
+    ProcessNodes { store: PathBuf },
 }
 
 impl Workload {
-    pub const ALL: [Self; 4] = [Self::Routed, Self::Exclusive, Self::Valkey, Self::Store];
+    /// Those that `make chaos` runs.
+    pub(super) const ALL: [Self; 4] = [Self::Routed, Self::Exclusive, Self::Valkey, Self::Store];
 
     /// The name of its GossipCluster, and the label `app` of its pods.
-    pub fn name(self) -> &'static str {
+    pub(super) fn name(self) -> &'static str {
         match self {
             Self::Routed => "routed",
             Self::Exclusive => "exclusive",
             Self::Valkey => valkey::NAME,
             Self::Store => valkey::store::NAME,
+            Self::Library => "library",
+            Self::Router => "proxied",
+            Self::Cookies => "shop",
         }
     }
 
-    pub fn controller(self) -> String {
+    pub(super) fn named(name: &str) -> Result<Self> {
+        let mut kinds = super::changes::KINDS.into_iter();
+        let found = kinds.find(|kind| kind.name() == name);
+        found.context("no workload has that name")
+    }
+
+    pub(super) fn sources(self) -> &'static [Source] {
+        match self {
+            Self::Routed | Self::Router => &[Source::Router, Source::Affinity],
+            Self::Exclusive => &[Source::Exclusive],
+            Self::Valkey => &[Source::Valkey],
+            Self::Store => &[Source::Store],
+            Self::Library => &[Source::Library, Source::Affinity],
+            Self::Cookies => &[Source::Browser, Source::Affinity],
+        }
+    }
+
+    pub(super) fn has_routers(self) -> bool {
+        matches!(self, Self::Routed | Self::Router | Self::Cookies)
+    }
+
+    pub(super) fn controller(self) -> String {
         match self {
             Self::Valkey | Self::Store => format!("statefulset/{}", self.name()),
             _ => format!("deployment/{}", self.name()),
@@ -61,16 +113,17 @@ impl Workload {
     }
 
     /// The number of nodes with its agents. Only the workload with two cells needs all of them.
-    pub fn nodes(self) -> RangeInclusive<u8> {
+    pub(super) fn nodes(self) -> RangeInclusive<u8> {
         match self {
             Self::Routed => 1..=NODES,
             Self::Exclusive => 1..=5,
             Self::Valkey => 6..=NODES,
             Self::Store => 1..=4,
+            Self::Library | Self::Router | Self::Cookies => 1..=3,
         }
     }
 
-    pub fn cells(self) -> usize {
+    pub(super) fn cells(self) -> usize {
         if self == Self::Routed { 2 } else { 1 }
     }
 
@@ -78,66 +131,126 @@ impl Workload {
         json!({self.name(): "true"})
     }
 
-    fn cluster(self) -> Value {
+    /// The spec of its GossipCluster.
+    pub(super) fn spec(self) -> Result<Value> {
         let owners = json!({"selector": {"matchLabels": {"app": self.name()}}, "port": PORT});
+        let router = json!({"key": {"pathSegment": 1}, "replicas": ROUTERS});
         let mut spec = match self {
-            Self::Routed => json!({
+            Self::Library => json!({"owners": owners}),
+            Self::Router => json!({"owners": owners, "router": router}),
+            Self::Routed => {
+                json!({"owners": owners, "router": router, "cells": {"maxMembers": NODES - 1}})
+            }
+            Self::Cookies => json!({
                 "owners": owners,
-                "cells": {"maxMembers": NODES - 1},
-                "router": {"key": {"pathSegment": 1}, "replicas": ROUTERS},
+                "router": {"key": {"cookie": "route"}, "missingKey": "Assign", "replicas": ROUTERS},
+                "balancing": {"keepSlotsInUse": {"idleSeconds": 600}},
             }),
             Self::Exclusive => json!({"owners": owners, "ownership": {"mode": "Exclusive"}}),
-            Self::Valkey | Self::Store => json!({}),
+            Self::Valkey | Self::Store => {
+                let cluster = self.sample()?.into_iter().find(is_cluster);
+                let spec = cluster.and_then(|cluster| cluster.get("spec").cloned());
+                spec.context("the sample has no GossipCluster")?
+            }
         };
-        if let Some(spec) = spec.as_object_mut() {
-            let health = json!({"heartbeatIntervalMilliseconds": HEARTBEAT_MILLISECONDS});
-            let agent =
-                json!({"nodeSelector": self.node_selector(), "update": {"maxSurge": "30%"}});
-            spec.extend([("health".into(), health), ("agent".into(), agent)]);
-        }
-        spec
+        let agents = json!({
+            "health": {"heartbeatIntervalMilliseconds": HEARTBEAT_MILLISECONDS},
+            "agent": {"nodeSelector": self.node_selector(), "update": {"maxSurge": "30%"}},
+        });
+        json_patch::merge(&mut spec, &agents);
+        Ok(spec)
     }
 
-    /// Its pods run this very program, with this machine's libraries.
-    fn deployment(self, replicas: u8, program: &Path, store: &Path) -> Value {
+    /// All its objects but the GossipCluster.
+    pub(super) fn objects(self, place: &Place) -> Result<Vec<Value>> {
+        let mut objects = match self {
+            Self::Valkey | Self::Store => self.sample()?,
+            _ => vec![self.deployment(place)],
+        };
+        objects.retain(|object| !is_cluster(object));
+        for object in &mut objects {
+            if let Some(pod) = object.pointer_mut("/spec/template/spec") {
+                json_patch::merge(pod, &json!({"nodeSelector": self.node_selector()}));
+            }
+        }
+        Ok(objects)
+    }
+
+    /// The objects of its sample. Where an earlier commit is tested, they are those of that commit.
+    fn sample(self) -> Result<Vec<Value>> {
+        let tree = released::folder();
+        let tree = tree.unwrap_or_else(|| Path::new(env!("CARGO_MANIFEST_DIR")).join(".."));
+        let file = match self {
+            Self::Store => "deploy/samples/valkey-replicas.yaml",
+            _ => "deploy/samples/valkey.yaml",
+        };
+        let text = std::fs::read_to_string(tree.join(file))?;
+        let objects = text.split("\n---\n").map(serde_saphyr::from_str);
+        Ok(objects.collect::<Result<_, _>>()?)
+    }
+
+    fn deployment(self, place: &Place) -> Value {
         let name = self.name();
         let selector = json!({"matchLabels": {"app": name}});
         let field =
             |name, path| json!({"name": name, "valueFrom": {"fieldRef": {"fieldPath": path}}});
         let url = format!("http://{}:{}", names::service(name), names::PORT_HTTP);
-        let container = json!({
+        let mut container = json!({
             "name": name,
-            "image": crate::cluster::images::PAUSE,
-            "command": ["/program", "chaos-pod", name],
             "env": [
                 {"name": "SLOTMESH_URL", "value": url},
                 field("POD_UID", "metadata.uid"),
                 field("POD_NAME", "metadata.name"),
+                field("POD_IP", "status.podIP"),
             ],
+            "ports": [{"name": "http", "containerPort": PORT}],
             "readinessProbe": {"tcpSocket": {"port": PORT}, "periodSeconds": 2},
-            "volumeMounts": [
-                {"name": "program", "mountPath": "/program", "readOnly": true},
-                {"name": "libraries", "mountPath": "/lib", "readOnly": true},
-                {"name": "store", "mountPath": STORE},
-            ],
         });
+        let (program, volumes) = match place {
+            Place::Containers { program, store } => (
+                json!({
+                    "image": crate::cluster::images::PAUSE,
+                    "command": ["/program", "chaos-pod", name, "--store", STORE],
+                    "volumeMounts": [
+                        {"name": "program", "mountPath": "/program", "readOnly": true},
+                        {"name": "libraries", "mountPath": "/lib", "readOnly": true},
+                        {"name": "store", "mountPath": STORE},
+                    ],
+                }),
+                json!([
+                    {"name": "program", "hostPath": {"path": program}},
+                    {"name": "libraries", "hostPath": {"path": "/lib"}},
+                    {"name": "store", "hostPath": {"path": store}},
+                ]),
+            ),
+            Place::ProcessNodes { store } => (
+                json!({
+                    "image": HARNESS_IMAGE,
+                    "args": ["chaos-pod", name, "--drain", "--store", store],
+                }),
+                json!([]),
+            ),
+        };
+        json_patch::merge(&mut container, &program);
+        let replicas = if self == Self::Routed { 6 } else { 4 };
         json!({
             "apiVersion": "apps/v1", "kind": "Deployment", "metadata": {"name": name},
             "spec": {"replicas": replicas, "selector": selector, "template": {
-                "metadata": {"labels": {"app": name}},
+                "metadata": {"labels": {"app": name, "tier": "work"}},
                 "spec": {
                     "automountServiceAccountToken": false,
-                    "nodeSelector": self.node_selector(),
                     "containers": [container],
-                    "volumes": [
-                        {"name": "program", "hostPath": {"path": program}},
-                        {"name": "libraries", "hostPath": {"path": "/lib"}},
-                        {"name": "store", "hostPath": {"path": store}},
-                    ],
+                    "volumes": volumes,
                 },
             }},
         })
     }
+}
+
+fn is_cluster(object: &Value) -> bool {
+    object
+        .get("kind")
+        .is_some_and(|kind| kind == "GossipCluster")
 }
 
 /// How many nodes these workloads need.
@@ -198,46 +311,18 @@ pub async fn install(test_cluster: &TestCluster, workloads: &[Workload]) -> Resu
         )
         .await?;
     }
-    for &workload in workloads {
-        let objects = match workload {
-            Workload::Valkey => sample(workload, valkey::MANIFEST)?,
-            Workload::Store => sample(workload, valkey::store::MANIFEST)?,
-            Workload::Routed | Workload::Exclusive => {
-                let cluster = workload.cluster();
-                test_cluster
-                    .apply_cluster(workload.name(), &cluster)
-                    .await?;
-                let replicas = if workload == Workload::Routed { 6 } else { 4 };
-                vec![workload.deployment(replicas, &program, &store)]
-            }
-        };
-        for object in objects {
+    let place = Place::Containers {
+        program,
+        store: store.clone(),
+    };
+    for workload in workloads {
+        let spec = workload.spec()?;
+        test_cluster.apply_cluster(workload.name(), &spec).await?;
+        for object in workload.objects(&place)? {
             apply(plane, &object).await?;
         }
     }
     Ok(store)
-}
-
-/// The objects of a sample, on the nodes of its workload.
-fn sample(workload: Workload, manifest: &str) -> Result<Vec<Value>> {
-    let mut objects = Vec::new();
-    for text in std::fs::read_to_string(manifest)?.split("\n---\n") {
-        let mut object: Value = serde_saphyr::from_str(text)?;
-        let (path, fields) = match object.get("kind").and_then(Value::as_str) {
-            Some("GossipCluster") => ("/spec", workload.cluster()),
-            _ => (
-                "/spec/template/spec",
-                json!({"nodeSelector": workload.node_selector()}),
-            ),
-        };
-        if let (Some(Value::Object(spec)), Value::Object(fields)) =
-            (object.pointer_mut(path), fields)
-        {
-            spec.extend(fields);
-        }
-        objects.push(object);
-    }
-    Ok(objects)
 }
 
 /// A scale-down can remove a server that is down, and so cannot hand its keys over. Its slots then

@@ -101,7 +101,7 @@ const SCENARIOS: [Scenario; 34] = [
     ("ingress_rollout", "HTTP, WebSocket and gRPC behind Traefik, while pods and routers are \
         replaced", Long, |s| Box::pin(ingress::rollout(s))),
     ("ingress_power_cut", "the same, while nodes with pods and with routers lose their power", Long, |s| Box::pin(ingress::power_cut(s))),
-    ("mcp", "the stock MCP client keeps its sessions with three pods", Short, |s| Box::pin(mcp::run(s))),
+    ("mcp", "the stock MCP client keeps its sessions with three pods", Long, |s| Box::pin(mcp::run(s))),
     ("tutorial", "the commands of docs/tutorial.md print what it says", Long, |s| Box::pin(tutorial::run(s))),
     ("firewall_udp", "UDP between nodes is dropped: a condition says so, and helm test fails", Long, |s| Box::pin(firewalls::udp(s))),
     ("firewall_probes", "the same when probes are rejected; no slot moves", Long, |s| Box::pin(firewalls::probes(s))),

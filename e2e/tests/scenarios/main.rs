@@ -1,5 +1,5 @@
 //! Scenarios on a real Kubernetes API. Each scenario prints its measurements.
-//! Arguments select scenarios by name; without arguments all run, on three test clusters at once
+//! Arguments select scenarios by name; without arguments all run, on four test clusters at once
 //! (`--test-clusters 1`: on one).
 
 #![allow(
@@ -16,6 +16,7 @@ mod api;
 mod api_down;
 mod backup_restored;
 mod baseline;
+mod changes;
 mod chart;
 mod children;
 mod clean;
@@ -87,6 +88,7 @@ use clap::error::ErrorKind;
 use clap::{CommandFactory, Parser};
 use futures::FutureExt;
 use futures::future::LocalBoxFuture;
+use slotmesh_e2e::chaos::changes::Workload;
 use slotmesh_e2e::cluster::assets::Assets;
 use slotmesh_e2e::cluster::test_cluster::TestCluster;
 use slotmesh_e2e::host::network::{self, Form};
@@ -142,22 +144,22 @@ const BUSY: &[Scenario] = &[
     ("split_killed", "operators are killed at each step of a split", |s| Box::pin(split_killed::run(s))),
     ("across_cells", "slots follow the pods to another cell, and cells merge, while operators are killed", |s| Box::pin(across_cells::run(s))),
     ("nodes_lost", "Kubernetes loses four of nine nodes, then a whole cell, which comes back", |s| Box::pin(nodes_lost::run(s))),
-    ("sessions_cells", "only when named: no session is reset across cells, by new agents, or by a silent router", |s| Box::pin(sessions_cells::run(s))),
-    ("failover_installed", "only when named: the chart brings and removes the cluster for all namespaces; memory with 50,000 pods", |s| Box::pin(failover_installed::run(s))),
-    ("recipes_socketio", "only when named, or by `recipes`: Socket.IO, as docs/recipes.md says", |s| Box::pin(recipes::run(s, "socketio"))),
-    ("recipes_sockjs", "only when named, or by `recipes`: SockJS, as docs/recipes.md says", |s| Box::pin(recipes::run(s, "sockjs"))),
-    ("recipes_gradio", "only when named, or by `recipes`: Gradio, as docs/recipes.md says", |s| Box::pin(recipes::run(s, "gradio"))),
-    ("recipes_shiny", "only when named, or by `recipes`: Shiny, as docs/recipes.md says", |s| Box::pin(recipes::run(s, "shiny"))),
-    ("recipes_bokeh", "only when named, or by `recipes`: Bokeh, as docs/recipes.md says", |s| Box::pin(recipes::run(s, "bokeh"))),
-    ("recipes_jupyter", "only when named, or by `recipes`: Jupyter kernels, as docs/recipes.md says", |s| Box::pin(recipes::run(s, "jupyter"))),
-    ("recipes_mcp", "only when named, or by `recipes`: MCP, as docs/recipes.md says", |s| Box::pin(recipes::run(s, "mcp"))),
-    ("recipes_tus", "only when named, or by `recipes`: tus, as docs/recipes.md says", |s| Box::pin(recipes::run(s, "tus"))),
-    ("recipes_hocuspocus", "only when named, or by `recipes`: Hocuspocus, as docs/recipes.md says", |s| Box::pin(recipes::run(s, "hocuspocus"))),
-    ("valkey_cures_password", "only when named, or by `valkey_cures`: a running store gets a password", |s| Box::pin(valkey::store::protection::password(s))),
-    ("valkey_cures_tls", "only when named, or by `valkey_cures`: a running store gets TLS", |s| Box::pin(valkey::store::protection::tls(s))),
-    ("valkey_cures_stranger", "only when named, or by `valkey_cures`: a stranger has a primary's address, before and after the servers get a user", |s| Box::pin(valkey::store::returns::stranger(s))),
-    ("valkey_cures_replicas", "only when named, or by `valkey_cures`: wrong settings of replicas, and a move into a full server", |s| Box::pin(valkey::store::settings::with_replicas(s))),
-    ("valkey_cures_cache", "only when named, or by `valkey_cures`: wrong settings of a Redis cache, a script, a wrong selector", |s| Box::pin(valkey::store::settings::without_replicas(s))),
+    ("sessions_cells", "no session is reset across cells, by new agents, or by a silent router", |s| Box::pin(sessions_cells::run(s))),
+    ("failover_installed", "the chart brings and removes the cluster for all namespaces; memory with 50,000 pods", |s| Box::pin(failover_installed::run(s))),
+    ("recipes_socketio", "Socket.IO, as docs/recipes.md says", |s| Box::pin(recipes::run(s, "socketio"))),
+    ("recipes_sockjs", "SockJS, as docs/recipes.md says", |s| Box::pin(recipes::run(s, "sockjs"))),
+    ("recipes_gradio", "Gradio, as docs/recipes.md says", |s| Box::pin(recipes::run(s, "gradio"))),
+    ("recipes_shiny", "Shiny, as docs/recipes.md says", |s| Box::pin(recipes::run(s, "shiny"))),
+    ("recipes_bokeh", "Bokeh, as docs/recipes.md says", |s| Box::pin(recipes::run(s, "bokeh"))),
+    ("recipes_jupyter", "Jupyter kernels, as docs/recipes.md says", |s| Box::pin(recipes::run(s, "jupyter"))),
+    ("recipes_mcp", "MCP, as docs/recipes.md says", |s| Box::pin(recipes::run(s, "mcp"))),
+    ("recipes_tus", "tus, as docs/recipes.md says", |s| Box::pin(recipes::run(s, "tus"))),
+    ("recipes_hocuspocus", "Hocuspocus, as docs/recipes.md says", |s| Box::pin(recipes::run(s, "hocuspocus"))),
+    ("valkey_cures_password", "a running store gets a password", |s| Box::pin(valkey::store::protection::password(s))),
+    ("valkey_cures_tls", "a running store gets TLS", |s| Box::pin(valkey::store::protection::tls(s))),
+    ("valkey_cures_stranger", "a stranger has a primary's address, before and after the servers get a user", |s| Box::pin(valkey::store::returns::stranger(s))),
+    ("valkey_cures_replicas", "wrong settings of replicas, and a move into a full server", |s| Box::pin(valkey::store::settings::with_replicas(s))),
+    ("valkey_cures_cache", "wrong settings of a Redis cache, a script, a wrong selector", |s| Box::pin(valkey::store::settings::without_replicas(s))),
     ("from_agents", "make test-upgrade: agents own the slots, in two cells", |s| Box::pin(from_commit::agents(s))),
     ("from_mixed", "make test-upgrade: agents of both commits in one cell die and join", |s| Box::pin(from_commit::mixed(s))),
     ("from_pods", "make test-upgrade: pods own the slots, under requests", |s| Box::pin(from_commit::pods(s))),
@@ -168,11 +170,19 @@ const BUSY: &[Scenario] = &[
     ("from_valkey_replicas", "make test-upgrade: the same with replicas and disks", |s| Box::pin(from_commit::servers(s, from_commit::Sample::Store))),
     ("two_leaders", "two operators both believe that they lead: one change, one map", |s| Box::pin(two_leaders::run(s))),
 ];
-/// Scenarios with a few agents that mostly wait, so that one more test cluster can run them beside
+/// Scenarios with a few agents that mostly wait, so that further test clusters can run them beside
 /// the busy ones. The long ones come first. Those that replace the installation come last, because
 /// `kubectl_only` leaves fields that a later `helm upgrade` would conflict with.
 #[rustfmt::skip]
 const QUIET: &[Scenario] = &[
+    ("changes_cookies", "make test-changes: browsers with cookies, and keepSlotsInUse", |s| Box::pin(changes::run(s, Workload::Cookies))),
+    ("changes_router", "make test-changes: pods behind routers", |s| Box::pin(changes::run(s, Workload::Router))),
+    ("changes_valkey_cache", "make test-changes: a Valkey cache", |s| Box::pin(changes::run(s, Workload::Valkey))),
+    ("changes_exclusive", "make test-changes: pods that work under leases", |s| Box::pin(changes::run(s, Workload::Exclusive))),
+    ("changes_valkey_store", "make test-changes: Valkey with replicas and disks", |s| Box::pin(changes::run(s, Workload::Store))),
+    ("changes_cells", "make test-changes: pods behind routers, in two cells", |s| Box::pin(changes::run(s, Workload::Routed))),
+    ("changes_library", "make test-changes: pods that use the library", |s| Box::pin(changes::run(s, Workload::Library))),
+    ("sampled_rows", "three rows of make test-changes, on a kind of cluster that SEED chooses", |s| Box::pin(changes::sample(s))),
     ("leaders", "the lead is handed over during a join; certificates expire while no operator leads", |s| Box::pin(leaders::run(s))),
     ("valkey_late", "a Valkey volume or agent is late after an adoption, a new installation, a scale to zero; a volume is lost", |s| Box::pin(valkey::store::late::disks(s))),
     ("valkey_replaced", "a former Valkey primary returns before its successor, or without nodes.conf: it takes no writes; a log is lost", |s| Box::pin(valkey::store::returns::replaced(s))),
@@ -218,16 +228,38 @@ const QUIET: &[Scenario] = &[
     ("namespace_gone", "a namespace with a cluster goes without any operator", |s| Box::pin(namespace_gone::run(s))),
     ("install_uninstall", "helm uninstall and install again; a deleted cluster leaves nothing", |s| Box::pin(install_uninstall::run(s))),
 ];
-/// Scenarios that take too long for every run: they run only when their whole name is given.
-/// An entry also stands for the scenarios whose names begin with it.
-const ONLY_BY_NAME: [&str; 4] = [
+/// Scenarios that take too long for every run: `make test-long` runs them, and so does their whole
+/// name. An entry also stands for the scenarios whose names begin with it.
+const ONLY_BY_NAME: &[&str] = &[
+    CHANGES,
+    "backup_restored",
     "failover_installed",
-    "sessions_cells",
+    "hung_webhook",
+    "key_rotation",
+    "load",
+    "namespace_gone",
+    "pace",
+    "pods_refused",
     "recipes",
+    "router_grpc",
+    "router_load",
+    "sessions_cells",
+    "split_killed",
+    "store_restored",
+    "valkey_cells",
     "valkey_cures",
+    "valkey_frozen",
+    "valkey_late",
+    "valkey_moves",
+    "valkey_node_removed",
 ];
-/// Scenarios that need nodes in network namespaces.
-const ISOLATED: [&str; 6] = [
+/// These have a target of their own, `make test-changes`.
+const CHANGES: &str = "changes";
+/// Scenarios that need nodes in network namespaces, by the beginnings of their names.
+const ISOLATED: [&str; 9] = [
+    CHANGES,
+    "sampled_rows",
+    "from_",
     "packet_loss",
     "valkey_cut_replica",
     "nodes_lost",
@@ -283,12 +315,15 @@ fn main() -> ExitCode {
 fn run_workers(arguments: &Arguments) -> Result<bool> {
     if arguments.list {
         for (name, description, _) in all() {
-            println!("{name:<20} {description}");
+            let is_long = ONLY_BY_NAME.iter().any(|entry| name.starts_with(entry));
+            let mark = if is_long { " (only by name)" } else { "" };
+            println!("{name:<20} {description}{mark}");
         }
         return Ok(true);
     }
     let scenarios = if arguments.only_long {
-        select(&ONLY_BY_NAME.map(str::to_owned))
+        let long = ONLY_BY_NAME.iter().filter(|entry| **entry != CHANGES);
+        select(&Vec::from_iter(long.map(ToString::to_string)))
     } else {
         select(&arguments.scenarios)
     };
@@ -302,10 +337,7 @@ fn run_workers(arguments: &Arguments) -> Result<bool> {
     if ensured.is_none() {
         return Ok(false);
     }
-    if scenarios
-        .iter()
-        .any(|scenario| scenario.0.contains("valkey"))
-    {
+    if scenarios.iter().any(|scenario| needs_valkey(scenario.0)) {
         match runtime.block_on(servers::prepare()) {
             Ok(()) if scenarios.iter().all(|scenario| scenario.0 != "valkey") => {}
             Ok(()) => drop(runtime.block_on(stock_clients::prepare())?),
@@ -375,10 +407,14 @@ fn run_worker(results: &Path, names: &[String]) -> Result<bool> {
     Ok(result?.is_some())
 }
 
+fn needs_valkey(scenario: &str) -> bool {
+    scenario.contains("valkey") || scenario == "sampled_rows"
+}
+
 /// What this machine lacks for a scenario.
 fn missing<'a>(name: &str, form: &'a Form) -> Option<&'a str> {
     match (name, form) {
-        (name, Form::Loopback(why)) if ISOLATED.contains(&name) || name.starts_with("from_") => {
+        (name, Form::Loopback(why)) if ISOLATED.iter().any(|entry| name.starts_with(entry)) => {
             Some(why)
         }
         (
@@ -404,7 +440,7 @@ fn missing<'a>(name: &str, form: &'a Form) -> Option<&'a str> {
         ("page", _) if browser::find().is_none() => {
             Some("it opens a page, and chromium is missing")
         }
-        (name, _) if name.starts_with("valkey") && servers::images().len() < 2 => {
+        (name, _) if needs_valkey(name) && servers::images().len() < 2 => {
             Some("it needs Valkey and Redis; why they are missing, this run printed at its start")
         }
         ("valkey", _) if stock_clients::prepared().is_empty() => {

@@ -4,7 +4,7 @@
 //! ```text
 //!   worker 1: busy scenarios, then quiet ones ─┐
 //!   worker 2: busy scenarios, then quiet ones ─┼─▶ results: one file for each scenario
-//!   worker 3: quiet scenarios only ────────────┘
+//!   all other workers: quiet scenarios only ───┘
 //! ```
 //!
 //! A worker claims a scenario by creating its file, and later writes the outcome there. So finished
@@ -30,7 +30,9 @@ use crate::{QUIET, Scenario};
 /// First argument of a worker process; the folder of results and the names of its scenarios follow.
 pub const WORKER: &str = "worker";
 /// Number of workers when the user does not choose one.
-pub const USUAL: u8 = 3;
+pub const USUAL: u8 = 4;
+/// Three busy scenarios at once would make agents on two slow cores miss their heartbeats.
+const BUSY_WORKERS: usize = 2;
 /// Each worker has a control plane that needs some 600 MB.
 pub const MOST: i64 = 8;
 /// Longest wait for a worker after it was asked to end.
@@ -137,12 +139,7 @@ fn start(scenarios: &[Scenario], count: usize, folder: &Path) -> Result<Vec<Work
     let own = std::env::current_exe()?;
     let mut workers = Vec::new();
     for number in 1..=count {
-        // Three busy scenarios at once would make agents on two slow cores miss their heartbeats.
-        let names = if number == count && count > 2 {
-            &quiet
-        } else {
-            &all
-        };
+        let names = if number > BUSY_WORKERS { &quiet } else { &all };
         if names.is_empty() {
             continue;
         }

@@ -53,7 +53,8 @@ fn without_leases_a_client_may_lag_but_not_go_back() {
 /// One moment of healthy workloads.
 fn healthy(at: f64) -> History {
     let slots = usize::from(SLOT_COUNT);
-    let operations = Source::ALL.into_iter().flat_map(|source| {
+    let operations = Workload::ALL.map(Workload::sources).concat();
+    let operations = operations.into_iter().flat_map(|source| {
         (0..KEYS).map(move |key| Operation {
             key,
             ..operation(source, "a", 5, at - 1.0)

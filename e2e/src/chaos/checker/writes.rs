@@ -284,6 +284,7 @@ fn hits(timed: &Timed, server: IpAddr) -> bool {
         | Fault::LateVolume(_)
         | Fault::LateAgent(_)
         | Fault::RotateKeys
+        | Fault::Change { .. }
         | Fault::OperatorsAway
         | Fault::ApiServerAway { .. }
         | Fault::ApiServerSlow(_) => false,

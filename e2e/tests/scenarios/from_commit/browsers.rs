@@ -1,15 +1,15 @@
 //! Visitors whose place is only in their cookies.
 
-use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::sync::Arc;
 
 use anyhow::{Context, Result, ensure};
 use bytes::Bytes;
 use http_body_util::{BodyExt, Empty};
-use hyper::header::{COOKIE, SET_COOKIE};
+use hyper::header::COOKIE;
 use hyper_util::client::legacy::Client;
 use hyper_util::rt::TokioExecutor;
+use slotmesh_e2e::workloads::cookie_jar::CookieJar;
 use slotmesh_e2e::workloads::routed::Requests;
 use tokio::sync::Mutex;
 
@@ -20,17 +20,15 @@ const BROWSERS: u32 = 20;
 
 #[derive(Default)]
 struct Browser {
-    cookies: BTreeMap<String, String>,
+    cookies: CookieJar,
 }
 
 impl Browser {
     /// Sends a request, and returns the pod that answered.
     async fn visit(&mut self, router: SocketAddr) -> Result<String> {
         let mut request = hyper::Request::get(format!("http://{router}/"));
-        if !self.cookies.is_empty() {
-            let cookies = self.cookies.iter();
-            let pairs = Vec::from_iter(cookies.map(|(name, value)| format!("{name}={value}")));
-            request = request.header(COOKIE, pairs.join("; "));
+        if let Some(cookies) = self.cookies.header() {
+            request = request.header(COOKIE, cookies);
         }
         let client = Client::builder(TokioExecutor::new()).build_http();
         let response = client.request(request.body(Empty::<Bytes>::new())?);
@@ -38,11 +36,7 @@ impl Browser {
             .await??
             .into_parts();
         ensure!(head.status.is_success(), "status {}", head.status);
-        for line in head.headers.get_all(SET_COOKIE) {
-            let pair = line.to_str()?.split(';').next().unwrap_or_default();
-            let (name, value) = pair.split_once('=').context("a cookie without a value")?;
-            self.cookies.insert(name.to_owned(), value.to_owned());
-        }
+        self.cookies.store(&head.headers)?;
         let body = body.collect().await?.to_bytes();
         let (pod, _) = str::from_utf8(&body)?
             .split_once(' ')
@@ -58,7 +52,10 @@ pub async fn start(router: SocketAddr) -> Result<Requests> {
     for _ in 0..BROWSERS {
         let mut browser = Browser::default();
         let pod = browser.visit(router).await?;
-        ensure!(!browser.cookies.is_empty(), "the router set no cookie");
+        ensure!(
+            browser.cookies.header().is_some(),
+            "the router set no cookie"
+        );
         placed.push((pod, Mutex::new(browser)));
     }
     let placed = Arc::new(placed);
