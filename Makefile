@@ -249,6 +249,10 @@ soak: ## arbitrary inputs (CASES=20000 to member and watch, PROPERTIES=5000 of e
 	$(CARGO) run --release --locked -q -p slotmesh-sim -- lives --valkey --first 1000000 --seeds $(or $(LIVES),10000)
 	$(SIM) sweep --seeds $(or $(SEEDS),4)
 
+.PHONY: fuzz
+fuzz: ## fuzz the parsers (needs cargo-fuzz; FUZZ_SECONDS=60 for each target, FUZZ_ONLY=cookies runs one)
+	@CARGO="$(CARGO)" fuzz/run "$(TARGET)/fuzz" $(or $(FUZZ_SECONDS),60) $(FUZZ_ONLY)
+
 crds: ## regenerate crds/ and the chart's copy from the types
 	$(CARGO) run -q --locked -p slotmesh-api --bin slotmesh-crds crds charts/slotmesh/files/crds
 

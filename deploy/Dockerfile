@@ -31,6 +31,7 @@ COPY router router
 COPY operator operator
 COPY cli cli
 COPY e2e e2e
+COPY fuzz fuzz
 COPY xtask xtask
 # How many compilers run at once; by default one for each core. docs/install.md says how much memory they need.
 ARG JOBS=default

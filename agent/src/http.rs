@@ -6,6 +6,8 @@ mod answers;
 mod clients;
 mod connection;
 mod drained;
+#[cfg(feature = "fuzzing")]
+pub(crate) mod fuzzing;
 mod leases;
 mod listeners;
 mod load;

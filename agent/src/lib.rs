@@ -48,5 +48,12 @@ pub use config::Config;
 pub use error::AgentError;
 pub use run::run;
 
+/// The private parsers, for the targets in `fuzz/`.
+#[cfg(feature = "fuzzing")]
+pub mod fuzzing {
+    pub use crate::http::fuzzing::*;
+    pub use crate::valkey::fuzzing::*;
+}
+
 #[cfg(test)]
 mod tests;

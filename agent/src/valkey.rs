@@ -17,6 +17,8 @@ mod attempts;
 mod commands;
 mod connection;
 mod desired;
+#[cfg(feature = "fuzzing")]
+pub(crate) mod fuzzing;
 mod handover;
 mod load;
 mod problems;

@@ -33,7 +33,7 @@ const PASSWORD: &str = "password";
 const CA: &str = "ca.crt";
 
 /// How agents log in to the servers.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(super) struct Access {
     username: Option<String>,
     with_password: bool,
@@ -101,7 +101,7 @@ impl Access {
         }
     }
 
-    async fn log_in<S>(&self, stream: S) -> Result<Connection, ServerProblem>
+    pub(super) async fn log_in<S>(&self, stream: S) -> Result<Connection, ServerProblem>
     where
         S: AsyncRead + AsyncWrite + Send + Unpin + 'static,
     {

@@ -5,6 +5,8 @@
 //! it.
 
 mod difference;
+#[cfg(any(test, feature = "fixtures"))]
+pub mod unchecked;
 
 use std::sync::Arc;
 

@@ -1,0 +1,24 @@
+//! Lets a fuzzer read a query as the handlers do.
+
+use super::query;
+
+/// One parameter of each type.
+#[derive(Debug, PartialEq, Eq)]
+pub struct Parameters {
+    pub key: Result<Vec<u8>, String>,
+    pub owner: Result<Option<String>, String>,
+    pub era: Result<Option<u64>, String>,
+    pub watch: Result<bool, String>,
+}
+
+impl Parameters {
+    #[must_use]
+    pub fn read(query: &str) -> Self {
+        Self {
+            key: query::key(query).map_err(|error| error.to_string()),
+            owner: query::text(query, "owner"),
+            era: query::number(query, "era", u32::MAX.into()),
+            watch: query::flag(query, "watch"),
+        }
+    }
+}

@@ -1,0 +1,46 @@
+//! Lets a fuzzer answer in the place of a Valkey server.
+
+use std::net::{Ipv4Addr, SocketAddr};
+
+use slotmesh_map::slot::{Slot, SlotSet};
+use slotmesh_valkey::Report;
+use tokio::io::DuplexStream;
+
+use super::connection::{Access, problem_of};
+use super::handover::{Handover, Sizes};
+use super::load::SlotCosts;
+
+/// What the agent makes of a server's answers.
+#[derive(Debug)]
+pub struct Readings {
+    /// Those of the slots that it would move at once to a server with the same memory.
+    pub portion: Option<SlotSet>,
+    pub costs: Vec<(Slot, f64)>,
+    pub report: Option<Report>,
+}
+
+impl Readings {
+    /// Sends each command whose answer has a content, in a fixed order.
+    pub async fn ask(stream: DuplexStream, slots: &SlotSet) -> Option<Self> {
+        let mut server = Access::default().log_in(stream).await.ok()?;
+        let (memory, keys) = (server.memory().await, server.key_counts().await);
+        let portion = memory.ok().zip(keys.ok()).map(|(memory, keys)| {
+            Handover::default().portion(slots, &Sizes::new(keys, memory), memory, 1)
+        });
+        // Costs are the difference between two answers.
+        let mut sums = SlotCosts::default();
+        let _ = sums.since_last(&mut server.commands).await;
+        let costs = sums.since_last(&mut server.commands).await;
+        let _ = server.migrations().await;
+        let _ = server.libraries().await;
+        let _ = server.has_got_slots().await;
+        let _ = server.is_writable().await;
+        let address = SocketAddr::from((Ipv4Addr::LOCALHOST, 6379));
+        let report = server.report(address).await;
+        Some(Self {
+            portion,
+            costs: costs.unwrap_or_default(),
+            report: report.map_err(|error| problem_of(&error)).ok().flatten(),
+        })
+    }
+}

@@ -1,0 +1,46 @@
+//! Compresses and signs bytes that may be no valid map, so that a fuzzer gets past zstd and the
+//! signature (feature `fixtures`).
+
+use super::{
+    DOMAIN, Difference, Keypair, Map, Sections, Signature, SignedMap, Whole, bounded_sha256, codec,
+    compress, decompress,
+};
+
+const UNSIGNED: Signature = Signature::from_bytes([0; 64]);
+/// A difference begins with the signature and the SHA-256 of its base.
+const HEAD_BYTES: usize = 64 + 32;
+
+/// Input for [`SignedMap::decode`], with these bytes in the place of the canonical map. It is
+/// signed if they decode.
+#[must_use]
+pub fn whole(map: &[u8], key: &Keypair) -> Vec<u8> {
+    let whole = Whole {
+        signature: signature(codec::decode_map(map).ok(), key),
+        map: map.to_vec(),
+    };
+    compress(&codec::encode(&whole))
+}
+
+/// Input for [`SignedMap::apply`], with these bytes after the signature and the hash of the base.
+/// It is signed if it can be applied.
+#[must_use]
+pub fn difference(base: &SignedMap, body: &[u8], key: &Keypair) -> Vec<u8> {
+    let with = |signature: Signature| [&signature.as_bytes()[..], &base.sha256, body].concat();
+    let result = Difference::decode(&with(UNSIGNED)).and_then(|read| read.apply_to(&base.map));
+    compress(&with(signature(result.ok(), key)))
+}
+
+/// The body from which [`difference`] makes this encoded difference.
+#[must_use]
+pub fn body_of(difference: &[u8]) -> Vec<u8> {
+    let bytes = decompress(difference).unwrap_or_default();
+    bytes.get(HEAD_BYTES..).unwrap_or_default().to_vec()
+}
+
+fn signature(map: Option<(Map, Sections)>, key: &Keypair) -> Signature {
+    let signed = map.and_then(|(map, unknown)| {
+        let sha256 = bounded_sha256(&map, &unknown).ok()?;
+        Some(key.sign(DOMAIN, &[map.cluster.as_bytes(), &sha256]))
+    });
+    signed.unwrap_or(UNSIGNED)
+}
