@@ -25,7 +25,8 @@ pub(super) struct Sizes {
 impl Sizes {
     pub(super) fn new(keys: BTreeMap<u16, u64>, memory: Memory) -> Self {
         let bytes = memory.used.saturating_sub(memory.at_start);
-        let key_bytes = bytes.div_ceil(keys.values().sum::<u64>().max(1));
+        let count = keys.values().copied().fold(0, u64::saturating_add);
+        let key_bytes = bytes.div_ceil(count.max(1));
         Self { keys, key_bytes }
     }
 }
@@ -111,6 +112,12 @@ mod tests {
             libraries: 0,
             evicts: false,
         }
+    }
+
+    #[test]
+    fn counts_of_keys_do_not_overflow() {
+        let sizes = Sizes::new([(0, u64::MAX), (1, 1)].into(), memory(0, 2000));
+        assert_eq!(sizes.key_bytes, 1);
     }
 
     #[test]

@@ -35,7 +35,8 @@ impl SlotCosts {
         let costs = self.0.iter().filter_map(|(slot, sum)| {
             // A slot that came from elsewhere counts from zero. So does each one after a restart.
             let before = before.get(slot).copied().filter(|before| before <= sum);
-            let microseconds = u32::try_from(sum - before.unwrap_or(0)).unwrap_or(u32::MAX);
+            let growth = sum.saturating_sub(before.unwrap_or(0));
+            let microseconds = u32::try_from(growth).unwrap_or(u32::MAX);
             (microseconds > 0).then(|| (*slot, f64::from(microseconds) / 1000.0))
         });
         // The first poll has only totals since the server's start, which give no rate.
@@ -50,6 +51,14 @@ impl SlotCosts {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_growth_from_a_negative_sum_does_not_overflow() {
+        let slot = Slot::new(1).unwrap();
+        let mut costs = SlotCosts([(slot, i64::MIN)].into());
+        let most = f64::from(u32::MAX) / 1000.0;
+        assert_eq!(costs.costs([(slot, 70)].into()), [(slot, most)]);
+    }
 
     #[test]
     fn costs_are_what_the_sums_have_grown_by() {

@@ -101,7 +101,9 @@ impl Info {
             is_rewriting: is("aof_rewrite_in_progress", "1") || is("aof_rewrite_scheduled", "1"),
             is_loading,
             is_syncing: is("master_sync_in_progress", "1"),
-            keys: databases().filter_map(|(_, counts)| keys_of(counts)).sum(),
+            keys: databases()
+                .filter_map(|(_, counts)| keys_of(counts))
+                .fold(0, u64::saturating_add),
             other_database: databases()
                 .filter_map(|(name, _)| database(name))
                 .find(|number| *number > 0),
@@ -255,6 +257,12 @@ mod tests {
         }
         assert!(Info::has_got_slots("cmdstat_cluster|addslotsrange:calls=1"));
         assert!(!Info::has_got_slots("cmdstat_cluster|meet:calls=1"));
+    }
+
+    #[test]
+    fn counts_of_keys_never_add_up_to_none() {
+        let info = read(&format!("db0:keys={} db1:keys=1", u64::MAX));
+        assert_eq!(info.keys, u64::MAX);
     }
 
     #[test]
