@@ -169,6 +169,10 @@ fn verify(
         return Err(MapError::BadSignature);
     }
     map.validate()?;
+    // Sections follow the ownership, so such a map could not be passed on whole.
+    if map.ownership.is_none() && unknown != Sections::default() {
+        return Err(MapError::Inconsistent("sections need tokens".into()));
+    }
     Ok(SignedMap::new(map, unknown, sha256, signature))
 }
 

@@ -95,6 +95,27 @@ fn an_unknown_section_is_passed_on_if_it_is_signed() {
 }
 
 #[test]
+fn an_unknown_section_is_refused_in_a_map_without_ownership() {
+    let base = decode(SAMPLES[0].base);
+    let next = Map {
+        epoch: base.map().epoch + 1,
+        ..Map::clone(base.map())
+    };
+    let unchanged = unchecked::body_of(&sign(&next).difference_from(&base));
+    let apply = |trailer: &[u8]| {
+        let bytes = unchecked::difference(&base, &[&unchanged, trailer].concat(), &map_key());
+        SignedMap::apply(&base, &bytes, &[map_key().public()])
+    };
+    let (no_ownership, section) = ([0, 0, 0], [0, 1, 200, 1, 7]);
+    assert_eq!(apply(&no_ownership), Ok(sign(&next)));
+    let refused = apply(&[&no_ownership[..], &section].concat());
+    assert!(
+        matches!(refused, Err(MapError::Inconsistent(_))),
+        "{refused:?}"
+    );
+}
+
+#[test]
 fn a_difference_carries_the_old_tokens_that_a_merge_brings() {
     let [mut merged, ..] = at_rest();
     let tokens = [(50, "9000-9999"), (100, "0-8999"), (101, "10000-16383")];
