@@ -8,12 +8,35 @@ use serde::de::{Error, SeqAccess, Visitor};
 use serde::{Deserialize, Deserializer};
 
 /// A list of at most `MAX`: for `#[serde(deserialize_with)]`.
-pub(crate) fn list<'de, D, T, const MAX: usize>(from: D) -> Result<Vec<T>, D::Error>
+///
+/// # Errors
+/// When the list is longer, or malformed.
+pub fn list<'de, D, T, const MAX: usize>(from: D) -> Result<Vec<T>, D::Error>
 where
     D: Deserializer<'de>,
     T: Deserialize<'de>,
 {
     from.deserialize_seq(Bounded::<T, MAX>(PhantomData))
+}
+
+/// The same for a list that may be absent.
+pub(crate) fn optional_list<'de, D, T, const MAX: usize>(
+    from: D,
+) -> Result<Option<Vec<T>>, D::Error>
+where
+    D: Deserializer<'de>,
+    T: Deserialize<'de>,
+{
+    Ok(Option::<List<T, MAX>>::deserialize(from)?.map(|list| list.0))
+}
+
+/// A list of at most `MAX`, where there is no field that could have the attribute.
+pub(crate) struct List<T, const MAX: usize>(pub(crate) Vec<T>);
+
+impl<'de, T: Deserialize<'de>, const MAX: usize> Deserialize<'de> for List<T, MAX> {
+    fn deserialize<D: Deserializer<'de>>(from: D) -> Result<Self, D::Error> {
+        list::<_, _, MAX>(from).map(Self)
+    }
 }
 
 struct Bounded<T, const MAX: usize>(PhantomData<T>);

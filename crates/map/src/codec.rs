@@ -17,6 +17,8 @@ use std::collections::BTreeMap;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
+use crate::bounded::List;
+use crate::limits::{DELEGATION_PARTS, OTHER_CELLS_MAX};
 use crate::map::{
     Leases, Map, MapError, delays_successors, disks, folders, idle_owners, moves, replicas,
     transfers,
@@ -230,7 +232,11 @@ pub(crate) fn encode_identity(map: &Map, unknown: &Sections) -> Vec<u8> {
 pub(crate) fn decode_map(bytes: &[u8]) -> Result<(Map, Sections), MapError> {
     let mut reader = Reader(bytes);
     let mut map: Map = reader.take()?;
-    (map.delegation, map.directory) = reader.take_present()?.unwrap_or_default();
+    let cells: Option<(List<_, DELEGATION_PARTS>, List<_, OTHER_CELLS_MAX>)> =
+        reader.take_present()?;
+    if let Some((delegation, directory)) = cells {
+        (map.delegation, map.directory) = (delegation.0, directory.0);
+    }
     let (ownership, unknown) = reader.trailer()?.read_into(&mut map)?;
     map.ownership = ownership;
     Ok((map, unknown))

@@ -45,7 +45,8 @@ impl FromStr for Uid {
 
     fn from_str(text: &str) -> Result<Self, UidError> {
         let error = || UidError(text.chars().take(64).collect());
-        let groups: Vec<&str> = text.split('-').collect();
+        // A sixth group is enough to refuse the text, however many dashes it has.
+        let groups: Vec<&str> = text.splitn(6, '-').collect();
         let lengths: Vec<usize> = groups.iter().map(|group| group.len()).collect();
         if lengths != [8, 4, 4, 4, 12] {
             return Err(error());

@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 use thiserror::Error;
 
 use crate::identity::Uid;
-use crate::limits;
+use crate::{bounded, limits};
 
 /// An agent asks to be admitted.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -42,6 +42,7 @@ pub enum JoinResponse {
     /// follows.
     Certificate {
         /// The chain.
+        #[serde(deserialize_with = "bounded::list::<_, _, { limits::CHAIN_MAX }>")]
         chain_der: Vec<Vec<u8>>,
     },
     /// The first map that lists the agent's key ([`crate::signed::SignedMap::encode`]).
@@ -107,8 +108,7 @@ impl JoinResponse {
     /// # Errors
     /// When the bytes are no response, or exceed a limit.
     pub fn decode(bytes: &[u8]) -> Result<Self, JoinDecodeError> {
-        // Only a map may be long. All other responses have a lower limit: otherwise a long list of
-        // empty certificates would take 48 times its length in memory (measured: 50 MB).
+        // Only a map may be long.
         let limit = match bytes.first() {
             Some(&KIND_MAP) => limits::FRAME_BYTES_MAX,
             _ => limits::JOIN_RESPONSE_BYTES_MAX,
@@ -116,7 +116,7 @@ impl JoinResponse {
         let response: Self = exactly(bytes, limit)?;
         let within_limits = match &response {
             Self::Certificate { chain_der } => {
-                (1..=limits::CHAIN_MAX).contains(&chain_der.len())
+                !chain_der.is_empty()
                     && chain_der
                         .iter()
                         .all(|der| der.len() <= limits::CERTIFICATE_BYTES_MAX)

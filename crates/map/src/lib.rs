@@ -2,7 +2,7 @@
 //! messages of a join. This crate does not deal with time, peers or I/O; the protocol that spreads
 //! maps and detects failures is in the crate `mesh`.
 
-mod bounded;
+pub mod bounded;
 mod codec;
 #[cfg(any(test, feature = "fixtures"))]
 pub mod fixture;

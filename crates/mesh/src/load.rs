@@ -2,6 +2,7 @@
 //! [`crate::server_reports`]. These reports are not gossiped.
 
 use serde::{Deserialize, Serialize};
+use slotmesh_map::bounded;
 use slotmesh_map::identity::Uid;
 use slotmesh_map::map::WIRE_VERSION_WITH_FOLDERS;
 
@@ -14,10 +15,13 @@ use crate::wire::Frame;
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct LoadReport {
     /// The slots that cost the most, each by its number.
+    #[serde(deserialize_with = "bounded::list::<_, _, { limits::LOAD_SLOTS_MAX }>")]
     pub slots: Vec<(u16, u64)>,
     /// The other slots, as one sum for each owner.
+    #[serde(deserialize_with = "bounded::list::<_, _, { limits::LOAD_OWNERS_MAX }>")]
     pub owners: Vec<(Uid, u64)>,
     /// Valkey servers on the member's node that cannot follow the map, with the reason.
+    #[serde(deserialize_with = "bounded::list::<_, _, { limits::LOAD_OWNERS_MAX }>")]
     pub problems: Vec<(Uid, ServerProblem)>,
     /// The Valkey servers on the member's node. They reach the operator from wire version 5, beside
     /// the bytes of the other fields: see [`Frame::LoadAndServers`].
@@ -35,12 +39,6 @@ impl LoadReport {
         } else {
             Frame::LoadAndServers(report, servers)
         }
-    }
-
-    pub(crate) fn is_within_limits(&self) -> bool {
-        self.slots.len() <= limits::LOAD_SLOTS_MAX
-            && self.owners.len() <= limits::LOAD_OWNERS_MAX
-            && self.problems.len() <= limits::LOAD_OWNERS_MAX
     }
 }
 

@@ -1,6 +1,7 @@
 //! What an agent tells the operator about the Valkey servers on its node.
 
 use serde::{Deserialize, Serialize};
+use slotmesh_map::bounded;
 use slotmesh_map::limits::REASON_BYTES_MAX;
 use slotmesh_map::map::{
     ServerId, WIRE_VERSION_WITH_FOLDERS, WIRE_VERSION_WITH_REPLICAS, WIRE_VERSION_WITH_TRANSFERS,
@@ -14,6 +15,7 @@ pub struct ServerReport {
     pub id: ServerId,
     /// At most [`crate::limits::LOSSES_MAX`]. The agent repeats each for 10 minutes, because a poll
     /// can fail, and the operator can change.
+    #[serde(deserialize_with = "bounded::list::<_, _, { crate::limits::LOSSES_MAX }>")]
     pub losses: Vec<Loss>,
     /// Its slots, if it cannot migrate them and they are at most
     /// [`crate::limits::FIXED_RANGES_MAX`] ranges.

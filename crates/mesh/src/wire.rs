@@ -16,6 +16,7 @@
 //! ```
 
 use serde::{Deserialize, Serialize};
+use slotmesh_map::bounded;
 use slotmesh_map::identity::{Epoch, MemberId, Uid};
 use slotmesh_map::join_address::JoinAddress;
 use slotmesh_map::limits::{EPOCH_MAX, FRAME_BYTES_MAX};
@@ -26,7 +27,7 @@ use thiserror::Error;
 use crate::convergence::Counts;
 use crate::lease::Request;
 use crate::lease::voter::Answer;
-use crate::limits;
+use crate::limits::{self, LOAD_OWNERS_MAX, STATEMENTS_PER_FRAME_MAX, SUMMARY_ENTRIES_MAX};
 use crate::load::LoadReport;
 use crate::server_reports::ServerReport;
 use crate::statement::{SignerTag, Statement, SummaryEntry};
@@ -240,10 +241,15 @@ pub enum Frame {
     /// Asks for the whole map.
     MapRequest,
     /// New statements.
-    Statements(Vec<Statement>),
+    Statements(
+        #[serde(deserialize_with = "bounded::list::<_, _, STATEMENTS_PER_FRAME_MAX>")]
+        Vec<Statement>,
+    ),
     /// All statements that the sender has: the receiver sends those that are missing there, and
     /// answers with [`Frame::Wants`].
-    Summary(Vec<SummaryEntry>),
+    Summary(
+        #[serde(deserialize_with = "bounded::list::<_, _, SUMMARY_ENTRIES_MAX>")] Vec<SummaryEntry>,
+    ),
     /// The address at which the operator answers joins.
     JoinAddress(JoinAddress),
     /// How many members have applied a map; sent to the peer from which the sender got the map.
@@ -256,12 +262,15 @@ pub enum Frame {
         counts: Counts,
     },
     /// New statements that the sender has, and that the receiver may ask for.
-    Offer(Vec<SummaryEntry>),
+    Offer(
+        #[serde(deserialize_with = "bounded::list::<_, _, SUMMARY_ENTRIES_MAX>")] Vec<SummaryEntry>,
+    ),
     /// Asks for the newest statements of these signers.
     Wants {
         /// Whether this answers a summary.
         reply: bool,
         /// The signers.
+        #[serde(deserialize_with = "bounded::list::<_, _, STATEMENTS_PER_FRAME_MAX>")]
         signers: Vec<SignerTag>,
     },
     /// The operator asks for the load of slots.
@@ -287,7 +296,11 @@ pub enum Frame {
         slots: SlotSet,
     },
     /// [`Frame::Load`] with [`LoadReport::servers`], from wire version 5.
-    LoadAndServers(LoadReport, Vec<(Uid, ServerReport)>),
+    LoadAndServers(
+        LoadReport,
+        #[serde(deserialize_with = "bounded::list::<_, _, LOAD_OWNERS_MAX>")]
+        Vec<(Uid, ServerReport)>,
+    ),
     /// The operator asks which keys the member trusts; from wire version 5.
     TrustRequest,
     /// The keys that the member trusts. `None` while it still depends on others than the first.
@@ -317,26 +330,16 @@ impl Frame {
                 WireError::Kind
             }
         })?;
+        // The other lists are limited while they are read.
         let within_limits = match &frame {
             Self::Statements(statements) => {
                 let names_few = |item: &Statement| item.reported.len() <= limits::TAGS_MAX;
-                statements.len() <= limits::STATEMENTS_PER_FRAME_MAX
-                    && statements.iter().all(names_few)
+                statements.iter().all(names_few)
             }
-            Self::Summary(entries) | Self::Offer(entries) => {
-                entries.len() <= limits::SUMMARY_ENTRIES_MAX
-            }
-            Self::Load(report) => report.is_within_limits(),
-            Self::LoadAndServers(report, servers) => {
-                report.is_within_limits()
-                    && servers.len() <= limits::LOAD_OWNERS_MAX
-                    && servers.iter().all(|(_, server)| {
-                        let ranges = server.fixed_slots.iter().flat_map(|slots| slots.ranges());
-                        server.losses.len() <= limits::LOSSES_MAX
-                            && ranges.count() <= limits::FIXED_RANGES_MAX
-                    })
-            }
-            Self::Wants { signers, .. } => signers.len() <= limits::STATEMENTS_PER_FRAME_MAX,
+            Self::LoadAndServers(_, servers) => servers.iter().all(|(_, server)| {
+                let ranges = server.fixed_slots.iter().flat_map(|slots| slots.ranges());
+                ranges.count() <= limits::FIXED_RANGES_MAX
+            }),
             _ => true,
         };
         if rest.is_empty() && within_limits {

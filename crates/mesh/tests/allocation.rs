@@ -40,15 +40,17 @@ enum Format {
     Difference,
     JoinRequest,
     JoinResponse,
+    Uid,
 }
 
-const FORMATS: [Format; 6] = [
+const FORMATS: [Format; 7] = [
     Format::Datagram,
     Format::Frame,
     Format::SignedMap,
     Format::Difference,
     Format::JoinRequest,
     Format::JoinResponse,
+    Format::Uid,
 ];
 
 /// The map that differences are applied to.
@@ -69,6 +71,7 @@ fn memory_for(format: Format, bytes: &[u8]) -> usize {
         Format::Difference => drop(SignedMap::apply(base, bytes, &keys)),
         Format::JoinRequest => drop(JoinRequest::decode(bytes)),
         Format::JoinResponse => drop(JoinResponse::decode(bytes)),
+        Format::Uid => drop(str::from_utf8(bytes).map(str::parse::<Uid>)),
     }
     MEMORY.peak_usage().saturating_sub(before)
 }
@@ -233,6 +236,22 @@ fn hostile() -> Vec<(Format, &'static str, Vec<u8>)> {
         let claim = [&[0; 32][..], length, &[0; 40]].concat();
         all.push((Format::JoinRequest, "a claimed length", claim));
     }
+    // serde reserves memory for a claimed length if the rest has one byte for each element.
+    let plausible = |start: &[u8]| [start, &[0x80, 0x80, 1], &[0; 1 << 14]].concat();
+    let server = [&[15, 0, 0, 0, 1][..], &[0; 17]].concat();
+    let lists: [&[u8]; 8] = [
+        &[4],
+        &[5],
+        &[8],
+        &[11],
+        &[11, 0],
+        &[11, 0, 0],
+        &[15, 0, 0, 0],
+        &server,
+    ];
+    all.extend(lists.map(|start| (Format::Frame, "a plausible length", plausible(start))));
+    all.push((Format::JoinResponse, "a plausible length", plausible(&[0])));
+    all.push((Format::Uid, "empty groups", vec![b'-'; 4096]));
     let count = [0xff, 0xff, 0x3f];
     let zeros = vec![0; limits::FRAME_BYTES_MAX - 8];
     let packed = |kind: &[u8]| [kind, &count[..], &zeros].concat();
@@ -246,11 +265,21 @@ fn hostile() -> Vec<(Format, &'static str, Vec<u8>)> {
         "many owners, wrong key",
         large(250, 64).unwrap().encode(),
     ));
+    let cells = [map(1, 1).canonical(), vec![0], empty_cells()].concat();
+    let whole = [vec![0; 64], postcard::to_stdvec(&cells).unwrap()].concat();
+    let whole = zstd::bulk::compress(&whole, 3).unwrap();
+    all.push((Format::SignedMap, "empty cells", whole));
     for (what, plain) in hostile_differences() {
         let packed = zstd::bulk::compress(&plain, 3).unwrap();
         all.push((Format::Difference, what, packed));
     }
     all
+}
+
+/// A directory that nearly fills a map, of cells without name, slots and addresses.
+fn empty_cells() -> Vec<u8> {
+    let count = limits::MAP_BYTES_MAX / 3 - 100;
+    [postcard::to_stdvec(&count).unwrap(), vec![0; 3 * count]].concat()
 }
 
 /// Unsigned differences to the base that are as long as possible after decompression, or nearly so.
@@ -304,6 +333,14 @@ fn hostile_differences() -> Vec<(&'static str, Vec<u8>)> {
             difference([places(room / 4), places(room / 5), nothing(), nothing()]),
         ),
         ("the smallest members", changed(members, member(0, &[]))),
+        (
+            "members of one owner",
+            changed(room / member(1, &owner).len(), member(1, &owner)),
+        ),
+        (
+            "empty cells",
+            [&head[..], &[0, 0, 0, 0, 0, 1], &empty_cells()].concat(),
+        ),
         (
             "one member of the smallest owners",
             changed(1, member((room - 64) / owner.len(), &owner)),

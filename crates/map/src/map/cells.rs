@@ -19,8 +19,8 @@ use std::net::SocketAddr;
 use serde::{Deserialize, Serialize};
 
 use crate::identity::{Epoch, MemberId};
-use crate::limits;
 use crate::slot::{Claims, Slot, SlotSet};
+use crate::{bounded, limits};
 
 use super::{Map, MapError, Member, WIRE_VERSION_WITH_TRANSFERS, inconsistent, limit, text};
 
@@ -45,6 +45,7 @@ pub struct DirectoryEntry {
     /// Its slots.
     pub slots: SlotSet,
     /// Local APIs of some of its members.
+    #[serde(deserialize_with = "bounded::list::<_, _, { limits::CELL_ENTRIES_MAX }>")]
     pub entries: Vec<SocketAddr>,
 }
 

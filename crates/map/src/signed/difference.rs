@@ -22,6 +22,7 @@ use serde::{Deserialize, Serialize};
 use crate::bounded;
 use crate::codec::{self, Reader, Sections, Trailer};
 use crate::identity::{Epoch, Signature, Uid};
+use crate::limits::{DELEGATION_PARTS, OTHER_CELLS_MAX};
 use crate::map::{
     Delegation, DirectoryEntry, Map, MapError, Member, Owner, OwnerSettings, Ownership, Protocol,
     Tokens,
@@ -46,7 +47,9 @@ pub(super) struct Difference {
     #[serde(deserialize_with = "bounded::list::<_, _, MOVED_MAX>")]
     moved: Vec<Moved>,
     changed: Vec<Member>,
+    #[serde(deserialize_with = "bounded::optional_list::<_, _, DELEGATION_PARTS>")]
     delegation: Option<Vec<Delegation>>,
+    #[serde(deserialize_with = "bounded::optional_list::<_, _, OTHER_CELLS_MAX>")]
     directory: Option<Vec<DirectoryEntry>>,
     /// Encoded last, so that a difference without it has the format of wire version 1.
     #[serde(skip)]

@@ -93,8 +93,8 @@ fn a_report_with_too_many_servers_or_losses_is_refused() {
     let decode = |frame: Frame| Frame::decode(&frame.encode()).map(drop);
     let (most, losses) = (limits::LOAD_OWNERS_MAX, limits::LOSSES_MAX);
     assert_eq!(decode(servers(most, losses)), Ok(()));
-    assert_eq!(decode(servers(most + 1, 0)), Err(WireError::Length));
-    assert_eq!(decode(servers(1, losses + 1)), Err(WireError::Length));
+    assert_eq!(decode(servers(most + 1, 0)), Err(WireError::Malformed));
+    assert_eq!(decode(servers(1, losses + 1)), Err(WireError::Malformed));
 }
 
 fn join_address() -> JoinAddress {
@@ -244,7 +244,7 @@ fn frames_round_trip() {
 #[test]
 fn messages_beyond_a_limit_are_refused() {
     let many = Frame::Statements(vec![statement(); limits::STATEMENTS_PER_FRAME_MAX + 1]);
-    assert_eq!(Frame::decode(&many.encode()), Err(WireError::Length));
+    assert_eq!(Frame::decode(&many.encode()), Err(WireError::Malformed));
     let entry = SummaryEntry::of(&statement());
     let entries = vec![entry; limits::SUMMARY_ENTRIES_MAX + 1];
     let wants = Frame::Wants {
@@ -256,7 +256,7 @@ fn messages_beyond_a_limit_are_refused() {
         Frame::Offer(entries),
         wants,
     ] {
-        assert_eq!(Frame::decode(&many.encode()), Err(WireError::Length));
+        assert_eq!(Frame::decode(&many.encode()), Err(WireError::Malformed));
     }
     assert_eq!(
         Frame::decode(&vec![1; slotmesh_map::limits::FRAME_BYTES_MAX + 1]),
