@@ -15,15 +15,16 @@ use slotmesh_e2e::cluster::chart::OPERATOR_USER;
 use slotmesh_e2e::cluster::test_cluster::{NAMESPACE, TestCluster};
 
 /// Keywords of a schema that do not restrict values.
-const NO_RULES: [&str; 8] = [
+const NO_RULES: [&str; 9] = [
     "default",
     "description",
     "nullable",
     "title",
     // For numbers and times; a number of the wrong size is also outside the bounds that are tried.
     "format",
-    // How server-side apply merges lists.
+    // How server-side apply merges lists and objects.
     "x-kubernetes-list-type",
+    "x-kubernetes-map-type",
     // A field with this keyword has no type; its values are tried by hand.
     "x-kubernetes-int-or-string",
     "x-kubernetes-preserve-unknown-fields",
