@@ -286,6 +286,7 @@ struct Arguments {
     /// Test clusters that run scenarios at once, each with a control plane of its own.
     #[arg(
         long,
+        env = "SLOTMESH_TEST_CLUSTERS",
         default_value_t = runner::USUAL,
         value_parser = clap::value_parser!(u8).range(1..=runner::MOST)
     )]
