@@ -2,8 +2,6 @@
 //! itself in its answers to clients.
 
 use std::convert::Infallible;
-use std::fs::File;
-use std::io::Write;
 use std::net::IpAddr;
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -22,6 +20,8 @@ use hyper::{Request, Response, StatusCode};
 use hyper_util::rt::{TokioExecutor, TokioIo};
 use hyper_util::server::conn::auto;
 use slotmesh_client::Client;
+use tokio::fs::File;
+use tokio::io::AsyncWriteExt;
 use tokio::net::TcpListener;
 use tokio::time::sleep;
 
@@ -130,7 +130,8 @@ fn answer(
 
 async fn work(options: &Options, mesh: &Client, slots: &AtomicUsize) -> Result<()> {
     let (pod, workload) = (&options.pod, options.workload);
-    let mut store = File::options().append(true).open(&options.store)?;
+    // A disk that stalls must not hold up the answers, which share this thread.
+    let mut store = File::options().append(true).open(&options.store).await?;
     let process = format!("{pod}/{:.3}", boot_seconds());
     let operation = |source, key, token, began, ended| {
         let pod = pod.clone();
@@ -177,6 +178,8 @@ async fn work(options: &Options, mesh: &Client, slots: &AtomicUsize) -> Result<(
         }));
         // One write, so that lines do not mix. A kill can cut it short, and the next one must still
         // begin a line.
-        store.write_all(format!("\n{}\n", serde_json::to_string(&events)?).as_bytes())?;
+        let line = format!("\n{}\n", serde_json::to_string(&events)?);
+        store.write_all(line.as_bytes()).await?;
+        store.flush().await?;
     }
 }

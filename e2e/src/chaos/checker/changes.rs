@@ -58,6 +58,8 @@ fn gaps_and_moves(history: &History, change: &Change) -> Vec<Violation> {
             Source::Browser => first.0.client == operation.client,
             // Their keys go along.
             Source::Valkey | Source::Store => false,
+            // With `keepSlotsInUse` the keys that no browser uses are idle, and move at any time.
+            Source::Affinity if has_browsers(history) => false,
             // The row before may have ended with a move.
             _ => !change.moves && change.began <= first.0.began && operation.ended <= change.rested,
         };
@@ -69,6 +71,10 @@ fn gaps_and_moves(history: &History, change: &Change) -> Vec<Violation> {
         }
     }
     violations
+}
+
+fn has_browsers(history: &History) -> bool {
+    history.sources().any(|source| source == Source::Browser)
 }
 
 fn not_ready(history: &History) -> Option<Violation> {
@@ -92,7 +98,7 @@ pub fn unserved_key(history: &History, since: f64) -> Option<String> {
 /// Whether a pod has got work since then: visitors if there are browsers, or else slots or a
 /// primary to copy.
 pub fn has_work(history: &History, pod: &str, since: f64) -> bool {
-    if history.sources().any(|source| source == Source::Browser) {
+    if has_browsers(history) {
         return successes(history)
             .any(|(operation, served)| operation.source == Source::Browser && served.pod == pod);
     }
