@@ -1,6 +1,8 @@
 //! What the fuzz targets share. Each target has a function `check`, which panics if a parser
 //! mishandles an input, and a function `seeds` with values from the tests of that parser.
 
+// `cargo test --lib` compiles this crate although it has no tests, and with it those of the router.
+#![cfg(not(test))]
 #![allow(clippy::unwrap_used, clippy::indexing_slicing)] // A check fails by a panic.
 
 pub mod maps;
