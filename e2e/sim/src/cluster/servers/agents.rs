@@ -173,8 +173,15 @@ impl Cluster {
     pub(super) fn run_followers(&mut self) -> Result<(), Violation> {
         self.update_tasks();
         let mut maps = self.records.maps.values();
-        self.servers.keys.are_replicated =
+        let has_replicas =
             self.setup.primaries.is_some() && maps.any(|map| !map.replicas.is_empty());
+        let knows_replicas = |task: &Task| {
+            let mut servers = task.desired.servers.values();
+            task.desired.is_stale || servers.any(|pod| pod.replica_of.is_some())
+        };
+        let are_known = self.servers.agents.0.values().all(knows_replicas);
+        let keys = &mut self.servers.keys;
+        keys.are_replicated = has_replicas && (keys.are_replicated || are_known);
         let mut order: Vec<(Uid, Uid)> = self.servers.agents.0.keys().copied().collect();
         order.shuffle(&mut self.servers.rng);
         let mut findings: BTreeMap<Uid, Findings> = BTreeMap::new();

@@ -8,7 +8,7 @@
 //! | 1 | No folder and no memory has it any more: a crash or a person has destroyed it |
 //! | 2 | A replica takes over, and the key reached the primary within [`CRASH_WINDOW`] before that last worked |
 //! | 3 | All servers that have it have been away for the hold time, which without disks is zero, or are replicas that were scaled away |
-//! | 4 | The servers are a cache |
+//! | 4 | The servers are a cache. Without disks they are one until every agent knows of a replica |
 //! | 5 | The slot moves on from a replaced server, and every server that has heard of the replacement is away |
 //! | 6 | Its primary has lost its log, and takes writes before a replica has taken over |
 //! | 7 | Its primary has no disk, has restarted and has taken writes. Either those stay, or the replica's copy does |
@@ -50,7 +50,7 @@ pub(super) struct Keys {
     worked_at: BTreeMap<Folder, Instant>,
     written: u32,
     pub(super) are_promised: bool,
-    /// The map has replicas.
+    /// The map has replicas, and has reached every agent that gives commands.
     pub(super) are_replicated: bool,
 }
 
