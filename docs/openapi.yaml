@@ -56,6 +56,8 @@ paths:
         - {name: epoch, in: query, schema: {type: integer, format: int64}, description: Only a newer map is wanted.}
         - {name: era, in: query, schema: {type: integer}, description: Of that epoch.}
         - {name: cell, in: query, schema: {type: string}, description: Of that epoch.}
+        - {name: follower, in: query, schema: {type: boolean}, description: "Asks for a line each second. The response header Slotmesh-Follower promises that."}
+        - {name: remote, in: query, schema: {type: boolean}, description: "With follower, asks for a line every 200 ms. The header then has the value remote."}
       responses:
         "200":
           description: Lines with watch or cells, otherwise one map.

@@ -54,7 +54,7 @@ pub(super) async fn map(
         let (newer_than, timeout) = (query.newer_than, query.timeout);
         let watch = Watch::new(&api, permit, subject, newer_than, timeout);
         if query.follower {
-            return Ok(watch.for_follower().into_response());
+            return Ok(watch.for_follower(query.is_remote).into_response());
         }
         return Ok(watch.into_response());
     }
@@ -108,12 +108,15 @@ const OTHER_CELLS_WAIT: Duration = Duration::from_secs(2);
 
 /// The parameters of a request to `/v1/map`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[expect(clippy::struct_excessive_bools, reason = "they are independent")]
 pub(super) struct MapQuery<'a> {
     pub(super) watch: bool,
     /// The client wants the maps of all cells.
     pub(super) all_cells: bool,
-    /// The client is an agent of another cell, or a router.
+    /// The client must soon notice if this agent dies.
     follower: bool,
+    /// The follower is a router on another node, so this agent can die together with an owner.
+    is_remote: bool,
     /// The cell to which the client's epoch belongs.
     cell: Option<&'a str>,
     /// The client wants only maps newer than this (era, epoch). If the request names no era, era 0
@@ -142,6 +145,7 @@ impl<'a> MapQuery<'a> {
             watch,
             all_cells,
             follower: query::flag(query, "follower").map_err(wrong)?,
+            is_remote: query::flag(query, "remote").map_err(wrong)?,
             cell,
             newer_than: (era, epoch.unwrap_or(0)),
             timeout: Duration::from_secs(seconds.unwrap_or(usual)),

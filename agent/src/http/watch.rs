@@ -17,7 +17,7 @@ use futures::stream;
 use serde::Serialize;
 use slotmesh_map::identity::Epoch;
 use slotmesh_transport::clock;
-use slotmesh_watch::reader::{FOLLOWER_HEADER, FOLLOWER_INTERVAL};
+use slotmesh_watch::reader::{FOLLOWER_HEADER, FOLLOWER_INTERVAL, REMOTE, REMOTE_INTERVAL};
 use tokio::sync::watch::Receiver;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::Instant;
@@ -88,7 +88,8 @@ pub(super) struct Watch {
     need: Option<Need>,
     permit: WatchPermit,
     pace: Pace,
-    is_follower: bool,
+    /// The value of [`FOLLOWER_HEADER`].
+    promise: Option<&'static str>,
     until: Instant,
     subject: Subject,
     /// Version of the newest map that the client has.
@@ -134,7 +135,7 @@ impl Watch {
             status: api.shared.subscribe(),
             permit,
             pace: api.pace,
-            is_follower: false,
+            promise: None,
             until: Instant::now() + timeout,
             subject,
             delivered: (newer_than.0, newer_than.1, 0),
@@ -143,10 +144,15 @@ impl Watch {
         }
     }
 
-    /// Promises a line each second, to a client that must soon notice if this agent dies.
-    pub(super) fn for_follower(mut self) -> Self {
-        self.pace.bookmark = FOLLOWER_INTERVAL;
-        self.is_follower = true;
+    /// Promises frequent lines, to a client that must soon notice if this agent dies.
+    pub(super) fn for_follower(mut self, is_remote: bool) -> Self {
+        let (interval, promise) = if is_remote {
+            (REMOTE_INTERVAL, REMOTE)
+        } else {
+            (FOLLOWER_INTERVAL, "true")
+        };
+        self.pace.bookmark = interval;
+        self.promise = Some(promise);
         self
     }
 
@@ -347,7 +353,7 @@ fn is_elsewhere(snapshot: &Snapshot, name: &OwnerName) -> bool {
 
 impl IntoResponse for Watch {
     fn into_response(self) -> Response {
-        let promise = self.is_follower.then_some([(FOLLOWER_HEADER, "true")]);
+        let promise = self.promise.map(|value| [(FOLLOWER_HEADER, value)]);
         let lines = stream::unfold(Some(self), |watch| async move {
             let mut watch = watch?;
             match watch.next().await {

@@ -16,6 +16,12 @@ pub const FOLLOWER_HEADER: &str = "slotmesh-follower";
 pub const FOLLOWER_INTERVAL: Duration = Duration::from_secs(1);
 /// Longest wait for a line that confirms the map.
 pub const SILENCE_MAX: Duration = Duration::from_secs(2);
+/// The value of that header which promises a line every [`REMOTE_INTERVAL`]. It answers the further
+/// parameter `remote=true`.
+pub const REMOTE: &str = "remote";
+pub const REMOTE_INTERVAL: Duration = Duration::from_millis(200);
+/// Three lines are missed. The mesh needs about as long for its verdict on a dead node.
+const REMOTE_SILENCE_MAX: Duration = Duration::from_millis(650);
 /// Longest wait without [`FOLLOWER_HEADER`]: agents of 0.1.0 send a line only every 15 s.
 const SILENCE_WITHOUT_HEADER_MAX: Duration = Duration::from_secs(20);
 /// Several times the map of the largest cell.
@@ -74,10 +80,10 @@ pub struct Reader {
 impl Reader {
     pub fn new(response: Response<Incoming>) -> Self {
         Self {
-            silence_max: if response.headers().contains_key(FOLLOWER_HEADER) {
-                SILENCE_MAX
-            } else {
-                SILENCE_WITHOUT_HEADER_MAX
+            silence_max: match response.headers().get(FOLLOWER_HEADER) {
+                Some(promise) if promise == REMOTE => REMOTE_SILENCE_MAX,
+                Some(_) => SILENCE_MAX,
+                None => SILENCE_WITHOUT_HEADER_MAX,
             },
             body: response.into_body(),
             unread: Bytes::new(),

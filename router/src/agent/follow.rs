@@ -20,6 +20,8 @@ use crate::table::Table;
 use crate::table::maps::{Map, MapError, Maps, Member};
 
 const WATCH: &str = "/v1/map?watch=true&cells=all&follower=true";
+/// An agent of another node may die together with an owner, so its end must be noticed sooner.
+const REMOTE_WATCH: &str = "/v1/map?watch=true&cells=all&follower=true&remote=true";
 const PAUSE: Duration = Duration::from_millis(50);
 const PAUSE_MAX: Duration = Duration::from_millis(500);
 /// Time until the agent on the router's own node is tried again.
@@ -33,6 +35,9 @@ struct Follower {
     try_local_at: Instant,
     /// Watches in a row that ended early.
     failures: u32,
+    /// False if the last member that was asked did not answer. Perhaps only the Service
+    /// can be reached.
+    may_dial_members: bool,
 }
 
 pub async fn run(router: Arc<Router>) {
@@ -41,6 +46,7 @@ pub async fn run(router: Arc<Router>) {
         maps: Maps::default(),
         try_local_at: Instant::now(),
         failures: 0,
+        may_dial_members: true,
     };
     let mut agent = String::new();
     loop {
@@ -79,17 +85,20 @@ impl Follower {
     /// Prefers the agent on the router's own node: it cannot fail together with the owners of
     /// another node.
     fn choose(&self, last: &str) -> String {
-        let others = self
-            .maps
-            .healthy_members()
-            .map(|member| self.address(member));
-        let others: Vec<String> = others.filter(|address| address != last).collect();
+        let (previous, mut others): (Vec<&Member>, Vec<&Member>) =
+            (self.maps.healthy_members()).partition(|member| self.address(member) == last);
+        // The whole zone of the last agent may be lost.
+        let is_elsewhere = |member: &&Member| previous.iter().all(|last| last.zone != member.zone);
+        if others.iter().any(is_elsewhere) {
+            others.retain(is_elsewhere);
+        }
         let other = others.get(random::below(others.len()));
         // Every third attempt uses the Service, because all members of the last map may have been
         // replaced.
         let other = other.filter(|_| self.failures % 3 != 2);
         self.local()
-            .unwrap_or_else(|| other.unwrap_or(&self.router.config.url).clone())
+            .or_else(|| other.map(|member| self.address(member)))
+            .unwrap_or_else(|| self.router.config.url.clone())
     }
 
     fn local(&self) -> Option<String> {
@@ -112,11 +121,15 @@ impl Follower {
 
     /// Returns without an error if the watch has reached its end, or if there is a better agent.
     async fn watch(&mut self, agent: &str) -> io::Result<()> {
-        let requested_at = Instant::now();
-        let response = request::ask(agent, Request::get(WATCH), Bytes::new()).await?;
+        let (requested_at, is_member) = (Instant::now(), agent != self.router.config.url);
+        self.may_dial_members &= !is_member;
+        let is_local = self.local().is_some_and(|local| local == agent);
+        let request = Request::get(if is_local { WATCH } else { REMOTE_WATCH });
+        let response = request::ask(agent, request, Bytes::new()).await?;
         let mut reader = Reader::new(response);
         let began = Instant::now();
-        self.maps.begin_watch(agent == self.router.config.url);
+        self.may_dial_members |= is_member;
+        self.maps.begin_watch(!is_member);
         while let Some(line) = reader.next().await.map_err(io::Error::other)? {
             let confirms_map = line.confirms_map();
             self.apply(&line.cell, line.event)
@@ -135,7 +148,12 @@ impl Follower {
             }
             if began.elapsed() > SILENCE_MAX {
                 self.failures = 0;
-                if self.local().is_some_and(|local| local != agent) {
+                // The Service does not tell in which zone its agent is.
+                let knows_better = !is_member
+                    && self.router.config.node_name.is_some()
+                    && self.may_dial_members
+                    && self.maps.healthy_members().next().is_some();
+                if knows_better || self.local().is_some_and(|local| local != agent) {
                     return Ok(());
                 }
             }

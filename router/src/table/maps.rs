@@ -38,6 +38,8 @@ pub struct Map {
 pub struct Member {
     #[serde(default)]
     pub node: String,
+    #[serde(default)]
+    pub zone: String,
     pub address: SocketAddr,
     #[serde(default)]
     pub failed: bool,
