@@ -99,6 +99,9 @@ class Play:
         to = self._agents[step.get("to", "first")].url
         self._agent.turns_away[step["answer"]] = None if step["status"] == 200 else (step["status"], to)
 
+    def promise(self, step: Step) -> None:
+        self._agent.promises_lines = step["promise"]
+
     def asked(self, step: Step) -> None:
         def count() -> int:
             return sum(path.startswith(step["asked"]) and step.get("with", "") in path for path in self._agent.asked)

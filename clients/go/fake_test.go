@@ -98,7 +98,7 @@ func (a *agent) ServeHTTP(response http.ResponseWriter, request *http.Request) {
 		return
 	case strings.HasPrefix(url, "/v1/self?watch=true&owner=uid-1&holder="):
 		steps = a.leases
-	case url != "/v1/map?watch=true&cells=all":
+	case url != "/v1/map?watch=true&cells=all&follower=true":
 		a.t.Errorf("the client asks for %s", url)
 	}
 	if a.only != "" {

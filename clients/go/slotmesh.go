@@ -30,6 +30,8 @@ const (
 	pauseMin     = 100 * time.Millisecond
 	pauseMax     = 2 * time.Second
 	redirectsMax = 3
+
+	followerSilenceMax = 2 * time.Second // Of an agent that has promised a line each second.
 )
 
 // Config says where the agents are and who asks. The zero value takes both from the environment.
@@ -291,7 +293,7 @@ func (c *Client) pick(attempt int) *url.URL {
 // follow watches the map of one agent, until that ends the watch (nil) or fails.
 func (c *Client) follow(agent *url.URL) error {
 	watch := agent.JoinPath("v1/map")
-	watch.RawQuery = "watch=true&cells=all"
+	watch.RawQuery = "watch=true&cells=all&follower=true"
 	c.connection++
 	return c.watch(watch, func(_ *url.URL, line []byte) error {
 		err := c.take(line)
@@ -322,12 +324,16 @@ func (c *Client) watch(watch *url.URL, take func(from *url.URL, line []byte) err
 		text, _ := io.ReadAll(io.LimitReader(response.Body, 500))
 		return fmt.Errorf("%s: %s", response.Status, text)
 	}
+	silenceMax := c.config.silenceMax
+	if response.Header.Get("Slotmesh-Follower") != "" {
+		silenceMax = min(silenceMax, followerSilenceMax)
+	}
 	lines := bufio.NewScanner(response.Body)
 	lines.Buffer(nil, lineBytesMax)
 	// A watch that ends before its first line counts as a failure.
 	ended := errLast
 	for ; lines.Scan(); ended = nil {
-		silence.Reset(c.config.silenceMax)
+		silence.Reset(silenceMax)
 		err := take(response.Request.URL, lines.Bytes())
 		if err == errLast && ended == nil {
 			return nil
@@ -374,9 +380,11 @@ func (c *Client) take(line []byte) error {
 	if err != nil || next.Cell == "" || len(cells) > cellsMax {
 		return cmp.Or(err, fmt.Errorf("this line names no cell, or one more than %d", cellsMax))
 	}
-	c.forgetFormer(cells)
-	if err := c.publish(cells, next); err != nil {
-		return err
+	if event.Type != "BOOKMARK" {
+		c.forgetFormer(cells)
+		if err := c.publish(cells, next); err != nil {
+			return err
+		}
 	}
 	if len(next.Members) > 0 {
 		c.members = next.Members

@@ -305,6 +305,7 @@ data:
     MAX_COST = 1e12  # agents refuse more for a slot
     LOAD_SECONDS = 5  # between two batches
     LOAD_PAUSE = 12  # an agent of the earlier release takes no load: it gets only each 12th batch, one a minute
+    FOLLOWER_SILENCE_SECONDS = 2  # of an agent that has promised a line each second
     MAP_LAG_SECONDS = 1  # by so much a router may have a new map earlier than this client
     CHANGE_TRIES = 8  # of an on_change that raises, over 13 s
     _NO_LOOP = "an async on_change needs an event loop: create SlotMesh in a coroutine, such as your start-up handler"
@@ -872,10 +873,12 @@ data:
                 connection.connect()
                 self._socket, self._directories = connection.sock, {}
                 self._socket.settimeout(self._timeout)  # an agent sends a line at least every 15 s
-                connection.request("GET", "/v1/map?watch=true&cells=all")
+                connection.request("GET", "/v1/map?watch=true&cells=all&follower=true")
                 response = connection.getresponse()
                 if response.status != 200:
                     raise ValueError(f"status {response.status}: {response.read(300)!r}")
+                if response.getheader("Slotmesh-Follower"):
+                    self._socket.settimeout(min(FOLLOWER_SILENCE_SECONDS, self._timeout))
                 while not self._closed.is_set() and (line := response.readline(MAX_LINE_BYTES)):
                     if not line.endswith(b"\n"):
                         raise ValueError(f"a line broke off, or exceeds {MAX_LINE_BYTES} bytes")
@@ -890,6 +893,12 @@ data:
                         self._agent = host, port
 
         def _take(self, kind: str, news: dict[str, Any]) -> None:
+            if kind == "BOOKMARK":
+                self.stale = bool(news.get("stale"))
+                if self._cells:
+                    self._ready.set()
+                self._wake_waiters()
+                return
             if kind == "MODIFIED":
                 cell = (int(news["era"]), int(news["epoch"])), self._read(news)
                 if news["cluster"] != self._cluster:
@@ -918,7 +927,7 @@ data:
             self.stale = bool(news.get("stale"))
             if has_changed:
                 self._changed.set()
-            if self._cells and (kind == "BOOKMARK" or all(c["cell"] in self._cells for c in news.get("directory", ()))):
+            if self._cells and all(c["cell"] in self._cells for c in news.get("directory", ())):
                 self._ready.set()
             self._wake_waiters()
 

@@ -28,6 +28,7 @@ class FakeAgent:
         self.holders, self.leases = [], None  # watches of leases, and with what they begin
         self.asked = []  # every path, also of those that were turned away
         self.turns_away = {}  # by path without query: the status, and the URL to which a redirect leads
+        self.promises_lines = False
         agent = self
 
         class Handler(BaseHTTPRequestHandler):
@@ -53,6 +54,8 @@ class FakeAgent:
                         for each in agent.maps.values():
                             lines.put(line("MODIFIED", each))
                 self.send_response(200)
+                if agent.promises_lines and "follower=true" in self.path:
+                    self.send_header("Slotmesh-Follower", "true")
                 self.send_header("Transfer-Encoding", "chunked")
                 self.end_headers()
                 try:

@@ -7,6 +7,8 @@ use std::time::{Duration, Instant};
 
 /// A map of 1000 members has 600 KB.
 const LINE_BYTES: u64 = 16 << 20;
+/// Longest silence of an agent that has promised a line each second.
+const FOLLOWER_SILENCE: Duration = Duration::from_secs(2);
 const HEADER_BYTES: u64 = 16 << 10;
 const HEADERS: usize = 100;
 /// What an error quotes of an answer.
@@ -227,6 +229,7 @@ impl Answer {
                     self.left =
                         length.map_err(|_| invalid(format!("a wrong header: `{header}`")))?;
                 }
+                Some(("slotmesh-follower", _)) => self.silence = self.silence.min(FOLLOWER_SILENCE),
                 // The path may have capital letters.
                 Some(("location", _)) => {
                     let location = original.split_once(':');

@@ -36,7 +36,7 @@ pub struct Options {
     /// empty, the client can only ask for owners.
     pub me: String,
     /// A connection without a line for this long is dead. Default: 20 s; agents send a line every
-    /// 15 s.
+    /// 15 s. A watch of the map ends after 2 s, if the agent has promised a line each second.
     pub silence: Duration,
 }
 

@@ -93,7 +93,7 @@ impl Watch {
         let stream = agent.connect()?;
         self.shared.attach(&stream)?;
         self.maps.values_mut().for_each(|map| map.is_sent = false);
-        let path = "/v1/map?watch=true&cells=all";
+        let path = "/v1/map?watch=true&cells=all&follower=true";
         let mut answer = Answer::to(agent, path, stream, self.options.silence)?;
         loop {
             let line = answer.line()?;
