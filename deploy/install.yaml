@@ -957,6 +957,13 @@ spec:
                       Only nodes with these labels run an agent. Unset is every Linux node. The agent of a node
                       that no longer matches is deleted at once, and the pods there lose their slots.
                     type: object
+                  placement:
+                    description: Which nodes run an agent.
+                    enum:
+                    - AllNodes
+                    - BesidePods
+                    nullable: true
+                    type: string
                   podOverrides:
                     description: |-
                       Merged over the agents' pod template: `metadata.labels`, `metadata.annotations` and `spec`,
@@ -971,7 +978,9 @@ spec:
                     type: object
                     x-kubernetes-preserve-unknown-fields: true
                   priorityClassName:
-                    description: PriorityClass of the agents' pods.
+                    description: |-
+                      PriorityClass of the agents' pods. Unset is none, or with placement BesidePods the class
+                      that the chart brings, by which an agent preempts a pod of a full node.
                     maxLength: 253
                     minLength: 1
                     nullable: true
@@ -1847,6 +1856,15 @@ spec:
               rule: '(has(self.ownership) && has(self.ownership.leaseSeconds) ? self.ownership.leaseSeconds
                 : 3) == (has(oldSelf.ownership) && has(oldSelf.ownership.leaseSeconds)
                 ? oldSelf.ownership.leaseSeconds : 3)'
+            - message: 'agent.placement BesidePods needs spec.owners: select the pods
+                beside which agents run'
+              rule: '!has(self.agent) || !has(self.agent.placement) || self.agent.placement
+                != ''BesidePods'' || has(self.owners)'
+            - message: 'agent.placement BesidePods cannot be used with serviceFailover,
+                which would cover only some nodes: use the chart''s value serviceFailover.enabled
+                instead'
+              rule: '!has(self.agent) || !has(self.agent.placement) || self.agent.placement
+                != ''BesidePods'' || !has(self.serviceFailover)'
             - message: 'router needs spec.owners: select the pods that requests go
                 to'
               rule: '!has(self.router) || has(self.owners)'

@@ -55,6 +55,8 @@ pub struct Parent<'a> {
     pub agent_image: &'a str,
     /// The user's settings for the agents.
     pub agent: &'a AgentSpec,
+    /// PriorityClass of agents that run beside pods, unless the spec names one.
+    pub agent_priority_class: Option<&'a str>,
     /// How agents reach the owners, if these are Valkey servers.
     pub valkey: Option<&'a ValkeySpec>,
     /// Duration of the leases that voters grant; `None` where ownership is best effort.

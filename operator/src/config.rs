@@ -66,6 +66,21 @@ pub struct Config {
     )]
     pub service_failover: bool,
 
+    /// Whether the operator may patch nodes, to label those that are to run the agents of a cluster
+    /// with `spec.agent.placement: BesidePods`.
+    #[arg(
+        long,
+        env = "SLOTMESH_OPERATOR_LABEL_NODES",
+        default_value_t = false,
+        action = ArgAction::Set
+    )]
+    pub label_nodes: bool,
+
+    /// PriorityClass of the agents of such a cluster, unless its spec names one. An agent comes
+    /// after the pods of its node, and may have to preempt one.
+    #[arg(long, env = "SLOTMESH_OPERATOR_AGENT_PRIORITY_CLASS", value_parser = non_empty)]
+    pub agent_priority_class: Option<String>,
+
     /// A ConfigMap in the operator's namespace, whose key `spec` holds the spec of a GossipCluster
     /// as JSON. The operator creates that cluster as `service-failover`, and it goes with the
     /// ConfigMap.
@@ -224,6 +239,7 @@ impl Config {
         ViewConfig {
             scope: self.watch_namespaces.clone(),
             nodes: self.read_nodes,
+            node_labels: self.label_nodes,
             kubelets: self.service_failover,
             join_service: Some(self.join_service.trim())
                 .filter(|name| !name.is_empty())

@@ -20,6 +20,7 @@ pub struct Context {
     pub(crate) namespace: String,
     pub(crate) scope: Scope,
     pub(crate) agent_image: String,
+    pub(crate) agent_priority_class: Option<String>,
     pub(crate) api: Arc<ApiServer>,
     pub(crate) shared: cells::Shared,
     pub(crate) recorder: Recorder,

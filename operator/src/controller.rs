@@ -260,8 +260,7 @@ async fn apply_secrets_and_children(
     let mut restored = Vec::new();
     let restoring = context.keys.restore(id, &mut restored).await;
     notices::keys_restored(context, cluster, id, restored).await;
-    let mut applied =
-        apply::children(context, cluster, id, keys, report.router_release, memory).await;
+    let mut applied = apply::children(context, cluster, id, keys, report, memory).await;
     applied.error = restoring.err().map(Error::from).or(applied.error);
     applied
 }

@@ -96,7 +96,9 @@ impl Default for NodeFacts {
 pub type Nodes = BTreeMap<String, NodeFacts>;
 
 impl NodeFacts {
-    fn is_lost(&self) -> bool {
+    /// Whether it is not Ready, or out of service.
+    #[must_use]
+    pub fn is_lost(&self) -> bool {
         !self.ready || self.out_of_service
     }
 
@@ -172,7 +174,7 @@ pub(super) fn capacity_of(text: &str) -> (u16, bool) {
 }
 
 /// Whether a pod may stay on a node with that taint for good.
-fn tolerates(toleration: &Toleration, taint: &Taint) -> bool {
+pub(crate) fn tolerates(toleration: &Toleration, taint: &Taint) -> bool {
     let key = toleration.key.as_deref().unwrap_or_default();
     let effect = toleration.effect.as_deref().unwrap_or_default();
     let value = || {

@@ -18,7 +18,7 @@ use crate::lease::Tenure;
 use crate::metrics::Metrics;
 use crate::runtime::{self, Reports};
 use crate::views::Views;
-use crate::{cells, chart_clusters, controller};
+use crate::{cells, chart_clusters, controller, labelling};
 
 /// The tasks of a leader. Dropping it stops them.
 #[derive(Debug)]
@@ -47,6 +47,7 @@ impl Leader {
             namespace: config.namespace.clone(),
             scope: config.watch_namespaces.clone(),
             agent_image: config.agent_image.clone(),
+            agent_priority_class: config.agent_priority_class.clone(),
             api: api.clone(),
             shared: cells::Shared {
                 local: config.pod_ip,
@@ -67,6 +68,9 @@ impl Leader {
             if let Some(config_map) = config_map.clone() {
                 tasks.spawn(chart_clusters::maintain(context.clone(), name, config_map));
             }
+        }
+        if let Some(nodes) = context.views.node_labels.clone() {
+            tasks.spawn(labelling::sweep::run(context.clone(), nodes));
         }
         let interval = config.key_sweep_interval;
         tasks.spawn(async move {

@@ -4,7 +4,8 @@
 //!
 //! ```text
 //!   views ─▶ runtime, a task for each cluster ─▶ cells: planner, records, meshes
-//!     │        │                              └▶ failover: pods of dead nodes leave Services
+//!     │        │                              ├▶ failover: pods of dead nodes leave Services
+//!     │        │                              └▶ labelling: which nodes get an agent
 //!     │        ▼ Report
 //!     └─────▶ controller: keys, children, status; several clusters at once
 //! ```
@@ -32,6 +33,7 @@ pub mod inventory;
 pub mod join;
 pub mod keys;
 pub mod kubernetes;
+pub mod labelling;
 pub mod leader;
 pub mod lease;
 pub mod metrics;

@@ -9,6 +9,7 @@ mod epochs;
 mod failover;
 mod inheritance;
 mod inputs;
+mod labelling;
 mod reachability;
 mod rotation;
 mod secrets;
@@ -33,6 +34,7 @@ use crate::interface::{CellStatus, ClusterId, ClusterKeys};
 use crate::inventory::UnclearCapacity;
 use crate::inventory::owners::Selection;
 use crate::keys::sweep::is_gone;
+use crate::labelling::LabelStatus;
 
 pub use reachability::{UnreachableOwner, UnreachableOwners};
 
@@ -51,6 +53,8 @@ pub struct Report {
     pub unclear_capacities: BTreeMap<String, UnclearCapacity>,
     /// Why `spec.serviceFailover` has no effect, or none on some nodes.
     pub failover_problem: Option<String>,
+    /// How far the labels of nodes are, for `spec.agent.placement`.
+    pub labels: LabelStatus,
     /// Owners to which a router cannot connect.
     pub unreachable_owners: Option<UnreachableOwners>,
     /// What the routers can do; `None` before the first map.

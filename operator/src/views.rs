@@ -6,6 +6,7 @@ mod child;
 mod ended;
 mod join_service;
 mod listing;
+mod node_labels;
 mod nodes;
 mod records;
 mod refusals;
@@ -44,6 +45,7 @@ pub use child::Cached;
 pub use ended::EndedPods;
 pub use join_service::{JoinService, ServiceName};
 use listing::{Listed, Listing};
+pub use node_labels::{AgentLabel, NodeLabels, NodeTraits};
 pub use records::Records;
 pub use refusals::{Refusals, Subject};
 pub use selected::SelectedView;
@@ -131,6 +133,8 @@ pub struct ViewConfig {
     pub scope: Scope,
     /// Whether nodes may be read.
     pub nodes: bool,
+    /// Whether nodes may be labelled.
+    pub node_labels: bool,
     /// Whether kubelets are probed.
     pub kubelets: bool,
     /// The Service in front of the join port, if there is one.
@@ -154,6 +158,8 @@ pub struct Views {
     pub records: Records,
     /// Nodes, as far as they may be read.
     pub nodes: Arc<RwLock<Nodes>>,
+    /// Their labels and taints, if this operator may label nodes.
+    pub node_labels: Option<watch::Receiver<NodeLabels>>,
     /// Whether the first listing of nodes is there, or has failed.
     are_nodes_settled: watch::Receiver<bool>,
     /// Which nodes answer this operator, if it may take pods out of Services.
@@ -235,6 +241,8 @@ impl Views {
             tasks.spawn(records.clone().follow(stream, changes.clone()));
         }
         let (settled, are_nodes_settled) = watch::channel(!view_config.nodes);
+        let labels = view_config.node_labels.then(watch::Sender::default);
+        let node_labels = labels.as_ref().map(watch::Sender::subscribe);
         if view_config.nodes {
             let subject = Subject {
                 is_optional: true,
@@ -244,6 +252,7 @@ impl Views {
             tasks.spawn(nodes::follow(
                 stream,
                 nodes.clone(),
+                labels,
                 settled,
                 changes.clone(),
             ));
@@ -268,6 +277,7 @@ impl Views {
             children,
             records,
             nodes: nodes.clone(),
+            node_labels,
             are_nodes_settled,
             changes: changes.clone(),
             refusals: refusals.clone(),

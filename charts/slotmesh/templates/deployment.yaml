@@ -70,6 +70,12 @@ spec:
             - name: SLOTMESH_OPERATOR_SERVICE_FAILOVER
               value: "true"
             {{- end }}
+            {{- if .Values.rbac.labelNodes }}
+            - name: SLOTMESH_OPERATOR_LABEL_NODES
+              value: "true"
+            - name: SLOTMESH_OPERATOR_AGENT_PRIORITY_CLASS
+              value: {{ include "slotmesh.fullname" . }}-agent
+            {{- end }}
             {{- if (.Values.serviceFailover).enabled }}
             - name: SLOTMESH_OPERATOR_FAILOVER_CONFIG_MAP
               value: {{ include "slotmesh.fullname" . }}-failover

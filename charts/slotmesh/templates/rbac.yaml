@@ -25,7 +25,7 @@ rules:
   {{- if .Values.rbac.readNodes }}
   - apiGroups: [""]
     resources: [nodes]
-    verbs: [get, list, watch]
+    verbs: [get, list, watch{{ if .Values.rbac.labelNodes }}, patch{{ end }}]
   {{- end }}
 ---
 {{ include "slotmesh.binding" $place }}

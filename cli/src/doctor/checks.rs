@@ -7,6 +7,7 @@ mod data;
 mod definitions;
 mod network;
 mod operator;
+mod placement;
 mod policies;
 mod routers;
 mod sessions;
@@ -28,6 +29,7 @@ pub fn examine(facts: &Facts) -> Vec<Check> {
         operator::permissions(facts),
     ];
     checks.extend(clusters::all(facts));
+    checks.extend(placement::placement(facts));
     checks.extend(network::network(facts));
     checks.extend(routers::routers(facts));
     checks.extend(sessions::sessions(facts));

@@ -1,6 +1,6 @@
 //! What was read from the API server. The checks know nothing else.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use jiff::Timestamp;
 use k8s_openapi::api::apps::v1::{DaemonSet, Deployment};
@@ -52,6 +52,20 @@ pub struct Facts {
     pub routed: Read<Vec<Routed>>,
     /// The clusters that ask for replicas or for a hold, each with the pods that it selects.
     pub stateful: Read<Vec<(GossipCluster, Vec<Pod>)>>,
+    /// The clusters whose agents run only beside their pods.
+    pub beside_pods: Read<Vec<BesidePods>>,
+}
+
+/// A cluster with the placement `BesidePods`.
+#[derive(Clone, Debug)]
+pub struct BesidePods {
+    /// The cluster.
+    pub cluster: GossipCluster,
+    /// The pods that it selects, but not those that terminate or have finished.
+    pub owners: Vec<Pod>,
+    /// The `minReadySeconds` of the Deployments, StatefulSets and ReplicaSets of these pods, by the
+    /// UID of the pods' controller.
+    pub min_ready_seconds: BTreeMap<String, i32>,
 }
 
 /// A cluster with routers, and the pods on the way of its requests. Those that terminate or have

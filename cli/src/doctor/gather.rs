@@ -1,12 +1,12 @@
 //! Reads from the API server what the checks need. What the user may not read is left out, with the
 //! permission that is missing.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Debug;
 
 use futures::{StreamExt, TryStreamExt};
 use jiff::Timestamp;
-use k8s_openapi::api::apps::v1::{DaemonSet, Deployment};
+use k8s_openapi::api::apps::v1::{DaemonSet, Deployment, ReplicaSet, StatefulSet};
 use k8s_openapi::api::authorization::v1::SubjectAccessReview;
 use k8s_openapi::api::coordination::v1::Lease;
 use k8s_openapi::api::core::v1::{Event, Node, Pod};
@@ -21,7 +21,7 @@ use slotmesh_api::conditions::events;
 use slotmesh_api::pods::is_finished;
 use slotmesh_api::{GROUP, GossipCluster, VERSION, names};
 
-use super::facts::{Agent, Facts, NodeFacts, Read, Release, Routed, setting};
+use super::facts::{Agent, BesidePods, Facts, NodeFacts, Read, Release, Routed, setting};
 use super::rbac::{self, Permission};
 use crate::connection::{Connection, Namespaced};
 use crate::failure::Failure;
@@ -74,6 +74,7 @@ pub async fn gather(connection: &Connection) -> Read<Facts> {
     Ok(Facts {
         routed: routed(connection, clusters.as_deref().unwrap_or_default()).await,
         stateful: stateful(connection, clusters.as_deref().unwrap_or_default()).await,
+        beside_pods: beside_pods(connection, clusters.as_deref().unwrap_or_default()).await,
         now,
         kubernetes,
         kinds,
@@ -301,6 +302,33 @@ async fn stateful(
             let pods = owners(connection, cluster).await?;
             found.extend(pods.map(|pods| (cluster.clone(), pods)));
         }
+    }
+    Ok(found)
+}
+
+async fn beside_pods(connection: &Connection, clusters: &[GossipCluster]) -> Read<Vec<BesidePods>> {
+    let (mut found, everything) = (Vec::new(), ListParams::default());
+    // A Deployment passes its `minReadySeconds` on to its newest ReplicaSet.
+    let of_replica_set = |set: ReplicaSet| Some((set.uid()?, set.spec?.min_ready_seconds));
+    let of_stateful_set = |set: StatefulSet| Some((set.uid()?, set.spec?.min_ready_seconds));
+    let mut by_namespace = BTreeMap::new();
+    for cluster in clusters.iter().filter(|cluster| cluster.is_beside_pods()) {
+        let Some(owners) = owners(connection, cluster).await? else {
+            continue;
+        };
+        let namespace = cluster.namespace().unwrap_or_default();
+        if !by_namespace.contains_key(&namespace) {
+            let mut sets = list_within(connection, &namespace, &everything, of_replica_set).await?;
+            sets.extend(list_within(connection, &namespace, &everything, of_stateful_set).await?);
+            let sets = sets.into_iter();
+            let seconds = sets.map(|(uid, seconds)| (uid, seconds.unwrap_or(0)));
+            by_namespace.insert(namespace.clone(), BTreeMap::from_iter(seconds));
+        }
+        found.push(BesidePods {
+            cluster: cluster.clone(),
+            owners,
+            min_ready_seconds: by_namespace.get(&namespace).cloned().unwrap_or_default(),
+        });
     }
     Ok(found)
 }

@@ -39,6 +39,7 @@ const ROUTERS: &[Rule] = &[
     ("policy", "poddisruptionbudgets", KEEP),
 ];
 const NODES: Rule = ("", "nodes", READ);
+const NODE_LABELS: Rule = ("", "nodes", &["patch"]);
 const TOKEN_REVIEWS: Rule = ("authentication.k8s.io", "tokenreviews", &["create"]);
 /// Needed in the operator's own namespace.
 const SECRETS: Rule = ("", "secrets", KEEP);
@@ -140,6 +141,9 @@ pub fn needed(deployment: &Deployment, lease: &str, served: &[&str]) -> Vec<Perm
     need(TOKEN_REVIEWS, None, None);
     if setting(deployment, "read-nodes") != Some("false") {
         need(NODES, None, None);
+    }
+    if setting(deployment, "label-nodes") == Some("true") {
+        need(NODE_LABELS, None, None);
     }
     need(SECRETS, home, None);
     need(NEW_LEASES, home, None);

@@ -20,8 +20,8 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 pub use agent::{
-    AgentResources, AgentSpec, ImagePullPolicy, ImagePullSecret, MAX_SURGE_DEFAULT, UpdateSpec,
-    UpdateType,
+    AgentPlacement, AgentResources, AgentSpec, ImagePullPolicy, ImagePullSecret, MAX_SURGE_DEFAULT,
+    UpdateSpec, UpdateType,
 };
 pub use exclusive::{DeletedNodes, LEASE_SECONDS_DEFAULT, OwnershipMode, OwnershipSpec};
 pub use key_rotation::{AWAITED_MEMBERS_MAX, KeyRotationStatus, KeyRotationStep};
@@ -117,6 +117,14 @@ pub const CELL_MEMBERS_MAX_DEFAULT: i32 = 250;
         has(oldSelf.ownership.leaseSeconds) ? oldSelf.ownership.leaseSeconds : 3)")
         .message("ownership.leaseSeconds cannot be changed: leases of the old length would be in \
                   force; make another cluster"),
+    validation = Rule::new("!has(self.agent) || !has(self.agent.placement) || \
+        self.agent.placement != 'BesidePods' || has(self.owners)")
+        .message("agent.placement BesidePods needs spec.owners: select the pods beside which \
+                  agents run"),
+    validation = Rule::new("!has(self.agent) || !has(self.agent.placement) || \
+        self.agent.placement != 'BesidePods' || !has(self.serviceFailover)")
+        .message("agent.placement BesidePods cannot be used with serviceFailover, which would \
+                  cover only some nodes: use the chart's value serviceFailover.enabled instead"),
     validation = Rule::new("!has(self.router) || has(self.owners)")
         .message("router needs spec.owners: select the pods that requests go to"),
     validation = Rule::new("!has(self.router) || !has(self.owners) || !has(self.owners.valkey)")
@@ -386,6 +394,13 @@ impl GossipCluster {
     #[must_use]
     pub fn agent_image(&self) -> Option<&str> {
         self.spec.agent.as_ref()?.image.as_deref()
+    }
+
+    /// Whether agents are to run only beside the selected pods.
+    #[must_use]
+    pub fn is_beside_pods(&self) -> bool {
+        let agent = self.spec.agent.as_ref();
+        agent.is_some_and(|agent| agent.placement == Some(AgentPlacement::BesidePods))
     }
 
     /// How agents are replaced when their pod template changes.

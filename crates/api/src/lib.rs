@@ -21,17 +21,17 @@ pub use cell::{
     GossipCellSpec,
 };
 pub use cluster::{
-    AWAITED_MEMBERS_MAX, AgentResources, AgentSpec, AgentVersion, Automation, AwaitedPod,
-    BalancingObjective, BalancingSpec, CELL_MEMBERS_MAX_DEFAULT, CellSummary, CellsSpec,
-    DeletedNodes, FAILED_PODS_MAX, GossipCluster, GossipClusterSpec, GossipClusterStatus,
-    HEARTBEAT_INTERVAL_MILLISECONDS_DEFAULT, HealthSpec, HeldSlots, HttpProbeSpec, ImagePullPolicy,
-    ImagePullSecret, KeepSlotsInUseSpec, KeyRotationStatus, KeyRotationStep, LEASE_SECONDS_DEFAULT,
-    MAX_SURGE_DEFAULT, MAX_UNHEALTHY_PERCENT_DEFAULT, MapConvergence, MissingKey, OwnerProbeSpec,
-    OwnerProbeType, OwnerProtocol, OwnersSpec, OwnershipMode, OwnershipSpec,
-    PACKET_LOSS_ENTRIES_MAX, PacketLoss, PlanSummary, QUARANTINES_MAX, Quantity, QuarantineStatus,
-    ReplicationStatus, RouterCookieSpec, RouterKey, RouterServiceSpec, RouterSpec, RouterStatus,
-    SameSite, SecretKeyRef, ServiceFailoverSpec, UpdateSpec, UpdateType, ValkeySpec, ValkeyTlsSpec,
-    WAITING_PODS_MAX, WaitingPod, WaitingSlots,
+    AWAITED_MEMBERS_MAX, AgentPlacement, AgentResources, AgentSpec, AgentVersion, Automation,
+    AwaitedPod, BalancingObjective, BalancingSpec, CELL_MEMBERS_MAX_DEFAULT, CellSummary,
+    CellsSpec, DeletedNodes, FAILED_PODS_MAX, GossipCluster, GossipClusterSpec,
+    GossipClusterStatus, HEARTBEAT_INTERVAL_MILLISECONDS_DEFAULT, HealthSpec, HeldSlots,
+    HttpProbeSpec, ImagePullPolicy, ImagePullSecret, KeepSlotsInUseSpec, KeyRotationStatus,
+    KeyRotationStep, LEASE_SECONDS_DEFAULT, MAX_SURGE_DEFAULT, MAX_UNHEALTHY_PERCENT_DEFAULT,
+    MapConvergence, MissingKey, OwnerProbeSpec, OwnerProbeType, OwnerProtocol, OwnersSpec,
+    OwnershipMode, OwnershipSpec, PACKET_LOSS_ENTRIES_MAX, PacketLoss, PlanSummary,
+    QUARANTINES_MAX, Quantity, QuarantineStatus, ReplicationStatus, RouterCookieSpec, RouterKey,
+    RouterServiceSpec, RouterSpec, RouterStatus, SameSite, SecretKeyRef, ServiceFailoverSpec,
+    UpdateSpec, UpdateType, ValkeySpec, ValkeyTlsSpec, WAITING_PODS_MAX, WaitingPod, WaitingSlots,
 };
 pub use event_details::EventDetails;
 

@@ -11,6 +11,8 @@ pub const LABEL_CLUSTER_UID: &str = "slotmesh.dev/cluster-uid";
 /// Label of a router's pod: name of its cluster. These pods have neither label above, because tools
 /// and people find agents by those.
 pub const LABEL_ROUTER: &str = "slotmesh.dev/router";
+/// Begins the key of each [`agent_label`].
+pub const AGENT_LABEL_PREFIX: &str = "agents.slotmesh.dev/";
 /// Annotation of a `GossipCluster` whose keys are lost: with the cluster's UID as value, a user
 /// accepts the loss, and the operator makes new keys.
 pub const ANNOTATION_ACCEPT_KEY_LOSS: &str = "slotmesh.dev/accept-key-loss";
@@ -65,6 +67,13 @@ pub const ROUTER_HEALTH_PATH: &str = "/_slotmesh/readyz";
 #[must_use]
 pub fn agent(cluster: &str) -> String {
     format!("{cluster}-agent")
+}
+
+/// Key of the label of nodes that are to run an agent of a cluster with the placement
+/// `BesidePods`. Its value is the cluster's namespace.
+#[must_use]
+pub fn agent_label(cluster_uid: &str) -> String {
+    format!("{AGENT_LABEL_PREFIX}{cluster_uid}")
 }
 
 /// Deployment, Service and PodDisruptionBudget of a cluster's routers.

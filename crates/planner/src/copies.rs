@@ -30,7 +30,7 @@ use slotmesh_mesh::time::Instant;
 
 use crate::draft::Draft;
 use crate::facts::Facts;
-use crate::owners::{JudgedCell, PROBE_WAIT, Role};
+use crate::owners::{JudgedCell, Role};
 use crate::placement::rollout::has_two_revisions;
 use crate::{KeyChange, KeyOutcome, ReplicationBlocked};
 
@@ -38,8 +38,8 @@ pub(crate) use adoption::adopt;
 use disks::HoldClock;
 pub(crate) use folders::ServerReports;
 use handovers::Handovers;
-use pods::CopyState;
 pub(crate) use pods::Pods;
+use pods::{AGENT_YOUTH, CopyState};
 
 /// How long all pods must have been healthy before a shard loses its last ready replica to a change
 /// that was asked for.
@@ -52,7 +52,7 @@ const STABLE_AFTER_CHANGES: Duration = Duration::from_secs(90);
 pub(crate) struct Copies {
     handovers: Handovers,
     pub(crate) hold_clock: HoldClock,
-    /// Agents that were admitted a moment ago, and may not have reported on their pods yet.
+    /// When agents were admitted, of the last [`AGENT_YOUTH`].
     admitted: BTreeMap<MemberId, Instant>,
     /// The number of selected pods, and since when all of them are healthy.
     stable: Option<(usize, Instant)>,
@@ -183,8 +183,8 @@ impl Copies {
                 .extend(new.map(|member| (member.id(), facts.now)));
         }
         self.admitted
-            .retain(|_, since| !facts.has_passed(*since + PROBE_WAIT));
-        let pods = Pods::of(facts, cells, |member| self.admitted.contains_key(&member));
+            .retain(|_, since| facts.now < *since + AGENT_YOUTH);
+        let pods = Pods::of(facts, cells, &self.admitted);
 
         let selected = || {
             facts

@@ -53,6 +53,9 @@ pub struct SelectedPods {
     pub pods: BTreeMap<Uid, SelectedPod>,
     /// The names of the others: they wait for a node, a volume or an address.
     pub pending: BTreeSet<String>,
+    /// Those of `pods` whose agent comes only after them: with the placement `BesidePods`, all on
+    /// nodes that work.
+    pub before_agents: BTreeSet<Uid>,
 }
 
 /// What the API lists about a pod that the spec selects.

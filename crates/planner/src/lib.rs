@@ -5,6 +5,7 @@
 //! Nothing here does I/O, reads a clock or makes randomness: time is a parameter, and `clippy.toml`
 //! refuses the rest.
 
+pub mod agent_nodes;
 mod batch;
 mod cells;
 pub mod checker;

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use serde_json::{Value, json};
-use slotmesh_api::{AgentResources, AgentSpec, UpdateSpec, UpdateType, names};
+use slotmesh_api::{AgentPlacement, AgentResources, AgentSpec, UpdateSpec, UpdateType, names};
 use slotmesh_mesh::lease::Terms;
 
 use super::overrides::{self, PodOverridesError};
@@ -50,6 +50,9 @@ pub fn agents(parent: &Parent<'_>) -> Result<Child, PodOverridesError> {
         valkey::add_handover_time(&mut template);
     }
     platforms::add_agent_defaults(&mut template);
+    if parent.agent.placement == Some(AgentPlacement::BesidePods) {
+        stay_beside_pods(&mut template, parent);
+    }
     // There is no minReadySeconds: with it, the DaemonSet controller of Kubernetes 1.35 forgets a
     // roll-out that begins while the pods are younger than that, until something else happens to
     // one of them.
@@ -65,6 +68,16 @@ pub fn agents(parent: &Parent<'_>) -> Result<Child, PodOverridesError> {
         "agent",
         body,
     ))
+}
+
+/// Follows `podOverrides`, which may have replaced the node selector.
+fn stay_beside_pods(template: &mut Value, parent: &Parent<'_>) {
+    let label = names::agent_label(parent.uid);
+    let mut pod = json!({"nodeSelector": {label: parent.namespace}});
+    if let Some((pod, class)) = pod.as_object_mut().zip(parent.agent_priority_class) {
+        pod.insert("priorityClassName".to_owned(), json!(class));
+    }
+    platforms::fill(template, json!({"spec": pod}));
 }
 
 fn update_strategy(agent: &AgentSpec) -> Value {

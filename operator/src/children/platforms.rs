@@ -55,7 +55,8 @@ fn add_user_for_sidecars(template: &mut Value) {
     }
 }
 
-fn fill(value: &mut Value, defaults: Value) {
+/// Sets the fields of `defaults` that have no value yet.
+pub(super) fn fill(value: &mut Value, defaults: Value) {
     match (value, defaults) {
         (Value::Object(fields), Value::Object(defaults)) => {
             for (name, default) in defaults {

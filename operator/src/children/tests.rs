@@ -19,6 +19,7 @@ pub(super) fn parent(agent: &AgentSpec) -> Parent<'_> {
         owner,
         agent_image: agent.image.as_deref().unwrap_or("agent:1"),
         agent,
+        agent_priority_class: Some("slotmesh-agent"),
         valkey: None,
         lease_seconds: None,
         verify_source_address: false,

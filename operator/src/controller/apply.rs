@@ -4,8 +4,10 @@
 pub mod drift;
 pub mod object;
 
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use k8s_openapi::api::apps::v1::DaemonSet;
 use kube::Resource;
 use serde_json::Value;
 use slotmesh_api::GossipCluster;
@@ -16,6 +18,8 @@ use crate::children::{self, Child, Parent, Trust, router};
 use crate::context::Context;
 use crate::error::Error;
 use crate::interface::{ClusterId, ClusterKeys};
+use crate::labelling::fit::selects_label;
+use crate::runtime::Report;
 
 use super::validate::{classify, invalid_overrides};
 use drift::{Judgement, Memory};
@@ -28,6 +32,8 @@ pub(super) struct Applied {
     pub(super) error: Option<Error>,
     /// What waits because the cluster is paused.
     pub(super) paused: Vec<String>,
+    /// The DaemonSet stays as it is until the nodes of its agents are labelled.
+    pub(super) awaits_labels: bool,
     /// The time after which a child that somebody keeps changing may be corrected again.
     pub(super) retry_after: Option<Duration>,
 }
@@ -45,6 +51,7 @@ impl Applied {
         Self {
             error: self.error.or(other.error),
             paused: [self.paused, other.paused].concat(),
+            awaits_labels: self.awaits_labels || other.awaits_labels,
             retry_after: self.retry_after.into_iter().chain(other.retry_after).min(),
         }
     }
@@ -56,7 +63,7 @@ pub(super) async fn children(
     cluster: &GossipCluster,
     id: &ClusterId,
     keys: &ClusterKeys,
-    release: Option<Release>,
+    report: &Report,
     memory: &mut Memory,
 ) -> Applied {
     let spec = &cluster.spec;
@@ -72,6 +79,7 @@ pub(super) async fn children(
         owner: cluster.controller_owner_ref(&()).unwrap_or_default(),
         agent_image: cluster.agent_image().unwrap_or(&context.agent_image),
         agent: &agent,
+        agent_priority_class: context.agent_priority_class.as_deref(),
         valkey: owners.and_then(|owners| owners.valkey.as_ref()),
         lease_seconds: cluster.lease_seconds(),
         verify_source_address,
@@ -80,7 +88,16 @@ pub(super) async fn children(
             .clone()
             .filter(|_| verify_source_address && spec.router.is_some()),
     };
-    let agents = apply_agents(context, cluster, id, keys, &parent, memory).await;
+    // Kubernetes deletes the agents of all other nodes as soon as the DaemonSet selects the label.
+    let runs_everywhere = |set: Arc<DaemonSet>| !selects_label(&set);
+    let awaits_labels = cluster.is_beside_pods()
+        && !report.labels.may_select
+        && context.views.daemon_set(id).is_some_and(runs_everywhere);
+    let agents = Applied {
+        awaits_labels,
+        ..apply_agents(context, cluster, id, keys, &parent, awaits_labels, memory).await
+    };
+    let release = report.router_release;
     agents.and(apply_routers(context, cluster, id, &parent, release, memory).await)
 }
 
@@ -90,6 +107,7 @@ async fn apply_agents(
     id: &ClusterId,
     keys: &ClusterKeys,
     parent: &Parent<'_>,
+    awaits_labels: bool,
     memory: &mut Memory,
 ) -> Applied {
     let trust = Trust {
@@ -100,7 +118,8 @@ async fn apply_agents(
     };
     let mut desired = children::before_agents(parent, &trust);
     // Wrong overrides affect only the DaemonSet: the other children are applied anyway.
-    let built = children::agents(parent).map(|agents| desired.push(agents));
+    let built = children::agents(parent)
+        .map(|agents| desired.extend(Some(agents).filter(|_| !awaits_labels)));
     // The first release named the Service like the cluster, but an application often has a Service
     // of that name. So a cluster with selected pods gets that Service only if it has it already. It
     // comes last, so that a name conflict holds up no other child.

@@ -17,7 +17,7 @@ mod slots_in_use;
 pub mod versions;
 mod write;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{Condition, Time};
 use slotmesh_api::conditions::{reasons, types};
@@ -25,7 +25,7 @@ use slotmesh_api::{
     AgentVersion, CellMode, CellSummary, FAILED_PODS_MAX, GossipCluster, GossipClusterStatus,
     MapConvergence, PlanSummary, QUARANTINES_MAX, QuarantineStatus, names,
 };
-use slotmesh_planner::{CellReport, DeadOwners, Restructuring};
+use slotmesh_planner::{CellReport, DeadOwners, Restructuring, some};
 
 use crate::cells::packet_loss;
 use crate::controller::status::absent::Absent;
@@ -117,6 +117,8 @@ pub struct Known<'a> {
     pub unclear_capacities: &'a BTreeMap<String, UnclearCapacity>,
     /// The pods that the spec selects; `None` where the agents own the slots.
     pub selection: Option<&'a Selection>,
+    /// Nodes with such pods, whose agents come after them and still have time to join.
+    pub starting_nodes: &'a BTreeSet<String>,
     /// Why `spec.serviceFailover` has no effect.
     pub failover: Option<String>,
     /// Owners to which a router cannot connect.
@@ -337,6 +339,12 @@ fn reconciling(cluster: &GossipCluster, known: &Known<'_>) -> ConditionState {
             causes::explain_stuck_rollout(cluster, known.missing).unwrap_or_else(|| format!(
                 "see kubectl -n {namespace} rollout status daemonset {set}"
             ))
+        ),
+        _ if !known.starting_nodes.is_empty() => format!(
+            "the pods on {} get no slots until their agents have joined; {}",
+            some(&Vec::from_iter(known.starting_nodes)),
+            causes::explain_missing_agents(cluster, known.missing)
+                .unwrap_or_else(|| causes::see_pods(cluster))
         ),
         _ => {
             let routers = known.routers.as_ref();

@@ -2,6 +2,7 @@
 //! clusters.
 
 use std::cell::LazyCell;
+use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
@@ -33,6 +34,10 @@ pub struct Selection {
     pub selected: SelectedPods,
     /// Number of pods that match the selector and have not finished.
     pub matching: usize,
+    /// The nodes to which pods of this cluster are bound, also those without an address yet.
+    pub nodes: BTreeSet<String>,
+    /// A pod of this cluster waits for a node.
+    pub has_unbound_pod: bool,
     /// Pods that another, older cluster selects too, each with the name of that cluster.
     pub shared: Vec<(String, String)>,
     /// Pods without a container port of the name that the spec asks for.
@@ -82,6 +87,10 @@ pub fn select(
             selection.shared.push((name, other.clone()));
             continue;
         }
+        match pod.spec.as_ref().and_then(|spec| spec.node_name.clone()) {
+            Some(node) => drop(selection.nodes.insert(node)),
+            None => selection.has_unbound_pod = true,
+        }
         let Some(port) = port_of(pod, &owners.port) else {
             selection.without_port.push(name);
             continue;
@@ -93,6 +102,10 @@ pub fn select(
                 .push((name, text.chars().take(40).collect()));
         }
         if let Some((uid, pod)) = facts(pod, port, nodes, clock) {
+            let works = nodes.get(&pod.node).is_some_and(|node| !node.is_lost());
+            if works && cluster.is_beside_pods() {
+                selection.selected.before_agents.insert(uid);
+            }
             selection.selected.pods.insert(uid, pod);
         } else {
             selection.selected.pending.insert(pod.name_any());

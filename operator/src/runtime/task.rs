@@ -1,5 +1,6 @@
 //! The task of one cluster. It first gets the cluster's keys. After that it makes no call to the
-//! API server itself: it passes each change on to the cells and the fail-over, and reports.
+//! API server itself: it passes each change on to the cells, the fail-over and the labelling,
+//! and reports.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -17,12 +18,13 @@ use crate::context::Context;
 use crate::error::Error;
 use crate::failover::Failover;
 use crate::interface::{CellHandle, CellPhase, CellSettings, ClusterId, ClusterKeys, RouterPods};
+use crate::labelling::Labelling;
 
 use super::epochs::{self, Epochs};
 use super::inputs::{Sources, policy_of};
 use super::reachability::Reachability;
 use super::rotation::Rotation;
-use super::{Report, Reports, failover, inheritance, secrets};
+use super::{Report, Reports, failover, inheritance, labelling, secrets};
 
 /// Pause after a failure.
 const RETRY: Duration = Duration::from_secs(5);
@@ -45,6 +47,7 @@ pub(super) async fn run(
         routers: watch::Sender::default(),
         cells: None,
         failover: None,
+        labelling: None,
         reachability: None,
         rotation: Rotation::default(),
     };
@@ -74,6 +77,7 @@ struct ClusterRuntime {
     routers: watch::Sender<RouterPods>,
     cells: Option<Cells>,
     failover: Option<Failover>,
+    labelling: Option<Labelling>,
     reachability: Option<Reachability>,
     rotation: Rotation,
 }
@@ -127,6 +131,12 @@ impl ClusterRuntime {
         let key_rotation = self
             .rotation
             .follow(&self.context, &cluster, &self.id, &keys, wait);
+        let (selection, running) = (self.sources.selection.as_ref(), &mut self.labelling);
+        let labels = cells.as_ref().map(|cells| {
+            labelling::follow(&self.context, &cluster, &self.id, selection, cells, running)
+        });
+        let labels = labels.unwrap_or_default();
+        let forbidden = forbidden.map(|why| Error::stalled(reasons::FORBIDDEN_BY_RBAC, why));
         Some(Report {
             key_rotation,
             generation: cluster.metadata.generation,
@@ -141,7 +151,8 @@ impl ClusterRuntime {
                 .as_ref()
                 .and_then(|reachability| reachability.found.borrow().clone()),
             router_release: self.router_release(&cluster),
-            error: error.or(forbidden.map(|why| Error::stalled(reasons::FORBIDDEN_BY_RBAC, why))),
+            error: error.or(forbidden).or(labels.error.clone()),
+            labels,
             cells,
         })
     }
@@ -275,7 +286,7 @@ fn heartbeat_interval_ms(cluster: &GossipCluster) -> u32 {
     cluster.heartbeat_interval_milliseconds().unsigned_abs()
 }
 
-fn send_if_changed<T: PartialEq>(sender: &watch::Sender<T>, next: T) {
+pub(super) fn send_if_changed<T: PartialEq>(sender: &watch::Sender<T>, next: T) {
     sender.send_if_modified(|current| {
         let changed = *current != next;
         *current = next;

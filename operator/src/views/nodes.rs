@@ -13,17 +13,24 @@ use tokio::sync::watch;
 use crate::changes::Changes;
 use crate::inventory::{NodeFacts, Nodes};
 
+use super::NodeLabels;
+
 /// Keeps `nodes` up to date. A changed node is announced for all clusters, because each may have an
 /// agent on it. `settled` becomes true when the first listing is there, or has failed.
 pub(super) async fn follow(
     stream: impl Stream<Item = Result<Event<Node>, watcher::Error>>,
     nodes: Arc<RwLock<Nodes>>,
+    labels: Option<watch::Sender<NodeLabels>>,
     settled: watch::Sender<bool>,
     changes: Changes,
 ) {
     let mut stream = std::pin::pin!(stream);
     let (mut is_error_logged, mut listed) = (false, Nodes::new());
+    let mut listed_labels = NodeLabels::default();
     while let Some(event) = stream.next().await {
+        if let (Some(labels), Ok(event)) = (&labels, &event) {
+            labels.send_if_modified(|labels| labels.follow(event, &mut listed_labels));
+        }
         match event {
             Ok(Event::Apply(node)) => {
                 let facts = NodeFacts::of(&node);

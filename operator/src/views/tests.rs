@@ -136,6 +136,7 @@ async fn a_changed_node_wakes_every_cluster_and_its_heartbeat_wakes_none() {
         nodes::follow(
             events,
             known.clone(),
+            None,
             watch::Sender::default(),
             changes.clone(),
         )

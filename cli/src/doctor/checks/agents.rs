@@ -132,7 +132,7 @@ pub(super) fn summary(facts: &Facts) -> String {
         .nodes
         .iter()
         .flatten()
-        .filter(|node| !is_home(&node.name))
+        .filter(|node| !is_home(&node.name) && needs_agent(facts, &node.name))
     {
         let why = match node.taints.first() {
             _ if !node.is_ready => " (not ready)".to_owned(),
@@ -150,6 +150,14 @@ pub(super) fn summary(facts: &Facts) -> String {
     } else {
         format!("{begin}; nodes without one: {}", some(&without))
     }
+}
+
+/// Whether some cluster runs agents on all nodes, or has a pod on this one.
+fn needs_agent(facts: &Facts, node: &str) -> bool {
+    let mut clusters = facts.clusters.iter().flatten();
+    let pods = (facts.beside_pods.iter().flatten()).flat_map(|found| &found.owners);
+    let mut nodes = pods.filter_map(|pod| pod.spec.as_ref()?.node_name.as_deref());
+    clusters.any(|cluster| !cluster.is_beside_pods()) || nodes.any(|name| name == node)
 }
 
 /// Agents that are not ready because the operator refused them.

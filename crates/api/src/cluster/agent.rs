@@ -17,6 +17,14 @@ pub const MAX_SURGE_DEFAULT: &str = "10%";
 #[derive(KubeSchema, Serialize, Deserialize, Clone, Debug, Default, PartialEq)]
 #[serde(rename_all = "camelCase")]
 pub struct AgentSpec {
+    /// Which nodes run an agent. With AllNodes, or unset, every node does. With BesidePods, the
+    /// nodes of the pods that `spec.owners` selects do, and spare nodes that fill up to five
+    /// agents. The operator labels those nodes, which needs the chart's value `rbac.labelNodes`. A
+    /// new pod then waits some seconds for its agent, so give the workload `minReadySeconds: 10`.
+    /// A change replaces the agents, node by node.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub placement: Option<AgentPlacement>,
+
     /// Image of the agent. If unset, the operator's default is used, which changes when the
     /// operator is upgraded.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -49,7 +57,8 @@ pub struct AgentSpec {
     #[x_kube(merge_strategy = ListMerge::Atomic)]
     pub tolerations: Vec<Toleration>,
 
-    /// PriorityClass of the agents' pods.
+    /// PriorityClass of the agents' pods. Unset is none, or with placement BesidePods the class
+    /// that the chart brings, by which an agent preempts a pod of a full node.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(min = 1, max = 253))]
     pub priority_class_name: Option<String>,
@@ -69,6 +78,15 @@ pub struct AgentSpec {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(schema_with = "any_object")]
     pub pod_overrides: Option<serde_json::Value>,
+}
+
+/// Which nodes run an agent.
+#[derive(Serialize, Deserialize, JsonSchema, Clone, Copy, Debug, PartialEq, Eq)]
+pub enum AgentPlacement {
+    /// Every node.
+    AllNodes,
+    /// The nodes of the selected pods, and some spares.
+    BesidePods,
 }
 
 /// When a node pulls the image. Unset is IfNotPresent.

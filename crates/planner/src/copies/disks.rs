@@ -12,7 +12,8 @@
 //! | 2 | is that of a Valkey replica | not, unless [the replica was scaled away](HoldClock::release_replicas) |
 //! | 3 | has no slots | after the hold time, or [`HOLD_DEFAULT`] if that is without end |
 //! | 4 | has slots, and no pod could take them | not: the hold time begins anew with the first such pod |
-//! | 5 | has slots | after the hold time, if that has an end |
+//! | 5 | is back as a new pod, which waits for the agent of its node | not: the data is there |
+//! | 6 | has slots | after the hold time, if that has an end |
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -54,7 +55,7 @@ fn hold_time(facts: &Facts<'_>, map: &Map) -> Option<Duration> {
     })
 }
 
-/// When the wait for a pod ends, by rows 2 to 5; `None` while it lives, or no end is in sight.
+/// When the wait for a pod ends, by rows 2 to 6; `None` while it lives, or no end is in sight.
 pub(super) fn deadline(facts: &Facts<'_>, pods: &Pods, map: &Map, disk: &Disk) -> Option<Instant> {
     let since = Duration::from_secs(disk.away_since?);
     let mut time = hold_time(facts, map).unwrap_or_default();
@@ -66,9 +67,27 @@ pub(super) fn deadline(facts: &Facts<'_>, pods: &Pods, map: &Map, disk: &Disk) -
             time = HOLD_DEFAULT; // Row 3.
         }
     } else if !has_taker(facts, pods) || is_endless(time) {
-        return None; // Rows 4 and 5.
+        return None; // Rows 4 and 6.
+    }
+    if awaits_agent(facts, pods, disk) {
+        return None; // Row 5.
     }
     Some(facts.clock.instant(since.saturating_add(time)))
+}
+
+/// Whether a new pod of the disk's name has no agent yet, or one that has just come. Its startup
+/// probe may wait for that agent, so it needs some more time to become Ready.
+fn awaits_agent(facts: &Facts<'_>, pods: &Pods, disk: &Disk) -> bool {
+    let Some(selected) = &facts.inventory.selected else {
+        return false;
+    };
+    let mut early = selected.before_agents.iter();
+    early.any(|uid| {
+        let is_successor = |pod: &SelectedPod| pod.name == disk.name && !pod.ending;
+        *uid != disk.uid
+            && selected.pods.get(uid).is_some_and(is_successor)
+            && pods.get(*uid).is_none_or(|pod| pod.has_young_agent)
+    })
 }
 
 fn is_endless(hold_time: Duration) -> bool {

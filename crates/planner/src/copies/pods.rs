@@ -2,14 +2,19 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
+use std::time::Duration;
 
 use slotmesh_map::identity::{MemberId, Uid};
 use slotmesh_map::map::Map;
 use slotmesh_mesh::owners::{OwnerHealth, ProbeState};
+use slotmesh_mesh::time::Instant;
 
 use crate::FailureDomain;
 use crate::facts::Facts;
-use crate::owners::{Judged, JudgedCell, Role, awaits_probes, is_probed};
+use crate::owners::{Judged, JudgedCell, PROBE_WAIT, Role, awaits_probes, is_probed};
+
+/// Time after the arrival of its agent in which a pod becomes Ready, if it has waited for that.
+pub(super) const AGENT_YOUTH: Duration = Duration::from_secs(30);
 
 /// Whether a pod's copy of the data can be counted on. The best comes first.
 ///
@@ -31,6 +36,7 @@ pub(super) enum CopyState {
 
 /// A listed pod.
 #[derive(Clone, Debug)]
+#[expect(clippy::struct_excessive_bools, reason = "they are independent")]
 pub(super) struct Pod {
     pub(super) uid: Uid,
     pub(super) name: String,
@@ -49,6 +55,8 @@ pub(super) struct Pod {
     pub(super) is_proven: bool,
     /// Its agent works and has had time to report, so the pod is healthy unless reported.
     pub(super) is_watched: bool,
+    /// It has come before its agent, and that may have been a member for less than [`AGENT_YOUTH`].
+    pub(super) has_young_agent: bool,
 }
 
 impl Pod {
@@ -82,11 +90,11 @@ pub(crate) struct Pods {
 }
 
 impl Pods {
-    /// `is_new` says whether an agent was admitted a moment ago.
+    /// `admitted` says when the agents were admitted that are younger than [`AGENT_YOUTH`].
     pub(super) fn of(
         facts: &Facts<'_>,
         cells: &[JudgedCell<'_>],
-        is_new: impl Fn(MemberId) -> bool,
+        admitted: &BTreeMap<MemberId, Instant>,
     ) -> Self {
         let owners = cells.iter().flat_map(|cell| &cell.owners);
         let zones = owners.map(|judged| judged.member.zone.as_str());
@@ -109,6 +117,10 @@ impl Pods {
                 let selected = facts.inventory.selected_pod(owner.uid);
                 let is_replaced = selected.is_none() && pods.by_name.contains_key(&owner.name);
                 let has_zone = zones.len() > 1 && !member.zone.is_empty();
+                let admitted_at = admitted.get(&member.id()).copied();
+                let is_new = admitted_at.is_some_and(|at| !facts.has_passed(at + PROBE_WAIT));
+                let is_before_agent = (facts.inventory.selected.as_ref())
+                    .is_some_and(|selected| selected.before_agents.contains(&owner.uid));
                 let pod = Pod {
                     uid: owner.uid,
                     name: owner.name.clone(),
@@ -130,9 +142,11 @@ impl Pods {
                         || owner.capacity == 0
                         || map.is_in_service(owner),
                     is_watched: !member.failed
-                        && !is_new(member.id())
+                        && !is_new
                         && observed.is_connected()
                         && !observed.unproven.contains(&member.id()),
+                    has_young_agent: is_before_agent
+                        && !facts.has_passed(admitted_at.unwrap_or(observed.began) + AGENT_YOUTH),
                 };
                 pods.by_uid.insert(owner.uid, pod);
             }

@@ -21,7 +21,7 @@ impl Copies {
         if !has_waits && facts.policy.primaries.is_none() {
             return;
         }
-        let pods = Pods::of(facts, cells, |_| false);
+        let pods = Pods::of(facts, cells, &self.admitted);
         for JudgedCell { map, .. } in cells {
             report
                 .held

@@ -84,7 +84,7 @@ pub struct HeldSlots {
     /// Number of slots that have no owner meanwhile. It is 0 for a replica, and for a pod whose
     /// slots went to others: then only agents wait, if its keys had not left.
     pub slots: u16,
-    /// When the wait ends. `None` if no end is in sight: the hold is without end, or its clock does
-    /// not run because no server could take the slots.
+    /// When the wait ends. `None` if no end is in sight: the hold is without end, no server could
+    /// take the slots, or the pod is back and waits for its agent.
     pub until: Option<Instant>,
 }

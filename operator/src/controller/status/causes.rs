@@ -3,14 +3,12 @@
 use std::time::Duration;
 
 use slotmesh_api::{GossipCluster, names};
+use slotmesh_planner::agent_nodes::AGENT_START_TIMEOUT;
 use slotmesh_planner::some;
 
 use crate::controller::status::absent::{Absent, AbsentPod};
 
 use super::{Missing, place};
-
-/// Time for the pod of an agent to start and join.
-const START_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Why agents are missing, if anything shows the cause.
 pub(super) fn explain_missing_agents(cluster: &GossipCluster, missing: &Missing) -> Option<String> {
@@ -60,7 +58,7 @@ pub(super) fn count(missing: &Missing, now: jiff::Timestamp) -> usize {
         let age = pod.created.map(|created| now.duration_since(created));
         let age = age.and_then(|age| Duration::try_from(age).ok());
         pod.cause.is_some()
-            || age.is_some_and(|age| age >= START_TIMEOUT)
+            || age.is_some_and(|age| age >= AGENT_START_TIMEOUT)
             || missing.unable_to_join.contains(&pod.name)
     };
     let late = missing.absent.pods.iter().filter(is_late).count();
@@ -101,11 +99,12 @@ fn no_eligible_node(labels: &str) -> String {
 fn uncreated(cluster: &GossipCluster, missing: &Missing) -> Option<String> {
     let count = missing.absent.uncreated;
     let cause = missing.events.as_ref()?.cause.as_ref();
-    let cause = cause.map(|cause| format!(": {cause}")).unwrap_or_default();
-    Some(format!(
-        "{count} pods cannot be created{cause}; {}",
-        see_daemon_set(cluster)
-    ))
+    // Without an event, the DaemonSet controller may merely be slow.
+    let what = match cause {
+        Some(cause) => format!("cannot be created: {cause}"),
+        None => "have not been created yet".to_owned(),
+    };
+    Some(format!("{count} pods {what}; {}", see_daemon_set(cluster)))
 }
 
 fn pods(cluster: &GossipCluster, missing: &Missing, pods: &[AbsentPod]) -> Option<String> {

@@ -50,7 +50,8 @@ pub(super) fn degraded(
         leases::cells_not_split(cluster),
     ];
     let selection = known.selection.into_iter();
-    let of_owners = selection.flat_map(|selection| owners::problems(cluster, selection, cell));
+    let of_owners = selection
+        .flat_map(|selection| owners::problems(cluster, selection, cell, known.starting_nodes));
     // A missing replica most often follows from one of the other problems, so it comes last.
     let of_shards = replicas::degraded(cluster, cell);
     let mut problems = problems

@@ -17,6 +17,9 @@ use super::absent::{Absent, absent};
 use super::routers::Routers;
 use super::{Agents, Known, Missing, Rollout, by_record, pod_events, versions};
 
+const AWAITS_LABELS: &str = "the agents stay on all nodes until those that are needed have their \
+    label; that takes some seconds, once the cluster is not frozen and no cell is split or merged";
+
 /// What is remembered for the status of one cluster.
 #[derive(Debug, Default)]
 pub(in crate::controller) struct Memory {
@@ -37,9 +40,16 @@ impl Rollout {
         error: Option<&Error>,
     ) -> Self {
         let daemon_set = context.views.daemon_set(id);
+        let (mut not_applied, mut paused_before) =
+            (error.map(Error::to_string), applied.paused.clone());
+        if applied.awaits_labels && cluster.is_paused() {
+            paused_before.push("spec.agent.placement".to_owned());
+        } else if applied.awaits_labels {
+            not_applied.get_or_insert_with(|| AWAITS_LABELS.to_owned());
+        }
         Self {
-            not_applied: error.map(Error::to_string),
-            paused_before: applied.paused.clone(),
+            not_applied,
+            paused_before,
             on_delete: cluster.agent_update().type_ == UpdateType::OnDelete,
             agents: agents(daemon_set.as_deref(), children.generation(DAEMON_SET.2)),
             routers_generation: children.generation(DEPLOYMENT.2),
@@ -111,6 +121,7 @@ pub(in crate::controller) async fn gather(
         by_record: by_record.as_ref(),
         unclear_capacities: &report.unclear_capacities,
         selection: report.selection.as_ref(),
+        starting_nodes: &report.labels.starting,
     };
     let absent = &known.missing.absent.pods;
     let joining = absent.iter().filter(|pod| pod.joining_since.is_some());

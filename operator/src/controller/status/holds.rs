@@ -143,6 +143,9 @@ fn for_disks(
             "ends at {until}, and then its data is given up; raise owners.holdSeconds to wait longer"
         ),
         None if cluster.holds_without_end() => "has no end, as owners.holdSeconds asks".to_owned(),
+        None if cluster.is_beside_pods() => "has no end while that pod is back and waits for its \
+            agent, or no other pod could take the slots"
+            .to_owned(),
         None => {
             "has no end yet: its time runs only while another pod could take the slots".to_owned()
         }

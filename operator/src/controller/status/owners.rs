@@ -17,11 +17,12 @@ pub(super) mod servers;
 
 pub(super) type Problem = (&'static str, String);
 
-/// Every problem, the gravest first.
+/// Every problem, the gravest first. Pods on `starting_nodes` may still lack their agent.
 pub(super) fn problems(
     cluster: &GossipCluster,
     selection: &Selection,
     cell: &CellStatus,
+    starting_nodes: &BTreeSet<String>,
 ) -> Vec<Problem> {
     let (namespace, name) = place(cluster);
     let edit = format!("kubectl -n {namespace} edit gossip {name}");
@@ -55,8 +56,11 @@ pub(super) fn problems(
         );
         problems.push((reasons::OWNERS_WITHOUT_PORT, message));
     }
-    if cell.phase == CellPhase::Serving {
-        problems.extend(without_agent(cluster, selection, cell));
+    // Beside pods, only spares may have members.
+    if cell.phase == CellPhase::Serving
+        || cell.phase == CellPhase::NoOwners && cluster.is_beside_pods()
+    {
+        problems.extend(without_agent(cluster, selection, cell, starting_nodes));
     }
     problems.extend(crowded(selection));
     let unheard: Vec<&str> = cell
@@ -93,14 +97,12 @@ fn without_agent(
     cluster: &GossipCluster,
     selection: &Selection,
     cell: &CellStatus,
+    starting_nodes: &BTreeSet<String>,
 ) -> Option<Problem> {
-    let nodes: BTreeSet<&str> = cell
-        .members
-        .iter()
-        .map(|member| member.node.as_str())
-        .collect();
+    let of_members = cell.members.iter().map(|member| &member.node);
+    let nodes: BTreeSet<&String> = of_members.chain(starting_nodes).collect();
     let pods = selection.selected.pods.values();
-    let without = pods.filter(|pod| !pod.ending && !nodes.contains(pod.node.as_str()));
+    let without = pods.filter(|pod| !pod.ending && !nodes.contains(&pod.node));
     let without: Vec<_> = without.collect();
     let first = without.first()?;
     let names: Vec<&str> = without.iter().map(|pod| pod.name.as_str()).collect();

@@ -1,5 +1,7 @@
 //! Whether every slot has a live owner, and if not, why no member takes over.
 
+use std::collections::BTreeSet;
+
 use slotmesh_api::conditions::{reasons, types};
 use slotmesh_api::{GossipCluster, GossipClusterStatus};
 use slotmesh_map::slot::SLOT_COUNT;
@@ -154,7 +156,8 @@ fn why_not(cluster: &GossipCluster, known: &Known<'_>, cell: &CellStatus) -> Str
 /// Why no selected pod takes over.
 fn owners_missing(cluster: &GossipCluster, known: &Known<'_>, cell: &CellStatus) -> Option<String> {
     let selection = known.selection?;
-    let problems = owners::problems(cluster, selection, cell);
+    // Here slots have no owner, so it matters also that an agent is only just starting.
+    let problems = owners::problems(cluster, selection, cell, &BTreeSet::new());
     if let Some((_, message)) = problems.into_iter().next() {
         return Some(message);
     }

@@ -28,6 +28,7 @@ fn known<'a>(
         unable_to_join: Vec::new(),
         failed_before: Vec::new(),
     };
+    const NONE: &BTreeSet<String> = &BTreeSet::new();
     const NOWHERE: &BTreeMap<String, UnclearCapacity> = &BTreeMap::new();
     Known {
         cell,
@@ -38,6 +39,7 @@ fn known<'a>(
         by_record: None,
         unclear_capacities: NOWHERE,
         selection: None,
+        starting_nodes: NONE,
         unreachable_owners: None,
         failover: None,
         routers: None,

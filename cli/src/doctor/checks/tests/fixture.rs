@@ -83,6 +83,7 @@ pub fn facts() -> Facts {
         policies: Ok(Vec::new()),
         routed: Ok(Vec::new()),
         stateful: Ok(Vec::new()),
+        beside_pods: Ok(Vec::new()),
     }
 }
 

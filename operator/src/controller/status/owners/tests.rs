@@ -55,7 +55,7 @@ fn with_pods(count: u8, node: &str) -> Selection {
 fn reasons_of(selection: &Selection, cell: &CellStatus) -> Vec<&'static str> {
     let mut cluster = GossipCluster::new("rooms", GossipClusterSpec::default());
     cluster.metadata.namespace = Some("team".into());
-    let problems = problems(&cluster, selection, cell);
+    let problems = problems(&cluster, selection, cell, &BTreeSet::new());
     for (_, message) in &problems {
         assert!(
             message.contains("kubectl") || message.contains("spread") || message.contains("allow"),

@@ -82,7 +82,7 @@ fn a_cluster_that_does_not_start_names_the_cause_and_the_next_command() {
     );
     refused.events = Some(Events::default());
     assert!(
-        reported(&refused).contains("3 pods cannot be created; next:"),
+        reported(&refused).contains("3 pods have not been created yet; next:"),
         "without the permission to list events"
     );
 

@@ -1,0 +1,3 @@
+# GossipClusters may run their agents only beside their pods.
+rbac:
+  labelNodes: true

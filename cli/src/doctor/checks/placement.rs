@@ -1,0 +1,102 @@
+//! Whether a roll-out waits for agents that come only after their pods.
+
+use k8s_openapi::api::core::v1::{Pod, Probe};
+use kube::ResourceExt;
+
+use super::conditions::place;
+use crate::doctor::facts::{BesidePods, Facts};
+use crate::doctor::report::{Check, Finding};
+
+/// Time in which an agent starts and joins, with room for the pull of its image.
+const MIN_READY_SECONDS: i32 = 10;
+/// Probes that mention one of these pass only with an agent: they ask the agent itself, or a Valkey
+/// server whether it is in its cluster.
+const SIGNS_OF_AGENT: [&str; 4] = [
+    "/v1/self",
+    "nodes.conf",
+    "cluster_state",
+    "master_link_status",
+];
+
+/// `None` if no cluster has the placement `BesidePods`.
+pub(super) fn placement(facts: &Facts) -> Option<Check> {
+    let findings = match &facts.beside_pods {
+        Ok(clusters) if clusters.is_empty() => return None,
+        Ok(clusters) => clusters.iter().filter_map(hasty_roll_out).collect(),
+        Err(failure) => vec![failure.into()],
+    };
+    let summary = "roll-outs wait for the agents of new nodes";
+    Some(Check::new("placement", findings, summary))
+}
+
+fn hasty_roll_out(found: &BesidePods) -> Option<Finding> {
+    let mut pods = found.owners.iter().filter(|pod| !waits_for_agent(pod));
+    let (pod, controller) = pods.find_map(|pod| {
+        let mut controllers = pod.owner_references().iter();
+        let controller = controllers.find(|owner| owner.controller == Some(true))?;
+        let seconds = found.min_ready_seconds.get(&controller.uid)?;
+        (*seconds < MIN_READY_SECONDS).then_some((pod, controller))
+    })?;
+    let what = format!(
+        "{}: a roll-out can end {} before its successor has an agent, and requests then fail",
+        place(&found.cluster),
+        pod.name_any()
+    );
+    let hash = pod.labels().get("pod-template-hash");
+    let deployment = hash.and_then(|hash| controller.name.strip_suffix(&format!("-{hash}")));
+    let (kind, name) = deployment.map_or((controller.kind.as_str(), &*controller.name), |name| {
+        ("Deployment", name)
+    });
+    let next = format!(
+        "kubectl -n {} patch {} {name} -p '{{\"spec\":{{\"minReadySeconds\":{MIN_READY_SECONDS}}}}}'",
+        pod.namespace().unwrap_or_default(),
+        kind.to_lowercase()
+    );
+    Some(Finding::wrong(what, next))
+}
+
+fn waits_for_agent(pod: &Pod) -> bool {
+    let containers = pod.spec.iter().flat_map(|spec| &spec.containers);
+    let mut probes = containers
+        .flat_map(|container| [&container.startup_probe, &container.readiness_probe])
+        .flatten();
+    probes.any(|probe: &Probe| {
+        let words = probe.exec.iter().flat_map(|exec| &exec.command).flatten();
+        (words.into_iter()).any(|word| SIGNS_OF_AGENT.iter().any(|sign| word.contains(sign)))
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::{Value, from_value, json};
+
+    use super::*;
+
+    #[test]
+    fn a_roll_out_must_wait_by_time_or_by_probe() {
+        let asks_agent = json!({"exec": {"command": ["sh", "-c", "wget $URL/v1/self?owner=$UID"]}});
+        for (seconds, probe, is_hasty) in [
+            (0, Value::Null, true),
+            (5, json!({"tcpSocket": {"port": 80}}), true),
+            (10, Value::Null, false),
+            (0, asks_agent, false),
+        ] {
+            let controller = json!({"apiVersion": "apps/v1", "kind": "ReplicaSet", "name": "web-5d",
+                "uid": "set", "controller": true});
+            let pod = json!({
+                "metadata": {"name": "web-5d-x", "namespace": "team",
+                    "labels": {"pod-template-hash": "5d"}, "ownerReferences": [controller]},
+                "spec": {"containers": [{"name": "web", "startupProbe": probe}]},
+            });
+            let found = BesidePods {
+                cluster: slotmesh_api::GossipCluster::new("web", Default::default()),
+                owners: vec![from_value(pod).unwrap()],
+                min_ready_seconds: [("set".to_owned(), seconds)].into(),
+            };
+            let next = hasty_roll_out(&found).and_then(|finding| finding.next);
+            let patch =
+                r#"kubectl -n team patch deployment web -p '{"spec":{"minReadySeconds":10}}'"#;
+            assert_eq!(next.as_deref(), is_hasty.then_some(patch));
+        }
+    }
+}

@@ -1,0 +1,231 @@
+//! Chooses the nodes that run agents, where the spec asks for `placement: BesidePods`. The operator
+//! labels these nodes, and the DaemonSet selects the label. The labels are the only record: a new
+//! leader merely begins the waits again.
+//!
+//! | | a node | its label |
+//! |---|---|---|
+//! | 1 | is *needed*: a selected pod is bound to it, or its member has owners or is a voter | comes at once |
+//! | 2 | is chosen as a *spare* ([`spares`]) | comes at once |
+//! | 3 | has been neither for [`LABEL_KEPT_FOR`] | goes, unless that is a risk now |
+
+mod spares;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use slotmesh_map::identity::Uid;
+use slotmesh_mesh::time::Instant;
+
+use crate::Report;
+
+/// With fewer members, the survivors of two deaths are too few for a verdict.
+pub const AGENTS_MIN: usize = 5;
+/// Pods often return to a node, and would then have to wait for a new agent.
+pub const LABEL_KEPT_FOR: Duration = Duration::from_secs(120);
+/// Time for the pod of an agent to start and join.
+pub const AGENT_START_TIMEOUT: Duration = Duration::from_secs(60);
+/// The DaemonSet controller watches nodes and DaemonSets apart. This time lies between a change of
+/// the selector and that of the labels, so that it cannot see the two in the wrong order.
+const SWITCH_DELAY: Duration = Duration::from_secs(5);
+
+/// What the API lists about a node.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[expect(clippy::struct_excessive_bools, reason = "they are independent")]
+pub struct NodeState<'a> {
+    pub name: &'a str,
+    /// Empty if it has none.
+    pub zone: &'a str,
+    /// It is not Ready, or out of service.
+    pub is_lost: bool,
+    pub is_cordoned: bool,
+    /// An autoscaler is removing it, or may do so later.
+    pub is_marked_for_removal: bool,
+    /// The agents' selector and tolerations allow an agent on it.
+    pub fits_agents: bool,
+}
+
+/// Why a cluster needs agents, and where.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Demand {
+    /// The spec asks for `BesidePods`.
+    pub is_beside_pods: bool,
+    /// The DaemonSet selects the label, or its controller may still believe so.
+    pub is_label_selected: bool,
+    /// The nodes of selected pods that have not finished. Terminating pods count, because their
+    /// agents see to the handover.
+    pub pod_nodes: BTreeSet<String>,
+    /// A selected pod waits for a node.
+    pub has_unbound_pod: bool,
+    /// `None` until the records are read.
+    pub members: Option<MemberNodes>,
+    pub max_unhealthy_percent: u8,
+}
+
+/// The nodes of the members.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct MemberNodes {
+    /// Those whose member lives.
+    living: BTreeSet<String>,
+    /// Those whose member is a voter or has owners. No watch shows a pod that has left the
+    /// selector, and keeps slots for its sessions.
+    needed: BTreeSet<String>,
+    /// The cluster is frozen, or the records may not show all members.
+    are_in_doubt: bool,
+}
+
+impl MemberNodes {
+    #[must_use]
+    pub fn of(report: &Report) -> Self {
+        let mut nodes = Self {
+            are_in_doubt: !report.frozen.is_empty() || report.restructuring.is_some(),
+            ..Self::default()
+        };
+        for member in report.cells.iter().flat_map(|cell| &cell.map.members) {
+            if !member.failed && !report.dead_nodes.contains(&member.node) {
+                nodes.living.insert(member.node.clone());
+            }
+            if !member.owners.is_empty() || report.leases.voters.contains(&member.id()) {
+                nodes.needed.insert(member.node.clone());
+            }
+        }
+        nodes
+    }
+}
+
+/// What is to be done now.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct LabelPlan {
+    pub add: Vec<String>,
+    pub remove: Vec<String>,
+    /// The DaemonSet may begin to select the label: no agent that is needed would end.
+    pub may_select: bool,
+    /// Nodes with selected pods, whose agents still have time to join.
+    pub starting: BTreeSet<String>,
+    /// When time alone can change the plan.
+    pub next_at: Option<Instant>,
+}
+
+impl LabelPlan {
+    /// Whether that time has come. If not, the plan is to be made again when it does.
+    fn has_passed(&mut self, now: Instant, at: Instant) -> bool {
+        if now < at {
+            self.next_at = Some(self.next_at.map_or(at, |next| next.min(at)));
+        }
+        now >= at
+    }
+}
+
+/// Since when each of some nodes has been in a state.
+#[derive(Clone, Debug, Default)]
+struct Since(BTreeMap<String, Instant>);
+
+impl Since {
+    /// Takes the nodes that are in the state now, and returns those that have been for `time`.
+    fn lasting<'a>(
+        &mut self,
+        now: Instant,
+        nodes: impl Iterator<Item = &'a str>,
+        time: Duration,
+        plan: &mut LabelPlan,
+    ) -> BTreeSet<&'a str> {
+        let before = std::mem::take(&mut self.0);
+        let mut lasting = BTreeSet::new();
+        for node in nodes {
+            let since = before.get(node).copied().unwrap_or(now);
+            self.0.insert(node.to_owned(), since);
+            lasting.extend(plan.has_passed(now, since + time).then_some(node));
+        }
+        lasting
+    }
+}
+
+/// The choice for one cluster.
+#[derive(Clone, Debug)]
+pub struct AgentNodes {
+    /// Makes clusters choose different spares.
+    cluster: Uid,
+    without_member: Since,
+    unwanted: Since,
+    /// When all labels were there for the first time.
+    labelled_at: Option<Instant>,
+}
+
+impl AgentNodes {
+    #[must_use]
+    pub fn new(cluster: Uid) -> Self {
+        Self {
+            cluster,
+            without_member: Since::default(),
+            unwanted: Since::default(),
+            labelled_at: None,
+        }
+    }
+
+    /// `labelled` are the nodes that have the cluster's label.
+    pub fn plan(
+        &mut self,
+        now: Instant,
+        demand: &Demand,
+        nodes: &[NodeState<'_>],
+        labelled: &BTreeSet<String>,
+    ) -> LabelPlan {
+        let mut plan = LabelPlan::default();
+        let names = || labelled.iter().map(String::as_str);
+        if !demand.is_beside_pods && !demand.is_label_selected {
+            (self.without_member, self.labelled_at) = Default::default();
+            let over = self.unwanted.lasting(now, names(), SWITCH_DELAY, &mut plan);
+            plan.remove = over.into_iter().map(str::to_owned).collect();
+            return plan;
+        }
+        let unknown = MemberNodes {
+            are_in_doubt: true,
+            ..MemberNodes::default()
+        };
+        let members = demand.members.as_ref().unwrap_or(&unknown);
+
+        let empty = names().filter(|node| !members.living.contains(*node));
+        let overdue = (self.without_member).lasting(now, empty, AGENT_START_TIMEOUT, &mut plan);
+        let chooser = spares::Chooser {
+            cluster: self.cluster,
+            nodes,
+            labelled,
+            living: &members.living,
+            overdue: &overdue,
+            max_unhealthy_percent: demand.max_unhealthy_percent,
+        };
+        let wanted = chooser
+            .with_spares(|node| demand.pod_nodes.contains(node) || members.needed.contains(node));
+
+        let missing = wanted.iter().filter(|node| !labelled.contains(**node));
+        plan.add = missing.map(|node| (*node).to_owned()).collect();
+        let starting = nodes.iter().filter(|node| {
+            demand.pod_nodes.contains(node.name)
+                && node.fits_agents
+                && !node.is_lost
+                && !members.living.contains(node.name)
+                && !overdue.contains(node.name)
+        });
+        plan.starting = starting.map(|node| node.name.to_owned()).collect();
+        if plan.add.is_empty() && !members.are_in_doubt {
+            let since = *self.labelled_at.get_or_insert(now);
+            plan.may_select = plan.has_passed(now, since + SWITCH_DELAY);
+        }
+
+        // The agent of a lost node may return, and a voter there has to prove its end.
+        let working = nodes.iter().filter(|node| !node.is_lost);
+        let unwanted = working
+            .map(|node| node.name)
+            .filter(|node| labelled.contains(*node) && !wanted.contains(node));
+        let over = (self.unwanted).lasting(now, unwanted, LABEL_KEPT_FOR, &mut plan);
+        let staying = wanted.iter().filter(|node| members.living.contains(**node));
+        // A pod that waits for a node may have been preempted by an agent. If that agent went, the
+        // pod would take its place, and be preempted again.
+        if staying.count() >= AGENTS_MIN && !members.are_in_doubt && !demand.has_unbound_pod {
+            plan.remove = over.into_iter().map(str::to_owned).collect();
+        }
+        plan
+    }
+}
+
+#[cfg(test)]
+mod tests;

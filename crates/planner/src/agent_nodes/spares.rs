@@ -1,0 +1,130 @@
+//! Spares: nodes without selected pods, whose agents make the mesh large enough for a verdict.
+//!
+//! 1. Spares fill up to [`AGENTS_MIN`] agents.
+//! 2. With three zones or more, further spares keep each zone within `maxUnhealthyPercent` of the
+//!    agents, so that the loss of a zone does not freeze the cluster. There are none for this if
+//!    [`SPARES_MAX`] do not achieve it.
+//!
+//! The next spare is in the zone with the fewest agents. Among those, a node with the label comes
+//! first, so that a choice lasts.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use slotmesh_map::identity::Uid;
+
+use super::{AGENTS_MIN, NodeState};
+
+const SPARES_MAX: usize = 5;
+const ZONES_MIN: usize = 3;
+/// Nodes whose agents are overdue, and that get a replacement. If there are more, the fault is not
+/// in the nodes, and one node after the other would be labelled in vain.
+const REPLACED_MAX: usize = 5;
+
+pub(super) struct Chooser<'a, 'n> {
+    pub(super) cluster: Uid,
+    pub(super) nodes: &'a [NodeState<'n>],
+    pub(super) labelled: &'a BTreeSet<String>,
+    /// The nodes whose member lives.
+    pub(super) living: &'a BTreeSet<String>,
+    /// The nodes that have had the label for a while, and no living member.
+    pub(super) overdue: &'a BTreeSet<&'a str>,
+    pub(super) max_unhealthy_percent: u8,
+}
+
+/// The nodes that are chosen so far.
+#[derive(Clone, Default)]
+struct Choice<'n> {
+    nodes: BTreeSet<&'n str>,
+    /// The agents that can be counted on, by zone.
+    agents: BTreeMap<&'n str, usize>,
+    spares: usize,
+    replaced: usize,
+}
+
+impl Choice<'_> {
+    fn total(&self) -> usize {
+        self.agents.values().sum()
+    }
+}
+
+impl<'n> Chooser<'_, 'n> {
+    /// The needed nodes and the spares.
+    pub(super) fn with_spares(&self, is_needed: impl Fn(&str) -> bool) -> BTreeSet<&'n str> {
+        let mut choice = Choice::default();
+        for node in self.nodes.iter().filter(|node| is_needed(node.name)) {
+            self.choose(&mut choice, node);
+        }
+        while choice.total() < AGENTS_MIN && self.add_spare(&mut choice) {}
+
+        let usable = self.nodes.iter().filter(|node| may_be_spare(node));
+        let mut zones: BTreeSet<&str> = usable.map(|node| node.zone).collect();
+        zones.extend(choice.agents.keys());
+        zones.remove("");
+        if zones.len() < ZONES_MIN {
+            return choice.nodes;
+        }
+        let mut spread = choice.clone();
+        while !self.survives_loss_of_zone(&spread) {
+            if spread.spares >= SPARES_MAX || !self.add_spare(&mut spread) {
+                return choice.nodes;
+            }
+        }
+        spread.nodes
+    }
+
+    fn survives_loss_of_zone(&self, choice: &Choice<'_>) -> bool {
+        let fullest = choice.agents.values().max().copied().unwrap_or(0);
+        fullest <= 1 || fullest * 100 <= choice.total() * usize::from(self.max_unhealthy_percent)
+    }
+
+    /// Returns false if no node is left.
+    fn add_spare(&self, choice: &mut Choice<'n>) -> bool {
+        let candidates = self.nodes.iter();
+        let candidates =
+            candidates.filter(|node| may_be_spare(node) && !choice.nodes.contains(node.name));
+        let best = candidates.min_by_key(|node| {
+            // An overdue node ranks as it would without its label. So it keeps the label just if it
+            // would get it again.
+            let is_kept = self.labelled.contains(node.name) && !self.overdue.contains(node.name);
+            (
+                choice.agents.get(node.zone).copied().unwrap_or(0),
+                !is_kept,
+                !self.living.contains(node.name),
+                hash(self.cluster, node.name),
+            )
+        });
+        let Some(best) = best else {
+            return false;
+        };
+        let counts = self.choose(choice, best);
+        choice.spares += usize::from(counts);
+        true
+    }
+
+    /// Returns whether an agent on that node can be counted on.
+    fn choose(&self, choice: &mut Choice<'n>, node: &NodeState<'n>) -> bool {
+        choice.nodes.insert(node.name);
+        let may_run = node.fits_agents || self.living.contains(node.name);
+        if !may_run || node.is_lost || node.is_marked_for_removal {
+            return false;
+        }
+        if self.overdue.contains(node.name) && choice.replaced < REPLACED_MAX {
+            choice.replaced += 1;
+            return false;
+        }
+        *choice.agents.entry(node.zone).or_default() += 1;
+        true
+    }
+}
+
+fn may_be_spare(node: &NodeState<'_>) -> bool {
+    node.fits_agents && !node.is_lost && !node.is_cordoned && !node.is_marked_for_removal
+}
+
+/// FNV-1a. The UID comes last, so that names which differ only at their ends are mixed well.
+fn hash(cluster: Uid, node: &str) -> u64 {
+    let bytes = node.as_bytes().iter().chain(cluster.as_bytes());
+    bytes.fold(0xcbf2_9ce4_8422_2325, |hash, byte| {
+        (hash ^ u64::from(*byte)).wrapping_mul(0x0000_0100_0000_01b3)
+    })
+}

@@ -1,0 +1,212 @@
+use super::*;
+
+const SECOND: Duration = Duration::from_secs(1);
+const ZONES: [&str; 3] = ["a", "b", "c"];
+
+/// A cluster whose agents join a second after the label, but for those on `broken` nodes.
+struct World {
+    names: Vec<String>,
+    zones: usize,
+    lost: BTreeSet<String>,
+    cordoned: BTreeSet<String>,
+    unfit: BTreeSet<String>,
+    broken: BTreeSet<String>,
+    demand: Demand,
+    labelled: BTreeSet<String>,
+    rule: AgentNodes,
+    now: Instant,
+    writes: usize,
+}
+
+fn set(numbers: impl IntoIterator<Item = usize>) -> BTreeSet<String> {
+    let names = numbers.into_iter().map(|number| format!("n{number}"));
+    names.collect()
+}
+
+impl World {
+    /// Node `n` is in zone `n % zones`.
+    fn new(nodes: usize, zones: usize, pods: &[usize]) -> Self {
+        Self {
+            names: (0..nodes).map(|number| format!("n{number}")).collect(),
+            zones,
+            lost: set([]),
+            cordoned: set([]),
+            unfit: set([]),
+            broken: set([]),
+            demand: Demand {
+                is_beside_pods: true,
+                is_label_selected: true,
+                pod_nodes: set(pods.iter().copied()),
+                members: Some(MemberNodes::default()),
+                max_unhealthy_percent: 40,
+                ..Demand::default()
+            },
+            labelled: set([]),
+            rule: AgentNodes::new(Uid::from_bytes([7; 16])),
+            now: Instant::ZERO,
+            writes: 0,
+        }
+    }
+
+    fn plan(&mut self) -> LabelPlan {
+        let nodes = self.names.iter().enumerate();
+        let nodes = nodes.map(|(number, name)| NodeState {
+            name,
+            zone: ZONES[number % self.zones],
+            is_lost: self.lost.contains(name),
+            is_cordoned: self.cordoned.contains(name),
+            is_marked_for_removal: false,
+            fits_agents: !self.unfit.contains(name),
+        });
+        let nodes: Vec<_> = nodes.collect();
+        (self.rule).plan(self.now, &self.demand, &nodes, &self.labelled)
+    }
+
+    fn run(&mut self, seconds: u64) {
+        for _ in 0..seconds {
+            let plan = self.plan();
+            self.writes += plan.add.len() + plan.remove.len();
+            self.labelled.extend(plan.add);
+            self.labelled.retain(|node| !plan.remove.contains(node));
+            let silent = &(&self.broken | &self.lost) | &self.unfit;
+            if let Some(members) = &mut self.demand.members {
+                members.living = &self.labelled - &silent;
+            }
+            self.now += SECOND;
+        }
+    }
+
+    fn members(&mut self) -> &mut MemberNodes {
+        self.demand.members.as_mut().unwrap()
+    }
+
+    fn spares(&self) -> BTreeSet<String> {
+        &self.labelled - &self.demand.pod_nodes
+    }
+
+    /// Runs until nothing is left to do, also for a new leader.
+    fn settle(&mut self) {
+        self.run(600);
+        let writes = self.writes;
+        self.rule = AgentNodes::new(self.rule.cluster);
+        self.run(600);
+        assert_eq!(self.writes, writes, "writes at rest");
+    }
+}
+
+#[test]
+fn spares_fill_up_to_five_and_even_out_the_zones() {
+    for (nodes, zones, pods, agents) in [
+        (200, 3, &[0, 1, 2][..], 5),
+        (200, 3, &[], 5),
+        (3, 3, &[0], 3),
+        (200, 1, &[0, 1, 2, 3, 4, 5], 6),
+        // Three of eight are within 40 %.
+        (200, 3, &[0, 3, 6], 8),
+        // Four of ten would take six spares.
+        (200, 3, &[0, 3, 6, 9], 5),
+        (200, 2, &[0, 2, 4], 5),
+    ] {
+        let mut world = World::new(nodes, zones, pods);
+        world.settle();
+        assert!(world.labelled.is_superset(&world.demand.pod_nodes));
+        assert_eq!((world.labelled.len(), world.writes), (agents, agents));
+    }
+}
+
+#[test]
+fn clusters_choose_different_spares() {
+    let spares = (0..40).flat_map(|number| {
+        let mut world = World::new(200, 1, &[]);
+        world.rule = AgentNodes::new(Uid::from_bytes([number; 16]));
+        world.run(1);
+        world.labelled
+    });
+    assert!(spares.collect::<BTreeSet<_>>().len() > 100);
+}
+
+#[test]
+fn no_spare_is_lost_cordoned_or_unfit() {
+    let mut world = World::new(10, 1, &[0]);
+    (world.lost, world.cordoned, world.unfit) = (set([1]), set([2, 3]), set([4, 5]));
+    world.settle();
+    assert_eq!(world.spares(), set(6..10));
+}
+
+#[test]
+fn a_label_goes_two_minutes_after_the_last_pod() {
+    let mut world = World::new(20, 1, &[0, 1, 2, 3, 4, 5]);
+    world.run(5);
+    world.demand.pod_nodes = set(0..5);
+    assert_eq!(world.plan().next_at, Some(world.now + LABEL_KEPT_FOR));
+    world.run(120);
+    assert_eq!(world.labelled, set(0..6));
+    world.run(1);
+    assert_eq!(world.labelled, set(0..5));
+}
+
+#[test]
+fn no_label_goes_while_that_is_a_risk() {
+    let risks: [fn(&mut World); 6] = [
+        |world| world.members().needed = set([5]),
+        |world| world.members().are_in_doubt = true,
+        |world| world.demand.members = None,
+        |world| world.demand.has_unbound_pod = true,
+        |world| world.lost = set([5]),
+        |world| world.broken = set([0]),
+    ];
+    for (index, risk) in risks.into_iter().enumerate() {
+        let mut world = World::new(6, 1, &[0, 1, 2, 3, 4, 5]);
+        world.run(5);
+        world.demand.pod_nodes = set(0..5);
+        risk(&mut world);
+        world.settle();
+        assert_eq!(world.labelled, set(0..6), "risk {index}");
+    }
+}
+
+#[test]
+fn a_spare_whose_agent_does_not_come_is_replaced_once() {
+    // With six nodes in three zones, the broken node can be the only spare of its zone.
+    for (nodes, zones) in [(20, 1), (6, 3)] {
+        let mut world = World::new(nodes, zones, &[0, 1, 2]);
+        world.run(1);
+        world.broken = world.spares().into_iter().take(1).collect();
+        world.run(59);
+        assert_eq!(world.labelled.len(), 5);
+        world.settle();
+        assert_eq!(world.members().living.len(), 5);
+    }
+}
+
+#[test]
+fn agents_that_start_nowhere_do_not_spread_over_all_nodes() {
+    let mut world = World::new(200, 3, &[0, 1, 2]);
+    world.broken = set(0..200);
+    world.run(1);
+    assert_eq!(world.plan().starting, set(0..3));
+    world.settle();
+    assert!(world.labelled.len() <= 12, "{:?}", world.labelled);
+    assert_eq!(world.plan().starting, set([]));
+}
+
+#[test]
+fn the_selector_waits_for_the_labels_and_the_labels_for_the_selector() {
+    let mut world = World::new(20, 1, &[0]);
+    (world.demand.is_label_selected, world.demand.members) = (false, None);
+    world.run(10);
+    assert!(!world.plan().may_select, "the voters are not known");
+    world.demand.members = Some(MemberNodes::default());
+    world.members().needed = set([17, 18, 19]);
+    world.run(5);
+    assert!(!world.plan().may_select);
+    world.run(1);
+    assert!(world.plan().may_select && world.labelled.is_superset(&set(17..20)));
+
+    (world.demand.is_beside_pods, world.demand.is_label_selected) = (false, true);
+    world.settle();
+    assert_eq!(world.labelled.len(), 5);
+    world.demand.is_label_selected = false;
+    world.run(6);
+    assert_eq!(world.labelled, set([]));
+}

@@ -1,0 +1,246 @@
+//! Labels the nodes that are to run a cluster's agents, for `placement: BesidePods`. The choice is
+//! that of [`AgentNodes`]; this is the task that feeds it, and patches the nodes.
+
+pub mod fit;
+pub mod sweep;
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures::{StreamExt, stream};
+use k8s_openapi::api::core::v1::Node;
+use kube::Api;
+use kube::api::{Patch, PatchParams};
+use serde_json::json;
+use slotmesh_api::conditions::reasons;
+use slotmesh_api::names;
+use slotmesh_planner::agent_nodes::{AgentNodes, Demand, LabelPlan, NodeState};
+use slotmesh_transport::clock;
+use tokio::sync::watch;
+use tokio::time::{Instant, sleep_until, timeout};
+use tokio_util::task::AbortOnDropHandle;
+
+use crate::call::{self, CallError};
+use crate::context::Context;
+use crate::error::Error;
+use crate::interface::ClusterId;
+use crate::views::{AgentLabel, NodeLabels};
+
+use fit::Constraints;
+
+/// Nodes that are patched at once.
+const CALLS_MAX: usize = 16;
+/// Nodes that are patched before the plan is made again. A new pod's node then comes first.
+const ROUND_MAX: usize = 64;
+/// Pause after a failure.
+const RETRY: Duration = Duration::from_secs(2);
+/// Longest wait for the watch to show what was written.
+const WATCH_WAIT: Duration = Duration::from_secs(2);
+
+/// What the task gets from the cluster's task.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub struct Input {
+    pub demand: Demand,
+    /// `None` while there is no DaemonSet.
+    pub constraints: Option<Constraints>,
+    pub is_paused: bool,
+}
+
+/// How far the labels are.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct LabelStatus {
+    /// See [`LabelPlan::may_select`].
+    pub may_select: bool,
+    /// See [`LabelPlan::starting`].
+    pub starting: BTreeSet<String>,
+    /// Why a node could not be patched.
+    pub error: Option<Error>,
+}
+
+/// The labelling for one cluster. Dropping it stops it.
+#[derive(Debug)]
+pub struct Labelling {
+    pub input: watch::Sender<Input>,
+    pub status: watch::Receiver<LabelStatus>,
+    _task: AbortOnDropHandle<()>,
+}
+
+impl Labelling {
+    #[must_use]
+    pub fn start(
+        context: Arc<Context>,
+        cluster: &ClusterId,
+        nodes: watch::Receiver<NodeLabels>,
+        input: Input,
+    ) -> Self {
+        let (sender, input) = watch::channel(input);
+        let task = Task {
+            context,
+            cluster: cluster.clone(),
+            label: cluster.into(),
+            rule: AgentNodes::new(cluster.uid),
+            nodes,
+            input,
+            status: watch::Sender::default(),
+        };
+        Self {
+            input: sender,
+            status: task.status.subscribe(),
+            _task: AbortOnDropHandle::new(tokio::spawn(task.run())),
+        }
+    }
+}
+
+struct Task {
+    context: Arc<Context>,
+    cluster: ClusterId,
+    label: AgentLabel,
+    rule: AgentNodes,
+    nodes: watch::Receiver<NodeLabels>,
+    input: watch::Receiver<Input>,
+    status: watch::Sender<LabelStatus>,
+}
+
+impl Task {
+    async fn run(mut self) {
+        loop {
+            let input = self.input.borrow_and_update().clone();
+            let (plan, seen) = self.plan(&input);
+            let additions = plan.add.iter().map(|node| (node.clone(), true));
+            let removals = plan.remove.iter().map(|node| (node.clone(), false));
+            let room = if input.is_paused { 0 } else { ROUND_MAX };
+            let changes: Vec<_> = additions.chain(removals).take(room).collect();
+            self.report(|status| {
+                status.may_select = plan.may_select;
+                status.starting = plan.starting;
+                status.error.take_if(|_| changes.is_empty());
+            });
+            if !changes.is_empty() {
+                self.write(&changes).await;
+                continue;
+            }
+            let pause = plan.next_at.map(|at| at.saturating_since(clock::now()));
+            let label = &self.label;
+            // The labels of other clusters are no reason to plan.
+            let changed = self.nodes.wait_for(|nodes| {
+                (nodes.version, nodes.labelled.get(label)) != (seen.0, seen.1.as_ref())
+            });
+            tokio::select! {
+                changed = self.input.changed() => if changed.is_err() { return },
+                changed = changed => if changed.is_err() { return },
+                () = sleep_until(Instant::now() + pause.unwrap_or_default()), if pause.is_some() => {}
+            }
+        }
+    }
+
+    /// Also returns the version of the nodes and the labelled ones, from which the plan is made.
+    fn plan(&mut self, input: &Input) -> (LabelPlan, (u64, Option<BTreeSet<String>>)) {
+        let view = self.nodes.borrow_and_update();
+        let labelled = view.labelled.get(&self.label);
+        let seen = (view.version, labelled.cloned());
+        if !view.is_listed {
+            return (LabelPlan::default(), seen);
+        }
+        let nodes = view.nodes.iter().map(|(name, node)| NodeState {
+            name,
+            zone: &node.facts.zone,
+            is_lost: node.facts.is_lost(),
+            is_cordoned: node.facts.cordoned,
+            is_marked_for_removal: node.facts.marked_for_removal,
+            fits_agents: (input.constraints.as_ref()).is_some_and(|agents| agents.allow(node)),
+        });
+        let (nodes, none) = (Vec::from_iter(nodes), BTreeSet::new());
+        let labelled = labelled.unwrap_or(&none);
+        let plan = (self.rule).plan(clock::now(), &input.demand, &nodes, labelled);
+        (plan, seen)
+    }
+
+    /// Returns when the next plan can rely on the watch, or after the pause for a failure.
+    async fn write(&mut self, changes: &[(String, bool)]) {
+        let error = set_labels(&self.context, &self.label, changes).await.err();
+        self.report(|status| status.error.clone_from(&error));
+        if error.is_some() {
+            return tokio::time::sleep(RETRY).await;
+        }
+        let label = &self.label;
+        let shown = self.nodes.wait_for(|view| {
+            let labelled = view.labelled.get(label);
+            changes.iter().all(|(node, is_wanted)| {
+                labelled.is_some_and(|nodes| nodes.contains(node)) == *is_wanted
+                    || !view.nodes.contains_key(node)
+            })
+        });
+        drop(timeout(WATCH_WAIT, shown).await);
+    }
+
+    fn report(&self, change: impl FnOnce(&mut LabelStatus)) {
+        let has_changed = self.status.send_if_modified(|status| {
+            let before = status.clone();
+            change(status);
+            *status != before
+        });
+        if has_changed {
+            let changes = &self.context.views.changes;
+            changes.notify(self.cluster.namespaced_name());
+        }
+    }
+}
+
+/// Gives the label to each node, or takes it away. Returns the first error after all were tried.
+async fn set_labels(
+    context: &Context,
+    label: &AgentLabel,
+    changes: &[(String, bool)],
+) -> Result<(), Error> {
+    let calls = changes
+        .iter()
+        .map(|(node, is_wanted)| set_label(context, label, node, *is_wanted));
+    let calls: Vec<_> = calls.collect();
+    let results: Vec<_> = stream::iter(calls).buffered(CALLS_MAX).collect().await;
+    results.into_iter().collect()
+}
+
+async fn set_label(
+    context: &Context,
+    label: &AgentLabel,
+    node: &str,
+    is_wanted: bool,
+) -> Result<(), Error> {
+    let key = names::agent_label(&label.cluster.to_string());
+    let value = is_wanted.then_some(&label.namespace);
+    let patch = Patch::Merge(json!({"metadata": {"labels": {&key: value}}}));
+    let parameters = PatchParams {
+        field_manager: Some(names::FIELD_MANAGER.to_owned()),
+        ..PatchParams::default()
+    };
+    let nodes: Api<Node> = Api::all(context.client.clone());
+    let call = nodes.patch_metadata(node, &parameters, &patch);
+    match call::write(&context.tenure, call).await {
+        Ok(_) => {
+            let what = if is_wanted { "set" } else { "removed" };
+            tracing::info!(node, label = key, "label for agents {what}");
+            Ok(())
+        }
+        Err(error) if error.code() == Some(404) => Ok(()),
+        Err(CallError::Refused(status)) if matches!(status.code, 400 | 403 | 422) => {
+            Err(not_permitted(&format!(
+                "the operator may not label node {node}: {}",
+                status.message
+            )))
+        }
+        Err(error) => Err(Error::Transient(format!(
+            "the label {key} of node {node} was not changed: {error}"
+        ))),
+    }
+}
+
+/// `placement: BesidePods` cannot work, for that cause.
+#[must_use]
+pub fn not_permitted(cause: &str) -> Error {
+    let message = format!(
+        "spec.agent.placement is BesidePods, but {cause}; no agent comes to a new pod's node until \
+         you upgrade the chart with --set rbac.labelNodes=true, or remove the field"
+    );
+    Error::stalled(reasons::FORBIDDEN_BY_RBAC, message)
+}

@@ -1,0 +1,51 @@
+//! Removes the labels of clusters that are gone, also of those that were deleted while no operator
+//! ran. A label goes if two sweeps in a row find neither its cluster nor that cluster's DaemonSet.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+use slotmesh_map::identity::Uid;
+use tokio::sync::watch;
+
+use crate::context::Context;
+use crate::interface::ClusterId;
+use crate::inventory::cluster_uid;
+use crate::views::{AgentLabel, NodeLabels};
+
+/// A sweep reads only the views.
+const INTERVAL: Duration = Duration::from_secs(5);
+
+/// Sweeps for ever.
+pub async fn run(context: Arc<Context>, nodes: watch::Receiver<NodeLabels>) {
+    let mut before = BTreeSet::new();
+    loop {
+        let orphans = orphans(&context, &nodes.borrow());
+        for label in orphans.intersection(&before) {
+            let labelled = nodes.borrow().labelled.get(label).cloned();
+            let removals = labelled.into_iter().flatten().map(|node| (node, false));
+            let removals: Vec<_> = removals.collect();
+            if let Err(error) = super::set_labels(&context, label, &removals).await {
+                tracing::warn!(%error, "labels of a deleted cluster stay; trying again");
+            }
+        }
+        before = orphans;
+        tokio::time::sleep(INTERVAL).await;
+    }
+}
+
+fn orphans(context: &Context, nodes: &NodeLabels) -> BTreeSet<AgentLabel> {
+    let views = &context.views;
+    let clusters = views.clusters.state().into_iter();
+    let clusters = clusters.filter_map(|cluster| Some(ClusterId::of(&cluster)?.uid));
+    // After `kubectl delete --cascade=orphan`, the agents are to go on.
+    let sets = views.daemon_sets.state().into_iter();
+    let sets = sets.filter_map(|set| cluster_uid(&set.metadata));
+    let existing: BTreeSet<Uid> = clusters.chain(sets).collect();
+    let labels = nodes.labelled.keys();
+    // A namespace that this operator does not serve is never listed.
+    labels
+        .filter(|label| views.are_listed(&label.namespace) && !existing.contains(&label.cluster))
+        .cloned()
+        .collect()
+}

@@ -1,0 +1,69 @@
+//! Keeps the labelling of a cluster's nodes ([`crate::labelling`]) in step with spec, pods and
+//! members.
+
+use std::sync::Arc;
+
+use k8s_openapi::api::apps::v1::DaemonSet;
+use slotmesh_api::GossipCluster;
+use slotmesh_planner::agent_nodes::{Demand, MemberNodes};
+
+use crate::context::Context;
+use crate::interface::{CellPhase, CellStatus, ClusterId};
+use crate::inventory::owners::Selection;
+use crate::labelling::fit::{Constraints, selects_label};
+use crate::labelling::{Input, LabelStatus, Labelling, not_permitted};
+
+use super::task::send_if_changed;
+
+/// Starts or feeds the labelling, and ends it once a cluster has neither the field nor labels.
+pub(super) fn follow(
+    context: &Arc<Context>,
+    cluster: &GossipCluster,
+    id: &ClusterId,
+    selection: Option<&Selection>,
+    cells: &CellStatus,
+    running: &mut Option<Labelling>,
+) -> LabelStatus {
+    let is_beside_pods = cluster.is_beside_pods();
+    let refused = |cause| LabelStatus {
+        error: is_beside_pods.then(|| not_permitted(cause)),
+        ..LabelStatus::default()
+    };
+    let Some(nodes) = &context.views.node_labels else {
+        return refused("the operator has no permission to label nodes");
+    };
+    if !nodes.borrow().is_listed {
+        return refused("the operator cannot read the nodes");
+    }
+    let set = context.views.daemon_set(id);
+    if !is_beside_pods
+        && !set.as_deref().is_some_and(selects_label)
+        && !nodes.borrow().labelled.contains_key(&id.into())
+    {
+        *running = None;
+        return LabelStatus::default();
+    }
+    let percent = cluster.balancing().max_unhealthy_percent;
+    let input = Input {
+        demand: Demand {
+            is_beside_pods,
+            is_label_selected: set.as_deref().is_some_and(may_be_selected_by),
+            pod_nodes: (selection.map(|pods| pods.nodes.clone())).unwrap_or_default(),
+            has_unbound_pod: selection.is_some_and(|pods| pods.has_unbound_pod),
+            members: (cells.phase != CellPhase::Starting).then(|| MemberNodes::of(&cells.planner)),
+            max_unhealthy_percent: u8::try_from(percent).unwrap_or(100),
+        },
+        constraints: set.as_deref().and_then(Constraints::of),
+        is_paused: cluster.is_paused(),
+    };
+    let labelling = running
+        .get_or_insert_with(|| Labelling::start(context.clone(), id, nodes.clone(), input.clone()));
+    send_if_changed(&labelling.input, input);
+    labelling.status.borrow().clone()
+}
+
+/// Whether the DaemonSet selects the label, or its controller may still see a version that does.
+fn may_be_selected_by(set: &DaemonSet) -> bool {
+    let observed = (set.status.as_ref()).and_then(|status| status.observed_generation);
+    selects_label(set) || observed < set.metadata.generation
+}
