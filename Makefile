@@ -247,6 +247,7 @@ soak: ## arbitrary inputs (CASES=20000 to member and watch, PROPERTIES=5000 of e
 	SLOTMESH_SIM_SEEDS=$(or $(FAULTS),300) $(CARGO) test --release --locked -p slotmesh-sim --lib mesh::tests::random
 	$(CARGO) run --release --locked -q -p slotmesh-sim -- lives --seeds $(or $(LIVES),10000)
 	$(CARGO) run --release --locked -q -p slotmesh-sim -- lives --valkey --first 1000000 --seeds $(or $(LIVES),10000)
+	$(CARGO) run --release --locked -q -p slotmesh-sim -- lives --beside-pods --seeds $(or $(LIVES),10000)
 	$(SIM) sweep --seeds $(or $(SEEDS),4)
 
 .PHONY: fuzz

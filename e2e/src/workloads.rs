@@ -16,6 +16,8 @@ pub mod routed;
 pub mod stock_clients;
 pub mod valkey;
 #[cfg(feature = "tools")]
+pub mod web;
+#[cfg(feature = "tools")]
 pub mod wide;
 
 use crate::cluster::images::Images;

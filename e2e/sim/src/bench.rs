@@ -33,6 +33,8 @@ pub enum Part {
     /// All links lose 10 % or 30 % of their packets: healthy members removed
     #[value(alias = "P2")]
     Loss,
+    /// The same among five members, at 10 %
+    LossOfFive,
     /// Members are paused again and again: healthy members removed
     #[value(alias = "P2s")]
     Stalls,
@@ -72,6 +74,7 @@ pub fn bench(only: &[Part], quick: bool, seeds_max: Option<u64>) -> Result<bool>
         match part {
             Part::Crash => detection::crash(&mut bench),
             Part::Loss => false_verdicts::loss(&mut bench),
+            Part::LossOfFive => false_verdicts::loss_of_five(&mut bench),
             Part::Stalls => false_verdicts::stalls(&mut bench),
             Part::BadLinks => detection::bad_links(&mut bench),
             Part::MassDeath => detection::mass_death(&mut bench),

@@ -17,6 +17,7 @@ mod gossip;
 mod incidents;
 mod invariants;
 mod kubernetes;
+mod labelling;
 mod life;
 mod load;
 mod modelled;
@@ -48,6 +49,7 @@ use incidents::Incident;
 use invariants::{Acting, Ledger, PlannedMove, TokenOwners, Waits};
 pub use invariants::{Rule, Violation};
 use kubernetes::Kubernetes;
+use labelling::{Labelling, Shown};
 pub use life::{Life, live};
 use operators::{Message, Operators, SlowWrite};
 use records::Records;
@@ -93,6 +95,8 @@ enum Due {
     Tick,
     /// The watches catch up.
     Inventory(Arc<Inventory>),
+    /// Those of nodes and the DaemonSet do, where agents may run beside pods.
+    Labels(Box<Shown>),
     AskToJoin(Uid, PublicKey),
     /// An agent waits no longer for the map that lets it leave.
     LeaveTimeout(Uid),
@@ -115,6 +119,7 @@ struct Cluster {
     rng: Pcg64Mcg,
     agenda: Agenda<Due>,
     kubernetes: Kubernetes,
+    labelling: Labelling,
     mesh: Box<dyn Gossip>,
     requests: BTreeMap<Uid, Request>,
     operators: Operators,
@@ -145,6 +150,7 @@ impl Cluster {
             rng: Pcg64Mcg::seed_from_u64(setup.seed),
             agenda,
             kubernetes: Kubernetes::new(&setup),
+            labelling: Labelling::new(setup.seed),
             mesh: if setup.real_mesh {
                 Box::new(real::Real::new(&setup))
             } else {
@@ -236,6 +242,7 @@ impl Cluster {
                 self.check_last_change()?;
                 self.disturb_waits();
                 self.rotate_keys()?;
+                self.label_nodes()?;
                 self.poison_owner();
                 if self.setup.has_servers() {
                     self.run_servers()?;
@@ -247,6 +254,10 @@ impl Cluster {
                 }
             }
             Due::Inventory(inventory) => self.operators.send_all(&Message::Inventory(inventory)),
+            Due::Labels(shown) => {
+                self.labelling.shown = *shown;
+                self.label_nodes()?;
+            }
             Due::AskToJoin(uid, key) => self.ask_to_join(uid, key),
             Due::LeaveTimeout(uid) => self.kubernetes.end_process(self.now, uid),
             Due::OperatorStarts => self.start_operator(),

@@ -5,9 +5,24 @@ use slotmesh_sim::cluster::{Counts, Life, Setup, live};
 
 use crate::sweep::on_all_cores;
 
+fn setup(seed: u64, is_beside_pods: bool) -> Setup {
+    let setup = Setup::random(seed);
+    if is_beside_pods {
+        setup.beside_pods()
+    } else {
+        setup
+    }
+}
+
 /// Returns whether every seed kept the rules.
-pub fn sweep(first: u64, count: usize, only_valkey: bool, jobs: Option<usize>) -> Result<bool> {
-    let setups = (first..=u64::MAX).map(Setup::random);
+pub fn sweep(
+    first: u64,
+    count: usize,
+    only_valkey: bool,
+    is_beside_pods: bool,
+    jobs: Option<usize>,
+) -> Result<bool> {
+    let setups = (first..=u64::MAX).map(|seed| setup(seed, is_beside_pods));
     let setups = setups.filter(|setup| !only_valkey || setup.has_servers());
     let setups: Vec<Setup> = setups.take(count).collect();
     let seeds = setups.len();
@@ -24,14 +39,15 @@ pub fn sweep(first: u64, count: usize, only_valkey: bool, jobs: Option<usize>) -
     let counts: Counts = lives.iter().map(|life| life.counts).sum();
     println!("{} of {seeds} seeds failed; {counts:?}", failed.len());
     if let Some((seed, _)) = failed.first() {
-        println!("again: mesh-sim life --seed {seed}");
+        let flag = if is_beside_pods { " --beside-pods" } else { "" };
+        println!("again: mesh-sim life --seed {seed}{flag}");
     }
     Ok(failed.is_empty())
 }
 
 /// Prints one life; returns whether it kept the rules.
-pub fn replay(seed: u64) -> Result<bool> {
-    let setup = Setup::random(seed);
+pub fn replay(seed: u64, is_beside_pods: bool) -> Result<bool> {
+    let setup = setup(seed, is_beside_pods);
     let life = live(setup, true);
     ensure!(
         life == live(setup, true),

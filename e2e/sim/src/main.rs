@@ -86,6 +86,9 @@ enum Command {
         /// Take only the seeds whose cluster has Valkey servers.
         #[arg(long)]
         valkey: bool,
+        /// Let the agents run beside the pods, from the start or later.
+        #[arg(long)]
+        beside_pods: bool,
         /// Runs at the same time; as many as there are cores when not given.
         #[arg(long)]
         jobs: Option<usize>,
@@ -95,6 +98,9 @@ enum Command {
         /// The seed.
         #[arg(long)]
         seed: u64,
+        /// As for `lives`.
+        #[arg(long)]
+        beside_pods: bool,
     },
     /// Measures what SlotMesh promises, prints the table and writes it to target/report/mesh.json.
     ///
@@ -159,9 +165,10 @@ fn execute(command: Command) -> Result<bool> {
             seeds,
             first,
             valkey,
+            beside_pods,
             jobs,
-        } => lives::sweep(first, seeds, valkey, jobs),
-        Command::Life { seed } => lives::replay(seed),
+        } => lives::sweep(first, seeds, valkey, beside_pods, jobs),
+        Command::Life { seed, beside_pods } => lives::replay(seed, beside_pods),
         Command::Bench { only, quick, seeds } => bench::bench(&only, quick, seeds),
         Command::Costs => costs::costs(),
     }

@@ -1,6 +1,7 @@
-//! The table `nodes`: power cuts of three real nodes, each with a kubelet, containerd and
+//! The table `nodes`: power cuts of real nodes, each with a kubelet, containerd and
 //! kube-proxy of its own.
 
+mod placement;
 mod services;
 
 use super::table::{Part, Table};
@@ -16,5 +17,12 @@ pub(super) const TABLE: Table = Table {
         10,
         |report, rounds| Box::pin(services::measure(report, rounds)),
     )
-    .rounds(10)],
+    .rounds(10),
+    Part::new(
+        "placement",
+        "agents beside the pods and on all nodes: new pods, deaths, roll-outs onto nodes without agents",
+        20,
+        |report, rounds| Box::pin(placement::measure(report, rounds)),
+    )
+    .rounds(5)],
 };

@@ -31,7 +31,7 @@ use installation::Installation;
 use operations::Operation;
 
 /// The kinds of clusters. `Routed` has two cells, and `Valkey` is a cache.
-pub const KINDS: [Workload; 7] = [
+pub const KINDS: [Workload; 8] = [
     Workload::Library,
     Workload::Router,
     Workload::Cookies,
@@ -39,6 +39,7 @@ pub const KINDS: [Workload; 7] = [
     Workload::Valkey,
     Workload::Store,
     Workload::Routed,
+    Workload::Beside,
 ];
 /// The longest wait for the end of a step. A merge of cells alone waits 30 s.
 const DEADLINE: Duration = Duration::from_secs(120);

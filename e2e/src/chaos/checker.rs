@@ -9,7 +9,7 @@ use std::fmt;
 use slotmesh_map::slot::SLOT_COUNT;
 
 use super::history::{History, Operation, Served, Source};
-use super::workloads::{KEYS, Workload};
+use super::workloads::{AGENTS_MIN, KEYS, Workload};
 
 pub use writes::{Audit, Ledger, Reading};
 
@@ -160,13 +160,17 @@ fn status_true(history: &History, workload: Workload, now: f64) -> Result<(), St
         .map(|share| (share.pod.as_str(), share.slots))
         .collect();
     let primaries = status.primaries.unwrap_or(usize::MAX).min(shares.len());
+    let has_its_size = if status.is_beside_pods {
+        status.members >= AGENTS_MIN && (1..=workload.cells()).contains(&status.cells)
+    } else {
+        status.members == workload.nodes().count() && status.cells == workload.cells()
+    };
     let is_true = status.ready
         && status
             .complaints
             .iter()
             .all(|complaint| is_expected(complaint, primaries, shares.len()))
-        && status.members == workload.nodes().count()
-        && status.cells == workload.cells()
+        && has_its_size
         && status.owners == primaries
         && status.served_slots == usize::from(SLOT_COUNT)
         && shares.values().sum::<usize>() == usize::from(SLOT_COUNT)

@@ -88,6 +88,8 @@ pub struct Role {
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Status {
     pub workload: Workload,
+    /// The spec has the placement `BesidePods`.
+    pub is_beside_pods: bool,
     pub at: f64,
     /// Without an operator nobody updates the status.
     pub operator_runs: bool,

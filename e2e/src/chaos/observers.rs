@@ -175,7 +175,7 @@ fn spawn_clients(tasks: &mut JoinSet<()>, shared: &Shared, workload: Workload) {
                 tasks.spawn(browsers::visit(shared.clone(), lane));
             }
         }
-        Workload::Router | Workload::Routed => {
+        Workload::Router | Workload::Routed | Workload::Beside => {
             for (key, name) in keys {
                 for router in 0..ROUTERS {
                     tasks.spawn(clients::routed(shared.clone(), router, key, name.clone()));
@@ -207,6 +207,7 @@ async fn statuses(shared: Shared, clusters: Api<GossipCluster>, workloads: Vec<W
             let Ok(Ok(cluster)) = timeout(PERIOD, clusters.get(workload.name())).await else {
                 continue;
             };
+            let is_beside_pods = cluster.is_beside_pods();
             let primaries = cluster.spec.owners.and_then(|owners| owners.primaries);
             let status = cluster.status.unwrap_or_default();
             let count = |number: Option<i32>| usize::try_from(number.unwrap_or(0)).unwrap_or(0);
@@ -223,6 +224,7 @@ async fn statuses(shared: Shared, clusters: Api<GossipCluster>, workloads: Vec<W
                 .chain(outdated.then(|| "observedGeneration is behind".to_owned()));
             let status = Status {
                 workload,
+                is_beside_pods,
                 at: boot_seconds(),
                 operator_runs: !shared.pods(Target::Operators).is_empty(),
                 ready: conditions()

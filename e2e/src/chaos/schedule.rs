@@ -10,7 +10,7 @@ use serde::Serialize;
 use serde_json::{Value, json};
 
 use super::changes::fields;
-use super::workloads::{Workload, node_count};
+use super::workloads::{Workload, node_count, placement};
 
 const FAULTS_A_ROUND: usize = 7;
 /// The rounds of a run with the workload `store`, over and over.
@@ -172,6 +172,7 @@ pub struct Timed {
 pub struct Schedule {
     workloads: Vec<Workload>,
     nodes: u8,
+    is_beside_pods: bool,
     rounds: usize,
     random: Pcg64Mcg,
     deck: Vec<Fault>,
@@ -203,11 +204,12 @@ fn changes_of_fields(workloads: &[Workload]) -> Result<Vec<Fault>> {
 }
 
 impl Schedule {
-    pub fn new(seed: u64, workloads: &[Workload]) -> Result<Self> {
+    pub fn new(seed: u64, workloads: &[Workload], is_beside_pods: bool) -> Result<Self> {
         Ok(Self {
             fields: changes_of_fields(workloads)?,
             workloads: workloads.into(),
-            nodes: node_count(workloads),
+            nodes: node_count(workloads, is_beside_pods),
+            is_beside_pods,
             rounds: 0,
             changes: Vec::new(),
             maintenance: Vec::new(),
@@ -243,6 +245,15 @@ impl Schedule {
             faults.extend(self.changes(1));
         }
         faults.extend(self.fields.choose(&mut self.random).cloned());
+        if self.is_beside_pods {
+            let of_spec = |name| json!({"spec": placement(name)}).to_string();
+            let workload = self.workloads.choose(&mut self.random);
+            faults.extend(workload.map(|&workload| Fault::Change {
+                workload,
+                patch: of_spec("AllNodes"),
+                undo: of_spec("BesidePods"),
+            }));
+        }
         let mut round: Vec<Timed> = faults.into_iter().map(|fault| self.timed(fault)).collect();
         // An API server is slow just when nodes fail, so in every second round it is slow
         // throughout.
@@ -420,7 +431,7 @@ mod tests {
     use super::*;
 
     fn rounds(seed: u64, workloads: &[Workload], count: usize) -> Vec<Vec<Timed>> {
-        let mut schedule = Schedule::new(seed, workloads).unwrap();
+        let mut schedule = Schedule::new(seed, workloads, false).unwrap();
         (0..count).map(|_| schedule.round()).collect()
     }
 
@@ -472,7 +483,7 @@ mod tests {
 
     #[test]
     fn nothing_needs_the_api_server_while_it_is_away() {
-        let mut schedule = Schedule::new(1, &Workload::ALL).unwrap();
+        let mut schedule = Schedule::new(1, &Workload::ALL, false).unwrap();
         for _ in 0..200 {
             let round = schedule.round();
             let outage = api_outage(&round).unwrap_or_default();

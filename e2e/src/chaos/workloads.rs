@@ -24,6 +24,8 @@ use crate::workloads::{valkey, wide};
 pub const NODES: u8 = wide::NODES;
 /// Keys that each workload is asked for.
 pub const KEYS: usize = 24;
+/// The manual promises so many agents with the placement `BesidePods`.
+pub const AGENTS_MIN: usize = 5;
 pub const ROUTERS: usize = 2;
 pub(super) const PORT: u16 = 8080;
 /// A file that all nodes share. No network cut hides from it what a pod does.
@@ -59,6 +61,9 @@ pub enum Workload {
     /// Browsers with the routers' cookies, and `keepSlotsInUse`.
     #[value(skip)]
     Cookies,
+    /// Pods behind routers, with agents only beside them.
+    #[value(skip)]
+    Beside,
 }
 
 /// The nodes on which pods run this very program.
@@ -81,6 +86,7 @@ impl Workload {
             Self::Library => "library",
             Self::Router => "proxied",
             Self::Cookies => "shop",
+            Self::Beside => "beside",
         }
     }
 
@@ -92,7 +98,7 @@ impl Workload {
 
     pub(super) fn sources(self) -> &'static [Source] {
         match self {
-            Self::Routed | Self::Router => &[Source::Router, Source::Affinity],
+            Self::Routed | Self::Router | Self::Beside => &[Source::Router, Source::Affinity],
             Self::Exclusive => &[Source::Exclusive],
             Self::Valkey => &[Source::Valkey],
             Self::Store => &[Source::Store],
@@ -102,7 +108,10 @@ impl Workload {
     }
 
     pub(super) fn has_routers(self) -> bool {
-        matches!(self, Self::Routed | Self::Router | Self::Cookies)
+        matches!(
+            self,
+            Self::Routed | Self::Router | Self::Cookies | Self::Beside
+        )
     }
 
     pub(super) fn controller(self) -> String {
@@ -112,13 +121,14 @@ impl Workload {
         }
     }
 
-    /// The number of nodes with its agents. Only the workload with two cells needs all of them.
+    /// The nodes that may run its pods and agents. Only the workload with two cells needs all.
     pub(super) fn nodes(self) -> RangeInclusive<u8> {
         match self {
             Self::Routed => 1..=NODES,
             Self::Exclusive => 1..=5,
             Self::Valkey => 6..=NODES,
             Self::Store => 1..=4,
+            Self::Beside => 1..=8,
             Self::Library | Self::Router | Self::Cookies => 1..=3,
         }
     }
@@ -138,6 +148,9 @@ impl Workload {
         let mut spec = match self {
             Self::Library => json!({"owners": owners}),
             Self::Router => json!({"owners": owners, "router": router}),
+            Self::Beside => {
+                json!({"owners": owners, "router": router, "agent": {"placement": "BesidePods"}})
+            }
             Self::Routed => {
                 json!({"owners": owners, "router": router, "cells": {"maxMembers": NODES - 1}})
             }
@@ -247,6 +260,11 @@ impl Workload {
     }
 }
 
+/// The merge patch that gives a spec this placement of agents.
+pub(super) fn placement(placement: &str) -> Value {
+    json!({"agent": {"placement": placement}})
+}
+
 fn is_cluster(object: &Value) -> bool {
     object
         .get("kind")
@@ -254,9 +272,9 @@ fn is_cluster(object: &Value) -> bool {
 }
 
 /// How many nodes these workloads need.
-pub fn node_count(workloads: &[Workload]) -> u8 {
+pub fn node_count(workloads: &[Workload], is_beside_pods: bool) -> u8 {
     let last = workloads.iter().map(|workload| *workload.nodes().end());
-    last.max().unwrap_or(NODES)
+    last.max().filter(|_| !is_beside_pods).unwrap_or(NODES)
 }
 
 /// The number of the node with that pod, which is the third octet of its address.
@@ -292,8 +310,13 @@ pub async fn apply(plane: &ControlPlane, object: &Value) -> Result<()> {
     applied.await.map(drop)
 }
 
-/// Installs SlotMesh and the workloads; returns the file that is their store.
-pub async fn install(test_cluster: &TestCluster, workloads: &[Workload]) -> Result<PathBuf> {
+/// Installs SlotMesh and the workloads; returns the file that is their store. With
+/// `is_beside_pods`, each workload may use all nodes.
+pub async fn install(
+    test_cluster: &TestCluster,
+    workloads: &[Workload],
+    is_beside_pods: bool,
+) -> Result<PathBuf> {
     let plane = &test_cluster.plane;
     let folder = test_cluster.folder("chaos")?;
     let (program, store) = (folder.join("program"), folder.join("store"));
@@ -302,9 +325,15 @@ pub async fn install(test_cluster: &TestCluster, workloads: &[Workload]) -> Resu
     std::fs::File::create(&store)?.set_permissions(PermissionsExt::from_mode(0o666))?;
     let mut install = vec!["install", RELEASE, CHART, "-n", OPERATOR_NAMESPACE];
     install.extend(["--create-namespace", "--wait", "--timeout", "280s"]);
+    install.extend(is_beside_pods.then_some("--set=rbac.labelNodes=true"));
     plane.helm(&install).await?;
     for workload in workloads {
-        let nodes = Vec::from_iter(workload.nodes().map(node_name)).join(" ");
+        let nodes = if is_beside_pods {
+            1..=NODES
+        } else {
+            workload.nodes()
+        };
+        let nodes = Vec::from_iter(nodes.map(node_name)).join(" ");
         kubectl(
             plane,
             &format!("label node {nodes} {}=true", workload.name()),
@@ -316,7 +345,10 @@ pub async fn install(test_cluster: &TestCluster, workloads: &[Workload]) -> Resu
         store: store.clone(),
     };
     for workload in workloads {
-        let spec = workload.spec()?;
+        let mut spec = workload.spec()?;
+        if is_beside_pods {
+            json_patch::merge(&mut spec, &placement("BesidePods"));
+        }
         test_cluster.apply_cluster(workload.name(), &spec).await?;
         for object in workload.objects(&place)? {
             apply(plane, &object).await?;

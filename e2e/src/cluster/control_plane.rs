@@ -101,6 +101,9 @@ pub struct Options {
     pub address: IpAddr,
     /// Whether the API server logs every write, for [`ControlPlane::writes`].
     pub audit: bool,
+    /// Whether it is to have [quiet nodes](crate::cluster::node::NodesOptions::quiet_in_zone). It
+    /// then takes an hour to find a node lost, and its controllers work faster.
+    pub has_quiet_nodes: bool,
 }
 
 impl Default for Options {
@@ -108,6 +111,7 @@ impl Default for Options {
         Self {
             address: IpAddr::V4(Ipv4Addr::LOCALHOST),
             audit: false,
+            has_quiet_nodes: false,
         }
     }
 }
@@ -215,6 +219,9 @@ impl ControlPlane {
             let mut arguments = arguments::client_of_the_api(&path, port);
             if component == Component::ControllerManager {
                 arguments.extend(arguments::controllers(&self.certificates, options.address));
+                if options.has_quiet_nodes {
+                    arguments.extend(arguments::FOR_QUIET_NODES.map(str::to_owned));
+                }
             }
             self.start_component(component, arguments, run)?;
         }

@@ -27,6 +27,7 @@ use std::net::{IpAddr, Ipv4Addr, UdpSocket};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
+use std::time::Duration;
 
 use anyhow::{Context, Result};
 use futures::StreamExt;
@@ -47,6 +48,8 @@ use watched::{Change, Watched};
 
 /// Pods get addresses up to this one; a node in a namespace owns half of its network.
 const PODS: u8 = 126;
+/// See [`NodesOptions::quiet_in_zone`].
+pub const QUIET_PERIOD: Duration = Duration::from_secs(600);
 
 /// What is needed to make nodes.
 #[derive(Clone, Debug)]
@@ -63,6 +66,9 @@ pub struct NodesOptions {
     pub images: BTreeMap<String, PathBuf>,
     /// Taint of all of them: `key=value:Effect` parts.
     pub taint: Option<(String, String)>,
+    /// The zone of quiet nodes, of which one machine runs thousands. They renew their Lease, refresh
+    /// volumes and repeat a probe that has passed only every [`QUIET_PERIOD`].
+    pub quiet_in_zone: Option<String>,
 }
 
 /// Running nodes. Dropping them ends their pods.
@@ -120,6 +126,7 @@ pub(crate) struct Host {
     pub(crate) services: services::Services,
     /// An administrator's client, for objects that a node may not read.
     pub(crate) admin: Client,
+    is_quiet: bool,
     // None on loopback.
     namespace: Option<Namespace>,
     log_server: logs::Server,
@@ -277,11 +284,17 @@ impl Host {
             services: services::Services::default(),
             admin: plane.client(),
             log_server: logs::Server::new(plane.certificates(), node, address)?,
+            is_quiet: options.quiet_in_zone.is_some(),
             namespace,
             reachable,
             boots: AtomicU32::new(0),
             addresses: Mutex::default(),
         })
+    }
+
+    /// The time between two turns of a task that other nodes repeat after `usual`.
+    fn period(&self, usual: Duration) -> Duration {
+        if self.is_quiet { QUIET_PERIOD } else { usual }
     }
 
     /// The namespace of its pods' processes; None when they run in ours.

@@ -34,6 +34,9 @@ pub use endpoints::{Agent, Location, Operator, OwnerName};
 
 /// Namespace of the scenarios' clusters.
 pub const NAMESPACE: &str = "default";
+const ZONES: [&str; 3] = ["a", "b", "c"];
+/// The number of a node must fit into one byte of its address.
+const GROUP_MAX: usize = 250;
 const OPERATOR_NODES: u8 = 2;
 const OPERATOR_TAINT: &str = "node-role.kubernetes.io/control-plane";
 const DEADLINE: Duration = Duration::from_secs(120);
@@ -88,7 +91,7 @@ impl TestCluster {
     pub async fn start_bare(assets: Assets, run: Arc<RunFolder>, entered: Entered) -> Result<Self> {
         let options = Options {
             address: entered.family().address(UPLINK_HARNESS),
-            audit: false,
+            ..Options::default()
         };
         Self::create(assets, run, options, &Form::Namespaces(entered), 0).await
     }
@@ -118,6 +121,7 @@ impl TestCluster {
             place,
             images: images.clone(),
             taint: Some((OPERATOR_TAINT.into(), "NoSchedule".into())),
+            quiet_in_zone: None,
         };
         let operators = Nodes::start(&plane, &run, &options).await?;
         let mut provisioner = JoinSet::new();
@@ -238,7 +242,32 @@ impl TestCluster {
         self.add_nodes_at(prefix, count, place).await
     }
 
+    /// Adds many nodes on loopback that cost little, in three zones. The control plane must have
+    /// been started for them.
+    ///
+    /// # Errors
+    /// When a node is refused.
+    pub async fn add_quiet_nodes(&mut self, count: usize) -> Result<Vec<Nodes>> {
+        let groups = ZONES.len() * count.div_ceil(ZONES.len() * GROUP_MAX);
+        let mut options = Vec::new();
+        for (group, zone) in (0..groups).zip(ZONES.iter().cycle()) {
+            let size = (count + group) / groups;
+            let prefix = format!("rack{}", self.networks.len());
+            options.push(NodesOptions {
+                quiet_in_zone: Some((*zone).to_owned()),
+                ..self.options_for(&prefix, size.try_into()?, Place::Loopback)?
+            });
+        }
+        let start = |options| Nodes::start(&self.plane, &self.run, options);
+        futures::future::try_join_all(options.iter().map(start)).await
+    }
+
     async fn add_nodes_at(&mut self, prefix: &str, count: u8, place: Place) -> Result<Nodes> {
+        let options = self.options_for(prefix, count, place)?;
+        Nodes::start(&self.plane, &self.run, &options).await
+    }
+
+    fn options_for(&mut self, prefix: &str, count: u8, place: Place) -> Result<NodesOptions> {
         let network = Network::claim()?;
         let options = NodesOptions {
             prefix: prefix.into(),
@@ -247,9 +276,10 @@ impl TestCluster {
             place,
             images: self.images.clone(),
             taint: None,
+            quiet_in_zone: None,
         };
         self.networks.push(network);
-        Nodes::start(&self.plane, &self.run, &options).await
+        Ok(options)
     }
 
     /// Applies a GossipCluster with that spec.

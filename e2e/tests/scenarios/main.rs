@@ -16,6 +16,7 @@ mod api;
 mod api_down;
 mod backup_restored;
 mod baseline;
+mod beside_pods;
 mod changes;
 mod chart;
 mod children;
@@ -182,8 +183,11 @@ const QUIET: &[Scenario] = &[
     ("changes_valkey_store", "make test-changes: Valkey with replicas and disks", |s| Box::pin(changes::run(s, Workload::Store))),
     ("changes_cells", "make test-changes: pods behind routers, in two cells", |s| Box::pin(changes::run(s, Workload::Routed))),
     ("changes_library", "make test-changes: pods that use the library", |s| Box::pin(changes::run(s, Workload::Library))),
+    ("changes_beside_pods", "make test-changes: pods behind routers, with agents only beside them", |s| Box::pin(changes::run(s, Workload::Beside))),
+    ("beside_pods", "agents only beside the pods: switched on and off, a roll-out, a full node, the policy for labels", |s| Box::pin(beside_pods::run(s))),
     ("sampled_rows", "three rows of make test-changes, on a kind of cluster that SEED chooses", |s| Box::pin(changes::sample(s))),
     ("leaders", "the lead is handed over during a join; certificates expire while no operator leads", |s| Box::pin(leaders::run(s))),
+    ("valkey_late_agent", "agents beside the pods: a disk returns on a node whose agent comes after the hold time", |s| Box::pin(valkey::store::late::agent(s))),
     ("valkey_late", "a Valkey volume or agent is late after an adoption, a new installation, a scale to zero; a volume is lost", |s| Box::pin(valkey::store::late::disks(s))),
     ("valkey_replaced", "a former Valkey primary returns before its successor, or without nodes.conf: it takes no writes; a log is lost", |s| Box::pin(valkey::store::returns::replaced(s))),
     ("valkey_frozen", "a frozen Valkey primary is replaced, a stale replica never wins; a second database and functions in a move", |s| Box::pin(valkey::store::frozen::run(s))),

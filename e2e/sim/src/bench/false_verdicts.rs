@@ -8,15 +8,32 @@ const LOSSY_MEMBERS: u32 = 30;
 const LOSSY_MINUTES: u32 = 30;
 
 pub(super) fn loss(bench: &mut Bench) -> Result<()> {
-    // 1,600 runs are 1,000 node-days. Removals at 30 % are a documented limit, and have no aim.
+    // 1,600 runs of 30 members are 1,000 node-days, and 960 runs of five are 100. Removals at 30 %
+    // are a documented limit, and have no aim.
     let runs = [
-        (10, bench.seeds(1600, 8), true),
-        (30, bench.seeds(2, 1), false),
+        (LOSSY_MEMBERS, 10, bench.seeds(1600, 8), true),
+        (LOSSY_MEMBERS, 30, bench.seeds(2, 1), false),
     ];
-    for (percent, seeds, has_aim) in runs {
-        let case = format!("{percent} % loss each way");
+    lossy(bench, &runs)
+}
+
+/// With the placement `BesidePods`, four observers judge a member instead of ten.
+pub(super) fn loss_of_five(bench: &mut Bench) -> Result<()> {
+    let runs = [(5, 10, bench.seeds(960, 8), true)];
+    lossy(bench, &runs)
+}
+
+/// Each run has its members, the percentage of lost packets, its seeds, and whether it has an aim.
+fn lossy(bench: &mut Bench, runs: &[(u32, u32, u64, bool)]) -> Result<()> {
+    for &(members, percent, seeds, has_aim) in runs {
+        let among = if members == LOSSY_MEMBERS {
+            String::new()
+        } else {
+            format!(" among {members} members")
+        };
+        let case = format!("{percent} % loss each way{among}");
         let text = format!(
-            "title {case}\nnodes {LOSSY_MEMBERS}\nrun {LOSSY_MINUTES}m\n\
+            "title {case}\nnodes {members}\nrun {LOSSY_MINUTES}m\n\
              network latency 200us jitter 100us loss {percent}%\n"
         );
         let outcomes = outcomes(&text, seeds)?;
@@ -27,7 +44,7 @@ pub(super) fn loss(bench: &mut Bench) -> Result<()> {
         } else {
             bench.table.plain(case, removed as f64, "");
         }
-        let days = seeds as f64 * f64::from(LOSSY_MEMBERS * LOSSY_MINUTES) / (24.0 * 60.0);
+        let days = seeds as f64 * f64::from(members * LOSSY_MINUTES) / (24.0 * 60.0);
         bench.table.note(format!("in {days:.1} node-days"));
     }
     Ok(())

@@ -54,6 +54,7 @@ pub(super) enum Incident {
     /// From now on just these pods do not start.
     LateVolumes(Vec<String>),
     LateAgents(Nodes),
+    SetBesidePods(bool),
     RotateKeys,
     Routers(RouterIncident),
     Handover {
@@ -166,6 +167,7 @@ impl Cluster {
             Incident::Strangers(exist) => self.servers.has_strangers = exist,
             Incident::LateVolumes(pods) => kubernetes.late_volumes = pods,
             Incident::LateAgents(nodes) => kubernetes.late_agents = nodes,
+            Incident::SetBesidePods(is_set) => kubernetes.is_beside_pods = is_set,
             Incident::RotateKeys => self.rotation.is_requested = true,
             Incident::Routers(incident) => self.sessions.disturb(now, incident),
             Incident::Poison(slot) => self.poison = slot,
@@ -204,8 +206,12 @@ impl Cluster {
             self.kubernetes.delete_pod(uid);
         }
         self.signal_agents();
+        // The new cluster has a label of its own.
+        self.kubernetes.selects_label = self.kubernetes.is_beside_pods;
+        (self.kubernetes.nodes.iter_mut()).for_each(|node| node.is_labelled = false);
+        self.labelling.forget();
         self.agenda
-            .retain(|due| !matches!(due, Due::Write(_) | Due::Inventory(_)));
+            .retain(|due| !matches!(due, Due::Write(_) | Due::Inventory(_) | Due::Labels(_)));
         (self.records, self.ledger, self.waits) = Default::default();
         (self.ledger.hindered_at, self.ledger.written_at) = (self.now, self.now);
         self.restart_drivers();

@@ -88,6 +88,9 @@ pub enum Rule {
     NothingIsForgotten,
     /// At rest: each key rotation is done.
     RotationsEnd,
+    /// With the placement `BesidePods`, always: no agent with slots or a vote loses its node. At
+    /// rest: five nodes have agents, and at most five that no pod or voter needs.
+    AgentsFollowPods,
     /// At rest: `Ready` is true exactly if all slots are served.
     ReadyIsTruthful,
     /// Once the faults have stopped, so do the writes.

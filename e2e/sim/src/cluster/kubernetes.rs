@@ -34,6 +34,8 @@ pub(super) struct Node {
     pub(super) link: Link,
     pub(super) link_since: Instant,
     pub(super) cordoned: bool,
+    /// It has the label by which the DaemonSet selects nodes, if agents run beside pods.
+    pub(super) is_labelled: bool,
     /// Its pods are evicted, and then the machine is destroyed.
     pub(super) draining: bool,
     /// Since when it is NotReady or deleted.
@@ -157,6 +159,10 @@ pub(super) struct Kubernetes {
     /// still being pulled.
     pub(super) late_volumes: Vec<String>,
     pub(super) late_agents: BTreeSet<usize>,
+    /// The spec has the placement `BesidePods`.
+    pub(super) is_beside_pods: bool,
+    /// The DaemonSet runs agents only on labelled nodes.
+    pub(super) selects_label: bool,
     pub(super) signals: Vec<(Uid, Signal)>,
     /// Counts changes of any kind.
     pub(super) version: u64,
@@ -181,6 +187,8 @@ impl Kubernetes {
             declared_ended: BTreeMap::new(),
             late_volumes: Vec::new(),
             late_agents: BTreeSet::new(),
+            is_beside_pods: setup.beside_pods == Some(true),
+            selects_label: setup.beside_pods == Some(true),
             signals: Vec::new(),
             version: 0,
             ended: BTreeSet::new(),
@@ -263,6 +271,7 @@ impl Kubernetes {
                 link: Link::Up,
                 link_since: Instant::ZERO,
                 cordoned: false,
+                is_labelled: false,
                 draining: false,
                 lost_since: None,
                 watched_since: None,
@@ -329,6 +338,17 @@ impl Kubernetes {
     ) -> impl Iterator<Item = &mut Node> {
         let nodes = self.nodes.iter_mut().enumerate();
         nodes.filter_map(|(number, node)| numbers.contains(&number).then_some(node))
+    }
+
+    fn is_for_agents(&self, node: &Node) -> bool {
+        node.is_labelled || !self.selects_label
+    }
+
+    /// The nodes that the DaemonSet selects.
+    pub(super) fn agent_nodes(&self) -> BTreeSet<usize> {
+        let nodes = self.nodes.iter().enumerate();
+        let selected = nodes.filter(|(_, node)| self.is_for_agents(node));
+        selected.map(|(number, _)| number).collect()
     }
 
     pub(super) fn name(&self, uid: Uid) -> &str {

@@ -83,6 +83,7 @@ impl Cluster {
                 (!is_spared).then_some(fault),
                 of_sessions,
                 of_store,
+                self.disturb_placement(),
             ]
             .into_iter()
             .flatten();

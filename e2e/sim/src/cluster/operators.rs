@@ -24,6 +24,7 @@ use super::agents::Asker;
 use super::calls::SlowCalls;
 use super::gossip::{OperatorId, Published};
 use super::kubernetes::millis;
+use super::labelling::Shown;
 use super::records::{Records, Versions};
 use super::rotation::Keys;
 use super::{CLUSTER, Cluster, Due, Flaw, Violation};
@@ -189,6 +190,12 @@ impl Operators {
         Some(self.running.get(&self.holder)?.driver.planner())
     }
 
+    /// The operator that holds the Lease, with its driver.
+    pub(super) fn holder(&self) -> Option<(OperatorId, &PlannerDriver<Asker>)> {
+        let holder = self.running.get(&self.holder)?;
+        holder.has_lease.then_some((holder.id, &holder.driver))
+    }
+
     /// The planner of the only operator, if that holds the Lease.
     pub(super) fn sole_planner(&self) -> Option<&Planner> {
         let holder = self.running.get(&self.holder)?;
@@ -246,6 +253,10 @@ impl Cluster {
             let at = at.max(*last);
             self.operators.shown = (self.kubernetes.version, self.records.versions.clone(), at);
             self.agenda.push(at, Due::Inventory(self.inventory()));
+            if self.setup.beside_pods.is_some() {
+                let shown = Box::new(Shown::of(&self.kubernetes));
+                self.agenda.push(at, Due::Labels(shown));
+            }
         }
         if has_changed {
             self.mesh.disturb(self.now);

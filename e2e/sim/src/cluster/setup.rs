@@ -71,6 +71,8 @@ pub struct Setup {
     pub store: Option<Store>,
     /// So many pods own slots, and the others are replicas. Incidents change it.
     pub primaries: Option<u16>,
+    /// Whether the placement is `BesidePods` at first; `None` if it never is.
+    pub beside_pods: Option<bool>,
     /// The wire version of the first agents.
     pub wire_version: u16,
     /// Time after which the application's pods are evicted from a lost node; `None` for never.
@@ -127,6 +129,7 @@ impl Setup {
             keeps_slots: false,
             store: None,
             primaries: None,
+            beside_pods: None,
             wire_version: WIRE_VERSION,
             toleration: None,
             flaw: None,
@@ -195,6 +198,18 @@ impl Setup {
             store,
             primaries,
             ..setup
+        }
+    }
+
+    /// The same cluster with more nodes, and with agents beside its pods from the start or later.
+    #[must_use]
+    pub fn beside_pods(self) -> Self {
+        let mut rng = Pcg64Mcg::seed_from_u64(self.seed.rotate_left(24));
+        Self {
+            nodes: self.nodes + rng.random_range(0..=if self.real_mesh { 6 } else { 20 }),
+            pods: self.pods.or(Some(rng.random_range(1..=6))),
+            beside_pods: Some(rng.random_ratio(2, 3)),
+            ..self
         }
     }
 

@@ -1,3 +1,4 @@
+mod beside_pods;
 mod copies;
 mod flaws;
 mod pods;

@@ -61,6 +61,10 @@ pub struct Counts {
     pub pauses: u64,
     /// A replica has dropped the keys of a stranger.
     pub foreign_copies: u64,
+    /// The DaemonSet began or ceased to select the label of its nodes.
+    pub placement_switches: u64,
+    /// Nodes that were to run an agent no longer.
+    pub unneeded_agents: u64,
     /// Acknowledged keys that could be read at the end.
     pub kept_keys: u64,
 }
@@ -92,6 +96,8 @@ impl std::iter::Sum for Counts {
             decisions: a.decisions + b.decisions,
             pauses: a.pauses + b.pauses,
             foreign_copies: a.foreign_copies + b.foreign_copies,
+            placement_switches: a.placement_switches + b.placement_switches,
+            unneeded_agents: a.unneeded_agents + b.unneeded_agents,
             kept_keys: a.kept_keys + b.kept_keys,
         })
     }

@@ -76,7 +76,11 @@ async fn measure_clusters(
     .await
 }
 
-async fn at_rest(report: &mut Report, case: &str, test_cluster: &TestCluster) -> Result<()> {
+pub(super) async fn at_rest(
+    report: &mut Report,
+    case: &str,
+    test_cluster: &TestCluster,
+) -> Result<()> {
     wait_for_silence(test_cluster).await;
     let pid = test_cluster.pid_of(&test_cluster.leader().await?.name)?;
     let (before, known) = (Usage::of(pid)?, test_cluster.plane.writes()?.len());

@@ -20,6 +20,7 @@
   kind: Exclusive
   values: [{kubernetes.io/os: linux}, null]
   chaos: false # Its other nodes would get agents too.
+- {field: agent.placement, kind: Beside, values: [AllNodes, null]}
 - field: agent.podOverrides
   kind: Routed
   values: [{metadata: {labels: {team: red}}}, {spec: {terminationGracePeriodSeconds: 45}}]

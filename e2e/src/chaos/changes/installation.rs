@@ -1,5 +1,6 @@
 //! A cluster of one kind on process nodes, with its workload and its clients.
 
+use std::ops::RangeInclusive;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -13,7 +14,7 @@ use slotmesh_api::{GossipCluster, GossipClusterStatus};
 use super::DEADLINE;
 use crate::chaos::observers::Observers;
 use crate::chaos::schedule::Target;
-use crate::chaos::workloads::{self, Place, Workload};
+use crate::chaos::workloads::{self, AGENTS_MIN, Place, Workload};
 use crate::cluster::chart::CHART;
 use crate::cluster::node::Nodes;
 use crate::cluster::test_cluster::{NAMESPACE, TestCluster};
@@ -67,6 +68,7 @@ pub async fn release(test_cluster: &TestCluster, values: Option<&str>) -> Result
     let mut all = format!("--set=rbac.serviceFailover=true,agent.image.tag={VERSION}");
     all.extend(values.map(|values| format!(",{values}")));
     let Some(folder) = released::folder() else {
+        all.push_str(",rbac.labelNodes=true");
         return test_cluster.release(&["upgrade", &all], CHART).await;
     };
     let all = format!(
@@ -111,9 +113,10 @@ impl<'a> Installation<'a> {
         installed.kubectl(&label).await?;
         installed.apply(&installed.spec).await?;
         // Until then some nodes may have a taint, and all pods would go to the others.
-        wait::slowly_until("an agent on each node", DEADLINE, async || {
+        let members = installed.members(&installed.spec);
+        wait::slowly_until("the agents", DEADLINE, async || {
             let agents = installed.observers.pods(Target::Agents(kind));
-            Ok((agents.len() == usize::from(count)).then_some(()))
+            Ok(members.contains(&agents.len()).then_some(()))
         })
         .await?;
         installed.apply_workload(store).await?;
@@ -218,6 +221,16 @@ impl<'a> Installation<'a> {
         .await
     }
 
+    /// How many members a spec may have. Labels stay for a while after a pod has left their node.
+    fn members(&self, spec: &Value) -> RangeInclusive<usize> {
+        let nodes = self.nodes.names().len();
+        if is_beside_pods(spec) {
+            AGENTS_MIN.min(nodes)..=nodes
+        } else {
+            nodes..=nodes
+        }
+    }
+
     fn ensure_counts(&self, spec: &Value, status: &GossipClusterStatus, pods: usize) -> Result<()> {
         let number = |path| spec.pointer(path)?.as_u64()?.try_into().ok();
         let nodes = self.nodes.names().len();
@@ -230,9 +243,10 @@ impl<'a> Installation<'a> {
         let count = |count: Option<i32>| usize::try_from(count.unwrap_or(0)).unwrap_or(0);
         let found = [status.members, status.owners, status.cell_count].map(count);
         let [members, found_owners, cells] = found;
-        let is_right = members == nodes
+        let is_right = self.members(spec).contains(&members)
+            && status.members == status.desired_members
             && owners.contains(&found_owners)
-            && cells == 1 + usize::from(is_split);
+            && (cells == 1 + usize::from(is_split) || cells == 1 && members < nodes);
         ensure!(is_right, "members, owners and cells are {found:?}");
         Ok(())
     }
@@ -255,6 +269,11 @@ impl<'a> Installation<'a> {
         self.nodes.remove().await;
         self.test_cluster.release(&["upgrade"], CHART).await
     }
+}
+
+pub fn is_beside_pods(spec: &Value) -> bool {
+    spec.pointer("/agent/placement")
+        .is_some_and(|placement| placement == "BesidePods")
 }
 
 fn ensure_no_complaint(status: &GossipClusterStatus, degraded: Option<&str>) -> Result<()> {

@@ -5,11 +5,11 @@ use anyhow::{Context, Result, ensure};
 use serde_json::json;
 use slotmesh_api::{KeyRotationStep, names};
 
-use super::installation::{Installation, release};
+use super::installation::{Installation, is_beside_pods, release};
 use super::{Cost, DEADLINE};
 use crate::chaos::checker::Kind::{RequestFailed, SessionLost};
 use crate::chaos::schedule::Target;
-use crate::chaos::workloads::Workload;
+use crate::chaos::workloads::{Workload, placement};
 use crate::cluster::chart::{OPERATOR_NAMESPACE, RELEASE};
 use crate::cluster::test_cluster::NAMESPACE;
 use crate::wait;
@@ -30,10 +30,11 @@ pub enum Operation {
     Pause,
     Drain,
     AppliedAgain,
+    PlacementSwitched,
 }
 
 impl Operation {
-    pub const ALL: [Self; 12] = [
+    pub const ALL: [Self; 13] = [
         Self::Rotation,
         Self::NewLeader,
         Self::OperatorsRolled,
@@ -46,6 +47,7 @@ impl Operation {
         Self::Pause,
         Self::Drain,
         Self::AppliedAgain,
+        Self::PlacementSwitched,
     ];
 
     pub fn applies_to(self, kind: Workload) -> bool {
@@ -154,6 +156,17 @@ impl Operation {
             }
             Self::AppliedAgain => {
                 installed.kubectl(&format!("delete gossip {name}")).await?;
+                installed.apply(&installed.spec).await
+            }
+            Self::PlacementSwitched => {
+                let mut switched = installed.spec.clone();
+                let other = if is_beside_pods(&switched) {
+                    "AllNodes"
+                } else {
+                    "BesidePods"
+                };
+                json_patch::merge(&mut switched, &placement(other));
+                installed.change_to(&switched, None).await?;
                 installed.apply(&installed.spec).await
             }
         }

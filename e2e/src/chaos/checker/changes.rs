@@ -175,6 +175,7 @@ mod tests {
             let status = |second: u32| Status {
                 workload: Workload::Library,
                 at: second.into(),
+                is_beside_pods: false,
                 operator_runs: true,
                 ready: !(10..=10 + seconds).contains(&second),
                 members: 3,

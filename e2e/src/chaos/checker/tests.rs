@@ -69,6 +69,7 @@ fn healthy(at: f64) -> History {
     let status = |workload: Workload| Status {
         workload,
         at,
+        is_beside_pods: false,
         operator_runs: true,
         ready: true,
         members: workload.nodes().count(),

@@ -12,6 +12,13 @@ use crate::host::network::Family;
 const SERVICES: [u8; 4] = [10, 0, 0, 0];
 const API_SERVICE: [u8; 4] = [10, 0, 0, 1];
 const LOCAL: [u8; 4] = [127, 0, 0, 1];
+/// Further flags of the controller-manager, where there are many nodes that seldom report.
+pub(super) const FOR_QUIET_NODES: [&str; 4] = [
+    "--node-monitor-grace-period=1h",
+    "--node-monitor-period=1m",
+    "--kube-api-qps=100",
+    "--kube-api-burst=200",
+];
 
 pub(super) fn etcd(folder: &Path, url: &str, peer_port: u16) -> Vec<String> {
     vec![

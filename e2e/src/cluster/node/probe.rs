@@ -10,7 +10,7 @@ use tokio::sync::watch;
 use tokio::time::{Interval, MissedTickBehavior};
 
 use super::status::ContainerReport;
-use super::{Host, exec};
+use super::{Host, QUIET_PERIOD, exec};
 use crate::host::process::Program;
 
 /// The container that is probed.
@@ -101,6 +101,9 @@ impl Prober {
     /// success.
     async fn verdict(&mut self, probed: Probed<'_>) -> bool {
         loop {
+            if self.successes > 0 && probed.host.is_quiet {
+                tokio::time::sleep(QUIET_PERIOD).await;
+            }
             self.ticks.tick().await;
             if let Some(well) = self.probe(probed).await {
                 return well;

@@ -7,7 +7,7 @@ use std::time::Duration;
 use anyhow::Result;
 use k8s_openapi::api::core::v1::Node;
 use kube::api::{Patch, PatchParams, PostParams};
-use kube::{Api, Client};
+use kube::{Api, Client, ResourceExt};
 use serde_json::json;
 
 use super::{Host, NodesOptions, logs};
@@ -17,7 +17,7 @@ const HEARTBEAT: Duration = Duration::from_secs(10);
 
 pub(super) async fn register(host: &Host, admin: &Client, options: &NodesOptions) -> Result<()> {
     let taint = |(key, effect): &(String, String)| json!({"key": key, "effect": effect});
-    let node: Node = serde_json::from_value(json!({
+    let mut node: Node = serde_json::from_value(json!({
         "metadata": {
             "name": host.node,
             "labels": {
@@ -28,6 +28,9 @@ pub(super) async fn register(host: &Host, admin: &Client, options: &NodesOptions
         },
         "spec": {"taints": Vec::from_iter(options.taint.iter().map(taint))},
     }))?;
+    let zone = options.quiet_in_zone.clone();
+    let zone = zone.map(|zone| ("topology.kubernetes.io/zone".to_owned(), zone));
+    node.labels_mut().extend(zone);
     // The administrator creates the Node, because a node may not choose its own taints freely.
     Api::<Node>::all(admin.clone())
         .create(&PostParams::default(), &node)
@@ -110,7 +113,11 @@ async fn is_ready(host: &Host) -> Result<bool> {
 
 pub(super) async fn heartbeat(host: Arc<Host>) {
     let mut has_reported_boot = false;
-    let mut ticks = tokio::time::interval(HEARTBEAT);
+    let mut ticks = tokio::time::interval(host.period(HEARTBEAT));
+    if host.is_quiet && host.boots.load(Ordering::Relaxed) == 1 {
+        // It has only just registered.
+        ticks.reset();
+    }
     loop {
         ticks.tick().await;
         let beat = async {

@@ -92,7 +92,7 @@ impl Volumes {
                 has_changed
             });
             let all = *mounted.borrow() == Mounted::All;
-            tokio::time::sleep(if all { REFRESH } else { FIRST }).await;
+            tokio::time::sleep(if all { host.period(REFRESH) } else { FIRST }).await;
         }
     }
 

@@ -45,8 +45,14 @@ const TRIED: [&str; 12] = [
     "additionalProperties",
 ];
 /// Rules that cannot be tried with generated values: where they are, and which test tries them.
-const BY_HAND: [(&str, &str, &str, &str); 24] = [
+const BY_HAND: [(&str, &str, &str, &str); 25] = [
     // Kind, place, rule, and where it is tried.
+    (
+        "GossipCluster",
+        "/spec/agent/placement",
+        "enum",
+        "agents beside pods",
+    ),
     (
         "GossipCluster",
         "/spec/router",

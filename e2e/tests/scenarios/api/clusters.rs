@@ -17,6 +17,29 @@ pub fn cases() -> Vec<Case> {
         ),
         ("paused", json!({"paused": true}), None),
         (
+            "agents on all nodes",
+            json!({"agent": {"placement": "AllNodes"}}),
+            None,
+        ),
+        (
+            "agents beside pods",
+            json!({"agent": {"placement": "BesidePods"}, "owners": {"selector": {"matchLabels": {"app": "a"}}, "port": 80}}),
+            None,
+        ),
+        (
+            "agents beside no pods",
+            json!({"agent": {"placement": "BesidePods"}}),
+            Some("BesidePods needs spec.owners"),
+        ),
+        (
+            "agents beside pods, and fail-over of Services",
+            json!({
+                "agent": {"placement": "BesidePods"}, "serviceFailover": {"selector": {}},
+                "owners": {"selector": {"matchLabels": {"app": "a"}}, "port": 80},
+            }),
+            Some("cannot be used with serviceFailover"),
+        ),
+        (
             "paused by a word",
             json!({"paused": "yes"}),
             Some("spec.paused in body must be of type boolean"),
@@ -454,6 +477,7 @@ pub fn whole() -> Value {
     json!({
         "paused": false,
         "agent": {
+            "placement": "AllNodes",
             "image": "x",
             "imagePullPolicy": "Always",
             "imagePullSecrets": [{"name": "pull"}],

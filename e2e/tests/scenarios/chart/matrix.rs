@@ -13,7 +13,7 @@ const FILES_MIN: usize = 9;
 const MONITORING: &str =
     "dashboards.enabled=true,metrics.prometheusRule.enabled=true,metrics.podMonitor.enabled=true";
 /// Refused values, and the words that the error message must contain.
-const REFUSED: [(&str, &str); 25] = [
+const REFUSED: [(&str, &str); 26] = [
     ("metrics.clusterLabel=k8s-cluster", "clusterLabel"),
     ("replicas=2", "replicas"),
     ("replicaCount=0", "replicaCount"),
@@ -45,6 +45,10 @@ const REFUSED: [(&str, &str); 25] = [
     ("topologySpreadConstraints[0].topologyKey=a", "maxSkew"),
     ("affinity.nodes=a", "nodes"),
     ("serviceAccount.create=false", "serviceAccount.name"),
+    (
+        "rbac.labelNodes=true,rbac.readNodes=false",
+        "needs rbac.readNodes",
+    ),
     ("rbac.secrets=true", "secrets"),
     ("join.service.type=ExternalName", "type"),
     ("extraEnv[0].value=a", "name"),

@@ -46,6 +46,7 @@ impl Cluster {
                     .and_then(|()| self.check_shares())
                     .and_then(|()| self.check_shards())
                     .and_then(|()| self.check_servers())
+                    .and_then(|()| self.check_labels())
                     .and_then(|()| self.check_cells())
                     .and_then(|()| self.check_previous_owners());
             }

@@ -32,8 +32,8 @@ pub(in crate::cluster) struct Waits {
 struct Change {
     at: Instant,
     report: Report,
-    /// How many pods had got back the slots that waited for them.
-    returns: u64,
+    /// How many waits for a disk may have ended.
+    ended_waits: u64,
 }
 
 impl Cluster {
@@ -58,7 +58,7 @@ impl Cluster {
         self.waits.last_change = is_current.then_some(Change {
             at: self.now,
             report,
-            returns: self.trace.counts.returns,
+            ended_waits: self.ended_waits(),
         });
     }
 
@@ -141,6 +141,11 @@ impl Cluster {
         }
     }
 
+    /// A wait ends when its pod returns, or a replica takes over.
+    fn ended_waits(&self) -> u64 {
+        self.trace.counts.returns + self.trace.counts.failovers
+    }
+
     fn check_holds(&self, change: &Change, report: &Report) -> Result<(), Violation> {
         // The time of a hold begins anew when there was no pod that could have taken the slots.
         let mut pods = self.kubernetes.pods.values();
@@ -150,7 +155,7 @@ impl Cluster {
                 && self.has_long_been_well(pod)
                 && self.has_working_agent(pod)
         });
-        let is_same_wait = self.trace.counts.returns == change.returns;
+        let is_same_wait = self.ended_waits() == change.ended_waits;
         for before in change
             .report
             .held

@@ -68,7 +68,7 @@ impl Kubernetes {
         }
     }
 
-    /// One agent on each node. An update starts the new pod first, on a tenth of the nodes at a
+    /// One agent on each selected node. An update starts the new pod first, on a tenth of the nodes at a
     /// time.
     pub(super) fn run_daemon_set(&mut self, now: Instant) {
         let mut surplus = Vec::new();
@@ -78,7 +78,10 @@ impl Kubernetes {
             .iter()
             .filter(|(_, pod)| pod.is_agent && !pod.terminating)
         {
-            if let Some((old, new)) = agents.get_mut(pod.node) {
+            let node = self.nodes.get(pod.node);
+            if node.is_some_and(|node| !self.is_for_agents(node)) {
+                surplus.push((*uid, false));
+            } else if let Some((old, new)) = agents.get_mut(pod.node) {
                 let place = if pod.revision == self.agent_revision {
                     new
                 } else {
@@ -91,7 +94,8 @@ impl Kubernetes {
             .into_iter()
             .for_each(|(uid, _)| self.delete_pod(uid));
         let nodes = self.nodes.iter().zip(agents).enumerate();
-        let nodes = nodes.filter(|(_, (node, _))| node.lost_since.is_none());
+        let nodes =
+            nodes.filter(|(_, (node, _))| node.lost_since.is_none() && self.is_for_agents(node));
         let nodes: Vec<_> = nodes.map(|(number, (_, pods))| (number, pods)).collect();
         let surging = nodes
             .iter()

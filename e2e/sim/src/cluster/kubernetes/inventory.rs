@@ -15,13 +15,13 @@ const MESH_PORT: u16 = 7400;
 impl Kubernetes {
     pub(in crate::cluster) fn inventory(&self, had_map: bool) -> Inventory {
         let (mut agents, mut apps) = (Vec::new(), Vec::new());
-        let mut pending = BTreeSet::new();
+        let (mut pending, mut before_agents) = (BTreeSet::new(), BTreeSet::new());
         let mut ended = self.declared_ended.clone();
         ended.extend(self.ended.iter().map(|uid| (*uid, Epoch::MAX)));
         let mut desired: Vec<bool> = self
             .nodes
             .iter()
-            .map(|node| node.lost_since.is_none())
+            .map(|node| node.lost_since.is_none() && self.is_for_agents(node))
             .collect();
         for (uid, pod) in &self.pods {
             let Some((node, is_desired)) = self.nodes.get(pod.node).zip(desired.get_mut(pod.node))
@@ -36,6 +36,8 @@ impl Kubernetes {
                 agents.push((*uid, self.agent_facts(*uid, pod, node)));
             } else if pod.has_address {
                 apps.push((*uid, self.app_facts(pod)));
+                let is_early = self.is_beside_pods && node.lost_since.is_none();
+                before_agents.extend(is_early.then_some(*uid));
             } else {
                 pending.insert(pod.name.clone());
             }
@@ -53,6 +55,7 @@ impl Kubernetes {
                 probe: Some(probe),
                 pods: apps.into_iter().collect(),
                 pending,
+                before_agents,
             }),
             ended,
             had_map: had_map && self.setup.flaw != Some(Flaw::ForgetsEarlierMaps),

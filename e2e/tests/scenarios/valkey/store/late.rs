@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, bail, ensure};
 use serde_json::json;
+use slotmesh_e2e::cluster::chart::CHART;
 use slotmesh_e2e::cluster::claims;
 use slotmesh_e2e::cluster::node::Nodes;
 use slotmesh_e2e::cluster::test_cluster::{NAMESPACE, TestCluster};
@@ -47,6 +48,62 @@ pub async fn cache(test_cluster: &mut TestCluster) -> Result<()> {
     store.delete().await?;
     nodes.remove().await;
     Ok(())
+}
+
+/// With the placement `BesidePods`, a server returns with its disk on a node without an agent.
+pub async fn agent(test_cluster: &mut TestCluster) -> Result<()> {
+    const SHORT_HOLD: Duration = Duration::from_secs(15);
+    let nodes = test_cluster.add_nodes("awaited", NODES).await?;
+    let upgrade = ["upgrade", "--set=rbac.labelNodes=true"];
+    test_cluster.release(&upgrade, CHART).await?;
+    let fields = format!(
+        "holdSeconds: {}\n  agent: {{placement: BesidePods}}",
+        SHORT_HOLD.as_secs()
+    );
+    let tolerant = (
+        "automountServiceAccountToken: false",
+        "tolerations: [{key: example.com/late, operator: Exists}]",
+    );
+    let store = Store::create_with(test_cluster, PODS, &fields, &[SHORT_GRACE, tolerant]).await?;
+    store.fill(PODS, PODS).await?;
+    store.until_disks_are_recorded(PODS).await?;
+    let before = store.slots_by_name().await?;
+
+    let names = Vec::from_iter(nodes.names().iter().map(String::as_str));
+    store.kubectl(&[&["cordon"], &names[..]].concat()).await?;
+    let new = test_cluster.add_nodes("returned", 1).await?;
+    let store = Store(test_cluster);
+    let taint = async |taint| store.kubectl(&["taint", "node", "returned-1", taint]).await;
+    taint("example.com/late:NoSchedule").await?;
+    // The new node has become a spare. It loses that agent, and gets no other.
+    let there = [
+        "delete",
+        "pods",
+        "--field-selector=spec.nodeName=returned-1",
+    ];
+    store.kubectl(&there).await?;
+    nodes.keep_down(NAMESPACE, LATE)?;
+    expect::condition(store.0, NAME, "Ready", "SlotsHeld").await?;
+    store.replace(&[LATE]).await?;
+    // The passing of this time is what is tested.
+    tokio::time::sleep(SHORT_HOLD).await;
+    println!(
+        "  {}",
+        expect::condition(store.0, NAME, "Ready", "SlotsHeld").await?
+    );
+    println!("  {}", store.degraded("OwnersWithoutAgent", LATE).await?);
+    taint("example.com/late-").await?;
+    store.0.wait_ready(NAME, i32::from(NODES) + 1).await?;
+    store::serving(store.0, PODS, PODS).await?;
+    store.ensure_kept("its agent has come").await?;
+    store.ensure_unmoved(&before).await?;
+    store.ensure_no_loss_is_reported().await?;
+    store.delete().await?;
+    nodes.remove().await;
+    new.remove().await;
+    test_cluster
+        .release(&["upgrade", "--reset-values"], CHART)
+        .await
 }
 
 /// A new GossipCluster finds the servers running, and at first has no agent beside one of them.

@@ -1,0 +1,74 @@
+//! Stories about the placement `BesidePods`.
+
+use super::*;
+
+fn agents(cluster: &Cluster) -> usize {
+    let pods = cluster.kubernetes.pods.values();
+    pods.filter(|pod| pod.is_agent).count()
+}
+
+#[test]
+fn random_lives_beside_pods_keep_all_rules() {
+    let lives = (1..=100).map(|seed| {
+        let life = live(Setup::random(seed).beside_pods(), false);
+        if let Some(violation) = life.violation {
+            panic!("{violation}\nagain: mesh-sim life --beside-pods --seed {seed}");
+        }
+        life.counts
+    });
+    let all: Counts = lives.sum();
+    assert!(
+        all.placement_switches >= 20 && all.unneeded_agents >= 100,
+        "{all:?}"
+    );
+}
+
+#[test]
+fn a_switch_from_many_cells_to_five_agents_and_back_moves_no_slot() {
+    let mut cluster = settled(Setup {
+        pods: Some(3),
+        max_members: 40,
+        beside_pods: Some(false),
+        ..Setup::new(1, 200)
+    });
+    let served = cluster.served();
+    for (is_beside_pods, agents_max) in [(true, 8), (false, 200)] {
+        cluster.inflict(Incident::SetBesidePods(is_beside_pods));
+        for _ in 0..300 {
+            cluster.run_for(SECOND).unwrap();
+            assert_eq!(cluster.served(), served);
+            assert_eq!(cluster.report().frozen, BTreeMap::new());
+        }
+        cluster.settle().unwrap();
+        assert!((agents_max - 3..=agents_max).contains(&agents(&cluster)));
+        assert_eq!(cluster.records.maps.len() == 1, is_beside_pods);
+    }
+}
+
+#[test]
+fn the_slots_of_a_disk_wait_for_an_agent_that_comes_after_the_hold_time() {
+    for (is_valkey, routed) in [(true, false), (false, true)] {
+        let mut cluster = settled(Setup {
+            pods: Some(3),
+            store: Some(Store {
+                is_valkey,
+                has_disks: true,
+                sets_hold: true,
+            }),
+            routed,
+            beside_pods: Some(true),
+            ..Setup::new(1, 12)
+        });
+        let (old, all) = (cluster.kubernetes.agent_nodes(), Nodes::from_iter(0..12));
+        cluster.inflict(Incident::LateAgents(&all - &old));
+        cluster.inflict(Incident::Cordon(old, true));
+        cluster.inflict(Incident::Kill(vec!["app-1".into()]));
+        cluster.inflict(Incident::DeletePods(vec!["app-1".into()]));
+        cluster.run_for(3 * setup::HOLD).unwrap();
+        assert_eq!(cluster.report().held.len(), 1);
+        cluster.inflict(Incident::LateAgents(Nodes::new()));
+        cluster.settle().unwrap();
+        let counts = cluster.trace.counts;
+        assert_eq!((counts.returns, counts.expiries), (1, 0));
+    }
+}

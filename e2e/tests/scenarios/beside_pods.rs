@@ -1,0 +1,134 @@
+//! `placement: BesidePods` is switched on under requests, first without the permission. Pods go to
+//! nodes without agents, one of them full. Then no label stays behind.
+
+use std::collections::BTreeSet;
+
+use anyhow::{Result, bail, ensure};
+use serde_json::{Value, json};
+use slotmesh_e2e::cluster::chart::{CHART, OPERATOR_USER};
+use slotmesh_e2e::cluster::test_cluster::{NAMESPACE, TestCluster};
+use slotmesh_e2e::wait;
+use slotmesh_e2e::workloads::web::{Pods, Web};
+
+use crate::{DEADLINE, expect, fixture, kubectl_plugin};
+
+const NAME: &str = "beside";
+const NODES: u8 = 8;
+
+pub async fn run(test_cluster: &mut TestCluster) -> Result<()> {
+    let nodes = test_cluster.add_nodes(NAME, NODES).await?;
+    let (test_cluster, all) = (&*test_cluster, nodes.names());
+    let web = Web {
+        test_cluster,
+        name: NAME,
+    };
+    let pods = |nodes, min_ready_seconds| Pods {
+        replicas: 1,
+        nodes,
+        min_ready_seconds,
+    };
+    place(web, Value::Null).await?;
+    web.deploy(pods(&all[..1], 0)).await?;
+
+    let (served, moves) = web.under_requests(switch_on(web)).await?;
+    println!("  switched on: {served}");
+    served.ensure_all()?;
+    ensure!(moves == 0.0, "slots have moved");
+    only_labels_may_change(web, &all[0]).await?;
+    let kubeconfig = test_cluster.plane.kubeconfig();
+    let screen = kubectl_plugin::plugin(test_cluster, kubeconfig, &["doctor"], 1).await?;
+    ensure!(screen.contains("minReadySeconds"), "{screen}");
+
+    let bare = web.bare_nodes(all).await?;
+    let (served, moves) = web.under_requests(web.deploy(pods(&bare[..1], 10))).await?;
+    println!("  roll-out onto a node without an agent: {served}; {moves} moves a slot");
+    served.ensure_all()?;
+    let node = web.serving(1).await?.remove(0).node;
+    ensure!(node == bare[0] && moves <= 1.1, "the pod is on {node}");
+    kubectl_plugin::plugin(test_cluster, kubeconfig, &["doctor"], 0).await?;
+    agent_preempts(web, &bare[1]).await?;
+
+    let label = web.label().await?;
+    place(web, Value::Null).await?;
+    until_no_node_has(web, &label).await?;
+    test_cluster.wait_ready(NAME, NODES.into()).await?;
+    place(web, "BesidePods".into()).await?;
+    wait::until("a label", DEADLINE, async || {
+        Ok(web.nodes_with(&label).await?.pop_first())
+    })
+    .await?;
+    web.kubectl(&["delete", "deployment", NAME]).await?;
+    fixture::delete_cluster(test_cluster, NAME).await?;
+    until_no_node_has(web, &label).await?;
+    web.kubectl(&["delete", "pods", "--all", "--now"]).await?;
+    nodes.remove().await;
+    test_cluster
+        .release(&["upgrade", "--reset-values"], CHART)
+        .await
+}
+
+async fn place(web: Web<'_>, placement: Value) -> Result<()> {
+    let mut spec = web.spec(&fixture::unhurried());
+    let agent = json!({"agent": {"placement": placement, "update": {"maxSurge": "100%"}}});
+    json_patch::merge(&mut spec, &agent);
+    web.test_cluster.apply_cluster(NAME, &spec).await
+}
+
+async fn switch_on(web: Web<'_>) -> Result<()> {
+    let test_cluster = web.test_cluster;
+    let agents = test_cluster.agents(NAME).await?;
+    place(web, "BesidePods".into()).await?;
+    let message = expect::condition(test_cluster, NAME, "Stalled", "ForbiddenByRBAC").await?;
+    println!("  {message}");
+    ensure!(message.contains("rbac.labelNodes=true"), "no next step");
+    ensure!(test_cluster.agents(NAME).await? == agents, "agents changed");
+    let upgrade = ["upgrade", "--set=rbac.labelNodes=true"];
+    test_cluster.release(&upgrade, CHART).await?;
+    web.agents_on_labelled_nodes(5).await?;
+    expect::condition(test_cluster, NAME, "Reconciling", "AsExpected").await?;
+    expect::ensure_never_frozen(test_cluster, NAME).await
+}
+
+async fn only_labels_may_change(web: Web<'_>, node: &str) -> Result<()> {
+    for patch in [
+        json!({"metadata": {"labels": {"pool": "other"}}}),
+        json!({"metadata": {"labels": {"kubernetes.io/os": null}}}),
+        json!({"metadata": {"annotations": {"agents.slotmesh.dev/a": "b"}}}),
+        json!({"spec": {"unschedulable": true}}),
+    ] {
+        let (patch, user) = (patch.to_string(), format!("--as={OPERATOR_USER}"));
+        match web
+            .kubectl(&["patch", "node", node, &user, "-p", &patch])
+            .await
+        {
+            Err(error) if format!("{error:#}").contains("may only change the labels") => {}
+            other => bail!("{patch} by the operator: {other:?}"),
+        }
+    }
+    Ok(())
+}
+
+/// A selected pod takes all of a node, and the agent that follows it takes its place.
+async fn agent_preempts(web: Web<'_>, node: &str) -> Result<()> {
+    let mut pod = web.template();
+    let whole = json!({"apiVersion": "v1", "kind": "Pod",
+        "metadata": {"name": "large", "namespace": NAMESPACE}, "spec": {"nodeName": node}});
+    json_patch::merge(&mut pod, &whole);
+    pod["spec"]["containers"][0]["resources"] = json!({"requests": {"cpu": "64"}});
+    web.apply(&pod).await?;
+    let message = expect::condition(web.test_cluster, NAME, "Degraded", "MembersMissing").await?;
+    println!("  {message}");
+    wait::slowly_until("the agent to preempt the pod", DEADLINE, async || {
+        let agents = web.test_cluster.agents(NAME).await?;
+        let nodes = BTreeSet::from_iter(agents.iter().map(|agent| agent.node.as_str()));
+        Ok((nodes.contains(node) && web.pods().await?.len() == 1).then_some(()))
+    })
+    .await
+}
+
+async fn until_no_node_has(web: Web<'_>, label: &str) -> Result<()> {
+    wait::slowly_until("the labels to go", DEADLINE, async || {
+        Ok(web.nodes_with(label).await?.is_empty().then_some(()))
+    })
+    .await
+}
