@@ -39,11 +39,15 @@ ARG JOBS=default
 ARG LTO=true
 # The programs are stripped, so debug information would only cost memory.
 ENV CARGO_PROFILE_RELEASE_DEBUG=0
-# Registry and target stay in the builder's cache, so that a change compiles only what it touches. Each architecture has
-# caches of its own, because they are built at the same time, and Cargo's lock lies outside of them.
+# Registry and target stay in the builder's cache, so that dependencies are compiled once. Each
+# architecture has its own caches, because both are built at once and Cargo's lock is outside them.
+#
+# All checkouts share the target folder, and Cargo notices a change only by a newer time of a file.
+# So all sources are touched first, and no other build may use the folder until this one has ended.
 RUN --mount=type=cache,id=slotmesh-registry-$TARGETARCH,target=/usr/local/cargo/registry \
-    --mount=type=cache,id=slotmesh-target-$TARGETARCH,target=/source/target \
+    --mount=type=cache,id=slotmesh-target-$TARGETARCH,target=/source/target,sharing=locked \
     if [ $LTO = false ]; then export CARGO_PROFILE_RELEASE_LTO=off CARGO_PROFILE_RELEASE_CODEGEN_UNITS=16; fi \
+    && find . -path ./target -prune -o -type f -exec touch {} + \
     && cargo build --release --locked --jobs $JOBS -p slotmesh-agent -p slotmesh-router -p slotmesh-operator \
     && mkdir /out \
     && target-strip -o /out/slotmesh-agent target/*/release/slotmesh-agent \

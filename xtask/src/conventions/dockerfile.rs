@@ -168,6 +168,17 @@ fn signals_reach_the_binary_and_no_shell() {
     }
 }
 
+/// `COPY` keeps the times of files, so Cargo would take an older checkout for compiled already.
+#[test]
+fn no_build_uses_our_crates_from_the_cache() {
+    let file = std::fs::read_to_string(Path::new(DEPLOY).join("Dockerfile")).unwrap();
+    let (_, with_cache) = file.split_once("target=/source/target").unwrap();
+    let (before_build, _) = with_cache.split_once("cargo build --release").unwrap();
+    for needed in ["sharing=locked", "-type f -exec touch {} +"] {
+        assert!(before_build.contains(needed), "no `{needed}`");
+    }
+}
+
 #[test]
 fn the_rust_of_the_image_is_ours() {
     let workspace = root().join("Cargo.toml");
