@@ -53,7 +53,7 @@ oldest=$(sed -n 's/^kubeVersion: ">=\([0-9]*\.[0-9]*\).*/\1/p' charts/slotmesh/C
 kubernetes=$(kubectl get --context "$context" --raw /version | sed -n 's/.*"gitVersion": *"\([^"]*\)".*/\1/p') ||
   fail "cannot read the version of the context $context; kubectl's message is above"
 at_least "$oldest" "$kubernetes" || fail "the context $context has Kubernetes $kubernetes, and SlotMesh needs $oldest or later:" \
-  "upgrade the cluster, or make a new one with kind 0.28 or later"
+  "upgrade the cluster, or make a new one with kind 0.28 or later, or with k3d 5.9 or later"
 platforms=${PLATFORMS:-$nodes}
 [ -n "$platforms" ] ||
   fail "the cluster of the context $context has no Linux nodes: add one, or name those to come, as PLATFORMS=linux/amd64"
@@ -92,8 +92,12 @@ else
       if [[ $(of_nodes '{.status.nodeInfo.containerRuntimeVersion}') == docker://* ]]; then
         [ "$builder" != cargo ] || fail "the context $context runs the images that Docker builds: leave BUILDER out"
         builder=docker
-      # Docker Desktop has a second way to run Kubernetes: as a cluster of kind with this name.
-      elif [[ $context == docker-desktop && $(kind get nodes --name desktop 2> /dev/null) ]]; then
+      # Docker Desktop's default is a cluster of kind with the name desktop.
+      elif [ "$context" = docker-desktop ]; then
+        [[ $(kind get nodes --name desktop 2> /dev/null) ]] ||
+          fail "this cluster of Docker Desktop has the type kind, and only the program kind can load images into it." \
+            "Install kind, and turn on \"Show system containers (advanced)\" in Docker Desktop's settings, so that" \
+            "kind get nodes --name desktop lists the nodes. Or make another cluster with kind create cluster, or $elsewhere"
         use_kind desktop
       else
         fail "the context $context does not run on Docker's engine, so it would not find the images. Switch it to Docker" \

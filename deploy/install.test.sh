@@ -130,6 +130,10 @@ for context in docker-desktop orbstack rancher-desktop colima colima-play; do
 done
 run "Docker Desktop with kind's nodes" "docker kind" install CONTEXT=docker-desktop
 called "^kind load image-archive --name desktop .*/agent.tar$"
+run "Docker Desktop without the program kind" docker install CONTEXT=docker-desktop
+refuses "Install kind"
+run "Docker Desktop hides its nodes" "docker kind" install CONTEXT=docker-desktop NO_KIND_NODES=true
+refuses "Show system containers"
 run "a desktop's cluster, and another's engine" docker install CONTEXT=colima RUNTIME=docker ENGINE=orbstack
 refuses "Docker would build on orbstack"
 run "a desktop's cluster without Docker" "cargo skopeo docker" install "${linux[@]}" CONTEXT=colima RUNTIME=docker BUILDER=cargo
@@ -203,6 +207,8 @@ run "no cluster" "docker kind" install CONTEXT=kind-kind FAILS="kubectl get"
 refuses "cannot list the nodes"
 run "an old Kubernetes" "docker kind" install CONTEXT=kind-kind KUBERNETES=v1.32.2
 refuses "has Kubernetes v1.32.2, and SlotMesh needs 1.33"
+run "the Kubernetes of an old k3d" "docker k3d" install CONTEXT=k3d-dev KUBERNETES=v1.31.5+k3s1
+refuses "k3d 5.9 or later"
 run "values that Helm refuses" "docker kind" install CONTEXT=kind-kind ARGS="--set wrong=1" FAILS="helm*wrong=1"
 refuses "Helm would not install the chart"
 run "kind does not see its cluster" "docker kind" install CONTEXT=kind-kind NO_KIND_NODES=true
