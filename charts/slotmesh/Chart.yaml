@@ -7,3 +7,7 @@ version: 0.5.0
 appVersion: 0.4.0
 kubeVersion: ">=1.33.0-0"
 keywords: [gossip, membership, failure-detection, sharding, operator]
+# The release workflow adds `home` and `sources`: the repository in which it runs.
+annotations:
+  artifacthub.io/license: Apache-2.0
+  artifacthub.io/operator: "true"

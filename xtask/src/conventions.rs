@@ -69,6 +69,15 @@ fn no_file_names_a_folder_of_one_machine() {
     }
 }
 
+/// These folders are packaged without the rest of the repository.
+#[test]
+fn each_package_has_the_license() {
+    let license = |folder: &str| std::fs::read(root().join(folder).join("LICENSE")).ok();
+    for folder in ["charts/slotmesh", "clients/go", "clients/python", "clients/rust"] {
+        assert!(license(folder) == license("."), "copy LICENSE into {folder}");
+    }
+}
+
 /// rustfmt wraps code at 100 columns, but leaves comments as they are.
 #[test]
 fn comments_are_no_wider_than_code() {
