@@ -16,7 +16,13 @@ const OF_A_MACHINE: [&str; 3] = [
 ];
 
 /// Hidden files that are committed; all others belong to Git, editors and shells.
-const HIDDEN: [&str; 4] = [".ci", ".dockerignore", ".github", ".gitignore"];
+const HIDDEN: [&str; 5] = [
+    ".ci",
+    ".dockerignore",
+    ".editorconfig",
+    ".github",
+    ".gitignore",
+];
 
 fn root() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR"))
@@ -73,8 +79,16 @@ fn no_file_names_a_folder_of_one_machine() {
 #[test]
 fn each_package_has_the_license() {
     let license = |folder: &str| std::fs::read(root().join(folder).join("LICENSE")).ok();
-    for folder in ["charts/slotmesh", "clients/go", "clients/python", "clients/rust"] {
-        assert!(license(folder) == license("."), "copy LICENSE into {folder}");
+    for folder in [
+        "charts/slotmesh",
+        "clients/go",
+        "clients/python",
+        "clients/rust",
+    ] {
+        assert!(
+            license(folder) == license("."),
+            "copy LICENSE into {folder}"
+        );
     }
 }
 
