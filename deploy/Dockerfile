@@ -22,7 +22,8 @@ RUN set -e; \
     printf 'build.target = "%s"\ntarget.%s.linker = "%s"\n' $target $target $cpu-linux-gnu-gcc > $CARGO_HOME/config.toml; \
     ln -s /usr/bin/$cpu-linux-gnu-strip /usr/local/bin/target-strip
 WORKDIR /source
-COPY Cargo.toml Cargo.lock ./
+COPY Cargo.toml Cargo.lock LICENSE ./
+COPY deploy/notices.sh deploy/notices.sh
 # Every member of the workspace, or Cargo refuses its manifest.
 COPY crates crates
 COPY clients/rust clients/rust
@@ -49,19 +50,27 @@ RUN --mount=type=cache,id=slotmesh-registry-$TARGETARCH,target=/usr/local/cargo/
     if [ $LTO = false ]; then export CARGO_PROFILE_RELEASE_LTO=off CARGO_PROFILE_RELEASE_CODEGEN_UNITS=16; fi \
     && find . -path ./target -prune -o -type f -exec touch {} + \
     && cargo build --release --locked --jobs $JOBS -p slotmesh-agent -p slotmesh-router -p slotmesh-operator \
-    && mkdir /out \
+    && mkdir -p /out/agent /out/operator \
+    && triple=$(sed -n 's/^build.target = "\(.*\)"/\1/p' $CARGO_HOME/config.toml) \
+    && bash deploy/notices.sh $triple slotmesh-agent slotmesh-router > /out/agent/THIRD-PARTY \
+    && bash deploy/notices.sh $triple slotmesh-operator > /out/operator/THIRD-PARTY \
+    && cp LICENSE /out/agent && cp LICENSE /out/operator \
     && target-strip -o /out/slotmesh-agent target/*/release/slotmesh-agent \
     && target-strip -o /out/slotmesh-router target/*/release/slotmesh-router \
     && target-strip -o /out/slotmesh-operator target/*/release/slotmesh-operator
 
 # The C library and nothing else: no shell, no package manager. Its Debian must not be older than the compiler's.
 FROM gcr.io/distroless/cc-debian13:nonroot AS agent
+LABEL org.opencontainers.image.title="slotmesh-agent" org.opencontainers.image.licenses="Apache-2.0"
+COPY --from=build /out/agent /licenses
 COPY --from=build /out/slotmesh-agent /slotmesh-agent
 COPY --from=build /out/slotmesh-router /slotmesh-router
 USER 65532:65532
 ENTRYPOINT ["/slotmesh-agent"]
 
 FROM gcr.io/distroless/cc-debian13:nonroot AS operator
+LABEL org.opencontainers.image.title="slotmesh-operator" org.opencontainers.image.licenses="Apache-2.0"
+COPY --from=build /out/operator /licenses
 COPY --from=build /out/slotmesh-operator /slotmesh-operator
 USER 65532:65532
 ENTRYPOINT ["/slotmesh-operator"]

@@ -87,6 +87,8 @@ jobs:
             | .metrics.prometheusRule.runbookUrl = strenv(URL) + "/blob/v" + strenv(VERSION) + "/docs/runbooks.md"
             ' charts/slotmesh/values.yaml
       - name: Build
+        env:
+          SLOTMESH_SOURCE_URL: ${{ github.server_url }}/${{ github.repository }}
         run: |
           sudo apt-get update
           sudo apt-get install --yes gcc-aarch64-linux-gnu skopeo

@@ -15,6 +15,9 @@ use crate::platform::Platform;
 /// An unprivileged user, as in `deploy/Dockerfile`.
 const USER: &str = "65532:65532";
 
+/// The environment variable with the URL of the repository from which the images are built.
+const SOURCE_VARIABLE: &str = "SLOTMESH_SOURCE_URL";
+
 /// Our images with their programs. The entrypoint has the name of its image.
 pub const IMAGES: [(&str, &[&str]); 2] = [
     ("slotmesh-agent", &["slotmesh-agent", "slotmesh-router"]),
@@ -30,6 +33,8 @@ pub struct Image {
     pub architecture: &'static str,
     /// What it runs.
     pub entrypoint: Vec<String>,
+    /// What it says about itself, by the names of OCI's annotations.
+    pub labels: BTreeMap<String, String>,
     /// Path in the image -> the file on this machine that is copied there.
     pub files: BTreeMap<String, PathBuf>,
 }
@@ -46,7 +51,18 @@ impl Image {
             files.extend(platform.libraries(program)?);
             files.insert(format!("/{name}"), program.clone());
         }
+        let source = std::env::var(SOURCE_VARIABLE).ok();
+        let labels = [
+            ("title", Some(name)),
+            ("version", Some(env!("CARGO_PKG_VERSION"))),
+            ("licenses", Some(env!("CARGO_PKG_LICENSE"))),
+            ("source", source.as_deref()),
+        ];
+        let labels = labels.into_iter().filter_map(|(key, value)| {
+            Some((format!("org.opencontainers.image.{key}"), value?.to_owned()))
+        });
         Ok(Self {
+            labels: labels.collect(),
             reference: format!("slotmesh/{name}:{}", env!("CARGO_PKG_VERSION")),
             architecture: platform.architecture,
             entrypoint: vec![format!("/{name}")],
@@ -60,7 +76,12 @@ impl Image {
     /// # Errors
     /// When a file cannot be read, or the archive cannot be written.
     pub fn write(&self, archive: &Path) -> Result<String> {
-        let settings = json!({"Entrypoint": self.entrypoint, "User": USER, "WorkingDir": "/"});
+        let settings = json!({
+            "Entrypoint": self.entrypoint,
+            "Labels": self.labels,
+            "User": USER,
+            "WorkingDir": "/",
+        });
         write_archive(
             archive,
             &self.reference,

@@ -4,10 +4,12 @@
 pub mod chart_docs;
 #[cfg(test)]
 mod conventions;
+mod debian;
 pub mod field_docs;
 pub mod helm;
 pub mod image;
 pub mod manifests;
+mod notices;
 pub mod platform;
 pub mod release;
 mod sbom;

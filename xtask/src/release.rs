@@ -9,6 +9,7 @@ use anyhow::{Context, Result, bail};
 
 use crate::helm::{CHART, Helm};
 use crate::image::{IMAGES, Image, sha256};
+use crate::notices;
 use crate::platform::{ALL, Platform};
 use crate::sbom::Tools;
 
@@ -81,10 +82,14 @@ impl Folder {
             platform.strip(&built.join(name), &program)?;
             anyhow::Ok((name, program))
         };
+        let notices_file = |name: &str| self.0.join(format!("{}.notices.txt", full_name(name)));
         add(PLUGIN.0)?;
+        fs::write(notices_file(PLUGIN.0), notices::of_crates(&[PLUGIN.1], platform)?)?;
         for (name, programs) in IMAGES {
+            let of_crates = notices::of_crates(programs, platform)?;
             let programs: Vec<_> = programs.iter().copied().map(add).collect::<Result<_>>()?;
-            let image = Image::of(name, &programs, platform)?;
+            let mut image = Image::of(name, &programs, platform)?;
+            notices::add_to(&mut image, of_crates, &notices_file(name))?;
             let archive = self.0.join(format!("{}.oci.tar", full_name(name)));
             let digest = image.write(&archive)?;
             println!("{digest} {}", archive.display());

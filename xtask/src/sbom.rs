@@ -1,5 +1,5 @@
-//! The software bill of materials of an image, in CycloneDX: its files, and the crates that
-//! cargo-auditable has listed in its programs.
+//! The software bill of materials of an image, in CycloneDX: its files, the packages of its C
+//! library, and the crates that cargo-auditable has listed in its programs.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -10,6 +10,7 @@ use anyhow::{Context, Result, ensure};
 use serde::Deserialize;
 use serde_json::{Value, json};
 
+use crate::debian::DebianPackage;
 use crate::image::{Image, sha256};
 
 /// The tools of the project cargo-auditable that write and read the list, with their versions.
@@ -66,6 +67,13 @@ impl Tools {
             let hash = json!({"alg": "SHA-256", "content": sha256(&fs::read(file)?)});
             let component = json!({"type": "file", "name": place, "hashes": [hash]});
             components.insert(place.clone(), component);
+        }
+        for package in DebianPackage::all_in(image) {
+            let DebianPackage { name, version, .. } = &package;
+            let purl = package.purl();
+            let component =
+                json!({"type": "library", "name": name, "version": version, "purl": purl});
+            components.insert(purl, component);
         }
         for (_, program) in programs {
             for Package {

@@ -6,6 +6,7 @@ use dockerfile_parser_rs::{Dockerfile, Instruction};
 
 use super::root;
 use crate::manifests::DEPLOY;
+use crate::notices::LICENSES;
 
 /// One stage of a Dockerfile.
 struct BuildStage {
@@ -67,9 +68,14 @@ fn each_image_has_its_programs_and_runs_as_nobody() {
     for (stage, (_, programs)) in stages[1..].iter().zip(crate::image::IMAGES) {
         let binary = format!("/slotmesh-{}", stage.name);
         assert!(stage.image.contains("distroless"), "{}", stage.image);
-        let [copies @ .., user, entry] = &stage.instructions[..] else {
+        let [label, licenses, copies @ .., user, entry] = &stage.instructions[..] else {
             panic!("{}: {:?}", stage.name, stage.instructions);
         };
+        assert!(matches!(label, Instruction::Label(_)), "{label:?}");
+        assert!(
+            matches!(licenses, Instruction::Copy { destination, .. } if destination == LICENSES),
+            "{licenses:?}"
+        );
         assert_eq!(copies.len(), programs.len());
         for (copy, program) in copies.iter().zip(programs) {
             let binary = format!("/{program}");
@@ -111,7 +117,8 @@ fn the_images_are_built_from_every_member_of_the_workspace() {
     let manifest = read("Cargo.toml");
     let (_, members) = manifest.split_once("members = [").unwrap();
     let (members, _) = members.split_once(']').unwrap();
-    let mut needed: Vec<String> = ["Cargo.toml", "Cargo.lock"].map(str::to_owned).into();
+    let files = ["Cargo.toml", "Cargo.lock", "LICENSE", "deploy/notices.sh"];
+    let mut needed: Vec<String> = files.map(str::to_owned).into();
     let names = members.split(',').map(|name| name.trim().trim_matches('"'));
     // Members below `crates/` and `e2e/` are copied with their folder.
     let folders = names.map(|name| match name.split_once('/') {
