@@ -115,7 +115,8 @@ jobs:
           for program in slotmesh-agent slotmesh-operator; do
             image=ghcr.io/$REPOSITORY/$program:$VERSION
             for architecture in amd64 arm64; do
-              skopeo copy "oci-archive:target/dist/$program-$VERSION-linux-$architecture.oci.tar" "docker://$image-$architecture"
+              # The SBOM names this digest.
+              skopeo copy --preserve-digests "oci-archive:target/dist/$program-$VERSION-linux-$architecture.oci.tar" "docker://$image-$architecture"
             done
             docker buildx imagetools create --tag "$image" "$image-amd64" "$image-arm64"
           done

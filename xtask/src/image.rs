@@ -1,11 +1,14 @@
 //! OCI images without a builder, a daemon or a registry: a program, and the files of the C library
 //! that it needs.
 
+use std::borrow::Cow;
 use std::collections::BTreeMap;
 use std::fs::{self, File};
+use std::io::Write;
 use std::path::{Path, PathBuf};
+use std::process::{Command, Stdio};
 
-use anyhow::{Context, Result};
+use anyhow::{Context, Result, ensure};
 use serde_json::{Value, json};
 use sha2::{Digest, Sha256};
 use tar::{Builder, EntryType, Header};
@@ -23,6 +26,15 @@ pub const IMAGES: [(&str, &[&str]); 2] = [
     ("slotmesh-agent", &["slotmesh-agent", "slotmesh-router"]),
     ("slotmesh-operator", &["slotmesh-operator"]),
 ];
+
+/// How an archive stores its layer.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Compression {
+    /// The fastest to write and load. A push compresses the layer, which changes the digest.
+    None,
+    /// As registries store it, so that the image keeps its digest there.
+    Gzip,
+}
 
 /// An image of one layer.
 #[derive(Debug)]
@@ -76,18 +88,25 @@ impl Image {
     /// # Errors
     /// When a file cannot be read, or the archive cannot be written.
     pub fn write(&self, archive: &Path) -> Result<String> {
+        self.write_as(archive, Compression::None)
+    }
+
+    /// The same, with the layer compressed or not.
+    pub(crate) fn write_as(&self, archive: &Path, compression: Compression) -> Result<String> {
         let settings = json!({
             "Entrypoint": self.entrypoint,
             "Labels": self.labels,
             "User": USER,
             "WorkingDir": "/",
         });
-        write_archive(
+        let (reference, layer) = (&self.reference, self.layer()?);
+        write_layout(
             archive,
-            &self.reference,
+            reference,
             self.architecture,
             &settings,
-            &self.layer()?,
+            &layer,
+            compression,
         )
     }
 
@@ -127,6 +146,28 @@ pub fn write_archive(
     settings: &Value,
     layer: &[u8],
 ) -> Result<String> {
+    write_layout(
+        archive,
+        reference,
+        architecture,
+        settings,
+        layer,
+        Compression::None,
+    )
+}
+
+fn write_layout(
+    archive: &Path,
+    reference: &str,
+    architecture: &str,
+    settings: &Value,
+    layer: &[u8],
+    compression: Compression,
+) -> Result<String> {
+    let (kind, stored) = match compression {
+        Compression::None => ("layer.v1.tar", Cow::Borrowed(layer)),
+        Compression::Gzip => ("layer.v1.tar+gzip", Cow::Owned(gzip("--no-name", layer)?)),
+    };
     let tag = reference.rsplit_once(':').map_or("latest", |(_, tag)| tag);
     let config = json!({
         "architecture": architecture,
@@ -140,7 +181,7 @@ pub fn write_archive(
         "schemaVersion": 2,
         "mediaType": "application/vnd.oci.image.manifest.v1+json",
         "config": descriptor("config.v1+json", &config),
-        "layers": [descriptor("layer.v1.tar", layer)],
+        "layers": [descriptor(kind, &stored)],
     })
     .to_string()
     .into_bytes();
@@ -158,7 +199,7 @@ pub fn write_archive(
     let list = json!([{
         "Config": blob(&config),
         "RepoTags": [reference],
-        "Layers": [blob(layer)],
+        "Layers": [blob(&stored)],
     }]);
     let index = json!({"schemaVersion": 2, "manifests": [described]});
     let file =
@@ -167,14 +208,32 @@ pub fn write_archive(
     add(&mut tar, "oci-layout", br#"{"imageLayoutVersion":"1.0.0"}"#)?;
     add(&mut tar, "index.json", index.to_string().as_bytes())?;
     add(&mut tar, "manifest.json", list.to_string().as_bytes())?;
-    for content in [&config[..], &manifest, layer] {
+    for content in [&config[..], &manifest, &stored] {
         add(&mut tar, &blob(content), content)?;
     }
     tar.into_inner()?.sync_all()?;
     Ok(digest(&manifest))
 }
 
-fn add<W: std::io::Write>(tar: &mut Builder<W>, place: &str, content: &[u8]) -> Result<()> {
+/// What `gzip` with that option makes of the input.
+fn gzip(option: &str, input: &[u8]) -> Result<Vec<u8>> {
+    let mut command = Command::new("gzip");
+    command
+        .arg(option)
+        .stdin(Stdio::piped())
+        .stdout(Stdio::piped());
+    let mut child = command.spawn().context("cannot run gzip: install it")?;
+    let mut stdin = child.stdin.take().context("gzip has no input")?;
+    let output = std::thread::scope(|scope| {
+        // A write fails only if gzip has ended early, which its status shows.
+        scope.spawn(move || stdin.write_all(input));
+        child.wait_with_output()
+    })?;
+    ensure!(output.status.success(), "gzip failed, see above");
+    Ok(output.stdout)
+}
+
+fn add<W: Write>(tar: &mut Builder<W>, place: &str, content: &[u8]) -> Result<()> {
     let mut header = header(EntryType::Regular, u64::try_from(content.len())?);
     Ok(tar.append_data(&mut header, place, content)?)
 }

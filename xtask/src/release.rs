@@ -8,7 +8,7 @@ use std::process::Command;
 use anyhow::{Context, Result, bail};
 
 use crate::helm::{CHART, Helm};
-use crate::image::{IMAGES, Image, sha256};
+use crate::image::{Compression, IMAGES, Image, sha256};
 use crate::notices;
 use crate::platform::{ALL, Platform};
 use crate::sbom::Tools;
@@ -84,14 +84,19 @@ impl Folder {
         };
         let notices_file = |name: &str| self.0.join(format!("{}.notices.txt", full_name(name)));
         add(PLUGIN.0)?;
-        fs::write(notices_file(PLUGIN.0), notices::of_crates(&[PLUGIN.1], platform)?)?;
+        fs::write(
+            notices_file(PLUGIN.0),
+            notices::of_crates(&[PLUGIN.1], platform)?,
+        )?;
         for (name, programs) in IMAGES {
             let of_crates = notices::of_crates(programs, platform)?;
             let programs: Vec<_> = programs.iter().copied().map(add).collect::<Result<_>>()?;
             let mut image = Image::of(name, &programs, platform)?;
             notices::add_to(&mut image, of_crates, &notices_file(name))?;
             let archive = self.0.join(format!("{}.oci.tar", full_name(name)));
-            let digest = image.write(&archive)?;
+            // The SBOM names the digest, so that must outlast the push.
+            let compression = tools.map_or(Compression::None, |_| Compression::Gzip);
+            let digest = image.write_as(&archive, compression)?;
             println!("{digest} {}", archive.display());
             if let Some(tools) = tools {
                 let sbom = tools.sbom(&image, &digest, &programs)?;

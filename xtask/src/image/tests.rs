@@ -65,3 +65,29 @@ fn an_image_runs_the_program_and_user_of_the_dockerfile() {
         layer.keys()
     );
 }
+
+#[test]
+fn a_compressed_layer_is_named_by_its_stored_bytes_and_its_content() {
+    let folder = tempfile::tempdir().unwrap();
+    let programs = [("sh", "/bin/sh".into())];
+    let image = Image::of("sh", &programs, Platform::here().unwrap()).unwrap();
+    let archive = folder.path().join("image");
+    let [first, second] = [(); 2].map(|()| image.write_as(&archive, Compression::Gzip).unwrap());
+    assert_eq!(first, second, "not the same bytes");
+
+    let files = entries(&fs::read(archive).unwrap());
+    let blob =
+        |digest: &Value| &files[&format!("blobs/{}", digest.as_str().unwrap().replace(':', "/"))];
+    let manifest: Value = serde_json::from_slice(blob(&first.into())).unwrap();
+    let config: Value = serde_json::from_slice(blob(&manifest["config"]["digest"])).unwrap();
+    let layer = &manifest["layers"][0];
+    assert_eq!(
+        layer["mediaType"],
+        "application/vnd.oci.image.layer.v1.tar+gzip"
+    );
+    let stored = blob(&layer["digest"]);
+    assert_eq!(layer["digest"], digest(stored));
+    let content = gzip("--decompress", stored).unwrap();
+    assert_eq!(config["rootfs"]["diff_ids"][0], digest(&content));
+    assert!(entries(&content).contains_key("sh"));
+}
