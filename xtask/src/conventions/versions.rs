@@ -1,6 +1,9 @@
 //! Files name the current version, and the charts of earlier releases stay as they were.
 
+use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
+
+use serde_json::Value;
 
 use super::root;
 use crate::image::sha256;
@@ -30,6 +33,53 @@ fn a_stored_chart_never_changes() {
         }
     }
     assert!(!listed.is_empty());
+}
+
+#[test]
+fn the_chart_keeps_the_values_and_fields_of_released_charts() {
+    let today = settings_of(&root().join("charts/slotmesh"));
+    for chart in std::fs::read_dir(root().join("e2e/charts")).unwrap() {
+        let chart = chart.unwrap().path();
+        if chart.is_dir() {
+            let mut released = settings_of(&chart);
+            // The schema of the first chart allowed it by mistake: no template read it.
+            released.remove("values.agent.image.pullPolicy");
+            assert!(released.len() > 50, "only {} were found", released.len());
+            let gone = Vec::from_iter(released.difference(&today));
+            assert!(gone.is_empty(), "{} had {gone:#?}", chart.display());
+        }
+    }
+}
+
+/// The paths of all values in a chart's schema, and of all fields in its CRDs.
+fn settings_of(chart: &Path) -> BTreeSet<String> {
+    let mut found = BTreeSet::new();
+    let read = |file: &Path| std::fs::read_to_string(file).unwrap();
+    let values: Value = serde_json::from_str(&read(&chart.join("values.schema.json"))).unwrap();
+    add_properties(&values, &values, "values", &mut found);
+    for file in files(&chart.join("files/crds")) {
+        let crd: Value = serde_saphyr::from_str(&read(&file)).unwrap();
+        let kind = crd["spec"]["names"]["kind"].as_str().unwrap();
+        let schema = &crd["spec"]["versions"][0]["schema"]["openAPIV3Schema"];
+        add_properties(schema, schema, kind, &mut found);
+    }
+    found
+}
+
+fn add_properties(whole: &Value, schema: &Value, path: &str, found: &mut BTreeSet<String>) {
+    let reference = schema["$ref"].as_str().and_then(|to| to.strip_prefix('#'));
+    let parts = [
+        reference.and_then(|to| whole.pointer(to)),
+        schema.get("items"),
+    ];
+    for part in parts.into_iter().flatten() {
+        add_properties(whole, part, path, found);
+    }
+    for (name, property) in schema["properties"].as_object().into_iter().flatten() {
+        let path = format!("{path}.{name}");
+        add_properties(whole, property, &path, found);
+        found.insert(path);
+    }
 }
 
 fn files(path: &Path) -> Vec<PathBuf> {

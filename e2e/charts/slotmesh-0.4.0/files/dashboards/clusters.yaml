@@ -1,0 +1,214 @@
+# A dashboard. templates/_dashboards.tpl says which keys there are, and makes the JSON of Grafana.
+uid: slotmesh-clusters
+title: SlotMesh / Clusters
+help: Is everybody served, who is dead or frozen, and what moved?
+selected: $kubernetes, namespace=~"$namespace", gossipcluster=~"$gossipcluster"
+variables:
+  - {name: namespace, values: 'label_values(slotmesh_cluster_ready{$kubernetes}, namespace)', many: true}
+  - name: gossipcluster
+    values: label_values(slotmesh_cluster_ready{$kubernetes, namespace=~"$namespace"}, gossipcluster)
+    many: true
+
+rows:
+  - title: Is everybody served?
+    panels:
+      - title: Clusters that are not ready
+        help: Some of their slots have no living owner, or they have no router, so requests fail.
+        kind: stat
+        bad: 1
+        query: sum(1 - max by (namespace, gossipcluster) (slotmesh_cluster_ready{$selected}))
+      - title: Slots without a living owner
+        help: Each cluster has 16384 slots, and each key belongs to one of them.
+        kind: stat
+        bad: 1
+        query: sum(16384 - max by (namespace, gossipcluster) (slotmesh_cluster_served_slots{$selected}))
+      - title: Frozen clusters
+        help: The operator does not trust what it sees, and moves none of their slots. See the condition Frozen.
+        kind: stat
+        warn: 1
+        query: sum(max by (namespace, gossipcluster) (slotmesh_cluster_frozen{$selected}))
+      - title: Failed members
+        help: Agents that their peers found dead, and that have not come back.
+        kind: stat
+        warn: 1
+        query: sum(max by (namespace, gossipcluster) (slotmesh_cluster_failed_members{$selected}))
+      - title: Members
+        help: Agents that watch each other, one on each node of a cluster.
+        kind: stat
+        query: sum(max by (namespace, gossipcluster) (slotmesh_cluster_members{$selected}))
+      - title: Owners
+        help: Pods that slots are divided among. Where a cluster selects no pods, its agents are the owners.
+        kind: stat
+        query: sum(max by (namespace, gossipcluster) (slotmesh_cluster_owners{$selected}))
+      - title: Which cluster needs you?
+        help: Those that are not ready come first. The name of a cluster leads to its mesh.
+        kind: table
+        sort: ready
+        opens: slotmesh-mesh
+        queries:
+          - legend: ready
+            query: max by (namespace, gossipcluster) (slotmesh_cluster_ready{$selected})
+            states: {0: red no, 1: green yes}
+          - legend: served slots
+            query: max by (namespace, gossipcluster) (slotmesh_cluster_served_slots{$selected})
+            low: 16384
+          - legend: frozen
+            query: max by (namespace, gossipcluster) (slotmesh_cluster_frozen{$selected})
+            states: {0: transparent no, 1: blue yes}
+          - legend: stalled
+            query: max by (namespace, gossipcluster) (slotmesh_cluster_stalled{$selected})
+            states: {0: transparent no, 1: purple yes}
+          - legend: degraded
+            query: max by (namespace, gossipcluster) (slotmesh_cluster_degraded{$selected})
+            states: {0: transparent no, 1: orange yes}
+          - legend: failed members
+            query: max by (namespace, gossipcluster) (slotmesh_cluster_failed_members{$selected})
+            warn: 1
+          - legend: members
+            query: max by (namespace, gossipcluster) (slotmesh_cluster_members{$selected})
+          - legend: wanted members
+            query: max by (namespace, gossipcluster) (slotmesh_cluster_desired_members{$selected})
+          - legend: owners
+            query: max by (namespace, gossipcluster) (slotmesh_cluster_owners{$selected})
+
+  - title: Who is dead, and who is frozen?
+    panels:
+      - title: Which nodes have an agent that does not answer?
+        help: Prometheus does not reach these agents. Where the peers agree, the cluster counts a failed member.
+        kind: table
+        width: 10
+        none: None of those that Prometheus scrapes.
+        query: max by (namespace, gossipcluster, node) (up{$selected, component!="router"}) == 0
+      - title: Which clusters were in trouble, and when?
+        help: "`kubectl describe gossipcluster` gives the cause of each condition, and says what to do."
+        kind: states
+        width: 14
+        none: None that an operator reports.
+        states: {0: red not ready, 1: blue frozen, 2: purple stalled, 3: orange degraded}
+        queries:
+          - legend: "{{namespace}}/{{gossipcluster}} not ready"
+            query: max by (namespace, gossipcluster) (slotmesh_cluster_ready{$selected}) == 0
+          - legend: "{{namespace}}/{{gossipcluster}} frozen"
+            query: max by (namespace, gossipcluster) (slotmesh_cluster_frozen{$selected}) == 1
+          - legend: "{{namespace}}/{{gossipcluster}} stalled"
+            query: 2 * (max by (namespace, gossipcluster) (slotmesh_cluster_stalled{$selected}) == 1)
+          - legend: "{{namespace}}/{{gossipcluster}} degraded"
+            query: 3 * (max by (namespace, gossipcluster) (slotmesh_cluster_degraded{$selected}) == 1)
+
+  - title: What moved, and why?
+    panels:
+      - title: Why did slots move? (slots)
+        help: >-
+          In the selected time. Agents died (members_failed) or left (members_left); pods died (owners_failed) or were
+          terminated (owners_ended); somebody came (join); shares were evened out (rebalance); a pod took over from the
+          one before it on its node (handover).
+        kind: ranking
+        width: 6
+        query: sum by (cause) (increase(slotmesh_cluster_moved_slots_total{$selected}[$__range]))
+        legend: "{{cause}}"
+      - title: Where did most slots move? (slots)
+        help: The ten clusters that moved most slots in the selected time.
+        kind: ranking
+        width: 6
+        query: >-
+          topk(10,
+          sum by (namespace, gossipcluster) (increase(slotmesh_cluster_moved_slots_total{$selected}[$__range])))
+        legend: "{{namespace}}/{{gossipcluster}}"
+      - title: When did slots move? (slots a second)
+        help: Slots move at once, so a short bar is one change. The bars on the left say how many slots it was.
+        kind: bars
+        query: sum by (cause) (rate(slotmesh_cluster_moved_slots_total{$selected}[$__rate_interval]))
+        legend: "{{cause}}"
+      - title: Which slots wait for their users? (slots)
+        help: With keepSlotsInUse, these move when they fall idle. `kubectl slotmesh status` names their pods.
+        width: 24
+        query: max by (namespace, gossipcluster) (slotmesh_cluster_waiting_slots{$selected})
+        legend: "{{namespace}}/{{gossipcluster}}"
+
+  - title: Do keys survive a failure?
+    panels:
+      - title: Which slots have no ready replica? (slots)
+        help: With owners.primaries, nobody can take these over with their data. `kubectl slotmesh status` names their pods.
+        query: max by (namespace, gossipcluster) (slotmesh_cluster_slots_without_replica{$selected})
+        legend: "{{namespace}}/{{gossipcluster}}"
+      - title: Which slots wait for a pod with its disk? (slots)
+        help: Nobody serves these until the pod is back. Their data is lost if owners.holdSeconds passes first.
+        query: max by (namespace, gossipcluster) (slotmesh_cluster_held_slots{$selected})
+        legend: "{{namespace}}/{{gossipcluster}}"
+
+  - title: Do requests get through the routers?
+    panels:
+      - title: Requests a second
+        help: By the status of the answer, whether it came from an owner or from the router.
+        width: 8
+        none: No router reports this.
+        queries:
+          - legend: "{{code}}"
+            query: sum by (code) (rate(slotmesh_router_requests_total{$selected}[$__rate_interval]))
+      - title: Why do routers answer themselves? (a second)
+        help: >-
+          MissingKey, BadRequest and Malformed are the client's fault. KeyMoved ends a request that stayed at the former
+          owner for drainSeconds. All other reasons are failed requests.
+        width: 8
+        none: No router reports this.
+        queries:
+          - legend: "{{reason}}"
+            query: sum by (reason) (rate(slotmesh_router_errors_total{$selected}[$__rate_interval]))
+      - title: Do requests have a key? (a second)
+        help: If nearly all lack it, spec.router.key most likely names something that clients do not send.
+        width: 8
+        none: No router reports this.
+        queries:
+          - legend: "{{key}}"
+            query: sum by (key) (rate(slotmesh_router_requests_by_key_total{$selected}[$__rate_interval]))
+      - title: How long until an answer begins? (seconds)
+        help: The time of the application, and any wait for an owner, are part of it.
+        width: 8
+        unit: s
+        none: No router reports this.
+        queries:
+          - legend: "median"
+            query: >-
+              histogram_quantile(0.5,
+              sum by (le) (rate(slotmesh_router_request_duration_seconds_bucket{$selected}[$__rate_interval])))
+          - legend: "slowest 1 %"
+            query: >-
+              histogram_quantile(0.99,
+              sum by (le) (rate(slotmesh_router_request_duration_seconds_bucket{$selected}[$__rate_interval])))
+      - title: What is open?
+        help: Streams are WebSockets and long answers. Requests wait while their key has no owner that answers.
+        width: 8
+        none: No router reports this.
+        queries:
+          - legend: "connections"
+            query: sum(slotmesh_router_connections{$selected})
+          - legend: "streams"
+            query: sum(slotmesh_router_streams{$selected})
+          - legend: "waiting requests"
+            query: sum(slotmesh_router_waiting_requests{$selected})
+      - title: Why are streams closed? (a second)
+        help: A router closes a stream when its key moves, so that the client connects to the new owner.
+        width: 8
+        none: No router reports this.
+        queries:
+          - legend: "{{reason}}"
+            query: sum by (reason) (rate(slotmesh_router_streams_closed_total{$selected}[$__rate_interval]))
+      - title: How old is the oldest map? (seconds)
+        help: Time since an agent confirmed the map of a router, normally below 2 s. An old map may name dead owners.
+        width: 8
+        unit: s
+        none: No router reports this.
+        queries:
+          - legend: "{{namespace}}/{{gossipcluster}}"
+            query: max by (namespace, gossipcluster) (slotmesh_router_map_age_seconds{$selected})
+
+  - title: How large are the clusters?
+    panels:
+      - title: Members
+        help: Agents that take part in each cluster.
+        query: max by (namespace, gossipcluster) (slotmesh_cluster_members{$selected})
+        legend: "{{namespace}}/{{gossipcluster}}"
+      - title: Owners
+        help: Pods, or else agents, that the slots of each cluster are divided among.
+        query: max by (namespace, gossipcluster) (slotmesh_cluster_owners{$selected})
+        legend: "{{namespace}}/{{gossipcluster}}"

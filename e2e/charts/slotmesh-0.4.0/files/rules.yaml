@@ -1,0 +1,293 @@
+# Alerts for Prometheus. `critical` wakes people: keys have no owner, or soon may have none, and nothing mends that by
+# itself. `warning` can wait for the morning. docs/runbooks.md has an entry for each alert.
+#
+# One cause raises one alert: whatever keeps a cluster from being ready is told by SlotMeshVotersLost, SlotMeshNoRouter,
+# SlotMeshSlotsHeld, SlotMeshSlotsUnserved or SlotMeshClusterNotReady alone, a map conflict goes before Frozen, Frozen
+# before failed members, and these before a stuck roll-out. Missing replicas are shown with failed members: it is the
+# only alert that says that data is at risk.
+#
+# Each `by` and `on` begins with `cluster`, the Kubernetes cluster in a store that holds several (Thanos, Mimir): a
+# healthy namesake elsewhere must hide nothing. The chart puts metrics.clusterLabel in its place.
+groups:
+  - name: slotmesh
+    rules:
+      # Only the operator that leads shows the state of clusters. When another one takes over, the series come from
+      # another pod, and are missing until that is scraped. So the last value counts for 3 minutes.
+      - record: gossipcluster:slotmesh_cluster_ready:max
+        expr: max by (cluster, namespace, gossipcluster) (last_over_time(slotmesh_cluster_ready[3m]))
+      - record: gossipcluster:slotmesh_cluster_frozen:max
+        expr: max by (cluster, namespace, gossipcluster) (last_over_time(slotmesh_cluster_frozen[3m]))
+      - record: gossipcluster:slotmesh_cluster_failed_members:max
+        expr: max by (cluster, namespace, gossipcluster) (last_over_time(slotmesh_cluster_failed_members[3m]))
+      - record: gossipcluster:slotmesh_cluster_outdated_agents:max
+        expr: max by (cluster, namespace, gossipcluster) (last_over_time(slotmesh_cluster_outdated_agents[3m]))
+      - record: gossipcluster:slotmesh_cluster_voters_lost:max
+        expr: max by (cluster, namespace, gossipcluster) (last_over_time(slotmesh_cluster_voters_lost[3m]))
+      - record: gossipcluster:slotmesh_cluster_no_router:max
+        expr: max by (cluster, namespace, gossipcluster) (last_over_time(slotmesh_cluster_no_router[3m]))
+      - record: gossipcluster:slotmesh_cluster_held_slots:max
+        expr: max by (cluster, namespace, gossipcluster) (last_over_time(slotmesh_cluster_held_slots[3m]))
+      - record: gossipcluster:slotmesh_cluster_slots_without_replica:max
+        expr: max by (cluster, namespace, gossipcluster) (last_over_time(slotmesh_cluster_slots_without_replica[3m]))
+
+      - alert: SlotMeshVotersLost
+        expr: |
+          gossipcluster:slotmesh_cluster_voters_lost:max == 1
+          and gossipcluster:slotmesh_cluster_ready:max == 0
+        for: 1m
+        labels:
+          severity: critical
+        annotations:
+          summary: No pod may act for any key.
+          description: >-
+            {{ $labels.namespace }}/{{ $labels.gossipcluster }} has lost the majority of the agents that grant leases.
+            No pod may act until they are back, or proven to have ended.
+          runbook_url: docs/runbooks.md#slotmeshvoterslost
+
+      - alert: SlotMeshSlotsHeld
+        expr: |
+          gossipcluster:slotmesh_cluster_held_slots:max > 0
+          and gossipcluster:slotmesh_cluster_ready:max == 0
+          unless gossipcluster:slotmesh_cluster_voters_lost:max == 1
+        for: 2m
+        labels:
+          severity: critical
+        annotations:
+          summary: Keys wait for a pod that does not come back.
+          description: >-
+            {{ $value }} slots of {{ $labels.namespace }}/{{ $labels.gossipcluster }} wait for pods that have their data on
+            disk. Requests for their keys fail, and the data is lost if the pods are not back when the wait ends.
+          runbook_url: docs/runbooks.md#slotmeshslotsheld
+
+      - alert: SlotMeshSlotsUnserved
+        # Ready within the last day: a cluster that never was ready keeps nobody's keys.
+        expr: |
+          gossipcluster:slotmesh_cluster_ready:max == 0
+          and max_over_time(gossipcluster:slotmesh_cluster_ready:max[1d]) == 1
+          unless gossipcluster:slotmesh_cluster_voters_lost:max == 1
+          unless gossipcluster:slotmesh_cluster_no_router:max == 1
+          unless gossipcluster:slotmesh_cluster_held_slots:max > 0
+        for: 2m
+        labels:
+          severity: critical
+        annotations:
+          summary: Keys have no living owner.
+          description: >-
+            Some or all slots of {{ $labels.namespace }}/{{ $labels.gossipcluster }} have had no living owner for 2
+            minutes, and nobody takes over. Requests for their keys fail.
+          runbook_url: docs/runbooks.md#slotmeshslotsunserved
+
+      - alert: SlotMeshClusterNotReady
+        expr: |
+          gossipcluster:slotmesh_cluster_ready:max == 0
+          unless max_over_time(gossipcluster:slotmesh_cluster_ready:max[1d]) == 1
+          unless gossipcluster:slotmesh_cluster_voters_lost:max == 1
+          unless gossipcluster:slotmesh_cluster_held_slots:max > 0
+        for: 15m
+        labels:
+          severity: warning
+        annotations:
+          summary: A cluster does not become ready.
+          description: >-
+            {{ $labels.namespace }}/{{ $labels.gossipcluster }} has not been ready in the last 15 minutes, nor in the
+            day before. Something keeps it from starting.
+          runbook_url: docs/runbooks.md#slotmeshclusternotready
+
+      - alert: SlotMeshNoRouter
+        expr: |
+          gossipcluster:slotmesh_cluster_no_router:max == 1
+          and gossipcluster:slotmesh_cluster_ready:max == 0
+          and max_over_time(gossipcluster:slotmesh_cluster_ready:max[1d]) == 1
+        for: 2m
+        labels:
+          severity: critical
+        annotations:
+          summary: No router is available.
+          description: >-
+            {{ $labels.namespace }}/{{ $labels.gossipcluster }} has had no available router for 2 minutes. All requests
+            to their Service fail.
+          runbook_url: docs/runbooks.md#slotmeshnorouter
+
+      - alert: SlotMeshRouterErrors
+        # The window is shorter than `for`, so the errors of one fail-over raise no alert. Faults of clients do not
+        # count, nor do requests that the router ends on purpose because their key has moved.
+        expr: |
+          sum by (cluster, namespace, gossipcluster) (
+            rate(slotmesh_router_errors_total{reason!~"MissingKey|BadRequest|Malformed|KeyMoved"}[3m])
+          )
+          / sum by (cluster, namespace, gossipcluster) (rate(slotmesh_router_requests_total[3m]))
+          > 0.05
+          unless gossipcluster:slotmesh_cluster_ready:max == 0
+        for: 5m
+        labels:
+          severity: critical
+        annotations:
+          summary: Routers fail requests.
+          description: >-
+            Routers of {{ $labels.namespace }}/{{ $labels.gossipcluster }} get no answer from an owner for
+            {{ $value | humanizePercentage }} of all requests.
+          runbook_url: docs/runbooks.md#slotmeshroutererrors
+
+      - alert: SlotMeshRequestsWithoutKey
+        # A load balancer that checks / sends no key either, but each router gets less than one such check a second.
+        expr: |
+          sum by (cluster, namespace, gossipcluster) (rate(slotmesh_router_requests_by_key_total{key="missing"}[10m]))
+          / sum by (cluster, namespace, gossipcluster) (rate(slotmesh_router_requests_by_key_total[10m]))
+          > 0.95
+          and avg by (cluster, namespace, gossipcluster) (rate(slotmesh_router_requests_by_key_total{key="missing"}[10m])) > 1
+        for: 15m
+        labels:
+          severity: warning
+        annotations:
+          summary: Nearly all requests lack the key.
+          description: >-
+            {{ $value | humanizePercentage }} of the requests to the routers of {{ $labels.namespace }}/{{ $labels.gossipcluster }}
+            have no key where spec.router.key looks for it, so they do not stay with one pod.
+          runbook_url: docs/runbooks.md#slotmeshrequestswithoutkey
+
+      - alert: SlotMeshMapConflict
+        expr: count by (cluster, namespace, gossipcluster) (slotmesh_agent_map_conflict == 1)
+        for: 2m
+        labels:
+          severity: critical
+        annotations:
+          summary: Agents saw two different maps with the same epoch.
+          description: >-
+            Agents of {{ $labels.namespace }}/{{ $labels.gossipcluster }} that saw two different maps with the same
+            epoch, and apply no further one: {{ $value }}. They name owners that may be out of date. Either etcd was
+            restored from a backup, or somebody else has the key that signs maps.
+          runbook_url: docs/runbooks.md#slotmeshmapconflict
+
+      - alert: SlotMeshClusterFrozen
+        expr: |
+          gossipcluster:slotmesh_cluster_frozen:max == 1
+          and gossipcluster:slotmesh_cluster_ready:max == 1
+          unless count by (cluster, namespace, gossipcluster) (slotmesh_agent_map_conflict == 1)
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: No slot of a cluster moves.
+          description: >-
+            The operator has moved no slot of {{ $labels.namespace }}/{{ $labels.gossipcluster }} for 5 minutes, because
+            it does not trust what it sees. All slots have living owners, but pods that start get none.
+          runbook_url: docs/runbooks.md#slotmeshclusterfrozen
+
+      - alert: SlotMeshMembersFailed
+        expr: |
+          gossipcluster:slotmesh_cluster_failed_members:max > 0
+          and gossipcluster:slotmesh_cluster_ready:max == 1
+          and gossipcluster:slotmesh_cluster_frozen:max == 0
+        for: 10m
+        labels:
+          severity: warning
+        annotations:
+          summary: Agents failed and did not come back.
+          description: >-
+            Agents of {{ $labels.namespace }}/{{ $labels.gossipcluster }} that failed and have not come back for 10
+            minutes: {{ $value }}. All slots have living owners.
+          runbook_url: docs/runbooks.md#slotmeshmembersfailed
+
+      - alert: SlotMeshReplicaMissing
+        # The wait is long enough for the first sync of a large server, and for the roll-out of a few.
+        expr: |
+          gossipcluster:slotmesh_cluster_slots_without_replica:max > 0
+          and gossipcluster:slotmesh_cluster_ready:max == 1
+        for: 15m
+        labels:
+          severity: warning
+        annotations:
+          summary: Keys have no second copy.
+          description: >-
+            {{ $value }} slots of {{ $labels.namespace }}/{{ $labels.gossipcluster }} have no ready replica, and
+            replicas have been missing for 15 minutes. If a primary fails now, nobody can take over with its data.
+          runbook_url: docs/runbooks.md#slotmeshreplicamissing
+
+      - alert: SlotMeshAgentsOutdated
+        # A roll-out that goes on changes the number, however large the cluster is.
+        expr: |
+          gossipcluster:slotmesh_cluster_outdated_agents:max > 0
+          and changes(gossipcluster:slotmesh_cluster_outdated_agents:max[30m]) == 0
+          and gossipcluster:slotmesh_cluster_ready:max == 1
+          and gossipcluster:slotmesh_cluster_failed_members:max == 0
+        for: 30m
+        labels:
+          severity: warning
+        annotations:
+          summary: A roll-out of agents is stuck.
+          description: >-
+            Agents of {{ $labels.namespace }}/{{ $labels.gossipcluster }} that run an older pod template: {{ $value }}.
+            None was replaced in the last hour.
+          runbook_url: docs/runbooks.md#slotmeshagentsoutdated
+
+      - alert: SlotMeshCertificatesExpiring
+        # Agents renew in the middle of a certificate's life, 24 hours unless set otherwise. An agent that fails tries
+        # again each minute, so a short life alone raises no alert.
+        expr: |
+          count by (cluster, namespace, gossipcluster) (
+            slotmesh_agent_certificate_expires_timestamp_seconds - time() < 4 * 3600
+            and on (cluster, namespace, pod)
+            sum by (cluster, namespace, pod) (increase(slotmesh_agent_certificate_renewals_total{outcome!="renewed"}[10m])) > 0
+          )
+          and on (cluster) slotmesh_operator_leader == 1
+        for: 15m
+        labels:
+          severity: warning
+        annotations:
+          summary: Agents fail to renew their certificates.
+          description: >-
+            Agents of {{ $labels.namespace }}/{{ $labels.gossipcluster }} that fail to renew their certificates, which
+            expire within 4 hours or have expired: {{ $value }}.
+          runbook_url: docs/runbooks.md#slotmeshcertificatesexpiring
+
+      - alert: SlotMeshNoOperatorLeads
+        # Operators run and none leads; those of one Kubernetes cluster vanished within a day; none is found anywhere.
+        expr: |
+          max by (cluster, namespace) (slotmesh_operator_leader) == 0
+          or (
+            group by (cluster) (last_over_time(slotmesh_operator_leader[1d]))
+            unless on (cluster) slotmesh_operator_leader
+          )
+          or on () absent(slotmesh_operator_leader)
+        for: 5m
+        labels:
+          severity: critical
+        annotations:
+          summary: No operator leads.
+          description: >-
+            No operator of SlotMesh has led for 5 minutes. Agents still answer and agree on deaths, but no
+            agent can join and pods that start get no slots. Other alerts about clusters are silent meanwhile.
+          runbook_url: docs/runbooks.md#slotmeshnooperatorleads
+
+      - alert: SlotMeshRecordsNotWritten
+        # Conflicts are part of a change of leaders, and a record that somebody edited freezes its cluster.
+        expr: |
+          sum by (cluster, namespace, cause) (
+            increase(slotmesh_operator_record_write_failures_total{cause!~"conflict|tampered"}[5m])
+          ) > 0
+        for: 10m
+        labels:
+          severity: warning
+        annotations:
+          summary: The operator cannot record maps.
+          description: >-
+            For 10 minutes the operator in {{ $labels.namespace }} has failed to write maps to the API server
+            ({{ $labels.cause }}). Until it can, no agent joins and pods that start get no slots.
+          runbook_url: docs/runbooks.md#slotmeshrecordsnotwritten
+
+      - alert: SlotMeshPacketLoss
+        # Every GossipCluster on a node finds the same fault, so the labels name only the place.
+        expr: |
+          max by (cluster, from_node, from_zone, to_node, to_zone) (last_over_time(slotmesh_cluster_packet_loss_ratio[2m]))
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: The network loses packets.
+          description: >-
+            About {{ $value | humanizePercentage }} of the packets
+            {{ if $labels.from_node }}that node {{ $labels.from_node }} sends
+            {{- else if $labels.to_node }}that node {{ $labels.to_node }} should receive
+            {{- else if $labels.from_zone }}from zone {{ $labels.from_zone }} to zone {{ $labels.to_zone }}
+            {{- else }}between many nodes{{ end }} get lost. That slows all pods there.
+          runbook_url: docs/runbooks.md#slotmeshpacketloss

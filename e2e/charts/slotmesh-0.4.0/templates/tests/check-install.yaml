@@ -1,0 +1,96 @@
+{{- $namespace := include "slotmesh.testNamespace" . }}
+{{- $name := printf "%s-check" (include "slotmesh.fullname" .) }}
+{{- $hook := dict "helm.sh/hook" "test" "helm.sh/hook-delete-policy" "before-hook-creation,hook-succeeded" }}
+{{- $own := dict "root" . "component" "check" "name" $name "namespace" $namespace "annotations" $hook }}
+{{- /* One hook for the pod and its rights: `helm test --logs` prints the log of the pod for each hook. */}}
+apiVersion: v1
+kind: List
+metadata:
+  name: {{ $name | quote }}
+  annotations: {{- toYaml $hook | nindent 4 }}
+items:
+  - apiVersion: v1
+    kind: ServiceAccount
+    metadata: {{- include "slotmesh.metadata" $own | nindent 6 }}
+    automountServiceAccountToken: false
+  - apiVersion: rbac.authorization.k8s.io/v1
+    kind: Role
+    metadata: {{- include "slotmesh.metadata" $own | nindent 6 }}
+    rules:
+      - apiGroups: [slotmesh.dev]
+        resources: [gossipclusters]
+        verbs: [create, get, delete]
+      - apiGroups: [""]
+        resources: [pods]
+        verbs: [list]
+  - apiVersion: rbac.authorization.k8s.io/v1
+    kind: RoleBinding
+    metadata: {{- include "slotmesh.metadata" $own | nindent 6 }}
+    roleRef:
+      apiGroup: rbac.authorization.k8s.io
+      kind: Role
+      name: {{ $name | quote }}
+    subjects:
+      - kind: ServiceAccount
+        name: {{ $name | quote }}
+        namespace: {{ $namespace | quote }}
+  {{- /* To read the conditions of the clusters that the release serves. */}}
+  {{- range default (list "") .Values.watchNamespaces }}
+  {{- $kind := empty . | ternary "ClusterRole" "Role" }}
+  {{- $reader := merge (dict "name" (printf "%s-list" $name)) (omit $own "namespace") (dict "namespace" .) }}
+  - apiVersion: rbac.authorization.k8s.io/v1
+    kind: {{ $kind }}
+    metadata: {{- include "slotmesh.metadata" $reader | nindent 6 }}
+    rules:
+      - apiGroups: [slotmesh.dev]
+        resources: [gossipclusters]
+        verbs: [list]
+  - apiVersion: rbac.authorization.k8s.io/v1
+    kind: {{ $kind }}Binding
+    metadata: {{- include "slotmesh.metadata" $reader | nindent 6 }}
+    roleRef:
+      apiGroup: rbac.authorization.k8s.io
+      kind: {{ $kind }}
+      name: {{ $reader.name | quote }}
+    subjects:
+      - kind: ServiceAccount
+        name: {{ $name | quote }}
+        namespace: {{ $namespace | quote }}
+  {{- end }}
+  - apiVersion: v1
+    kind: Pod
+    metadata: {{- include "slotmesh.metadata" (merge (dict "labels" (include "slotmesh.outsideServiceMesh" . | fromYaml)) $own) | nindent 6 }}
+    spec:
+      serviceAccountName: {{ $name | quote }}
+      automountServiceAccountToken: true
+      enableServiceLinks: false
+      restartPolicy: Never
+      {{- with .Values.global.imagePullSecrets }}
+      imagePullSecrets: {{- toYaml . | nindent 8 }}
+      {{- end }}
+      securityContext: {{- toYaml .Values.podSecurityContext | nindent 8 }}
+      containers:
+        - name: check
+          image: {{ include "slotmesh.image" (dict "image" .Values.image "root" .) }}
+          imagePullPolicy: {{ .Values.image.pullPolicy }}
+          args:
+            - check-install
+            - --timeout-seconds={{ .Values.test.timeoutSeconds }}
+            - --clusters-in={{ join "," .Values.watchNamespaces }}
+            - {{ printf "--spec=%s" (toJson .Values.test.clusterSpec) | quote }}
+          env:
+            - name: SLOTMESH_CHECK_NAMESPACE
+              valueFrom: {fieldRef: {fieldPath: metadata.namespace}}
+            - name: SLOTMESH_CHECK_POD_NAME
+              valueFrom: {fieldRef: {fieldPath: metadata.name}}
+            - name: SLOTMESH_CHECK_POD_UID
+              valueFrom: {fieldRef: {fieldPath: metadata.uid}}
+          resources: {{- toYaml .Values.resources | nindent 12 }}
+          securityContext: {{- toYaml .Values.securityContext | nindent 12 }}
+      nodeSelector: {{- include "slotmesh.nodeSelector" . | nindent 8 }}
+      {{- with .Values.tolerations }}
+      tolerations: {{- toYaml . | nindent 8 }}
+      {{- end }}
+      {{- with .Values.affinity }}
+      affinity: {{- toYaml . | nindent 8 }}
+      {{- end }}
