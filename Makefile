@@ -88,12 +88,18 @@ deny: ## what is depended on, beside deny.toml: bans, licenses, sources (needs c
 	@$(CARGO) deny --version >/dev/null 2>&1 || { echo "cargo-deny is missing: cargo install cargo-deny --locked" >&2; exit 1; }
 	$(CARGO) deny --locked check bans licenses sources
 
-lint: ## formatting and clippy
+# Each Rust finds other things, so lints fail only with the one that CI uses. A rust-toolchain.toml
+# would make everybody download that one.
+LINT_RUST = $(shell sed -n 's/^rust-version = "\(.*\)"/\1/p' Cargo.toml)
+IS_LINT_RUST = $(filter $(LINT_RUST).%,$(word 2,$(shell $(CARGO) --version)))
+LINT_LEVEL = $(if $(IS_LINT_RUST),-D warnings,--cap-lints warn)
+lint: ## formatting and clippy; clippy's findings fail only with the Rust that Cargo.toml names
+	@[ -n "$(IS_LINT_RUST)" ] || echo "This is not Rust $(LINT_RUST), so lints only warn. To lint as CI does: RUSTUP_TOOLCHAIN=$(LINT_RUST).0 make lint"
 	$(CARGO) fmt --all --check
-	$(CARGO) clippy --workspace --all-targets --all-features --locked -- -D warnings
-	$(CARGO) clippy $(SCENARIOS) --test busy_demo -- -D warnings
+	$(CARGO) clippy --workspace --all-targets --all-features --locked -- $(LINT_LEVEL)
+	$(CARGO) clippy $(SCENARIOS) --test busy_demo -- $(LINT_LEVEL)
 	@# What `make demo` compiles. With a test among the targets, the dependencies are those of the lines above.
-	$(CARGO) clippy --locked --workspace --no-default-features --bin slotmesh-e2e --test control_plane -- -D warnings
+	$(CARGO) clippy --locked --workspace --no-default-features --bin slotmesh-e2e --test control_plane -- $(LINT_LEVEL)
 
 TYPED_PYTHON = examples/streamlit/pre_stop.py clients/conformance/run.py clients/python/tests/driver.py clients/python/tests/test_programs.py
 # The libraries that these import are installed only for the scenarios that run them.
