@@ -157,8 +157,9 @@ pub const CELL_MEMBERS_MAX_DEFAULT: i32 = 250;
 )]
 #[serde(rename_all = "camelCase")]
 pub struct GossipClusterSpec {
-    /// While true the operator changes nothing: no child is applied and no new map is made. Running
-    /// agents keep working: the mesh detects failures, and agents answer from the last map.
+    /// While true the operator begins no change: it applies no child and moves no slot, and only
+    /// completes a transfer, split or merge that is half done. Running agents keep working: they
+    /// detect failures, answer look-ups, and name provisional owners for the slots of dead pods.
     #[serde(default, skip_serializing_if = "is_false")]
     pub paused: bool,
 
@@ -177,7 +178,7 @@ pub struct GossipClusterSpec {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub router: Option<RouterSpec>,
 
-    /// How many owners may act for a slot at once. Immutable.
+    /// How many owners may act for a slot at once. Its `mode` and `leaseSeconds` cannot be changed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub ownership: Option<OwnershipSpec>,
 
@@ -254,11 +255,13 @@ pub struct BalancingSpec {
     #[serde(default)]
     pub mode: Automation,
 
-    /// Share of members in percent (1 to 100). When more of them than this, and more than one, are
-    /// failed at once, the operator records who failed, moves no slot and says Frozen/MassFailure:
-    /// so many failures at once are more likely an outage around the mesh. It resumes by itself
-    /// when the share has been below the bound for 30 s. Members whose nodes Kubernetes has lost
-    /// too do not count, and their slots move.
+    /// Share in percent (1 to 100) beyond which failures are taken for an outage around the
+    /// cluster, so that moving slots would not help. When more members than this are failed, and
+    /// more than one, the operator moves no slot and says Frozen/MassFailure, until the share has
+    /// been below the bound for 30 s. Members whose nodes Kubernetes has lost too do not count, and
+    /// their slots move. When more owners than this hang or are not Ready, and more than one, they
+    /// keep their slots. Beyond the same share of dead owners, agents name no provisional owners,
+    /// and beyond that of dead agents, `serviceFailover` marks no pod.
     #[serde(default = "max_unhealthy_percent_default")]
     #[schemars(range(min = 1, max = 100))]
     pub max_unhealthy_percent: i32,

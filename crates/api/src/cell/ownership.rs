@@ -10,8 +10,8 @@ pub struct CellOwnership {
     /// How agents probe the pods that own slots; unset where they do not.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub probe: Option<CellOwnerProbe>,
-    /// When a larger share of the members than this is dead, in percent, agents name no provisional
-    /// owners.
+    /// When a larger share of the cell's owners than this is dead, in percent, and more than one,
+    /// agents name no provisional owners.
     #[schemars(range(min = 1, max = 100))]
     pub max_unhealthy_percent: i32,
     /// The fencing tokens: the epochs since which owners hold their slots.

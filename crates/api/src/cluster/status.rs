@@ -177,7 +177,7 @@ pub struct AgentVersion {
 pub struct PlanSummary {
     /// Epoch of the map that the plan starts from.
     pub parent_epoch: i64,
-    /// Why: `Rebalance`, `Drain`, `Split`.
+    /// Why: `Rebalance`, `Drain`, `Load`, `Split` or `Merge`.
     pub cause: String,
     /// Runs of slots that would move from one owner to another.
     pub moves: i32,
