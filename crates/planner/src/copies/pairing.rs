@@ -33,8 +33,7 @@ fn risk(primary: &Pod, replica: &Pod) -> u32 {
     }
 }
 
-/// A listed primary with its replicas that last, each with its readiness. Status and manual call it
-/// a group.
+/// A listed primary with its replicas that last, each with its readiness.
 struct Shard<'a> {
     primary: &'a Pod,
     replicas: Vec<(&'a Pod, bool)>,
