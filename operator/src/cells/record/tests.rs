@@ -238,8 +238,7 @@ fn records_of_earlier_releases_are_read_and_written_unchanged() {
 
 #[test]
 fn transfers_are_sealed_and_the_record_stays_valid_without_them() {
-    let [.., at_rest, _] = released::SAMPLES;
-    let mut map = Map::clone(released::decode(at_rest.map).map());
+    let mut map = Map::clone(released::decode(released::AT_REST.map).map());
     map.cluster = cluster().uid;
     let without = map.clone();
     map.transfers = vec![Transfer {
@@ -271,8 +270,7 @@ fn transfers_are_sealed_and_the_record_stays_valid_without_them() {
 
 #[test]
 fn moves_are_sealed_and_a_record_that_lost_them_has_the_same_map() {
-    let [.., at_rest, _] = released::SAMPLES;
-    let mut map = Map::clone(released::decode(at_rest.map).map());
+    let mut map = Map::clone(released::decode(released::AT_REST.map).map());
     map.cluster = cluster().uid;
     let moves = MoveReason::ALL
         .into_iter()
@@ -301,8 +299,7 @@ fn moves_are_sealed_and_a_record_that_lost_them_has_the_same_map() {
 
 /// A map with a ready replica, whose primary is away with its slots, and a replica that is away.
 fn map_with_copies() -> Map {
-    let [.., at_rest, _] = released::SAMPLES;
-    let mut map = Map::clone(released::decode(at_rest.map).map());
+    let mut map = Map::clone(released::decode(released::AT_REST.map).map());
     (map.cluster, map.leases) = (cluster().uid, None);
     map.protocol.wire_version = WIRE_VERSION;
     map.protocol.mode = Protocol::default().mode;

@@ -1,10 +1,9 @@
 use super::*;
-use crate::fixture::released::{SAMPLES, decode, map_key};
+use crate::fixture::released::{AT_REST, decode, map_key};
 use crate::signed::SignedMap;
 
 fn without_folders() -> Map {
-    let [.., at_rest, _] = SAMPLES;
-    let mut map = Map::clone(decode(at_rest.map).map());
+    let mut map = Map::clone(decode(AT_REST.map).map());
     map.protocol.wire_version = WIRE_VERSION_WITH_FOLDERS;
     map
 }
