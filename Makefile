@@ -53,7 +53,7 @@ precheck: lint-python lint-js lint ## format, lints and unit tests: a few minute
 
 # Nothing here depends on time, so `make test` runs it beside the scenarios. Cargo's part comes last: it locks the target folder.
 .PHONY: checks build-unit build-scenarios
-checks: lint-python lint-js rules dashboards test-install test-argocd lint ## the lints, and the tests of alerts, dashboards, `make install` and Argo CD's health check
+checks: lint-python lint-js rules dashboards test-install test-argocd lint doc ## the lints, and the tests of alerts, dashboards, `make install` and Argo CD's health check
 
 build: ## build the binaries (release)
 	@$(CARGO) build --release --locked $(PROGRAMS)
@@ -100,6 +100,12 @@ lint: ## formatting and clippy; clippy's findings fail only with the Rust that C
 	$(CARGO) clippy $(SCENARIOS) --test busy_demo -- $(LINT_LEVEL)
 	@# What `make demo` compiles. With a test among the targets, the dependencies are those of the lines above.
 	$(CARGO) clippy --locked --workspace --no-default-features --bin slotmesh-e2e --test control_plane -- $(LINT_LEVEL)
+
+# With examples among the targets, the dependencies are those that `lint` has checked. The other
+# programs only call their library, and would double the time.
+.PHONY: doc
+doc: ## the documentation of the code, in target/doc/; a warning fails it, as in `lint`
+	RUSTDOCFLAGS="$(LINT_LEVEL)" $(CARGO) doc --workspace --all-features --locked --no-deps --lib --examples --bin slotmesh-router --bin kubectl-slotmesh
 
 TYPED_PYTHON = examples/streamlit/pre_stop.py clients/conformance/run.py clients/python/tests/driver.py clients/python/tests/test_programs.py
 # The libraries that these import are installed only for the scenarios that run them.

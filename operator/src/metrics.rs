@@ -1,5 +1,5 @@
 //! Metrics of the operator. The number of series is bounded: no label names an object, but for
-//! those of [`clusters`].
+//! those of the module `clusters`.
 
 pub(crate) mod clusters;
 

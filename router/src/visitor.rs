@@ -3,7 +3,7 @@
 //!
 //! | cookie | contains | why it is apart |
 //! |---|---|---|
-//! | the one in `router.key` | a [tag](crate::message::tag), alone or before the application's id | routers of 0.3.0 read only this one, and some CDNs forward no other |
+//! | the one in `router.key` | a [tag], alone or before the application's id | routers of 0.3.0 read only this one, and some CDNs forward no other |
 //! | `KEY-slotmesh`, or `router.cookie.name` | the visitor's [`Record`] | those routers would pass anything after the tag to the pod |
 //! | the same with `-stream` | nothing; it says that a stream was opened | a slow answer may overwrite the record with one from before the stream |
 //!

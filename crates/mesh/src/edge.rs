@@ -18,7 +18,7 @@
 //!
 //! Four things fail an edge:
 //! - *silence*: the deadline passes, and then probes stay unanswered;
-//! - *loss* ([`loss`]): without probes, because on a lossy link one of three is answered anyway;
+//! - *loss* (`loss`): without probes, because on a lossy link one of three is answered anyway;
 //! - a *deaf* subject: it reports this itself, in three beats in a row;
 //! - a *hint* that the subject's process is gone ([`Edge::on_gone`]).
 //!

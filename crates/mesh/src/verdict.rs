@@ -3,7 +3,7 @@
 //! It is a pure function of the graph and these reports: all members with the same statements at
 //! the same epoch reach the same verdict, and so does the operator.
 //!
-//! The rule itself is in [`suspects`].
+//! The rule itself is in the module `suspects`.
 
 mod suspects;
 

@@ -2,7 +2,7 @@
 //! operator's certificate against the CA in the trust ConfigMap. One port serves many clusters: the
 //! agent names its cluster in the TLS server name, and the operator presents the certificate of
 //! that cluster. An operator that is not the leader redirects to the leader
-//! ([`crate::leader_redirect`]).
+//! (`leader_redirect`).
 
 mod reach;
 

@@ -8,8 +8,8 @@
 //! ```
 //!
 //! The machines are the real ones that agents and the operator run. Modelled are the network and
-//! its connections ([`connection`]), the driver of an agent ([`node`]), and the API server
-//! ([`operator`]). One seed gives one run, bit by bit
+//! its connections (`connection`), the driver of an agent (`node`), and the API server
+//! (`operator`). One seed gives one run, bit by bit
 //! ([`Simulation::trace_digest`]). The [`invariants`] are checked after every input. The structure
 //! follows `proto/sim.rs` of iroh-gossip, the test pair of quinn-proto, and the VOPR of
 //! TigerBeetle.
