@@ -41,6 +41,7 @@ pub enum Command {
     },
 }
 
+/// Slots that a server takes without a migration, so no keys come with them.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Claim {
     pub slots: SlotSet,

@@ -12,6 +12,7 @@ use slotmesh_map::slot::SlotSet;
 /// Time in which an operator lists the disk of a server that an agent has found.
 const DISKS_LISTED_WITHIN: Duration = Duration::from_secs(30);
 
+/// The slots and the role that one server should have, with what the maps say of its peers.
 #[derive(Clone, Debug)]
 pub struct Desired {
     pub address: SocketAddr,
@@ -152,6 +153,7 @@ impl Desired {
         self.servers.get(&address?)
     }
 
+    /// Whether a map lists a pod at that address, and calls it healthy.
     #[must_use]
     pub fn is_healthy(&self, address: Option<SocketAddr>) -> bool {
         self.server(address).is_some_and(|server| server.is_healthy)

@@ -8,6 +8,7 @@ use crate::desired::Desired;
 use crate::survey::Report;
 use crate::sync::Replicas;
 
+/// What one poll has shown about a server.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Findings {
     /// Whether it logs every write to its disk, if that is known.

@@ -59,6 +59,7 @@ pub struct Poll {
     has_compared_offsets: bool,
 }
 
+/// What the agent has to do next in a poll.
 #[derive(Debug)]
 pub enum Next {
     /// Ask these servers, add their answers to the survey, and advance again.
@@ -66,6 +67,7 @@ pub enum Next {
     Done(Decision),
 }
 
+/// The result of a poll.
 #[derive(Debug, Default)]
 pub struct Decision {
     /// The commands to carry out, the most urgent first.
@@ -83,6 +85,7 @@ pub struct Decision {
     pub findings: Findings,
 }
 
+/// A loss of keys, which the agent reports to the operator.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct KeyLoss {
     /// 0 if a stranger's keys have overwritten those of a replica.
@@ -191,6 +194,7 @@ impl Follower {
         })
     }
 
+    /// Takes a poll one step further: names the servers that must still be asked, or decides.
     pub fn advance(&mut self, now: Instant, desired: &Desired, poll: &mut Poll) -> Next {
         let survey = &poll.survey;
         let shard = Replicas::shard(desired, &survey.own.topology);

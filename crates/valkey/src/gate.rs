@@ -73,11 +73,13 @@ pub struct Permit {
 }
 
 impl Permit {
+    /// The command that is permitted.
     #[must_use]
     pub fn command(&self) -> &Command {
         &self.command
     }
 
+    /// Why it is permitted.
     #[must_use]
     pub fn proof(&self) -> Proof {
         self.proof

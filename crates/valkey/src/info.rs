@@ -11,6 +11,7 @@ const NO_HISTORY: u64 = 1;
 /// How the subcommands of `CLUSTER` begin by which a server gets slots.
 const GIVING_SLOTS: [&str; 4] = ["addslots", "setslot", "syncslots", "failover"];
 
+/// The fields of `INFO` that the rules need.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[expect(
     clippy::struct_excessive_bools,
@@ -71,6 +72,7 @@ impl Info {
         "keyspace",
     ];
 
+    /// Parses the answer to `INFO`.
     #[must_use]
     pub fn read(text: &str) -> Self {
         let fields = text.lines().filter_map(|line| line.split_once(':'));
@@ -128,6 +130,7 @@ impl Info {
         called.any(|line| GIVING_SLOTS.iter().any(|name| line.starts_with(name)))
     }
 
+    /// Whether the server has no keys.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.keys == 0

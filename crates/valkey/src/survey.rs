@@ -23,6 +23,7 @@ pub struct Report {
 }
 
 impl Report {
+    /// What the server says about itself in `CLUSTER NODES`.
     #[must_use]
     pub fn me(&self) -> &Node {
         &self.topology.me
@@ -105,6 +106,7 @@ impl Survey {
         self.reports().find(|report| report.me().id == id)
     }
 
+    /// The answer of the server at that address, if it was asked and has answered.
     #[must_use]
     pub fn at(&self, address: Option<SocketAddr>) -> Option<&Report> {
         self.reports()

@@ -39,6 +39,7 @@ pub struct Node {
 }
 
 impl Node {
+    /// Whether it owns at least one of these slots.
     #[must_use]
     pub fn has_any_of(&self, slots: &SlotSet) -> bool {
         let mut runs = self.slots.ranges();
@@ -69,10 +70,12 @@ impl Topology {
         others.find(|node| node.address == Some(address))
     }
 
+    /// This server, and then all others that it knows.
     pub fn nodes(&self) -> impl Iterator<Item = &Node> {
         std::iter::once(&self.me).chain(&self.others)
     }
 
+    /// The server with that node ID, which may be this one.
     #[must_use]
     pub fn node(&self, id: &str) -> Option<&Node> {
         self.nodes().find(|node| node.id == id)
@@ -90,6 +93,7 @@ impl Topology {
         nodes.filter(|node| node.replica_of.as_ref() == Some(&primary.id))
     }
 
+    /// Whether it knows a server that replicates it, or did until that server failed.
     #[must_use]
     pub fn has_replica(&self) -> bool {
         self.replicas_of(&self.me).next().is_some()
