@@ -154,7 +154,7 @@ impl Task {
 
     /// Marks the pods of the dead nodes. Returns whether every mark succeeded.
     async fn mark_all(&self, dead: &BTreeSet<String>, suspects: &BTreeSet<String>) -> bool {
-        let agents = self.views.pods.state().into_iter();
+        let agents = self.views.agents(&self.cluster).into_iter();
         let agents = agents.filter(|pod| cluster_uid(&pod.metadata) == Some(self.cluster.uid));
         let agents = agents.filter_map(|pod| ReadyPod::of(&pod).map(Arc::new));
         let selected = self.selected.iter().flat_map(ReadyPods::pods);

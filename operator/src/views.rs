@@ -2,6 +2,7 @@
 //! changes, its view announces the cluster that it belongs to. Only the parts of objects that are
 //! read are kept.
 
+mod agents;
 mod child;
 mod ended;
 mod join_service;
@@ -41,6 +42,7 @@ use crate::interface::ClusterId;
 use crate::inventory::{Nodes, cluster_of};
 use crate::namespaces::Scope;
 
+use agents::AgentIndex;
 pub use child::Cached;
 pub use ended::EndedPods;
 pub use join_service::{JoinService, ServiceName};
@@ -147,7 +149,8 @@ pub struct Views {
     /// Every cluster.
     pub clusters: View<GossipCluster>,
     /// Pods of agents.
-    pub pods: View<Pod>,
+    pods: View<Pod>,
+    agent_index: AgentIndex,
     /// Those of them that have finished.
     pub ended: EndedPods,
     /// DaemonSets of agents.
@@ -190,6 +193,7 @@ fn child_views(
             resource,
             config: of_agents.clone(),
             trim,
+            index: None,
         };
         let view = view(tasks, watched, refusals, |object: &DynamicObject| {
             child::cluster_of(&object.metadata)
@@ -220,6 +224,11 @@ impl Views {
         );
         let mut of_pods = Watched::new(scope, scope.apis(client), of_agents.clone());
         of_pods.trim = trim_pod;
+        let agent_index = AgentIndex::default();
+        let index = agent_index.clone();
+        of_pods.index = Some(Arc::new(move |event, store, namespace| {
+            index.follow(event, store, namespace);
+        }));
         let ended = EndedPods::default();
         let noted = ended.clone();
         let pods = view(&mut tasks, of_pods, refusals, move |pod: &Pod| {
@@ -272,6 +281,7 @@ impl Views {
             join_service,
             clusters,
             pods,
+            agent_index,
             ended,
             daemon_sets,
             children,
@@ -304,6 +314,15 @@ impl Views {
     pub fn cluster_names(&self) -> impl Iterator<Item = Name> {
         let clusters = self.clusters.state().into_iter();
         clusters.filter_map(|cluster| cluster_name(&cluster))
+    }
+
+    /// The pods of a cluster's agents, and of an earlier cluster of that name.
+    #[must_use]
+    pub fn agents(&self, cluster: &ClusterId) -> Vec<Arc<Pod>> {
+        let references = self.agent_index.of(&cluster.namespaced_name());
+        (references.iter())
+            .filter_map(|pod| self.pods.get(pod))
+            .collect()
     }
 
     /// The DaemonSet of a cluster's agents.
@@ -374,19 +393,26 @@ impl Views {
     }
 }
 
+/// Gets each event after the store of a namespace, or with `None` that of all, has taken it.
+type Index<T> = Arc<dyn Fn(&watcher::Event<T>, &Store<T>, Option<&str>) + Send + Sync>;
+
 /// What is watched, and which part of it is kept.
-struct Watched<T: Resource> {
+struct Watched<T: Resource + 'static>
+where
+    T::DynamicType: Eq + Hash,
+{
     /// One entry for each of `apis`.
     namespaces: Vec<Option<String>>,
     apis: Vec<Api<T>>,
     resource: T::DynamicType,
     config: watcher::Config,
     trim: fn(&mut T),
+    index: Option<Index<T>>,
 }
 
 impl<T: Resource> Watched<T>
 where
-    T::DynamicType: Default,
+    T::DynamicType: Default + Eq + Hash,
 {
     fn new(scope: &Scope, apis: Vec<Api<T>>, config: watcher::Config) -> Self {
         Self {
@@ -395,6 +421,7 @@ where
             resource: T::DynamicType::default(),
             config,
             trim,
+            index: None,
         }
     }
 }
@@ -426,6 +453,7 @@ where
         resource,
         config,
         trim,
+        index,
     } = watched;
     let one = |(namespace, api): (Option<String>, Api<T>)| {
         let writer = Writer::new(resource.clone());
@@ -435,6 +463,12 @@ where
             .watch(subject, watchers(api, config.clone()))
             .modify(trim)
             .reflect(writer);
+        let (index, indexed, within) = (index.clone(), store.clone(), namespace.clone());
+        let stream = stream.inspect(move |event| {
+            if let (Some(index), Ok(event)) = (&index, event) {
+                index(event, &indexed, within.as_deref());
+            }
+        });
         let (first, listing) = watch::channel(Listing::Awaited);
         let listed = Listed {
             kind: T::plural(&resource).into_owned(),

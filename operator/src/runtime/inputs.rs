@@ -104,7 +104,7 @@ impl Sources {
             let selection = owners::select(cluster, spec, &pods, &clusters, &nodes, &self.clock);
             self.selection = Some(selection);
         }
-        let agents = views.pods.state();
+        let agents = views.agents(id);
         let agents = agents.iter().map(AsRef::as_ref);
         let mut next = inventory(id, agents.clone(), views.daemon_set(id).as_deref(), &nodes);
         next.selected = self

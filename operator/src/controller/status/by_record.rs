@@ -43,7 +43,7 @@ pub(super) async fn read(
         let cells = in_force(listed.items);
         *cached = Records { versions, cells };
     }
-    let pods = context.views.pods.state();
+    let pods = context.views.agents(id);
     let pods = pods.iter().map(AsRef::as_ref);
     Some(owners(&cached.cells, pods, &context.views.nodes.read()))
 }

@@ -107,7 +107,7 @@ pub(in crate::controller) async fn gather(
         now,
     );
     let are_starting = routers.as_ref().is_some_and(Routers::are_starting);
-    let pods = views.pods.state();
+    let pods = views.agents(id);
     let members = cell.map_or(&[][..], |cell| &cell.members);
     let known = Known {
         cell,
@@ -149,7 +149,7 @@ fn missing(
     let is_observed = agents.is_some_and(|agents| !agents.unseen);
     let rolls = agents.is_some_and(|agents| agents.outdated > 0) && !rollout.on_delete;
     let daemon_set = context.views.daemon_set(id).filter(|_| is_observed);
-    let pods = context.views.pods.state();
+    let pods = context.views.agents(id);
     let pods = pods.iter().map(AsRef::as_ref);
     let members = cell.map_or(&[][..], |cell| &cell.members);
     let absent = absent(id, pods, members, daemon_set.as_deref());

@@ -1,0 +1,98 @@
+//! Which pods are the agents of each cluster, so that the work for one cluster does not grow with
+//! the agents of all others.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use k8s_openapi::api::core::v1::Pod;
+use kube::ResourceExt;
+use kube::runtime::reflector::{ObjectRef, Store};
+use kube::runtime::watcher::Event;
+use parking_lot::RwLock;
+
+use crate::changes::Name;
+use crate::inventory::cluster_of;
+
+/// The names of pods, by the cluster that their labels name. Clones share them.
+#[derive(Clone, Debug, Default)]
+pub(super) struct AgentIndex(Arc<RwLock<BTreeMap<Name, BTreeSet<String>>>>);
+
+impl AgentIndex {
+    /// Takes an event that `store` has taken already. The store has the pods of `namespace`, or
+    /// with `None` those of all.
+    pub(super) fn follow(&self, event: &Event<Pod>, store: &Store<Pod>, namespace: Option<&str>) {
+        let mut index = self.0.write();
+        match event {
+            Event::Apply(pod) | Event::InitApply(pod) => {
+                if let Some(cluster) = cluster_of(&pod.metadata) {
+                    index.entry(cluster).or_default().insert(pod.name_any());
+                }
+            }
+            Event::Delete(pod) => {
+                let Some(cluster) = cluster_of(&pod.metadata) else {
+                    return;
+                };
+                let names = index.entry(cluster.clone()).or_default();
+                if names.remove(&pod.name_any()) && !names.is_empty() {
+                    return;
+                }
+                index.retain(|_, names| !names.is_empty());
+            }
+            Event::Init => {}
+            // No event shows the pods that vanished while the watch was down.
+            Event::InitDone => index.retain(|(within, _), names| {
+                if namespace.is_none_or(|namespace| namespace == within) {
+                    names.retain(|name| store.get(&ObjectRef::new(name).within(within)).is_some());
+                }
+                !names.is_empty()
+            }),
+        }
+    }
+
+    /// References to the pods that name this cluster, and perhaps to some that no longer do.
+    pub(super) fn of(&self, cluster: &Name) -> Vec<ObjectRef<Pod>> {
+        let index = self.0.read();
+        let names = index.get(cluster).into_iter().flatten();
+        names
+            .map(|name| ObjectRef::new(name).within(&cluster.0))
+            .collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use kube::runtime::reflector::store::Writer;
+    use serde_json::{from_value, json};
+
+    use super::*;
+
+    #[test]
+    fn the_index_follows_events_and_listings() {
+        let pod = |name: &str, cluster: &str| -> Pod {
+            let labels = json!({"slotmesh.dev/cluster": cluster});
+            from_value(json!({"metadata": {"name": name, "namespace": "team", "labels": labels}}))
+                .unwrap()
+        };
+        let (index, mut writer) = (AgentIndex::default(), Writer::<Pod>::new(()));
+        let mut names_after = |events: Vec<Event<Pod>>| {
+            for event in events {
+                writer.apply_watcher_event(&event);
+                index.follow(&event, &writer.as_reader(), None);
+            }
+            let found = index.of(&("team".into(), "a".into())).into_iter();
+            Vec::from_iter(found.map(|reference| reference.name)).join(" ")
+        };
+        let applied = [("1", "a"), ("2", "a"), ("3", "a"), ("4", "b")];
+        let applied = applied.map(|(name, cluster)| Event::Apply(pod(name, cluster)));
+        assert_eq!(names_after(applied.into()), "1 2 3");
+        assert_eq!(names_after(vec![Event::Delete(pod("1", "a"))]), "2 3");
+        let listing = vec![
+            Event::Init,
+            Event::InitApply(pod("3", "a")),
+            Event::InitDone,
+        ];
+        assert_eq!(names_after(listing), "3");
+        assert_eq!(names_after(vec![Event::Delete(pod("3", "a"))]), "");
+        assert!(index.0.read().is_empty());
+    }
+}
