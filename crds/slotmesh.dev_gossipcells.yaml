@@ -497,8 +497,8 @@ spec:
                     type: object
                   maxUnhealthyPercent:
                     description: |-
-                      When a larger share of the members than this is dead, in percent, agents name no provisional
-                      owners.
+                      When a larger share of the cell's owners than this is dead, in percent, and more than one,
+                      agents name no provisional owners.
                     format: int32
                     maximum: 100.0
                     minimum: 1.0

@@ -163,7 +163,8 @@ pub struct GossipClusterSpec {
     #[serde(default, skip_serializing_if = "is_false")]
     pub paused: bool,
 
-    /// The agents: one pod on each node, run by a DaemonSet that the operator owns.
+    /// The agents: one pod on each node, or on those that `placement` chooses. A DaemonSet that the
+    /// operator owns runs them.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub agent: Option<AgentSpec>,
 

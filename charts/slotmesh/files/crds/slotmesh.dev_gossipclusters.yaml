@@ -85,7 +85,9 @@ spec:
               from its peers, two agents can name two owners of one slot. Do not build mutual exclusion on it.
             properties:
               agent:
-                description: "The agents: one pod on each node, run by a DaemonSet that the operator owns."
+                description: |-
+                  The agents: one pod on each node, or on those that `placement` chooses. A DaemonSet that the
+                  operator owns runs them.
                 nullable: true
                 properties:
                   image:
@@ -312,11 +314,13 @@ spec:
                   maxUnhealthyPercent:
                     default: 40
                     description: |-
-                      Share of members in percent (1 to 100). When more of them than this, and more than one, are
-                      failed at once, the operator records who failed, moves no slot and says Frozen/MassFailure:
-                      so many failures at once are more likely an outage around the mesh. It resumes by itself
-                      when the share has been below the bound for 30 s. Members whose nodes Kubernetes has lost
-                      too do not count, and their slots move.
+                      Share in percent (1 to 100) beyond which failures are taken for an outage around the
+                      cluster, so that moving slots would not help. When more members than this are failed, and
+                      more than one, the operator moves no slot and says Frozen/MassFailure, until the share has
+                      been below the bound for 30 s. Members whose nodes Kubernetes has lost too do not count, and
+                      their slots move. When more owners than this hang or are not Ready, and more than one, they
+                      keep their slots. Beyond the same share of dead owners, agents name no provisional owners,
+                      and beyond that of dead agents, `serviceFailover` marks no pod.
                     format: int32
                     maximum: 100.0
                     minimum: 1.0
@@ -608,7 +612,9 @@ spec:
                 - selector
                 type: object
               ownership:
-                description: How many owners may act for a slot at once. Immutable.
+                description: >-
+                  How many owners may act for a slot at once. Its `mode` and `leaseSeconds`
+                  cannot be changed.
                 nullable: true
                 properties:
                   deletedNodes:
@@ -642,8 +648,9 @@ spec:
                 type: object
               paused:
                 description: |-
-                  While true the operator changes nothing: no child is applied and no new map is made. Running
-                  agents keep working: the mesh detects failures, and agents answer from the last map.
+                  While true the operator begins no change: it applies no child and moves no slot, and only
+                  completes a transfer, split or merge that is half done. Running agents keep working: they
+                  detect failures, answer look-ups, and name provisional owners for the slots of dead pods.
                 type: boolean
               router:
                 description: |-
@@ -1350,7 +1357,7 @@ spec:
                 nullable: true
                 properties:
                   cause:
-                    description: "Why: `Rebalance`, `Drain`, `Split`."
+                    description: "Why: `Rebalance`, `Drain`, `Load`, `Split` or `Merge`."
                     type: string
                   doneSlots:
                     description: Slots that have changed their owner already.
