@@ -2,13 +2,14 @@
 //! that of [`AgentNodes`]; this is the task that feeds it, and patches the nodes.
 
 pub mod fit;
+mod room;
 pub mod sweep;
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures::{StreamExt, stream};
+use futures::{StreamExt, future, stream};
 use k8s_openapi::api::core::v1::Node;
 use kube::Api;
 use kube::api::{Patch, PatchParams};
@@ -33,6 +34,10 @@ use fit::Constraints;
 const CALLS_MAX: usize = 16;
 /// Nodes that are patched before the plan is made again. A new pod's node then comes first.
 const ROUND_MAX: usize = 64;
+/// Full nodes that are remembered. If there are more, a spare's agent preempts a pod after all.
+const FULL_NODES_MAX: usize = 32;
+/// Time after which a full node is looked at again, if it would be the best spare.
+const FULL_FOR: Duration = Duration::from_secs(600);
 /// Pause after a failure.
 const RETRY: Duration = Duration::from_secs(2);
 /// Longest wait for the watch to show what was written.
@@ -80,6 +85,7 @@ impl Labelling {
             cluster: cluster.clone(),
             label: cluster.into(),
             rule: AgentNodes::new(cluster.uid),
+            full: BTreeMap::new(),
             nodes,
             input,
             status: watch::Sender::default(),
@@ -97,6 +103,8 @@ struct Task {
     cluster: ClusterId,
     label: AgentLabel,
     rule: AgentNodes,
+    /// Nodes without room for an agent, and when that was found.
+    full: BTreeMap<String, Instant>,
     nodes: watch::Receiver<NodeLabels>,
     input: watch::Receiver<Input>,
     status: watch::Sender<LabelStatus>,
@@ -107,6 +115,9 @@ impl Task {
         loop {
             let input = self.input.borrow_and_update().clone();
             let (plan, seen) = self.plan(&input);
+            if !input.is_paused && self.finds_full_spare(&input, &plan).await {
+                continue;
+            }
             let additions = plan.add.iter().map(|node| (node.clone(), true));
             let removals = plan.remove.iter().map(|node| (node.clone(), false));
             let room = if input.is_paused { 0 } else { ROUND_MAX };
@@ -134,8 +145,27 @@ impl Task {
         }
     }
 
+    /// Looks at the new spares of a plan. Returns whether one turns out to be full.
+    async fn finds_full_spare(&mut self, input: &Input, plan: &LabelPlan) -> bool {
+        let room = FULL_NODES_MAX.saturating_sub(self.full.len());
+        let Some(agents) = input.constraints.as_ref().filter(|_| room > 0) else {
+            return false;
+        };
+        let client = &self.context.client;
+        let unknown = (plan.new_spares.iter()).filter(|node| !self.full.contains_key(*node));
+        let look = async |node: &String| {
+            let is_full = room::is_full(client, node, &agents.requests).await;
+            is_full.then(|| (node.clone(), Instant::now()))
+        };
+        let found = future::join_all(unknown.map(look)).await;
+        let before = self.full.len();
+        self.full.extend(found.into_iter().flatten());
+        self.full.len() > before
+    }
+
     /// Also returns the version of the nodes and the labelled ones, from which the plan is made.
     fn plan(&mut self, input: &Input) -> (LabelPlan, (u64, Option<BTreeSet<String>>)) {
+        self.full.retain(|_, since| since.elapsed() < FULL_FOR);
         let view = self.nodes.borrow_and_update();
         let labelled = view.labelled.get(&self.label);
         let seen = (view.version, labelled.cloned());
@@ -147,6 +177,7 @@ impl Task {
             zone: &node.facts.zone,
             is_lost: node.facts.is_lost(),
             is_cordoned: node.facts.cordoned,
+            is_full: self.full.contains_key(name),
             is_marked_for_removal: node.facts.marked_for_removal,
             fits_agents: (input.constraints.as_ref()).is_some_and(|agents| agents.allow(node)),
         });
@@ -239,8 +270,8 @@ async fn set_label(
 #[must_use]
 pub fn not_permitted(cause: &str) -> Error {
     let message = format!(
-        "spec.agent.placement is BesidePods, but {cause}; no agent comes to a new pod's node until \
-         you upgrade the chart with --set rbac.labelNodes=true, or remove the field"
+        "spec.agent.placement is BesidePods, but {cause}, so no agent comes to a new pod's node, \
+         and no label leaves a node; upgrade the chart with --set rbac.labelNodes=true"
     );
     Error::stalled(reasons::FORBIDDEN_BY_RBAC, message)
 }

@@ -116,6 +116,8 @@ pub struct NodeFacts {
     pub is_ready: bool,
     /// Its taints, but not those that Kubernetes sets by itself and that agents tolerate.
     pub taints: Vec<String>,
+    /// The keys of its labels for agents, each with the namespace of its cluster.
+    pub agent_labels: Vec<(String, String)>,
 }
 
 impl From<Node> for NodeFacts {
@@ -129,6 +131,9 @@ impl From<Node> for NodeFacts {
         let mut conditions = conditions.flatten();
         Self {
             name: node.name_any(),
+            agent_labels: (node.labels().clone().into_iter())
+                .filter(|(key, _)| key.starts_with(names::AGENT_LABEL_PREFIX))
+                .collect(),
             is_ready: conditions
                 .any(|condition| condition.type_ == "Ready" && condition.status == "True"),
             taints: taints

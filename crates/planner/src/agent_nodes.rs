@@ -38,6 +38,8 @@ pub struct NodeState<'a> {
     /// It is not Ready, or out of service.
     pub is_lost: bool,
     pub is_cordoned: bool,
+    /// An agent would have to preempt a pod there, as far as is known.
+    pub is_full: bool,
     /// An autoscaler is removing it, or may do so later.
     pub is_marked_for_removal: bool,
     /// The agents' selector and tolerations allow an agent on it.
@@ -96,10 +98,12 @@ impl MemberNodes {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct LabelPlan {
     pub add: Vec<String>,
+    /// Those of `add` that are spares, and have no agent yet.
+    pub new_spares: Vec<String>,
     pub remove: Vec<String>,
     /// The DaemonSet may begin to select the label: no agent that is needed would end.
     pub may_select: bool,
-    /// Nodes with selected pods, whose agents still have time to join.
+    /// Nodes whose selected pods no map lists yet, and whose agents still have time to join.
     pub starting: BTreeSet<String>,
     /// When time alone can change the plan.
     pub next_at: Option<Instant>,
@@ -146,6 +150,9 @@ pub struct AgentNodes {
     cluster: Uid,
     without_member: Since,
     unwanted: Since,
+    /// Labelled nodes whose last selected pod has never had an agent beside it. If that pod is
+    /// gone, the agent may have preempted it.
+    unmet: BTreeSet<String>,
     /// When all labels were there for the first time.
     labelled_at: Option<Instant>,
 }
@@ -157,6 +164,7 @@ impl AgentNodes {
             cluster,
             without_member: Since::default(),
             unwanted: Since::default(),
+            unmet: BTreeSet::new(),
             labelled_at: None,
         }
     }
@@ -193,16 +201,20 @@ impl AgentNodes {
             overdue: &overdue,
             max_unhealthy_percent: demand.max_unhealthy_percent,
         };
-        let wanted = chooser
-            .with_spares(|node| demand.pod_nodes.contains(node) || members.needed.contains(node));
+        let is_needed =
+            |node: &str| demand.pod_nodes.contains(node) || members.needed.contains(node);
+        let wanted = chooser.with_spares(is_needed);
 
         let missing = wanted.iter().filter(|node| !labelled.contains(**node));
         plan.add = missing.map(|node| (*node).to_owned()).collect();
+        plan.new_spares.clone_from(&plan.add);
+        (plan.new_spares).retain(|node| !is_needed(node) && !members.living.contains(node));
         let starting = nodes.iter().filter(|node| {
             demand.pod_nodes.contains(node.name)
                 && node.fits_agents
                 && !node.is_lost
                 && !members.living.contains(node.name)
+                && !members.needed.contains(node.name)
                 && !overdue.contains(node.name)
         });
         plan.starting = starting.map(|node| node.name.to_owned()).collect();
@@ -218,12 +230,19 @@ impl AgentNodes {
             .filter(|node| labelled.contains(*node) && !wanted.contains(node));
         let over = (self.unwanted).lasting(now, unwanted, LABEL_KEPT_FOR, &mut plan);
         let staying = wanted.iter().filter(|node| members.living.contains(**node));
-        // A pod that waits for a node may have been preempted by an agent. If that agent went, the
-        // pod would take its place, and be preempted again.
-        if staying.count() >= AGENTS_MIN && !members.are_in_doubt && !demand.has_unbound_pod {
-            plan.remove = over.into_iter().map(str::to_owned).collect();
+        self.note_unmet(demand, members, labelled);
+        if staying.count() >= AGENTS_MIN && !members.are_in_doubt {
+            // If the agent went, the pod that it has preempted would take its place, and be
+            // preempted again.
+            let may_go = |node: &&str| !demand.has_unbound_pod || !self.unmet.contains(*node);
+            plan.remove = over.into_iter().filter(may_go).map(str::to_owned).collect();
         }
         plan
+    }
+
+    fn note_unmet(&mut self, demand: &Demand, members: &MemberNodes, labelled: &BTreeSet<String>) {
+        (self.unmet).retain(|node| labelled.contains(node) && !demand.pod_nodes.contains(node));
+        self.unmet.extend(&demand.pod_nodes - &members.living);
     }
 }
 

@@ -66,8 +66,8 @@ pub struct NodesOptions {
     pub images: BTreeMap<String, PathBuf>,
     /// Taint of all of them: `key=value:Effect` parts.
     pub taint: Option<(String, String)>,
-    /// The zone of quiet nodes, of which one machine runs thousands. They renew their Lease, refresh
-    /// volumes and repeat a probe that has passed only every [`QUIET_PERIOD`].
+    /// The zone of quiet nodes, of which one machine runs thousands. They renew their Lease,
+    /// refresh volumes and repeat a probe that has passed only every [`QUIET_PERIOD`].
     pub quiet_in_zone: Option<String>,
 }
 

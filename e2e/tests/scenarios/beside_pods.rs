@@ -46,7 +46,9 @@ pub async fn run(test_cluster: &mut TestCluster) -> Result<()> {
     let node = web.serving(1).await?.remove(0).node;
     ensure!(node == bare[0] && moves <= 1.1, "the pod is on {node}");
     kubectl_plugin::plugin(test_cluster, kubeconfig, &["doctor"], 0).await?;
-    agent_preempts(web, &bare[1]).await?;
+    spares_avoid_full_nodes(web, all, &node).await?;
+    let bare = web.bare_nodes(all).await?;
+    agent_preempts(web, &bare[0]).await?;
 
     let label = web.label().await?;
     place(web, Value::Null).await?;
@@ -108,14 +110,42 @@ async fn only_labels_may_change(web: Web<'_>, node: &str) -> Result<()> {
     Ok(())
 }
 
+/// All nodes without an agent are full but one, and a spare is cordoned.
+async fn spares_avoid_full_nodes(web: Web<'_>, all: &[String], owner: &str) -> Result<()> {
+    let mut full = web.bare_nodes(all).await?;
+    let (free, label) = (full.remove(0), web.label().await?);
+    for node in &full {
+        let mut pod = whole_node(web, node);
+        pod["metadata"] = json!({"name": node, "labels": {"app": "bystander"}});
+        web.apply(&pod).await?;
+    }
+    let mut spares = web.nodes_with(&label).await?;
+    spares.remove(owner);
+    let spare = spares.first().unwrap();
+    web.kubectl(&["cordon", spare]).await?;
+    let labelled = web.agents_on_labelled_nodes(6).await?;
+    ensure!(
+        labelled.contains(&free),
+        "{labelled:?}, though {full:?} are full"
+    );
+    web.kubectl(&["uncordon", spare]).await?;
+    let delete = ["delete", "pods", "-l=app=bystander", "--now"];
+    web.kubectl(&delete).await.map(drop)
+}
+
+/// A pod that takes all CPUs of that node.
+fn whole_node(web: Web<'_>, node: &str) -> Value {
+    let mut pod = web.template();
+    let bound = json!({"apiVersion": "v1", "kind": "Pod",
+        "metadata": {"name": "large", "namespace": NAMESPACE}, "spec": {"nodeName": node}});
+    json_patch::merge(&mut pod, &bound);
+    pod["spec"]["containers"][0]["resources"] = json!({"requests": {"cpu": "64"}});
+    pod
+}
+
 /// A selected pod takes all of a node, and the agent that follows it takes its place.
 async fn agent_preempts(web: Web<'_>, node: &str) -> Result<()> {
-    let mut pod = web.template();
-    let whole = json!({"apiVersion": "v1", "kind": "Pod",
-        "metadata": {"name": "large", "namespace": NAMESPACE}, "spec": {"nodeName": node}});
-    json_patch::merge(&mut pod, &whole);
-    pod["spec"]["containers"][0]["resources"] = json!({"requests": {"cpu": "64"}});
-    web.apply(&pod).await?;
+    web.apply(&whole_node(web, node)).await?;
     let message = expect::condition(web.test_cluster, NAME, "Degraded", "MembersMissing").await?;
     println!("  {message}");
     wait::slowly_until("the agent to preempt the pod", DEADLINE, async || {

@@ -4,10 +4,8 @@
 pub mod drift;
 pub mod object;
 
-use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use k8s_openapi::api::apps::v1::DaemonSet;
 use kube::Resource;
 use serde_json::Value;
 use slotmesh_api::GossipCluster;
@@ -89,10 +87,12 @@ pub(super) async fn children(
             .filter(|_| verify_source_address && spec.router.is_some()),
     };
     // Kubernetes deletes the agents of all other nodes as soon as the DaemonSet selects the label.
-    let runs_everywhere = |set: Arc<DaemonSet>| !selects_label(&set);
     let awaits_labels = cluster.is_beside_pods()
-        && !report.labels.may_select
-        && context.views.daemon_set(id).is_some_and(runs_everywhere);
+        && match context.views.daemon_set(id) {
+            Some(set) => !selects_label(&set) && !report.labels.may_select,
+            // The permission brings a PriorityClass, which would replace the first agents at once.
+            None => report.labels.error.is_some(),
+        };
     let agents = Applied {
         awaits_labels,
         ..apply_agents(context, cluster, id, keys, &parent, awaits_labels, memory).await

@@ -11,6 +11,8 @@ use slotmesh_api::names::AGENT_LABEL_PREFIX;
 use crate::inventory::tolerates;
 use crate::views::NodeTraits;
 
+use super::room::Requests;
+
 /// Taints that the pods of every DaemonSet tolerate.
 const ALWAYS_TOLERATED: [&str; 6] = [
     "node.kubernetes.io/not-ready",
@@ -28,6 +30,7 @@ pub struct Constraints {
     /// One of them must match, if there are any.
     terms: Vec<NodeSelectorTerm>,
     tolerations: Vec<Toleration>,
+    pub(super) requests: Requests,
 }
 
 fn pod_spec(set: &DaemonSet) -> Option<&PodSpec> {
@@ -55,6 +58,7 @@ impl Constraints {
             labels,
             terms: required.unwrap_or_default().node_selector_terms,
             tolerations: pod.tolerations.clone().unwrap_or_default(),
+            requests: Requests::of(pod),
         })
     }
 

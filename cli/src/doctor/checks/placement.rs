@@ -1,11 +1,17 @@
-//! Whether a roll-out waits for agents that come only after their pods.
+//! The placement `BesidePods`: whether a roll-out waits for agents that come only after their pods,
+//! and whether labels have stayed behind.
 
+use std::collections::{BTreeMap, BTreeSet};
+
+use k8s_openapi::api::apps::v1::DaemonSet;
 use k8s_openapi::api::core::v1::{Pod, Probe};
 use kube::ResourceExt;
+use slotmesh_api::names;
 
 use super::conditions::place;
 use crate::doctor::facts::{BesidePods, Facts};
 use crate::doctor::report::{Check, Finding};
+use crate::screen::count;
 
 /// Time in which an agent starts and joins, with room for the pull of its image.
 const MIN_READY_SECONDS: i32 = 10;
@@ -18,15 +24,46 @@ const SIGNS_OF_AGENT: [&str; 4] = [
     "master_link_status",
 ];
 
-/// `None` if no cluster has the placement `BesidePods`.
+/// `None` if no cluster has the placement `BesidePods`, and no label is left of one.
 pub(super) fn placement(facts: &Facts) -> Option<Check> {
-    let findings = match &facts.beside_pods {
-        Ok(clusters) if clusters.is_empty() => return None,
-        Ok(clusters) => clusters.iter().filter_map(hasty_roll_out).collect(),
-        Err(failure) => vec![failure.into()],
-    };
+    let mut findings = leftover_labels(facts);
+    match &facts.beside_pods {
+        Ok(clusters) if clusters.is_empty() && findings.is_empty() => return None,
+        Ok(clusters) => findings.extend(clusters.iter().filter_map(hasty_roll_out)),
+        Err(failure) => findings.push(failure.into()),
+    }
     let summary = "roll-outs wait for the agents of new nodes";
     Some(Check::new("placement", findings, summary))
+}
+
+/// Labels that neither a spec asks for nor a DaemonSet selects.
+fn leftover_labels(facts: &Facts) -> Vec<Finding> {
+    let (Ok(clusters), Ok(sets)) = (&facts.clusters, &facts.daemon_sets) else {
+        return Vec::new();
+    };
+    let clusters = clusters.iter().filter(|cluster| cluster.is_beside_pods());
+    let asked = clusters.filter_map(|cluster| Some(names::agent_label(&cluster.uid()?)));
+    let selector = |set: &DaemonSet| set.spec.clone()?.template.spec?.node_selector;
+    let selected = sets
+        .iter()
+        .filter_map(selector)
+        .flat_map(BTreeMap::into_keys);
+    let used: BTreeSet<String> = asked.chain(selected).collect();
+    let mut leftovers: BTreeMap<&String, usize> = BTreeMap::new();
+    for (key, namespace) in (facts.nodes.iter().flatten()).flat_map(|node| &node.agent_labels) {
+        if !used.contains(key) && facts.only.as_ref().is_none_or(|only| only == namespace) {
+            *leftovers.entry(key).or_default() += 1;
+        }
+    }
+    let finding = |(key, nodes): (&String, usize)| Finding {
+        is_wrong: false,
+        what: format!(
+            "no cluster needs the label {key} of {}",
+            count(nodes, "node")
+        ),
+        next: Some(format!("if it stays: kubectl label nodes -l {key} {key}-")),
+    };
+    leftovers.into_iter().map(finding).collect()
 }
 
 fn hasty_roll_out(found: &BesidePods) -> Option<Finding> {

@@ -585,3 +585,18 @@ spec: {{containers: [{{name: a, {container}}}]}}"
         }
     }
 }
+
+#[test]
+fn a_label_that_no_cluster_needs_is_named_with_the_command_that_removes_it() {
+    let mut facts = fixture::facts();
+    let label = ("agents.slotmesh.dev/1234".to_owned(), "team".to_owned());
+    facts.nodes.as_mut().unwrap()[0].agent_labels.push(label);
+    let (what, next) = fixture::finding(&facts, "placement");
+    assert_eq!(
+        what,
+        "no cluster needs the label agents.slotmesh.dev/1234 of 1 node"
+    );
+    assert!(next.ends_with("-l agents.slotmesh.dev/1234 agents.slotmesh.dev/1234-"));
+    facts.only = Some("default".to_owned());
+    assert_eq!(placement::placement(&facts), None);
+}

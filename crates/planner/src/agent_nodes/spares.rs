@@ -5,8 +5,8 @@
 //!    agents, so that the loss of a zone does not freeze the cluster. There are none for this if
 //!    [`SPARES_MAX`] do not achieve it.
 //!
-//! The next spare is in the zone with the fewest agents. Among those, a node with the label comes
-//! first, so that a choice lasts.
+//! The next spare is not full, and in the zone with the fewest agents. Among those, a node with the
+//! label comes first, so that a choice lasts.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -87,6 +87,7 @@ impl<'n> Chooser<'_, 'n> {
             // would get it again.
             let is_kept = self.labelled.contains(node.name) && !self.overdue.contains(node.name);
             (
+                node.is_full && !is_kept,
                 choice.agents.get(node.zone).copied().unwrap_or(0),
                 !is_kept,
                 !self.living.contains(node.name),

@@ -10,6 +10,7 @@ struct World {
     lost: BTreeSet<String>,
     cordoned: BTreeSet<String>,
     unfit: BTreeSet<String>,
+    full: BTreeSet<String>,
     broken: BTreeSet<String>,
     demand: Demand,
     labelled: BTreeSet<String>,
@@ -32,6 +33,7 @@ impl World {
             lost: set([]),
             cordoned: set([]),
             unfit: set([]),
+            full: set([]),
             broken: set([]),
             demand: Demand {
                 is_beside_pods: true,
@@ -55,6 +57,7 @@ impl World {
             zone: ZONES[number % self.zones],
             is_lost: self.lost.contains(name),
             is_cordoned: self.cordoned.contains(name),
+            is_full: self.full.contains(name),
             is_marked_for_removal: false,
             fits_agents: !self.unfit.contains(name),
         });
@@ -134,6 +137,31 @@ fn no_spare_is_lost_cordoned_or_unfit() {
 }
 
 #[test]
+fn a_full_node_is_the_last_choice() {
+    for (full, spares) in [(1..6, 4), (1..8, 2)] {
+        let mut world = World::new(10, 1, &[0]);
+        world.full = set(full);
+        assert_eq!(world.plan().new_spares.len(), 4);
+        world.settle();
+        assert_eq!((&world.spares() - &world.full).len(), spares);
+    }
+}
+
+#[test]
+fn an_agent_stays_while_the_pod_that_it_has_preempted_waits() {
+    let mut world = World::new(20, 1, &[0, 1, 2, 3, 4, 5, 6]);
+    world.broken = set([6]);
+    world.run(5);
+    (world.demand.pod_nodes, world.broken) = (set(0..5), set([]));
+    world.demand.has_unbound_pod = true;
+    world.run(600);
+    assert_eq!(world.spares(), set([6]));
+    world.demand.has_unbound_pod = false;
+    world.run(1);
+    assert_eq!(world.spares(), set([]));
+}
+
+#[test]
 fn a_label_goes_two_minutes_after_the_last_pod() {
     let mut world = World::new(20, 1, &[0, 1, 2, 3, 4, 5]);
     world.run(5);
@@ -147,11 +175,10 @@ fn a_label_goes_two_minutes_after_the_last_pod() {
 
 #[test]
 fn no_label_goes_while_that_is_a_risk() {
-    let risks: [fn(&mut World); 6] = [
+    let risks: [fn(&mut World); 5] = [
         |world| world.members().needed = set([5]),
         |world| world.members().are_in_doubt = true,
         |world| world.demand.members = None,
-        |world| world.demand.has_unbound_pod = true,
         |world| world.lost = set([5]),
         |world| world.broken = set([0]),
     ];

@@ -208,8 +208,13 @@ fn decide(facts: &Facts<'_>, nodes: &Nodes<'_>, map: &Map, member: &Member) -> D
         inventory.daemon_set_uid.is_some() && nodes.living.len() >= inventory.desired_members;
     // The DaemonSet may no longer count a lost node, whose pod then seems to fill this one's place.
     // So healthy pods keep their slots until a new agent has had its time.
+    // Nor does it count a node whose label somebody has removed, and which gets it back at once.
+    let is_beside_pod = (inventory.selected.as_ref()).is_some_and(|selected| {
+        let mut owners = member.owners.iter();
+        owners.any(|owner| selected.before_agents.contains(&owner.uid))
+    });
     let may_be_replaced = |since| {
-        nodes.living.difference(&nodes.lost).count() < inventory.desired_members
+        (is_beside_pod || nodes.living.difference(&nodes.lost).count() < inventory.desired_members)
             && !facts.has_passed(since + REPLACEMENT_WAIT)
     };
     match away_since {

@@ -1,4 +1,5 @@
-//! The placement `BesidePods`: the leader labels nodes by the real rule, from what its watches show.
+//! The placement `BesidePods`: the leader labels nodes by the real rule, from what its watches
+//! show.
 
 use std::collections::BTreeSet;
 
@@ -107,6 +108,7 @@ impl Cluster {
             zone,
             is_lost: *is_lost,
             is_cordoned: *is_cordoned,
+            is_full: false,
             is_marked_for_removal: false,
             fits_agents: true,
         });

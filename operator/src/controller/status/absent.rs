@@ -156,12 +156,20 @@ pub fn absent<'a>(
                 None | Some(AGENT) => cause,
                 Some(name) => format!("container {name}: {cause}"),
             });
+        let is_bound = pod
+            .spec
+            .as_ref()
+            .is_some_and(|spec| spec.node_name.is_some());
+        let cause = cause.map(|cause| match node.filter(|_| !is_bound) {
+            Some(node) => format!("{} (it is meant for node {node})", brief(&cause)),
+            None => brief(&cause),
+        });
         let found = AbsentPod {
             name: pod.metadata.name.clone().unwrap_or_default(),
             uid: uid.to_owned(),
             created: pod.metadata.creation_timestamp.as_ref().map(|time| time.0),
             joining_since: joining_since(pod),
-            cause: cause.map(|cause| brief(&cause)),
+            cause,
             next: diagnosis.next,
         };
         if node.is_some_and(|node| served.contains(node)) {

@@ -75,6 +75,7 @@ pub fn facts() -> Facts {
         daemon_sets: Ok(vec![from_yaml(DAEMON_SET)]),
         agents: Ok(vec![agent("conditions: [{type: Ready, status: 'True'}]")]),
         nodes: Ok(vec![NodeFacts {
+            agent_labels: Vec::new(),
             name: "worker-1".to_owned(),
             is_ready: true,
             taints: Vec::new(),

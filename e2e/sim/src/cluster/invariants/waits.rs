@@ -42,7 +42,7 @@ impl Cluster {
         let Some(planner) = self.operators.planner() else {
             return;
         };
-        let report = planner.report(self.now);
+        let mut report = planner.report(self.now);
         // An operator that has not read the records leaves the status as it is.
         if report.cells.is_empty() {
             return;
@@ -54,6 +54,14 @@ impl Cluster {
             has_hold_without_end: held.any(|held| held.slots > 0 && held.until.is_none()),
         };
         self.trace.counts.changes_in_waits += u64::from(has_waits(&report));
+        // An earlier leader may just have given the slots away, which ends their quarantine.
+        report.quarantines.retain(|quarantine| {
+            let mut owners = self.records.maps.values().flat_map(|map| map.owners());
+            owners.all(|(_, owner)| {
+                owner.uid == quarantine.pod
+                    || owner.slots.intersection(&quarantine.slots).is_empty()
+            })
+        });
         let is_current = self.operators.are_unhindered() && self.operators.know(&self.records);
         self.waits.last_change = is_current.then_some(Change {
             at: self.now,

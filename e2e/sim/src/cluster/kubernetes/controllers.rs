@@ -68,8 +68,8 @@ impl Kubernetes {
         }
     }
 
-    /// One agent on each selected node. An update starts the new pod first, on a tenth of the nodes at a
-    /// time.
+    /// One agent on each selected node. An update starts the new pod first, on a tenth of the nodes
+    /// at a time.
     pub(super) fn run_daemon_set(&mut self, now: Instant) {
         let mut surplus = Vec::new();
         let mut agents = vec![(None, None); self.nodes.len()];

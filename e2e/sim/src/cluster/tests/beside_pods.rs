@@ -72,3 +72,33 @@ fn the_slots_of_a_disk_wait_for_an_agent_that_comes_after_the_hold_time() {
         assert_eq!((counts.returns, counts.expiries), (1, 0));
     }
 }
+
+#[test]
+fn labels_that_somebody_removes_come_back_and_no_slot_moves() {
+    let mut cluster = settled(Setup {
+        pods: Some(6),
+        real_mesh: true,
+        beside_pods: Some(true),
+        ..Setup::new(1, 12)
+    });
+    let served = cluster.served();
+    let nodes = cluster
+        .kubernetes
+        .agent_nodes()
+        .into_iter()
+        .take(2)
+        .collect();
+    (cluster.kubernetes.nodes_mut(&nodes)).for_each(|node| node.is_labelled = false);
+    cluster.kubernetes.changed(cluster.now);
+    cluster.inflict(Incident::LateAgents(nodes));
+    cluster.inflict(Incident::LagWatches(2 * SECOND));
+    for second in 0..60 {
+        if second == 10 {
+            cluster.inflict(Incident::LagWatches(Duration::ZERO));
+            cluster.inflict(Incident::LateAgents(Nodes::new()));
+        }
+        cluster.run_for(SECOND).unwrap();
+        assert_eq!(cluster.served(), served, "second {second}");
+    }
+    cluster.settle().unwrap();
+}

@@ -1,0 +1,115 @@
+//! Whether a node has room for an agent. The agent of a spare must not preempt somebody's pod while
+//! other nodes have room.
+
+use std::collections::BTreeMap;
+
+use k8s_openapi::api::core::v1::{Container, Node, Pod, PodSpec};
+use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
+use kube::api::ListParams;
+use kube::{Api, Client};
+
+use crate::call;
+
+const UNITS: [(&str, f64); 13] = [
+    ("Ki", 1024.0),
+    ("Mi", 1024.0 * 1024.0),
+    ("Gi", 1024.0 * 1024.0 * 1024.0),
+    ("Ti", 1024.0 * 1024.0 * 1024.0 * 1024.0),
+    ("Pi", 1024.0 * 1024.0 * 1024.0 * 1024.0 * 1024.0),
+    ("n", 1e-9),
+    ("u", 1e-6),
+    ("m", 1e-3),
+    ("k", 1e3),
+    ("M", 1e6),
+    ("G", 1e9),
+    ("T", 1e12),
+    ("P", 1e15),
+];
+
+/// What a pod takes of a node, in thousandths of each resource.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub struct Requests(BTreeMap<String, f64>);
+
+impl Requests {
+    /// An init container that ends counts as if it ran on, which errs towards a full node.
+    #[must_use]
+    pub fn of(pod: &PodSpec) -> Self {
+        let mut requests = Self([("pods".to_owned(), 1000.0)].into());
+        let of_container = |container: &Container| container.resources.clone()?.requests;
+        let containers = pod.containers.iter();
+        let containers = containers.chain(pod.init_containers.iter().flatten());
+        let all = containers
+            .filter_map(of_container)
+            .chain(pod.overhead.clone());
+        for (resource, quantity) in all.flatten() {
+            *requests.0.entry(resource).or_default() += thousandths(&quantity);
+        }
+        requests
+    }
+
+    fn fit(&self, node: &Node, pods: &[Pod]) -> bool {
+        let allocatable = (node.status.as_ref()).and_then(|status| status.allocatable.as_ref());
+        let others = pods.iter().filter_map(|pod| pod.spec.as_ref());
+        let others: Vec<Self> = others.map(Self::of).collect();
+        self.0.iter().all(|(resource, wanted)| {
+            let taken: f64 = others.iter().filter_map(|pod| pod.0.get(resource)).sum();
+            let has = allocatable.and_then(|all| all.get(resource));
+            taken + wanted <= has.map_or(0.0, thousandths)
+        })
+    }
+}
+
+fn thousandths(Quantity(text): &Quantity) -> f64 {
+    let mut units = UNITS.iter();
+    let split = units.find_map(|(unit, factor)| Some((text.strip_suffix(unit)?, *factor)));
+    let (number, factor) = split.unwrap_or((text, 1.0));
+    (number.parse().unwrap_or(0.0) * factor * 1000.0).round()
+}
+
+/// False if that cannot be found out, as for an operator that serves only some namespaces.
+pub async fn is_full(client: &Client, node: &str, agent: &Requests) -> bool {
+    let fields = format!("spec.nodeName={node},status.phase!=Succeeded,status.phase!=Failed");
+    // With a version, the API server answers from its cache, which has an index of nodes.
+    let parameters = ListParams::default().fields(&fields).match_any();
+    let (nodes, pods) = (
+        Api::<Node>::all(client.clone()),
+        Api::<Pod>::all(client.clone()),
+    );
+    let both = async { tokio::try_join!(nodes.get(node), pods.list(&parameters)) };
+    match call::with_timeout(both).await {
+        Ok((node, pods)) => !agent.fit(&node, &pods.items),
+        Err(error) => {
+            tracing::debug!(node, %error, "whether the node is full is unknown");
+            false
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::{Value, from_value, json};
+
+    use super::*;
+
+    #[test]
+    fn a_node_is_full_by_any_resource_of_the_agent() {
+        let pod = |requests: Value| -> Pod {
+            let container = json!({"name": "a", "resources": {"requests": requests}});
+            from_value(json!({"spec": {"containers": [container]}})).unwrap()
+        };
+        let allocatable = json!({"cpu": "2", "memory": "1Gi", "pods": "3"});
+        let node = from_value(json!({"status": {"allocatable": allocatable}})).unwrap();
+        let agent = Requests::of(&pod(json!({"cpu": "20m", "memory": "32Mi"})).spec.unwrap());
+        for (requests, count, fits) in [
+            (json!({"cpu": "0.99", "memory": "496Mi"}), 2, true),
+            (json!({"cpu": "991m"}), 2, false),
+            (json!({"memory": "521M"}), 2, false),
+            (json!({"memory": "11e8"}), 1, false),
+            (json!({"example.com/gpu": "8"}), 2, true),
+            (json!({}), 3, false),
+        ] {
+            let pods = vec![pod(requests.clone()); count];
+            assert_eq!(agent.fit(&node, &pods), fits, "{count} x {requests}");
+        }
+    }
+}
