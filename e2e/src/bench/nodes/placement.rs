@@ -147,7 +147,6 @@ async fn deaths(report: &mut Report, fixture: &mut Fixture, rounds: u32) -> Resu
                 failed += served.failed;
             }
             fixture.nodes.return_node(&node).await?;
-            fixture.nodes.wait_ready(&fixture.test_cluster).await?;
             for (web, members) in webs(&fixture.test_cluster).into_iter().zip([5, NODES]) {
                 web.test_cluster
                     .wait_ready(web.name, members.into())
