@@ -1,0 +1,115 @@
+/** Opens the port on which other pods ask for rooms. Call it once in a process. */
+export function createRooms<State>(options: Options<State>): Promise<Rooms<State>>;
+
+/** A store over a `pg.Pool`. Makes the table, by default `slotmesh_rooms`, if it is missing. */
+export function postgresStore(client: PostgresClient, table?: string): Promise<Store>;
+
+/** A store over `ioredis` or `redis`. Each room is a hash, by default named `room:KEY`. */
+export function valkeyStore(client: IoredisClient | NodeRedisClient, prefix?: string): Store;
+
+export interface Options<State> {
+  store: Store;
+  /**
+   * Makes a room's state from what was saved; `data` is null for a new room. If a library edits
+   * the state, and not `Room.change`, call `changed` for each edit before anybody is told of it.
+   */
+  load(data: Uint8Array | null, key: string, changed: () => void): State | Promise<State>;
+  /** What to save. A string is stored as UTF-8. It must not be async. */
+  serialize(state: NoInfer<State>): Uint8Array | string;
+  /** Frees what `load` has made, after the last save. */
+  unload?(state: NoInfer<State>): void;
+  /** Hears of all that goes wrong in the background. By default `console.error`. */
+  onError?(error: RoomError): void;
+  /** Time between two saves of a room that has changed. By default 2. */
+  saveSeconds?: number;
+  /** Most rooms in this process. By default 10,000. */
+  maxRooms?: number;
+  /** The IP address at which other pods reach this one. By default `POD_IP`, or else loopback. */
+  host?: string;
+  /** By default 7410, or a free port if neither `host` nor `POD_IP` is set. */
+  port?: number;
+}
+
+export interface Rooms<State> {
+  /**
+   * Begins a use of a room, and loads the room if this process does not hold it.
+   *
+   * @param request Has the router's headers.
+   * @param connection The socket of an upgrade, or the response to a plain request. The use ends
+   *   when that closes. Without one, call `Room.leave`.
+   * @throws {RoomError} Answer 503, and let the client try again.
+   */
+  open(key: string, request?: RoutedRequest, connection?: Connection): Promise<Room<State>>;
+  /**
+   * Releases and saves all rooms, and then closes the port.
+   *
+   * @throws {RoomError} `Unsaved`, if that takes longer than `seconds`, by default 25.
+   */
+  close(seconds?: number): Promise<void>;
+}
+
+/** One use of a room. All uses of a key share one state. */
+export interface Room<State> {
+  readonly state: State;
+  /**
+   * Runs `edit`, which must not be async, and has the room saved. Returns false without running it
+   * if the room is being released or this use has ended: the edit is then not accepted.
+   */
+  change(edit: (state: State) => void): boolean;
+  /** Calls `listener` before the last save. Close the client's connection there. */
+  onRelease(listener: () => void): void;
+  /** Ends this use. */
+  leave(): void;
+}
+
+export interface RoomError extends Error {
+  code: ErrorCode;
+  /** Missing if the error is about no single room. */
+  key?: string;
+  /** With `Lost`: the whole room, with the edits that the store has refused. */
+  data?: Uint8Array;
+}
+
+export type ErrorCode =
+  // Thrown.
+  | "BadOption" | "BadKey" | "Closed" | "Overloaded" | "Left" | "Busy" | "LoadFailed" | "Unsaved"
+  // Passed to `onError`.
+  | "SaveFailed" | "SaveSlow" | "Forced" | "Lost" | "LateChange" | "CallbackFailed" | "PortFailed";
+
+/** Each call is atomic, and sees all earlier ones: never read from a replica. */
+export interface Store {
+  /**
+   * If the key's holder is empty or `from`, sets it to `to` and its version to 0. Returns the
+   * holder afterwards. A new key has an empty holder.
+   */
+  claim(key: string, from: string, to: string): Promise<string>;
+  load(key: string): Promise<Uint8Array | null>;
+  /** Writes only if the holder is `claim` and its version is not higher. Returns whether it did. */
+  save(key: string, claim: string, version: number, data: Uint8Array): Promise<boolean>;
+}
+
+/** A request of `node:http`, or of the Fetch API. */
+export interface RoutedRequest {
+  headers: Record<string, string | string[] | undefined> | { get(name: string): string | null };
+}
+
+/** A socket or a response of Node.js. */
+export interface Connection {
+  readonly destroyed: boolean;
+  readonly readableEnded?: boolean;
+  on(event: "close" | "end", listener: () => void): unknown;
+  off(event: "close" | "end", listener: () => void): unknown;
+}
+
+export interface PostgresClient {
+  query(text: string, values: unknown[]): Promise<{ rows: any[] }>;
+}
+
+export interface IoredisClient {
+  callBuffer(command: string, ...values: any[]): Promise<unknown>;
+}
+
+/** Version 5 or later. */
+export interface NodeRedisClient {
+  withTypeMapping(mapping: any): { eval(script: string, options: any): Promise<unknown> };
+}

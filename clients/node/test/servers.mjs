@@ -1,0 +1,96 @@
+// Real servers of PostgreSQL and Valkey, each on a socket in a folder of its own.
+import assert from "node:assert/strict";
+import { spawn, spawnSync } from "node:child_process";
+import { once } from "node:events";
+import { appendFileSync } from "node:fs";
+import { mkdtemp, rm } from "node:fs/promises";
+import { connect } from "node:net";
+import { homedir, tmpdir } from "node:os";
+import { join } from "node:path";
+import process from "node:process";
+import { setTimeout } from "node:timers/promises";
+import pg from "pg";
+
+/** @typedef {{ path: string, start(): Promise<void>, stop(): Promise<void> }} Server */
+
+const DEADLINE_MILLISECONDS = 60_000;
+const POSTGRES = join(import.meta.dirname, "postgres.sh");
+/** The scenarios fetch Valkey from Debian into this cache. */
+const CACHE = join(process.env.XDG_CACHE_HOME || join(homedir(), ".cache"), "slotmesh");
+const VALKEY = ["valkey-server", join(CACHE, "peers/valkey/bin/valkey-server")].find(
+  (program) => spawnSync(program, ["--version"]).status === 0,
+);
+
+/** @param {string} what @param {() => unknown} check May throw until it holds. */
+export async function until(what, check) {
+  const deadline = Date.now() + DEADLINE_MILLISECONDS;
+  for (let cause; ; await setTimeout(20)) {
+    try {
+      if (await check()) return;
+    } catch (error) {
+      cause = error;
+    }
+    if (Date.now() > deadline) throw new Error(`waited in vain for ${what}`, { cause });
+  }
+}
+
+/**
+ * As `$(SKIP)` in the Makefile: a skip is listed, and CI allows none.
+ * @param {"PostgreSQL" | "Valkey"} name @returns {string | false} Why that server cannot run.
+ */
+export function whyToSkip(name) {
+  if (name === "Valkey" ? VALKEY : spawnSync(POSTGRES).status === 0) return false;
+  const why = `tests of the Node.js package with ${name}, because its server is not on PATH`;
+  assert.notEqual(process.env.CI, "true", `CI=true allows no skip: ${why}`);
+  if (process.env.SLOTMESH_SKIPS) appendFileSync(process.env.SLOTMESH_SKIPS, `${why}\n`);
+  return why;
+}
+
+/**
+ * @param {(folder: string) => string[]} command
+ * @param {(folder: string) => Promise<unknown>} probe
+ * @returns {Promise<Server & { remove(): Promise<void> }>}
+ */
+async function run(command, probe) {
+  const path = await mkdtemp(join(tmpdir(), "slotmesh-"));
+  const [program, ...words] = command(path);
+  /** @type {import("node:child_process").ChildProcess} */
+  let child;
+  let log = "";
+  async function start() {
+    child = spawn(program, words, { stdio: ["ignore", "ignore", "pipe"] });
+    child.stderr?.on("data", (text) => (log = (log + text).slice(-2000)));
+    await until(`${program} to answer`, () => child.exitCode !== null || probe(path));
+    assert.equal(child.exitCode, null, log);
+  }
+  async function stop() {
+    if (child.kill("SIGINT")) await once(child, "exit");
+  }
+  process.once("exit", () => child.kill("SIGINT"));
+  await start();
+  return { path, start, stop, remove: () => stop().then(() => rm(path, { recursive: true })) };
+}
+
+export const startPostgres = () =>
+  run(
+    (folder) => [POSTGRES, folder],
+    async (host) => {
+      const client = new pg.Client({ host, port: 5432, user: "postgres" });
+      await client.connect();
+      return client.end().then(() => true);
+    },
+  );
+
+export const startValkey = () =>
+  run(
+    (folder) => [
+      String(VALKEY),
+      ...["--port", "0", "--unixsocket", join(folder, "socket")],
+      ...["--dir", folder, "--appendonly", "yes"],
+    ],
+    async (folder) => {
+      const socket = connect(join(folder, "socket"));
+      await once(socket, "connect");
+      return socket.destroy();
+    },
+  );

@@ -1,0 +1,124 @@
+// Each store, with its stock client and its real server.
+import assert from "node:assert/strict";
+import { Buffer } from "node:buffer";
+import { join } from "node:path";
+import { after, before, describe, test } from "node:test";
+import { Redis } from "ioredis";
+import pg from "pg";
+import { createClient } from "redis";
+import { createRooms, postgresStore, valkeyStore } from "slotmesh";
+import { startPostgres, startValkey, until, whyToSkip } from "./servers.mjs";
+
+/** @import { Store } from "slotmesh" */
+/** @typedef {(folder: string) => Promise<[Store, () => unknown]>} Connect Also how to end. */
+
+const ignore = () => {};
+
+/** @type {[string, "PostgreSQL" | "Valkey", Connect][]} */
+const CLIENTS = [
+  ["pg", "PostgreSQL", async (host) => {
+    const pool = new pg.Pool({ host, port: 5432, user: "postgres" }).on("error", ignore);
+    // As pods that start together.
+    const [store] = await Promise.all(Array.from({ length: 8 }, () => postgresStore(pool)));
+    return [store, () => pool.end()];
+  }],
+  ["ioredis", "Valkey", async (folder) => {
+    const client = new Redis(join(folder, "socket"), { maxRetriesPerRequest: 1 });
+    return [valkeyStore(client.on("error", ignore)), () => client.disconnect()];
+  }],
+  ["redis", "Valkey", async (folder) => {
+    const socket = { path: join(folder, "socket"), tls: /** @type {const} */ (false) };
+    const client = createClient({ socket, disableOfflineQueue: true }).on("error", ignore);
+    return [valkeyStore(await client.connect()), () => client.destroy()];
+  }],
+];
+
+for (const [client, name, connect] of CLIENTS) {
+  describe(`${name} by ${client}`, { skip: whyToSkip(name) }, () => {
+    /** @type {Awaited<ReturnType<typeof startPostgres>>} */
+    let server;
+    /** @type {Store} */
+    let store;
+    /** @type {() => unknown} */
+    let disconnect;
+    before(async () => {
+      server = await (name === "Valkey" ? startValkey() : startPostgres());
+      [store, disconnect] = await connect(server.path);
+    });
+    after(async () => {
+      await disconnect?.();
+      await server?.remove();
+    });
+    const text = async (/** @type {string} */ key) => String(await store.load(key));
+
+    test("one of many claims wins, and only its name swaps it", async () => {
+      const claims = Array.from({ length: 20 }, (_, number) => `claim-${number}`);
+      const holders = await Promise.all(claims.map((claim) => store.claim("race", "", claim)));
+      const [winner] = holders;
+      assert.ok(claims.includes(winner));
+      assert.deepEqual(new Set(holders), new Set([winner]));
+      assert.equal(await store.claim("race", "another", "next"), winner);
+      assert.equal(await store.claim("race", winner, ""), "");
+      assert.equal(await store.claim("race", winner, "next"), "next");
+    });
+
+    test("late saves are refused: of a former holder, and of a lower version", async () => {
+      assert.equal(await store.save("late", "old", 1, Buffer.from("unclaimed")), false);
+      await store.claim("late", "", "old");
+      assert.equal(await store.save("late", "old", 10, Buffer.from("ten")), true);
+      await store.claim("late", "", "old");
+      assert.equal(await store.save("late", "old", 9, Buffer.from("nine")), false);
+      await store.claim("late", "old", "new");
+      assert.equal(await store.save("late", "old", 11, Buffer.from("eleven")), false);
+      assert.equal(await text("late"), "ten");
+      assert.equal(await store.save("late", "new", 1, Buffer.from("one")), true);
+      assert.equal(await text("late"), "one");
+    });
+
+    test("bytes come back as they were", async () => {
+      const key = "caf\u00e9 '{\u{1f600}}";
+      assert.equal(await store.load(key), null);
+      await store.claim(key, "", "claim");
+      assert.equal(await store.load(key), null);
+      const all = Uint8Array.from({ length: 1_000_000 }, (_, index) => index % 256);
+      for (const data of [all, all.subarray(250, 260), new Uint8Array()]) {
+        await store.save(key, "claim", 1, data);
+        assert.deepEqual(await store.load(key), Buffer.from(data));
+      }
+    });
+
+    test("edits outlast an outage, in which the room moves", async (context) => {
+      /** @type {string[]} */
+      const codes = [];
+      const start = async () => {
+        const rooms = await createRooms({
+          store,
+          load: (data) => ({ text: String(data ?? "") }),
+          serialize: (state) => state.text,
+          onError: (error) => void codes.push(error.code),
+          saveSeconds: 0.05,
+        });
+        context.after(() => rooms.close());
+        return rooms;
+      };
+      const [old, next] = [await start(), await start()];
+      const room = await old.open("outage");
+      await server.stop();
+      assert.ok(room.change((state) => (state.text += "kept")));
+      await until("the application to hear of it", () => codes.includes("SaveFailed"));
+      await assert.rejects(next.open("outage"), { code: "LoadFailed" });
+      await assert.rejects(old.close(0.1), { code: "Unsaved", message: /"outage"/ });
+      await server.start();
+      await until("the store to answer", () => text("outage"));
+      await until("the next pod to load", () => next.open("outage"));
+      assert.equal((await next.open("outage")).state.text, "kept");
+      assert.deepEqual(new Set(codes), new Set(["SaveFailed"]));
+    });
+  });
+}
+
+test("what is no client or no name of a table is refused", async () => {
+  const wrong = /** @type {any} */ ({});
+  assert.throws(() => valkeyStore(wrong), { code: "BadOption" });
+  await assert.rejects(postgresStore(wrong, "my rooms"), { code: "BadOption" });
+});
