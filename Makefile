@@ -118,9 +118,11 @@ lint-python: ## ruff and mypy (pip install ruff mypy)
 
 .PHONY: lint-js bench-router
 # npm writes that file last, so an install that was broken off is repeated.
-NPM_TEST = { [ node_modules/.package-lock.json -nt package-lock.json ] || npm ci --ignore-scripts --no-audit --no-fund; } && npm test
+NPM_INSTALL = { [ node_modules/.package-lock.json -nt package-lock.json ] || npm ci --ignore-scripts --no-audit --no-fund; }
+NPM_TEST = $(NPM_INSTALL) && npm test
 lint-js: ## ESLint and tsc (needs Node.js 20 and npm)
-	@if command -v npm >/dev/null; then for folder in examples/yjs e2e/clients/grpc e2e/clients/recipes; do \
+	@if command -v npm >/dev/null; then (cd clients/node && $(NPM_INSTALL) && npm run lint) || exit 1; \
+	for folder in examples/hocuspocus examples/yjs e2e/clients/grpc e2e/clients/recipes; do \
 	(cd $$folder && $(NPM_TEST)) || exit 1; done; \
 	else $(SKIP) "lints and types of JavaScript, because npm is missing"; fi
 
@@ -131,7 +133,12 @@ unit: ## unit, property and simulator tests (SEED=36 for the properties)
 	@# Many tests wait for a socket or a timer, so on two cores four threads are sooner done.
 	RUST_TEST_THREADS=$${RUST_TEST_THREADS:-$$(($$(nproc) + 2))} PROPTEST_RNG_SEED=$(or $(SEED),36) $(CARGO) test --workspace --locked --all-features
 
-clients: ## tests of the clients in Python and Go and of the examples; the conformance suite for all three clients
+.PHONY: test-node
+test-node: ## tests of the Node.js package, with PostgreSQL and Valkey (SEEDS=100 of each case of moves)
+	@if command -v npm >/dev/null; then cd clients/node && $(NPM_INSTALL) && SEEDS=$(or $(SEEDS),100) npm test; \
+	else $(SKIP) "tests of the Node.js package, because npm is missing"; fi
+
+clients: test-node ## tests of the clients in Python, Go and Node.js and of the examples; the conformance suite for all three clients
 	@if command -v python3 >/dev/null; then for folder in clients/python/tests examples/rooms examples/jobs; do \
 	echo "$$folder"; python3 -m unittest discover $$folder || exit 1; done; \
 	else $(SKIP) "tests of the Python client and of the examples, because python3 is missing"; fi
@@ -217,7 +224,7 @@ bench-main: build ## measure detection and cost of agents, about 7 min; with ARG
 bench-apps: build ## measure fail-over where pods own the slots, about 6 min (ARGS as above)
 	@$(WITH_BASE) $(E2E) bench apps $(ARGS)
 
-bench-router: build ## measure the router beside nginx and HAProxy, about 50 min (ARGS as above; BASE=0.3.0 measures the parts cost, instructions, kills, nodes and outages for that version too)
+bench-router: build ## measure the router beside nginx and HAProxy, about 55 min (ARGS as above; BASE=0.3.0 measures the parts cost, instructions, kills, nodes and outages for that version too)
 	@$(WITH_BASE) $(E2E) bench router $(ARGS)
 
 bench-balance: build ## measure the planner in a simulated day of an autoscaler, about 3 min (ARGS as above)

@@ -1,0 +1,95 @@
+// Shared notes: Hocuspocus edits them, and `slotmesh` loads, saves and hands them over.
+import console from "node:console";
+import { readFileSync } from "node:fs";
+import { createServer } from "node:http";
+import process from "node:process";
+import { URL } from "node:url";
+import { Hocuspocus } from "@hocuspocus/server";
+import pg from "pg";
+import { createRooms, postgresStore } from "slotmesh";
+import { WebSocketServer } from "ws";
+import * as Y from "yjs";
+
+const { DATABASE_URL, POD_IP, PORT = "1234" } = process.env;
+const MAX_MESSAGE_BYTES = 8 * 1024 * 1024;
+
+async function connect() {
+  if (DATABASE_URL) {
+    // Without time-outs, a save would hang for minutes on a connection to a dead server.
+    const timeouts = { connectionTimeoutMillis: 5000, query_timeout: 10_000 };
+    const pool = new pg.Pool({ connectionString: DATABASE_URL, ...timeouts });
+    return pool.on("error", (error) => console.error(`PostgreSQL: ${error.message}`));
+  }
+  if (POD_IP) throw new Error("set DATABASE_URL: all pods must share one PostgreSQL");
+  // On a laptop, PostgreSQL runs inside this process.
+  const { PGlite } = await import("@electric-sql/pglite");
+  return new PGlite(".data");
+}
+
+const database = await connect();
+const rooms = await createRooms({
+  store: await postgresStore(database, "notes"),
+  // Each load gets a Hocuspocus of its own, so a note that comes back finds nothing outdated.
+  async load(data, name, changed) {
+    const hocuspocus = new Hocuspocus({
+      async onConnect({ documentName }) {
+        if (documentName !== name) throw new Error("each note needs a WebSocket of its own");
+      },
+    });
+    // This connection keeps Hocuspocus from unloading the document when its editors leave.
+    const document = /** @type {Y.Doc} */ ((await hocuspocus.openDirectConnection(name)).document);
+    if (data) Y.applyUpdate(document, data);
+    document.on("update", changed);
+    return { hocuspocus, document };
+  },
+  serialize: ({ document }) => Y.encodeStateAsUpdate(document),
+  unload: ({ document }) => document.destroy(),
+});
+
+/** @param {string} path */
+const read = (path) => readFileSync(new URL(path, import.meta.url));
+const files = new Map([
+  ["/", { type: "text/html", body: read("page.html") }],
+  ["/page.js", { type: "text/javascript", body: read("dist/page.js") }],
+]);
+const server = createServer((request, response) => {
+  const file = files.get(request.url?.split("?")[0] ?? "");
+  if (file) response.writeHead(200, { "content-type": file.type }).end(file.body);
+  else response.writeHead(404).end();
+});
+
+const sockets = new WebSocketServer({ noServer: true, maxPayload: MAX_MESSAGE_BYTES });
+server.on("upgrade", async (request, socket, head) => {
+  /** @param {string} status */
+  const refuse = (status) => socket.end(`HTTP/1.1 ${status}\r\n\r\n`, () => socket.destroy());
+  socket.on("error", () => socket.destroy());
+  // The router takes the same segment as the key. Check here whether the user may edit the note.
+  const name = /^\/notes\/([\w-]{1,64})$/.exec(request.url ?? "")?.[1];
+  if (!name) return refuse("404 Not Found");
+  const room = await rooms.open(name, request, socket).catch((error) => {
+    if (error.code !== "Left") console.error(error.message);
+  });
+  if (!room) return refuse("503 Service Unavailable");
+  sockets.handleUpgrade(request, socket, head, (webSocket) => {
+    webSocket.on("error", (error) => console.error(`${name}: ${error.message}`));
+    room.state.hocuspocus.handleConnection(webSocket, request);
+    room.onRelease(() => {
+      // A closing WebSocket still delivers messages, and Hocuspocus would apply them.
+      webSocket.removeAllListeners("message");
+      webSocket.close(1012);
+    });
+  });
+});
+
+server.listen(Number(PORT), POD_IP ?? "127.0.0.1", () => {
+  const { port } = /** @type {import("node:net").AddressInfo} */ (server.address());
+  console.log(`listening on http://${POD_IP ?? "127.0.0.1"}:${port}/`);
+});
+
+// Ctrl-C comes twice, from the terminal and from npm, and the second must not cut the saves short.
+await new Promise((resolve) => process.on("SIGTERM", resolve).on("SIGINT", resolve));
+server.close();
+// If notes stay unsaved, this names them, and the process ends with an error.
+await rooms.close();
+await (database instanceof pg.Pool ? database.end() : database.close());
+process.exit();
