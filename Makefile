@@ -224,7 +224,7 @@ bench-main: build ## measure detection and cost of agents, about 7 min; with ARG
 bench-apps: build ## measure fail-over where pods own the slots, about 6 min (ARGS as above)
 	@$(WITH_BASE) $(E2E) bench apps $(ARGS)
 
-bench-router: build ## measure the router beside nginx and HAProxy, about 55 min (ARGS as above; BASE=0.3.0 measures the parts cost, instructions, kills, nodes and outages for that version too)
+bench-router: build ## measure the router beside nginx and HAProxy, about 60 min (ARGS as above; BASE=0.3.0 measures the parts cost, instructions, kills, nodes and outages for that version too)
 	@$(WITH_BASE) $(E2E) bench router $(ARGS)
 
 bench-balance: build ## measure the planner in a simulated day of an autoscaler, about 3 min (ARGS as above)

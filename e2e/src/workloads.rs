@@ -9,6 +9,7 @@ pub mod counters;
 pub mod jobs;
 #[cfg(feature = "tools")]
 pub mod many_clusters;
+pub mod notes;
 #[cfg(feature = "tools")]
 pub mod recipes;
 pub mod rooms;
@@ -27,5 +28,6 @@ use crate::cluster::images::Images;
 pub fn images() -> Images {
     let mut images = valkey::images();
     images.extend(routed::images());
+    images.extend(notes::image());
     images
 }

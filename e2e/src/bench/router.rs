@@ -3,6 +3,7 @@
 mod cost;
 mod failover;
 mod faults;
+mod hand_over;
 mod memory;
 mod proxies;
 mod rooms;
@@ -11,6 +12,7 @@ use anyhow::Result;
 
 use super::fixture::{Death, with_run};
 use super::table::{Part, Table};
+use crate::workloads::notes;
 use crate::workloads::routed::YJS;
 use failover::Operators;
 use proxies::PACKAGES;
@@ -126,6 +128,19 @@ pub(super) const TABLE: Table = Table {
         )
         .rounds(3)
         .prepare(|| Box::pin(PACKAGES.prepare())),
+        Part::new(
+            "hand-over",
+            "accepted edits that moves and deaths lose, with the Node.js package and without \
+             (needs Node.js, PostgreSQL and network namespaces)",
+            10,
+            |report, _| Box::pin(hand_over::measure(report)),
+        )
+        .prepare(|| {
+            Box::pin(async {
+                notes::EXAMPLE.prepare().await?;
+                PACKAGES.prepare().await
+            })
+        }),
     ],
 };
 

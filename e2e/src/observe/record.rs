@@ -137,7 +137,7 @@ impl Record {
         .await
     }
 
-    fn of(cells: &[GossipCell]) -> Result<Self> {
+    pub(crate) fn of(cells: &[GossipCell]) -> Result<Self> {
         let mut record = Self {
             owners: vec![None; SLOTS],
             tokens: vec![None; SLOTS],

@@ -31,6 +31,7 @@ mod from_commit;
 mod gitops;
 mod groups;
 mod hand_edited;
+mod hand_over;
 mod hung_webhook;
 mod install_uninstall;
 mod kept_map;
@@ -123,6 +124,8 @@ const BUSY: &[Scenario] = &[
     ("router_objects", "routers are created, scaled, rolled and removed; a taken name and a missing permission are reported", |s| Box::pin(router_objects::run(s))),
     ("valkey", "Valkey servers follow the slots: rolled, killed, lost with their node, all gone at once", |s| Box::pin(valkey::run(s))),
     ("router_yjs", "editors of 30 documents stay in sync through scale-out, roll-outs, a kill and a lost node", |s| Box::pin(router::yjs(s))),
+    ("hand_over", "200 notes of examples/hocuspocus lose no accepted edit in five kinds of moves", |s| Box::pin(hand_over::moves(s))),
+    ("hand_over_page", "the page of examples/hocuspocus in Chromium, as on a laptop", |s| Box::pin(hand_over::page(s))),
     ("router_grpc", "a stock gRPC client in two cells: streams follow their keys, and no call fails", |s| Box::pin(router::grpc(s))),
     ("router_load", "slots are balanced by the load that routers report", |s| Box::pin(router::load(s))),
     ("valkey_moves", "Valkey with TLS and passwords as documented: keys move, a server dies meanwhile, a target is too small", |s| Box::pin(valkey::moves::run(s))),
@@ -357,6 +360,9 @@ fn run_workers(arguments: &Arguments) -> Result<bool> {
         println!("no packages from npm: {error:#}");
     }
     for (name, ..) in &scenarios {
+        if let Err(error) = runtime.block_on(hand_over::prepare(name)) {
+            println!("no packages for {name}: {error:#}");
+        }
         if let Err(error) = runtime.block_on(recipes::prepare(name)) {
             println!("no packages for {name}: {error:#}");
         }
@@ -452,7 +458,7 @@ fn missing<'a>(name: &str, form: &'a Form) -> Option<&'a str> {
             Some("it needs a client; why each is missing, this run printed at its start")
         }
         ("monitoring", _) if prometheus::program().is_none() => Some(prometheus::MISSING),
-        _ => recipes::missing(name),
+        _ => recipes::missing(name).or_else(|| hand_over::missing(name)),
     }
 }
 

@@ -1,5 +1,6 @@
 // For comparison: the same server without `slotmesh`, with the hooks that Hocuspocus has for a
-// database. It saves every 2 s too, and also when a note's last editor leaves, and on SIGTERM.
+// database. It saves every 2 s too, and on SIGTERM. Unless it is started with --timer-only, it also
+// saves as soon as a note's last editor leaves.
 import { Buffer } from "node:buffer";
 import process from "node:process";
 import { Server } from "@hocuspocus/server";
@@ -14,6 +15,7 @@ await postgresStore(pool, "notes");
 const server = new Server({
   debounce: 2000,
   maxDebounce: 2000,
+  unloadImmediately: !process.argv.includes("--timer-only"),
   async onLoadDocument({ documentName, document }) {
     const { rows } = await pool.query("SELECT data FROM notes WHERE key = $1", [documentName]);
     if (rows[0]) Y.applyUpdate(document, rows[0].data);

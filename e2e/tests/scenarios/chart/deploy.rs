@@ -11,7 +11,8 @@ use super::accepted;
 
 /// With fewer samples than this, some were lost from the folder.
 const SAMPLES_MIN: usize = 5;
-const EXAMPLES: [&str; 4] = [
+const EXAMPLES: [&str; 5] = [
+    "hocuspocus/notes.yaml",
     "jobs/jobs.yaml",
     "rooms/rooms.yaml",
     "streamlit/streamlit.yaml",
