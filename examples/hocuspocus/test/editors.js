@@ -95,7 +95,8 @@ function visit({ name, accepted }, isVisitor, onSynced) {
       },
     });
     function edit() {
-      if (performance.now() > leaveAt) return end(false);
+      // On a busy machine a visit can be over before its first edit.
+      if (performance.now() > leaveAt && editing.has(editor)) return end(false);
       pending = String((edits += 1));
       provider.document.getMap("edits").set(pending, true);
     }
