@@ -82,6 +82,7 @@ fn each_package_has_the_license() {
     for folder in [
         "charts/slotmesh",
         "clients/go",
+        "clients/node",
         "clients/python",
         "clients/rust",
     ] {
