@@ -242,7 +242,14 @@ fn excuse(history: &History, write: &Write, replicated: bool) -> Option<(Excuse,
         faults.any(|timed| hits(timed, server) && is_near(history, timed, server, write))
     };
     let faults = history.faults.iter().enumerate();
-    let mut faults = faults.filter(|(_, timed)| hits(timed, write.server));
+    let mut faults = faults.filter(|(_, timed)| {
+        // A partition has two sides, and the schedule may name the replica's. That side can take
+        // over too, unless the replica's agent is alone there.
+        let is_partition = matches!(&timed.fault, Fault::Partition(nodes) if nodes.len() > 1);
+        let mut replicas = replicas(history, write, timed).into_values();
+        hits(timed, write.server)
+            || (is_partition && !replicated && replicas.any(|replica| hits(timed, replica)))
+    });
     faults.find_map(|(index, fault)| {
         let replicas = replicas(history, write, fault);
         let addresses = || replicas.values().copied();

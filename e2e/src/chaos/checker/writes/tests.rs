@@ -182,6 +182,18 @@ fn a_primary_gathers_unreplicated_writes_while_its_replica_is_cut_off() {
 }
 
 #[test]
+fn a_replica_may_take_over_on_the_named_side_of_a_partition_unless_it_is_alone() {
+    let after = |nodes: &[u8], confirmed| {
+        let cut = [timed(Fault::Partition(nodes.into()))];
+        judged(&[REPLICA], &cut, 101.0, confirmed)
+    };
+    assert_eq!(after(&[REPLICA, OTHER], false), Some(NotReplicated));
+    assert_eq!(after(&[REPLICA, OTHER], true), None);
+    assert_eq!(after(&[REPLICA], false), None);
+    assert_eq!(after(&[OTHER, 4], false), None);
+}
+
+#[test]
 fn a_crash_of_all_copies_excuses_only_what_was_not_on_disk() {
     let both = [timed(Fault::PowerCut(vec![PRIMARY, REPLICA]))];
     assert_eq!(judged(&[REPLICA], &both, 99.0, true), Some(NotOnDisk));
