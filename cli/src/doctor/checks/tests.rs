@@ -598,5 +598,5 @@ fn a_label_that_no_cluster_needs_is_named_with_the_command_that_removes_it() {
     );
     assert!(next.ends_with("-l agents.slotmesh.dev/1234 agents.slotmesh.dev/1234-"));
     facts.only = Some("default".to_owned());
-    assert_eq!(placement::placement(&facts), None);
+    assert_eq!(super::placement::placement(&facts), None);
 }

@@ -75,7 +75,7 @@ impl World {
             if let Some(members) = &mut self.demand.members {
                 members.living = &self.labelled - &silent;
             }
-            self.now += SECOND;
+            self.now = self.now + SECOND;
         }
     }
 

@@ -198,7 +198,7 @@ impl Cluster {
         let is_beside_pods = self.kubernetes.is_beside_pods;
         let rng = &mut self.labelling.rng;
         match rng.random_range(0..8) {
-            0 | 1 | 2 if !is_beside_pods => Some((Incident::SetBesidePods(true), None)),
+            0..=2 if !is_beside_pods => Some((Incident::SetBesidePods(true), None)),
             0 => Some((Incident::SetBesidePods(false), None)),
             3 => {
                 let nodes = (0..self.kubernetes.nodes.len()).filter(|_| rng.random());
