@@ -31,7 +31,7 @@ spec:
       labels: {app: visits}
     spec:
       # How long a session may go on after its pod was deleted. The pod ends sooner if its sessions do.
-      terminationGracePeriodSeconds: 900
+      terminationGracePeriodSeconds: 1200
       securityContext: {runAsNonRoot: true, runAsUser: 65532, seccompProfile: {type: RuntimeDefault}}
       containers:
         - name: visits
@@ -45,7 +45,7 @@ spec:
           readinessProbe: {tcpSocket: {port: 1234}, periodSeconds: 2}
           lifecycle:
             # Holds SIGTERM back until the pod has no slots. The request can also be made by curl -fsL or wget. In an
-            # image without any HTTP client, use `sleep: {seconds: 895}`, which always takes that long. The tries
+            # image without any HTTP client, use `sleep: {seconds: 1195}`, which always takes that long. The tries
             # are limited so that the pod ends soon if the agents were deleted.
             preStop:
               exec:
