@@ -88,10 +88,11 @@ class Copy {
       this.failure = roomError("LoadFailed", text, { key: this.key, cause });
     }
     const isClaimed = this.phase !== "claiming";
+    let unloaded;
     if (this.phase === "open") {
       if (this.#isUnwanted) this.release();
       await this.#keepSaved();
-      this.#guard(() => options.unload?.(this.state));
+      unloaded = this.guard(() => options.unload?.(this.state));
     }
     this.#enter("released");
     try {
@@ -99,6 +100,8 @@ class Copy {
     } catch {
       // Nothing is lost if the claim stays: the next pod asks, and hears that it is free.
     }
+    // Other pods need not wait for this. The next load here must, and so must `close`.
+    await unloaded;
     forget();
     this.#enter("gone");
   }
@@ -125,7 +128,7 @@ class Copy {
    * @returns {() => void} Ends the use.
    */
   join(listeners) {
-    const use = () => listeners.forEach((listener) => this.#guard(listener));
+    const use = () => listeners.forEach((listener) => this.guard(listener));
     this.#uses.add(use);
     return () => {
       if (!this.#uses.delete(use) || this.#uses.size > 0) return;
@@ -160,6 +163,19 @@ class Copy {
     if (this.phase === "open" && (this.#uses.size === 0 || token > this.token)) this.release();
     if (this.phase === "saving") await this.sleep(ANSWER_MILLISECONDS);
     return this.phase === "released" || this.phase === "gone";
+  }
+
+  /**
+   * A callback that throws must not prevent a save, and one that rejects must not end the process.
+   * @param {() => unknown} callback
+   */
+  async guard(callback) {
+    try {
+      await callback();
+    } catch (cause) {
+      const text = "`onRelease` or `unload` has thrown";
+      this.#pod.report(roomError("CallbackFailed", text, { key: this.key, cause }));
+    }
   }
 
   /** Ends in the phase `loading`, unless nobody wants the key any more. */
@@ -272,16 +288,6 @@ class Copy {
     if (typeof data === "string") return Buffer.from(data);
     if (data instanceof Uint8Array) return data;
     throw new TypeError("`serialize` must return a string or a Uint8Array, and not be async");
-  }
-
-  /** A callback that throws must not prevent a save. @param {() => unknown} callback */
-  #guard(callback) {
-    try {
-      callback();
-    } catch (cause) {
-      const text = "`onRelease` or `unload` has thrown";
-      this.#pod.report(roomError("CallbackFailed", text, { key: this.key, cause }));
-    }
   }
 
   /** @param {Copy<State>["phase"]} phase */

@@ -31,9 +31,9 @@ async function startRooms(options, system) {
   let isClosed = false;
 
   /** @param {RoomError} error */
-  function report(error) {
+  async function report(error) {
     try {
-      if (options.onError) options.onError(error);
+      if (options.onError) await options.onError(error);
       else console.error(`slotmesh: ${error.code}: ${error.message}`);
     } catch (thrown) {
       console.error("slotmesh: `onError` has thrown", thrown, "for", error);
@@ -164,7 +164,7 @@ function use(copy, connection) {
     },
     onRelease(listener) {
       if (copy.phase === "open") listeners.push(listener);
-      else listener();
+      else void copy.guard(listener);
     },
     leave,
   };

@@ -16,9 +16,12 @@ export interface Options<State> {
   load(data: Uint8Array | null, key: string, changed: () => void): State | Promise<State>;
   /** What to save. A string is stored as UTF-8. It must not be async. */
   serialize(state: NoInfer<State>): Uint8Array | string;
-  /** Frees what `load` has made, after the last save. */
-  unload?(state: NoInfer<State>): void;
-  /** Hears of all that goes wrong in the background. By default `console.error`. */
+  /**
+   * Frees what `load` has made, after the last save, but not after a `load` that has thrown. If it
+   * is async, `close` and this process's next load of the key wait for it. Other pods do not.
+   */
+  unload?(state: NoInfer<State>): unknown;
+  /** Hears of all that fails in the background, and is not awaited. By default `console.error`. */
   onError?(error: RoomError): void;
   /** Time between two saves of a room that has changed. By default 2. */
   saveSeconds?: number;
@@ -56,7 +59,7 @@ export interface Room<State> {
    * if the room is being released or this use has ended: the edit is then not accepted.
    */
   change(edit: (state: State) => void): boolean;
-  /** Calls `listener` before the last save. Close the client's connection there. */
+  /** Calls `listener` before the last save, and does not await it. Close the connection there. */
   onRelease(listener: () => void): void;
   /** Ends this use. */
   leave(): void;

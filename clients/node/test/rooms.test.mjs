@@ -1,7 +1,8 @@
 // The package with real sockets, clocks and processes, over PostgreSQL.
 import assert from "node:assert/strict";
 import { spawn } from "node:child_process";
-import { once } from "node:events";
+import console from "node:console";
+import { EventEmitter, once } from "node:events";
 import { createServer } from "node:http";
 import { connect } from "node:net";
 import { join } from "node:path";
@@ -9,6 +10,7 @@ import { performance } from "node:perf_hooks";
 import process from "node:process";
 import { PassThrough } from "node:stream";
 import { after, before, describe, test } from "node:test";
+import { setTimeout } from "node:timers/promises";
 import pg from "pg";
 import { createRooms, postgresStore } from "slotmesh";
 import { startPostgres, until, whyToSkip } from "./servers.mjs";
@@ -98,6 +100,36 @@ describe("rooms", { skip: whyToSkip("PostgreSQL"), concurrency: true }, () => {
     assert.deepEqual(moved.state, ["accepted"]);
     assert.deepEqual(events, ["release", "unload", "at once"]);
     assert.deepEqual([old.codes, next.codes], [["CallbackFailed"], []]);
+  });
+
+  test("async callbacks that fail end neither the process nor the save", async (context) => {
+    const logged = context.mock.method(console, "error", () => {});
+    const fail = async () => assert.fail("a callback that rejects");
+    const pod = await startPod(context, { unload: fail, onError: fail });
+    const room = await pod.open("rejected");
+    room.change((words) => words.push("kept"));
+    room.onRelease(fail);
+    await pod.close();
+    room.onRelease(fail);
+    await until("three reports", () => logged.mock.callCount() === 3);
+    assert.equal(String(await store.load("rejected")), "kept");
+  });
+
+  test("an async unload holds up this process, and no other", async (context) => {
+    const gate = new EventEmitter();
+    const finished = once(gate, "finish");
+    let loads = 0;
+    const old = await startPod(context, { load: () => [`${++loads}`], unload: () => finished });
+    const next = await startPod(context);
+    await old.open("unloading", routed(1));
+    await next.open("unloading", routed(2));
+    const back = assert.rejects(old.open("unloading", routed(3)), { code: "Closed" });
+    await setTimeout(300);
+    const closed = old.close();
+    const first = await Promise.race([closed, setTimeout(300, "waits")]);
+    gate.emit("finish");
+    await Promise.all([back, closed]);
+    assert.deepEqual([first, loads], ["waits", 1]);
   });
 
   test("a room with users stays where it is without a higher token", async (context) => {
