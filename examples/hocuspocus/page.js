@@ -1,6 +1,8 @@
 // Binds the page's text area to a note. `npm run build` bundles it with the stock client.
 import { HocuspocusProvider, HocuspocusProviderWebsocket } from "@hocuspocus/provider";
 
+const MESSAGE_TOO_BIG = 1009;
+
 const { document, location, URLSearchParams } = globalThis;
 const field = /** @type {HTMLInputElement} */ (document.querySelector("input"));
 const area = /** @type {HTMLTextAreaElement} */ (document.querySelector("textarea"));
@@ -8,7 +10,7 @@ const status = /** @type {HTMLOutputElement} */ (document.querySelector("output"
 
 const name = new URLSearchParams(location.search).get("note") ?? "welcome";
 field.value = name;
-const websocketProvider = new HocuspocusProviderWebsocket({
+export const websocketProvider = new HocuspocusProviderWebsocket({
   // The name is in the URL too, because the router does not read messages.
   url: `${location.origin.replace("http", "ws")}/notes/${encodeURIComponent(name)}`,
   // After a move it would otherwise wait for a second.
@@ -16,14 +18,21 @@ const websocketProvider = new HocuspocusProviderWebsocket({
   minDelay: 100,
   autoConnect: field.validity.valid,
 });
-const provider = new HocuspocusProvider({
+export const provider = new HocuspocusProvider({
   name,
   websocketProvider,
   onSynced() {
     area.disabled = false;
     status.value = "connected";
   },
-  onDisconnect: () => (status.value = "connecting"),
+  onDisconnect({ event }) {
+    status.value = "connecting";
+    if (event.code !== MESSAGE_TOO_BIG) return;
+    // The client would send the same edit again for ever, and no later one could be applied.
+    websocketProvider.disconnect();
+    area.readOnly = true;
+    status.value = "not saved, because the edit is too large: copy your text, and reload";
+  },
 });
 provider.attach();
 if (!field.reportValidity()) status.value = "choose another name";

@@ -17,8 +17,15 @@ async function connect() {
   if (DATABASE_URL) {
     // Without time-outs, a save would hang for minutes on a connection to a dead server.
     const timeouts = { connectionTimeoutMillis: 5000, query_timeout: 10_000 };
-    const pool = new pg.Pool({ connectionString: DATABASE_URL, ...timeouts });
-    return pool.on("error", (error) => console.error(`PostgreSQL: ${error.message}`));
+    /** @param {Error} error */
+    const log = (error) => console.error(`PostgreSQL: ${error.message}`);
+    return new pg.Pool({
+      connectionString: DATABASE_URL,
+      ...timeouts,
+      // Otherwise a query that has timed out here keeps its connection there, and while a lock
+      // lasts, the retries use up all connections. PgBouncer would refuse `statement_timeout`.
+      onConnect: (client) => client.query("SET client_connection_check_interval = 1000").catch(log),
+    }).on("error", log);
   }
   if (POD_IP) throw new Error("set DATABASE_URL: all pods must share one PostgreSQL");
   // On a laptop, PostgreSQL runs inside this process.
@@ -35,11 +42,24 @@ const rooms = await createRooms({
       async onConnect({ documentName }) {
         if (documentName !== name) throw new Error("each note needs a WebSocket of its own");
       },
+      // Hocuspocus drops an editor that answers no ping, but leaves its socket open, and that
+      // would keep the note in memory.
+      onDisconnect: async ({ context }) => context?.webSocket?.close(),
     });
     // This connection keeps Hocuspocus from unloading the document when its editors leave.
     const document = /** @type {Y.Doc} */ ((await hocuspocus.openDirectConnection(name)).document);
-    if (data) Y.applyUpdate(document, data);
+    try {
+      if (data) Y.applyUpdate(document, data);
+    } catch (error) {
+      // Its timer would keep it in memory, once for each try of each client.
+      document.destroy();
+      throw error;
+    }
     document.on("update", changed);
+    // An edit that comes before one that it builds on is confirmed too, but is no `update` yet.
+    document.on("afterTransaction", () => {
+      if (document.store.pendingStructs || document.store.pendingDs) changed();
+    });
     return { hocuspocus, document };
   },
   serialize: ({ document }) => Y.encodeStateAsUpdate(document),
@@ -58,21 +78,33 @@ const server = createServer((request, response) => {
   else response.writeHead(404).end();
 });
 
+/** The segment of /notes/NAME that the router takes as the key. @param {string} url */
+function noteName(url) {
+  const [folder, name, ...rest] = url.split("?")[0].split("/").filter(Boolean);
+  try {
+    return folder === "notes" && name && rest.length === 0 ? decodeURIComponent(name) : undefined;
+  } catch {
+    return undefined;
+  }
+}
+
 const sockets = new WebSocketServer({ noServer: true, maxPayload: MAX_MESSAGE_BYTES });
 server.on("upgrade", async (request, socket, head) => {
   /** @param {string} status */
   const refuse = (status) => socket.end(`HTTP/1.1 ${status}\r\n\r\n`, () => socket.destroy());
   socket.on("error", () => socket.destroy());
-  // The router takes the same segment as the key. Check here whether the user may edit the note.
-  const name = /^\/notes\/([\w-]{1,64})$/.exec(request.url ?? "")?.[1];
+  // Check here whether the user may edit the note.
+  const name = noteName(request.url ?? "");
   if (!name) return refuse("404 Not Found");
   const room = await rooms.open(name, request, socket).catch((error) => {
+    if (error.code === "BadKey") return void refuse("400 Bad Request");
     if (error.code !== "Left") console.error(error.message);
+    refuse("503 Service Unavailable");
   });
-  if (!room) return refuse("503 Service Unavailable");
+  if (!room) return;
   sockets.handleUpgrade(request, socket, head, (webSocket) => {
-    webSocket.on("error", (error) => console.error(`${name}: ${error.message}`));
-    room.state.hocuspocus.handleConnection(webSocket, request);
+    webSocket.on("error", (error) => console.error(`${JSON.stringify(name)}: ${error.message}`));
+    room.state.hocuspocus.handleConnection(webSocket, request, { webSocket });
     room.onRelease(() => {
       // A closing WebSocket still delivers messages, and Hocuspocus would apply them.
       webSocket.removeAllListeners("message");
