@@ -13,8 +13,9 @@ use crate::WaitingSlots;
 pub struct Inheritance {
     pub quarantines: Vec<QuarantinedSlots>,
     pub waiting_slots: Vec<WaitingSlots>,
-    /// Slots were waiting for a disk, with no end in sight.
-    pub has_hold_without_end: bool,
+    /// Slots were waiting for disks, and none of these waits had an end in sight. If only some had
+    /// none, the reason was not that no pod could take their slots.
+    pub are_holds_without_end: bool,
 }
 
 /// Slots that may kill their owner, and so go to one pod only.

@@ -180,7 +180,7 @@ impl Stages {
         self.slots_in_use.departures.inherited = deadlines.collect();
         // They are reported on until the first round, which a paused cluster does not get.
         self.slots_in_use.waiting = inheritance.waiting_slots;
-        self.copies.hold_clock.lacked_taker = inheritance.has_hold_without_end;
+        self.copies.hold_clock.lacked_taker = inheritance.are_holds_without_end;
     }
 
     /// Updates the state from a map that this planner has recorded.

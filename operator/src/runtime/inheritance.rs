@@ -36,10 +36,11 @@ pub(super) fn of(status: &GossipClusterStatus, inventory: &Inventory) -> Inherit
         },
         until: pod.until.as_ref().map(|until| clock.instant(until.0)),
     });
-    let mut awaited = status.held_slots.iter().flat_map(|held| &held.pods);
+    let awaited = status.held_slots.iter().flat_map(|held| &held.pods);
+    let mut holds = awaited.filter(|pod| pod.slots > 0).peekable();
     Inheritance {
         quarantines: status.quarantines.iter().filter_map(quarantined).collect(),
         waiting_slots: waiting.collect(),
-        has_hold_without_end: awaited.any(|pod| pod.slots > 0 && pod.until.is_none()),
+        are_holds_without_end: holds.peek().is_some() && holds.all(|pod| pod.until.is_none()),
     }
 }

@@ -138,6 +138,10 @@ impl Sessions {
         in_use.map(|(slot, _)| *slot).collect()
     }
 
+    pub(super) fn has_router_since(&self, since: Instant) -> bool {
+        self.routers.values().any(|router| router.started <= since)
+    }
+
     /// Sends a request to any router that serves.
     fn request(&mut self, now: Instant, slot: Slot) -> Option<(&Router, Routed)> {
         let serving = self

@@ -47,11 +47,11 @@ impl Cluster {
         if report.cells.is_empty() {
             return;
         }
-        let mut held = report.held.iter();
+        let mut holds = report.held.iter().filter(|held| held.slots > 0).peekable();
         self.waits.status = Inheritance {
             quarantines: report.quarantines.clone(),
             waiting_slots: report.waiting_slots.clone(),
-            has_hold_without_end: held.any(|held| held.slots > 0 && held.until.is_none()),
+            are_holds_without_end: holds.peek().is_some() && holds.all(|held| held.until.is_none()),
         };
         self.trace.counts.changes_in_waits += u64::from(has_waits(&report));
         // An earlier leader may just have given the slots away, which ends their quarantine.
@@ -105,7 +105,10 @@ impl Cluster {
         self.check_deadlines(&change, &report)?;
         self.check_holds(&change, &report)?;
         let are_routers_heard = self.sessions.unreported_at < Some(change.at - 12 * CAUGHT_UP);
-        let was_known = change.report.unknown_use.is_none() && are_routers_heard;
+        // Only a router that has outlived the former leader can pass on what that one knew.
+        let was_known = change.report.unknown_use.is_none()
+            && are_routers_heard
+            && self.sessions.has_router_since(change.at - CAUGHT_UP);
         Rule::NothingIsForgotten.demands(!was_known || report.unknown_use.is_none(), || {
             format!("the use of slots is unknown: {:?}", report.unknown_use)
         })

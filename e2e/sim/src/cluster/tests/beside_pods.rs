@@ -102,3 +102,12 @@ fn labels_that_somebody_removes_come_back_and_no_slot_moves() {
     }
     cluster.settle().unwrap();
 }
+
+/// In these lives the leader changes while one disk waits for an agent, and others for their pods.
+#[test]
+fn a_disk_that_waits_for_its_agent_prolongs_no_other_wait() {
+    for seed in [4721, 5613, 5959] {
+        let life = live(Setup::random(seed).beside_pods(), false);
+        assert_eq!(life.violation, None, "seed {seed}");
+    }
+}
