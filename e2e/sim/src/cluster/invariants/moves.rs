@@ -1,6 +1,7 @@
 //! Compares what maps say about moves with who really had each slot.
 
 use slotmesh_map::identity::Uid;
+use slotmesh_map::limits::MOVES_MAX;
 use slotmesh_map::map::{Map, MoveReason, WIRE_VERSION_WITH_TRANSFERS};
 use slotmesh_map::slot::SlotSet;
 
@@ -20,10 +21,12 @@ pub(super) fn check(
         .members
         .iter()
         .all(|member| member.incarnation == map.epoch);
+    let is_full = map.moves.len() >= MOVES_MAX;
     let unexplained = moved.difference(&map.moves.iter().map(|recent| &recent.slots).collect());
     rule.demands(
         unexplained.is_empty()
             || is_first
+            || is_full
             || map.protocol.wire_version < WIRE_VERSION_WITH_TRANSFERS,
         || format!("{cell} does not say why {unexplained} moved"),
     )?;

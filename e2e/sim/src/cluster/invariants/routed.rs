@@ -20,6 +20,8 @@ use crate::cluster::{Cluster, Defect, Link};
 const LEARNING: Duration = Duration::from_secs(45);
 /// The same for an operator that is not hindered.
 const WATCHING: Duration = Duration::from_secs(1);
+/// An operator gives a pod its first slots when it has watched it for this time at most.
+const FIRST_LOOK: Duration = Duration::from_secs(3);
 /// Slots leave a pod this long before its grace period ends.
 const BEFORE_KILL: Duration = Duration::from_secs(5);
 
@@ -223,9 +225,13 @@ impl Cluster {
                 let gained = slots.difference(&owned_before(owner.uid));
                 let gains = !gained.intersection(&planned).is_empty();
                 let pod = self.kubernetes.pods.get(&owner.uid);
-                // A pod without any slot may be one that the plan had to leave out.
-                let could_gain = !gained.is_empty() && pod.is_some()
-                    || pod.is_some_and(|pod| self.has_long_been_well(pod) && pod.ends_at.is_none());
+                // A pod without any slot may be one that the plan had to leave out. An operator
+                // watches it for a moment first, which it cannot do while it is hindered.
+                let is_known =
+                    !slots.is_empty() || self.now >= self.ledger.hindered_at + FIRST_LOOK;
+                let stays_well = |pod: &Pod| self.has_long_been_well(pod) && pod.ends_at.is_none();
+                let could_gain =
+                    !gained.is_empty() && pod.is_some() || is_known && pod.is_some_and(stays_well);
                 // A pod with slots in quarantine gets no others.
                 if could_gain && owner.slots.intersection(&quarantined).is_empty() {
                     takers.push((owner, u32::from(slots.intersection(in_use).len()), gains));

@@ -101,9 +101,15 @@ impl Cluster {
     fn check_plan(&mut self, operator: &Operator, writes: &[RecordWrite]) -> Result<(), Violation> {
         let known = operator.driver.planner().maps();
         let known: Vec<&Map> = known.map(AsRef::as_ref).collect();
+        // A plan cannot count on a parking that the routers have not answered yet.
+        let is_parking = matches!(
+            &operator.poll,
+            Some((_, Message::PollEnded(poll, _))) if poll.parking.is_some()
+        );
+        let parked = operator.parked.as_ref().filter(|_| !is_parking);
         for RecordWrite { write, .. } in writes {
             if self.setup.routed {
-                self.check_decision(&known, write, operator.parked.as_ref())?;
+                self.check_decision(&known, write, parked)?;
             }
             if self.setup.store.is_some() {
                 self.check_copies(&known, write)?;
