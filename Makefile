@@ -121,8 +121,9 @@ lint-python: ## ruff and mypy (pip install ruff mypy)
 NPM_INSTALL = { [ node_modules/.package-lock.json -nt package-lock.json ] || npm ci --ignore-scripts --no-audit --no-fund; }
 NPM_TEST = $(NPM_INSTALL) && npm test
 lint-js: ## ESLint and tsc (needs Node.js 20 and npm)
-	@if command -v npm >/dev/null; then (cd clients/node && $(NPM_INSTALL) && npm run lint) || exit 1; \
-	for folder in examples/hocuspocus examples/yjs e2e/clients/grpc e2e/clients/recipes; do \
+	@if command -v npm >/dev/null; then for folder in clients/node examples/hocuspocus; do \
+	(cd $$folder && $(NPM_INSTALL) && npm run lint) || exit 1; done; \
+	for folder in examples/yjs e2e/clients/grpc e2e/clients/recipes; do \
 	(cd $$folder && $(NPM_TEST)) || exit 1; done; \
 	else $(SKIP) "lints and types of JavaScript, because npm is missing"; fi
 
@@ -134,8 +135,9 @@ unit: ## unit, property and simulator tests (SEED=36 for the properties)
 	RUST_TEST_THREADS=$${RUST_TEST_THREADS:-$$(($$(nproc) + 2))} PROPTEST_RNG_SEED=$(or $(SEED),36) $(CARGO) test --workspace --locked --all-features
 
 .PHONY: test-node
-test-node: ## tests of the Node.js package, with PostgreSQL and Valkey (SEEDS=100 of each case of moves)
-	@if command -v npm >/dev/null; then cd clients/node && $(NPM_INSTALL) && SEEDS=$(or $(SEEDS),100) npm test; \
+test-node: ## tests of the Node.js package and its example, with PostgreSQL and Valkey (SEEDS=100 of each case of moves)
+	@if command -v npm >/dev/null; then cd clients/node && $(NPM_INSTALL) && SEEDS=$(or $(SEEDS),100) npm test && \
+	cd ../../examples/hocuspocus && $(NPM_TEST); \
 	else $(SKIP) "tests of the Node.js package, because npm is missing"; fi
 
 clients: test-node ## tests of the clients in Python, Go and Node.js and of the examples; the conformance suite for all three clients
@@ -239,6 +241,12 @@ bench-ownership: build ## measure how long no pod acts for a slot in mode Exclus
 
 bench-operator: build ## measure the operator on Kubernetes, about 12 min (ARGS as above; BASE=0.3.0 measures the part clusters for that version too)
 	@$(WITH_BASE) $(E2E) bench operator $(ARGS)
+
+.PHONY: bench-scale
+bench-scale: ## measure 1,000 real agents, and small cells beside large ones, about 35 min (10 GiB; ARGS as above)
+	@$(CARGO) build --release --locked $(PROGRAMS) -p slotmesh-sim --features slotmesh-sim/records $(SCALE_PROGRAMS)
+	@$(E2E) bench scale $(ARGS)
+SCALE_PROGRAMS = $(addprefix --bin ,slotmesh-agent slotmesh-router slotmesh-operator slotmesh-e2e cell-sizes)
 
 # With ARGS the live parts that they name, else the simulated ones as well. Both run whatever the other misses, and the
 # last failure is the exit code.

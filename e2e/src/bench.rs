@@ -15,10 +15,13 @@ mod go;
 mod mesh;
 mod nodes;
 mod operator;
+mod outage;
 mod ownership;
 mod packet_loss;
 mod resources;
 mod router;
+mod scale;
+mod simulated;
 mod table;
 mod valkey;
 
@@ -29,7 +32,7 @@ use clap::{ArgMatches, Command, FromArgMatches, Subcommand};
 pub use busy_threads::BusyThreads;
 use table::{Options, Table};
 
-const TABLES: [Table; 9] = [
+const TABLES: [Table; 10] = [
     basics::TABLE,
     apps::TABLE,
     router::TABLE,
@@ -37,6 +40,7 @@ const TABLES: [Table; 9] = [
     valkey::TABLE,
     ownership::TABLE,
     operator::TABLE,
+    scale::TABLE,
     mesh::TABLE,
     nodes::TABLE,
 ];

@@ -18,7 +18,7 @@ mod losses;
 mod mesh;
 mod missing_pods;
 pub(crate) mod packet_loss;
-pub(crate) mod record;
+pub mod record;
 mod renewals;
 mod report;
 mod store;

@@ -18,6 +18,7 @@ mod incidents;
 mod invariants;
 mod kubernetes;
 mod labelling;
+pub mod large;
 mod life;
 mod load;
 mod modelled;

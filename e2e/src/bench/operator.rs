@@ -5,6 +5,7 @@ mod idle;
 mod placement;
 
 use super::table::{Part, Table};
+pub(super) use idle::at_rest;
 
 pub(super) const TABLE: Table = Table {
     name: "operator",

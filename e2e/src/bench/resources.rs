@@ -3,6 +3,7 @@
 use std::fs;
 
 use anyhow::{Context, Result, ensure};
+use nix::sys::resource::{Resource, getrlimit, setrlimit};
 use tokio::time::Instant;
 
 /// Ticks per second in /proc: the same on every Linux that Rust supports, whatever the kernel's
@@ -16,15 +17,19 @@ pub(super) struct Usage {
     pid: u32,
     pub(super) cpu_seconds: f64,
     pub(super) resident_mib: f64,
+    /// The most that has ever been resident.
+    pub(super) peak_mib: f64,
 }
 
 impl Usage {
     pub(super) fn of(pid: u32) -> Result<Self> {
+        let status = read(pid, "status")?;
         Ok(Self {
             at: Instant::now(),
             pid,
             cpu_seconds: cpu_seconds(&read(pid, "stat")?)?,
-            resident_mib: resident_mib(&read(pid, "status")?)?,
+            resident_mib: mib(&status, "VmRSS:")?,
+            peak_mib: mib(&status, "VmHWM:")?,
         })
     }
 
@@ -41,6 +46,13 @@ impl Usage {
         let used = self.cpu_seconds - before.cpu_seconds;
         Ok(used / self.seconds_since(before) * 100.0)
     }
+}
+
+/// Raises the limit of open files as far as this user may, also for children. Returns it.
+pub(super) fn allow_all_files() -> Result<u64> {
+    let (_, files) = getrlimit(Resource::RLIMIT_NOFILE)?;
+    setrlimit(Resource::RLIMIT_NOFILE, files, files)?;
+    Ok(files)
 }
 
 fn read(pid: u32, file: &str) -> Result<String> {
@@ -64,12 +76,14 @@ fn cpu_seconds(stat: &str) -> Result<f64> {
     Ok(ticks.iter().sum::<f64>() / TICKS_PER_SECOND)
 }
 
-/// VmRSS of /proc/PID/status. It includes the pages of the binary, which all agents of a machine
+/// A field of /proc/PID/status. It includes the pages of the binary, which all agents of a machine
 /// share.
-fn resident_mib(status: &str) -> Result<f64> {
-    let line = status.lines().find_map(|line| line.strip_prefix("VmRSS:"));
+fn mib(status: &str, field: &str) -> Result<f64> {
+    let line = status.lines().find_map(|line| line.strip_prefix(field));
     let number = line.and_then(|line| line.split_whitespace().next());
-    let kib: f64 = number.context("no VmRSS in /proc/PID/status")?.parse()?;
+    let kib: f64 = number
+        .with_context(|| format!("no {field} in /proc/PID/status"))?
+        .parse()?;
     Ok(kib / 1024.0)
 }
 
@@ -82,15 +96,15 @@ mod tests {
         let stat = "42 (a) b) S 1 42 42 0 -1 4194560 100 0 0 0 130 20 700 50 20 0 1 0 5 6 7";
         assert!((cpu_seconds(stat).unwrap() - 1.5).abs() < 1e-9);
         let status = "Name:\ta\nVmHWM:\t 9999 kB\nVmRSS:\t   14336 kB\n";
-        assert!((resident_mib(status).unwrap() - 14.0).abs() < 1e-9);
+        assert!((mib(status, "VmRSS:").unwrap() - 14.0).abs() < 1e-9);
         assert!(cpu_seconds("42").is_err());
-        assert!(resident_mib("").is_err());
+        assert!(mib("", "VmRSS:").is_err());
     }
 
     #[test]
     fn our_own_entry_is_readable() {
         let pid = std::process::id();
         assert!(cpu_seconds(&read(pid, "stat").unwrap()).is_ok());
-        assert!(resident_mib(&read(pid, "status").unwrap()).unwrap() > 0.0);
+        assert!(Usage::of(pid).unwrap().resident_mib > 0.0);
     }
 }

@@ -11,10 +11,10 @@ mod rooms;
 use anyhow::Result;
 
 use super::fixture::{Death, with_run};
+use super::outage::Operators;
 use super::table::{Part, Table};
 use crate::workloads::notes;
 use crate::workloads::routed::YJS;
-use failover::Operators;
 use proxies::PACKAGES;
 
 const DEATHS_IN_OUTAGES: [(Death, Operators); 5] = [

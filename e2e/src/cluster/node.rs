@@ -36,7 +36,7 @@ use kube::api::DeleteParams;
 use kube::runtime::{WatchStreamExt, watcher};
 use kube::{Api, Client, ResourceExt};
 use parking_lot::Mutex;
-use tokio::sync::watch;
+use tokio::sync::{Notify, watch};
 use tokio::task::{JoinHandle, JoinSet};
 
 use crate::cluster::control_plane::ControlPlane;
@@ -127,6 +127,8 @@ pub(crate) struct Host {
     /// An administrator's client, for objects that a node may not read.
     pub(crate) admin: Client,
     is_quiet: bool,
+    /// Makes the pods refresh their volumes before their time.
+    refresh: Notify,
     // None on loopback.
     namespace: Option<Namespace>,
     log_server: logs::Server,
@@ -180,6 +182,13 @@ impl Nodes {
     #[must_use]
     pub fn names(&self) -> &[String] {
         &self.names
+    }
+
+    /// Brings the volumes of all pods up to date now, which quiet nodes seldom do by themselves.
+    pub fn refresh_volumes(&self) {
+        for machine in self.machines.values() {
+            machine.host.refresh.notify_waiters();
+        }
     }
 
     /// Ends their pods and deletes the Nodes from the API.
@@ -285,6 +294,7 @@ impl Host {
             admin: plane.client(),
             log_server: logs::Server::new(plane.certificates(), node, address)?,
             is_quiet: options.quiet_in_zone.is_some(),
+            refresh: Notify::new(),
             namespace,
             reachable,
             boots: AtomicU32::new(0),

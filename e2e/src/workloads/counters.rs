@@ -31,19 +31,12 @@ pub struct Counters {
 impl Counters {
     /// Applies the workload, waits until its pods own slots, and returns the routers' addresses.
     pub async fn apply(&self, test_cluster: &TestCluster) -> Result<[SocketAddr; 2]> {
-        let Workload(name) = self.workload;
         let deployment = self.deployment().to_string();
         let plane = &test_cluster.plane;
         plane
             .kubectl_with_input(&["apply", "-f", "-"], &deployment)
             .await?;
-        let spec = json!({
-            "owners": {"selector": {"matchLabels": {"app": name}}, "port": PORT},
-            "router": {"key": {"path": true}},
-        });
-        test_cluster
-            .apply_cluster(name, &merged(spec, &self.spec))
-            .await?;
+        self.apply_cluster(test_cluster).await?;
         self.workload.serving(test_cluster, PODS).await?;
         match self.workload.routers(&plane.client()).await?.as_slice() {
             [first, second] => Ok([first.address, second.address]),
@@ -51,7 +44,18 @@ impl Counters {
         }
     }
 
-    fn deployment(&self) -> Value {
+    pub(crate) async fn apply_cluster(&self, test_cluster: &TestCluster) -> Result<()> {
+        let Workload(name) = self.workload;
+        let spec = json!({
+            "owners": {"selector": {"matchLabels": {"app": name}}, "port": PORT},
+            "router": {"key": {"path": true}},
+        });
+        test_cluster
+            .apply_cluster(name, &merged(spec, &self.spec))
+            .await
+    }
+
+    pub(crate) fn deployment(&self) -> Value {
         let Workload(name) = self.workload;
         let field =
             |name, path| json!({"name": name, "valueFrom": {"fieldRef": {"fieldPath": path}}});

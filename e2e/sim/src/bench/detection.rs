@@ -11,10 +11,10 @@ use super::{Bench, NETWORK, NEVER, outcomes, percentile};
 const MAPS_MAX: usize = 3;
 
 pub(super) fn crash(bench: &mut Bench) -> Result<()> {
-    for n in bench.sizes(&[10, 100, 1000, 5000]) {
+    for n in bench.sizes(&[10, 100, 250, 1000, 5000]) {
         let seeds = match n {
             10 | 100 => bench.seeds(100, 10),
-            1000 => bench.seeds(20, 2),
+            250 | 1000 => bench.seeds(20, 2),
             _ => bench.seeds(3, 1),
         };
         let case = format!("one of {n} crashes");

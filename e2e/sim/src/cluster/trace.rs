@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 use std::fmt::Write as _;
+use std::sync::Arc;
 use std::time::Duration;
 
 use slotmesh_map::map::{Map, Member};
@@ -110,6 +111,8 @@ pub(super) struct Trace {
     /// A benchmark's clock. Nothing in the run depends on it.
     pub(super) clock: Option<fn() -> Duration>,
     pub(super) plan_times: Vec<Duration>,
+    /// The maps that were stored, if a benchmark asks for them.
+    pub(super) stored: Option<Vec<Arc<Map>>>,
     lost_nodes: BTreeSet<usize>,
     status: String,
 }
@@ -210,6 +213,9 @@ impl Trace {
             self.counts.splits += u64::from(map.delegation.len() > 1);
             self.counts.merges += u64::from(map.delegation.len() == 1);
             self.counts.transfers += u64::from(changes.transferred > 0);
+            if let Some(stored) = &mut self.stored {
+                stored.push(map.clone());
+            }
         }
         let lost = if is_answered { "" } else { ", answer lost," };
         self.note(now, || match write {

@@ -15,6 +15,7 @@ use tokio::time::{sleep, sleep_until};
 
 use crate::bench::figures::{Aim, add_times, count, median};
 use crate::bench::fixture::Death;
+use crate::bench::outage::SEQUENCE_WINDOW;
 use crate::cluster::chart::{CHART, OPERATOR_NAMESPACE, RELEASE};
 use crate::cluster::images::PAUSE;
 use crate::cluster::test_cluster::{NAMESPACE, TestCluster};
@@ -31,8 +32,6 @@ const OWN_TAINT: &str = "example.com/own";
 const PODS: usize = 5;
 /// The names of the clusters, and their placements.
 const CLUSTERS: [(&str, &str); 2] = [("beside", "BesidePods"), ("all", "AllNodes")];
-/// The operator suspects a key if pods that had the same slot die less than 30 s apart.
-const SEQUENCE_WINDOW: Duration = Duration::from_secs(32);
 const LATE_BY: Duration = Duration::from_secs(20);
 
 fn webs(test_cluster: &TestCluster) -> [Web<'_>; 2] {

@@ -67,7 +67,7 @@ async fn measure_clusters(
             ready.await?;
         }
         let case = format!("operator idle, {clusters} x {nodes} members");
-        at_rest(report, &case, test_cluster).await?;
+        at_rest(report, &case, test_cluster, None).await?;
         for group in groups {
             group.remove().await;
         }
@@ -76,10 +76,11 @@ async fn measure_clusters(
     .await
 }
 
-pub(super) async fn at_rest(
+pub(in crate::bench) async fn at_rest(
     report: &mut Report,
     case: &str,
     test_cluster: &TestCluster,
+    cpu_aim_percent: Option<f64>,
 ) -> Result<()> {
     wait_for_silence(test_cluster).await;
     let pid = test_cluster.pid_of(&test_cluster.leader().await?.name)?;
@@ -95,7 +96,10 @@ pub(super) async fn at_rest(
     writes.retain(is_unexpected);
     report.plain(format!("{case}: memory"), after.resident_mib, "MiB");
     let cpu_percent = after.cpu_percent_since(&before)?;
-    report.plain(format!("{case}: CPU"), cpu_percent, "% core");
+    match cpu_aim_percent {
+        Some(aim) => report.at_most(format!("{case}: CPU"), cpu_percent, "% core", aim),
+        None => report.plain(format!("{case}: CPU"), cpu_percent, "% core"),
+    }
     let case = format!("{case}: writes beside the Lease");
     report.exactly(case, count(writes.len()), "", 0.0);
     let kinds: BTreeSet<String> = writes.iter().map(Write::to_string).collect();

@@ -50,7 +50,7 @@ pub(super) async fn measure(report: &mut Report, case: Case) -> Result<()> {
             "{} x {} pods on {} nodes",
             case.workloads, case.pods, case.nodes
         );
-        at_rest(report, &name, test_cluster).await?;
+        at_rest(report, &name, test_cluster, None).await?;
         let label = format!("app.kubernetes.io/name={}", names::APP_NAME);
         let agents = labelled(&test_cluster.plane.client(), &label, 0).await?;
         let (agents, most) = (count(agents.len()), count(case.agents_max));

@@ -20,11 +20,11 @@ use super::faults::{NODES, Proxies, with_proxies};
 use super::proxies::{Kind, PROXIES};
 use crate::bench::figures::{Aim, add_times, count, median};
 use crate::bench::fixture::{Death, Release, with_isolated_nodes};
+use crate::bench::outage::{Operators, Outage, SEQUENCE_WINDOW};
 use crate::cluster::node::Nodes;
 use crate::cluster::test_cluster::TestCluster;
 use crate::observe::record::Record;
-use crate::wait;
-use crate::workloads::rooms::{DEADLINE, Pod};
+use crate::workloads::rooms::Pod;
 use crate::workloads::routed::{DOCS, Requests};
 
 const PODS: usize = 5;
@@ -36,34 +36,8 @@ const WARM_UP: Duration = Duration::from_secs(1);
 const OBSERVED: Duration = Duration::from_secs(2);
 /// Each is asked for twice during the warm-up.
 const ROOMS: u32 = 100;
-/// The operator suspects a key if pods that had the same slot die less than 30 s apart.
-const SEQUENCE_WINDOW: Duration = Duration::from_secs(32);
 const SLOWEST_GET_AIM_SECONDS: f64 = 0.025;
 const NODE_AIM_SECONDS: f64 = 0.8;
-const SLOW_CALL: Duration = Duration::from_secs(4);
-/// The API server follows a new delay within this time.
-const DELAY_TAKES_EFFECT: Duration = Duration::from_secs(2);
-
-/// How the operators are while the pod dies.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Operators {
-    Well,
-    LeaderDiesToo,
-    SlowApiServer,
-    Away,
-}
-
-impl Operators {
-    fn case(self, death: Death) -> String {
-        let circumstance = match self {
-            Self::Well => "",
-            Self::LeaderDiesToo => " with the leading operator",
-            Self::SlowApiServer => " while calls to the API server take 4 s",
-            Self::Away => " while no operator runs",
-        };
-        format!("{}{circumstance}", death.name())
-    }
-}
 
 /// Whose log shows the end of a stage, and by which of these messages.
 enum Source {
@@ -238,34 +212,17 @@ impl Trial<'_> {
     /// Returns the time of the death, and an outcome for each of [`PROXIES`].
     async fn observe(&self, victim: &Pod, slots: &SlotSet) -> Result<(Timestamp, Vec<Outcome>)> {
         let test_cluster = self.test_cluster;
-        let leader = wait::until("an operator to lead", DEADLINE, async || {
-            test_cluster.leader().await.map(Some)
-        });
-        let leader = leader.await?.name;
-        let mut kept_down = Vec::new();
-        if self.operators == Operators::Away {
-            kept_down = test_cluster.operator_pods().await?;
-            test_cluster.keep_operators_down(&kept_down).await?;
-        } else if self.operators == Operators::SlowApiServer {
-            test_cluster.plane.delay_operators(SLOW_CALL)?;
-            sleep(DELAY_TAKES_EFFECT).await;
-        }
+        let mut outage = Outage::begin(test_cluster, self.operators).await?;
         let traffic = self.proxies.map(Traffic::to);
         sleep(WARM_UP).await;
         let died = Timestamp::now();
         self.death.inject(self.nodes, victim)?;
         let dead = died..Timestamp::now();
-        if self.operators == Operators::LeaderDiesToo {
-            // Frozen, it falls silent as on a dead node. Its ports are not closed.
-            test_cluster.freeze_operator(&leader).await?;
-            kept_down.push(leader);
-        }
+        outage.join_death().await?;
         sleep(OBSERVED).await;
         let outcomes = traffic.map(|traffic| traffic.stop(dead.clone(), victim, slots));
         let outcomes = futures::future::try_join_all(outcomes).await?;
-        test_cluster.plane.delay_operators(Duration::ZERO)?;
-        test_cluster.keep_operators_down(&kept_down).await?;
-        test_cluster.return_operators(&kept_down)?;
+        outage.end().await?;
         // The next round must not begin with a death that no operator has recorded.
         Record::without(test_cluster, DOCS.0, &victim.uid).await?;
         Ok((died, outcomes))

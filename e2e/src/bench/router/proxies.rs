@@ -8,7 +8,6 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use anyhow::{Context, Result};
-use nix::sys::resource::{Resource, getrlimit, setrlimit};
 use nix::sys::signal::Signal;
 use serde_json::json;
 use slotmesh_map::slot::SLOT_COUNT;
@@ -17,6 +16,7 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::task::JoinSet;
 
 use crate::bench::fixture::Release;
+use crate::bench::resources::allow_all_files;
 use crate::host::process::{Process, Program};
 use crate::host::run_folder::RunFolder;
 use crate::wait;
@@ -49,9 +49,7 @@ pub(super) fn launcher() -> Result<PathBuf> {
 
 /// 10,000, or as many as fit into this machine's limit on open files.
 pub(super) fn websockets_max() -> Result<u64> {
-    let (_, files) = getrlimit(Resource::RLIMIT_NOFILE)?;
-    setrlimit(Resource::RLIMIT_NOFILE, files, files)?;
-    Ok((files.saturating_sub(600) / 2).min(10_000))
+    Ok((allow_all_files()?.saturating_sub(600) / 2).min(10_000))
 }
 
 pub(super) fn free_address() -> Result<SocketAddr> {

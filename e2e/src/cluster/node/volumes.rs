@@ -92,7 +92,8 @@ impl Volumes {
                 has_changed
             });
             let all = *mounted.borrow() == Mounted::All;
-            tokio::time::sleep(if all { host.period(REFRESH) } else { FIRST }).await;
+            let pause = if all { host.period(REFRESH) } else { FIRST };
+            let _ = tokio::time::timeout(pause, host.refresh.notified()).await;
         }
     }
 

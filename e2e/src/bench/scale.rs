@@ -1,0 +1,48 @@
+//! The table `scale`: a thousand real agents, and what cells cost and save.
+
+mod deaths;
+mod life;
+mod node_changes;
+mod workload;
+
+use super::simulated;
+use super::table::{Part, Table};
+
+pub(super) const TABLE: Table = Table {
+    name: "scale",
+    description: "Measures large clusters, and small cells beside large ones",
+    parts: &[
+        Part::new(
+            "life",
+            "1,000 agents under traffic: growth, roll-out, rotation, a new leader, a loss, merges",
+            16,
+            |report, _| Box::pin(life::measure(report)),
+        ),
+        Part::new(
+            "one-cell",
+            "1,000 agents in one cell: growth, rest, deaths and a roll-out",
+            10,
+            |report, _| Box::pin(life::measure_one_cell(report)),
+        )
+        .on_request(),
+        Part::new(
+            "deaths",
+            "fail-over on 12 nodes in two cells and in one, with and without an operator",
+            9,
+            |report, rounds| Box::pin(deaths::measure(report, rounds)),
+        )
+        .rounds(3),
+        Part::new(
+            "node-changes",
+            "the operator's CPU for a changed Node, with 4 and with 40 clusters on 25 nodes",
+            5,
+            |report, _| Box::pin(node_changes::measure(report)),
+        ),
+        Part::new(
+            "cell-sizes",
+            "1,000 and 5,000 simulated nodes, in cells of 250 and of 1,000",
+            3,
+            |report, _| Box::pin(simulated::measure(report, "cell-sizes")),
+        ),
+    ],
+};

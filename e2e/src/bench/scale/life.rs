@@ -1,0 +1,363 @@
+//! The life of a cluster of 1,000 real agents on quiet nodes, under traffic through its routers.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use anyhow::{Context, Result, ensure};
+use futures::future::join_all;
+use k8s_openapi::api::apps::v1::DaemonSet;
+use k8s_openapi::api::coordination::v1::Lease;
+use k8s_openapi::api::core::v1::Node;
+use kube::Api;
+use kube::api::DeleteParams;
+use serde_json::json;
+use slotmesh_api::{KeyRotationStep, names};
+use slotmesh_report::Report;
+use tokio::time::{Instant, sleep_until};
+
+use super::deaths;
+use super::workload::{self, Traffic, keys_of};
+use crate::bench::figures::count;
+use crate::bench::fixture::{Death, with_test_cluster};
+use crate::bench::operator::at_rest;
+use crate::bench::outage::{Operators, SEQUENCE_WINDOW};
+use crate::bench::resources::{Usage, allow_all_files};
+use crate::cluster::chart::{OPERATOR_NAMESPACE, RELEASE};
+use crate::cluster::control_plane::Options;
+use crate::cluster::node::Nodes;
+use crate::cluster::test_cluster::{NAMESPACE, TestCluster};
+use crate::observe::record::Record;
+use crate::wait;
+use crate::workloads::routed::Workload;
+
+const LARGE: Workload = Workload("large");
+const NODES: usize = 1000;
+/// Nodes come and go in pools of this size. The first pool has the pods, one on each node.
+const POOL: usize = 100;
+const PER_SECOND: u32 = 50;
+/// Kubelets deliver a changed ConfigMap this often. Real ones take a minute or more.
+const DELIVERY_PERIOD: Duration = Duration::from_secs(20);
+const DEADLINE: Duration = Duration::from_secs(900);
+/// The chart's `resources.limits.memory`.
+const MEMORY_AIM_MIB: f64 = 256.0;
+const REST_AIM_PERCENT: f64 = 5.0;
+const FORMING_AIM_RATIO: f64 = 12.0;
+
+struct Life<'a> {
+    report: &'a mut Report,
+    test_cluster: &'a mut TestCluster,
+    /// The beginning of each row.
+    name: String,
+    pools: Vec<Vec<Nodes>>,
+    /// The record after the last phase.
+    record: Record,
+    peak_mib: f64,
+    next_death: Instant,
+    deaths: usize,
+    /// Changes of the leader that no phase has asked for.
+    needless_changes: i32,
+}
+
+/// With the default cells.
+pub(super) async fn measure(report: &mut Report) -> Result<()> {
+    with_life(report, None, async |life| {
+        life.kill(Operators::Well).await?;
+        life.phase("roll-out", Life::roll_agents).await?;
+        life.kill(Operators::Away).await?;
+        life.phase("rotation", Life::rotate).await?;
+        life.kill(Operators::LeaderDiesToo).await?;
+        life.lose_nodes().await?;
+        life.phase("shrinking", Life::shrink).await
+    })
+    .await
+}
+
+pub(super) async fn measure_one_cell(report: &mut Report) -> Result<()> {
+    with_life(report, Some(NODES), async |life| {
+        life.kill(Operators::Well).await?;
+        life.kill(Operators::Away).await?;
+        life.phase("roll-out", Life::roll_agents).await
+    })
+    .await
+}
+
+/// Lets a cluster grow to its full size and rest, and then runs `body`.
+async fn with_life(
+    report: &mut Report,
+    max_members: Option<usize>,
+    body: impl AsyncFnOnce(&mut Life<'_>) -> Result<()>,
+) -> Result<()> {
+    allow_all_files()?;
+    let options = Options {
+        audit: true,
+        has_quiet_nodes: true,
+        ..Options::default()
+    };
+    with_test_cluster(options, async |test_cluster| {
+        let cells = max_members.map_or("default cells", |_| "one cell");
+        let mut life = Life {
+            report,
+            test_cluster,
+            name: format!("{NODES} agents, {cells}"),
+            pools: Vec::new(),
+            record: Record::default(),
+            peak_mib: 0.0,
+            next_death: Instant::now(),
+            deaths: 0,
+            needless_changes: 0,
+        };
+        life.form(max_members).await?;
+        let aim = Some(REST_AIM_PERCENT);
+        at_rest(life.report, &life.name, life.test_cluster, aim).await?;
+        let outcome = body(&mut life).await;
+        let row = format!("{}: the operator's peak of memory", life.name);
+        life.report
+            .at_most(row, life.peak_mib, "MiB", MEMORY_AIM_MIB);
+        let row = format!("{}: needless changes of the leader", life.name);
+        life.report
+            .exactly(row, life.needless_changes.into(), "", 0.0);
+        outcome
+    })
+    .await
+}
+
+impl Life<'_> {
+    async fn form(&mut self, max_members: Option<usize>) -> Result<()> {
+        self.add_pool().await?;
+        let begun = self.leader().await?;
+        let mut spec = json!({"health": {"heartbeatIntervalMilliseconds": 5000}});
+        if let Some(members) = max_members {
+            json_patch::merge(&mut spec, &json!({"cells": {"maxMembers": members}}));
+        }
+        let first = self.pools.first().context("no nodes")?;
+        workload::apply(self.test_cluster, LARGE, spec, POOL, first).await?;
+        self.settle(POOL).await?;
+        let for_pool = self.leader().await?.cpu_seconds - begun.cpu_seconds;
+        self.add_pool().await?;
+        self.record = self.settle(2 * POOL).await?;
+        self.phase("growth", async |life| {
+            while life.pools.len() * POOL < NODES {
+                life.add_pool().await?;
+            }
+            life.settle(NODES).await
+        })
+        .await?;
+        let for_all = self.leader().await?.cpu_seconds - begun.cpu_seconds;
+        let row = format!("{}: CPU to form them, to that for {POOL}", self.name);
+        self.report
+            .at_most(row, for_all / for_pool, "times", FORMING_AIM_RATIO);
+        self.report
+            .note(format!("{for_all:.2} s and {for_pool:.2} s"));
+        Ok(())
+    }
+
+    /// Measures a change that must fail no request and move no slot.
+    async fn phase(
+        &mut self,
+        phase: &str,
+        change: impl AsyncFnOnce(&mut Self) -> Result<Record>,
+    ) -> Result<()> {
+        let keys = keys_of(&self.record, |_| true);
+        let record = self.under_traffic(phase, keys, change).await?;
+        let row = format!("{}, {phase}: moved slots", self.name);
+        let moved = record.since(&self.record).moved;
+        self.report.exactly(row, count(moved), "", 0.0);
+        self.record = record;
+        Ok(())
+    }
+
+    async fn under_traffic(
+        &mut self,
+        phase: &str,
+        keys: Vec<String>,
+        change: impl AsyncFnOnce(&mut Self) -> Result<Record>,
+    ) -> Result<Record> {
+        println!("  {phase}");
+        let (before, leaders) = (self.leader().await?, self.leader_changes().await?);
+        let traffic = Traffic::start(self.test_cluster, LARGE, keys, PER_SECOND).await?;
+        let record = change(self).await?;
+        let served = traffic.stop().await?;
+        self.needless_changes += self.leader_changes().await? - leaders;
+        let after = self.leader().await?;
+        let row = |what: &str| format!("{}, {phase}: {what}", self.name);
+        let (seconds, cells) = (after.seconds_since(&before), record.cells.len());
+        let cpu_seconds = after.cpu_seconds - before.cpu_seconds;
+        println!("  {phase}: {seconds:.0} s, {cpu_seconds:.1} s of the operator, {served:?}");
+        let report = &mut self.report;
+        report.plain(row("duration"), seconds, "s");
+        report.note(format!("{} members in {cells} cells", record.members.len()));
+        report.plain(row("the operator's CPU"), cpu_seconds, "s");
+        report.exactly(row("failed GETs"), count(served.failed), "", 0.0);
+        let error = served.first_error.unwrap_or_default();
+        report.note(format!("{} were answered {error}", served.answers));
+        report.plain(row("slowest GET"), served.longest.as_secs_f64(), "s");
+        Ok(record)
+    }
+
+    async fn kill(&mut self, operators: Operators) -> Result<()> {
+        sleep_until(self.next_death).await;
+        let victims = deaths::victims(self.test_cluster, &[LARGE], self.deaths).await?;
+        let (_, pod) = victims.first().context("no pod")?;
+        let nodes = self.group_of(&pod.node)?;
+        let death = Death::Process;
+        let costs = deaths::observe(self.test_cluster, nodes, &victims, death, operators).await?;
+        (self.deaths, self.next_death) = (self.deaths + 1, Instant::now() + SEQUENCE_WINDOW);
+        deaths::add_rows(self.report, &self.name, death, operators, &costs);
+        LARGE.serving(self.test_cluster, POOL).await?;
+        self.record = self.even().await?;
+        Ok(())
+    }
+
+    async fn roll_agents(&mut self) -> Result<Record> {
+        let name = names::agent(LARGE.0);
+        let sets: Api<DaemonSet> = Api::namespaced(self.test_cluster.plane.client(), NAMESPACE);
+        let restart = ["rollout", "restart", "daemonset", &name, "-n", NAMESPACE];
+        self.test_cluster.plane.kubectl(&restart).await?;
+        wait::slowly_until("the agents to be replaced", DEADLINE, async || {
+            let set = sets.get(&name).await?;
+            let status = set.status.unwrap_or_default();
+            let updated = status.updated_number_scheduled.unwrap_or_default();
+            let is_current = status.observed_generation == set.metadata.generation;
+            let is_done = is_current && updated == status.desired_number_scheduled;
+            ensure!(is_done, "{updated} are");
+            Ok(Some(()))
+        })
+        .await?;
+        let record = self.settle(NODES).await?;
+        let is_old = |uid: &String| self.record.members.contains_key(uid);
+        ensure!(!record.members.keys().any(is_old), "an old agent is left");
+        Ok(record)
+    }
+
+    async fn rotate(&mut self) -> Result<Record> {
+        let request = format!("{}=first", names::ANNOTATION_ROTATE_KEYS);
+        let annotate = ["annotate", "gossip", LARGE.0, &request, "-n", NAMESPACE];
+        self.test_cluster.plane.kubectl(&annotate).await?;
+        let done = wait::slowly_until("the rotation to end", DEADLINE, async || {
+            let status = self.test_cluster.cluster(LARGE.0).await?.status;
+            let rotation = status.and_then(|status| status.key_rotation);
+            let rotation = rotation.context("it has not begun")?;
+            ensure!(rotation.step == KeyRotationStep::Done, "{rotation:?}");
+            Ok(Some(()))
+        });
+        let groups = Vec::from_iter(self.pools.iter().flatten());
+        let pause = DELIVERY_PERIOD / u32::try_from(groups.len())?;
+        let deliveries = async {
+            for group in groups.iter().cycle() {
+                tokio::time::sleep(pause).await;
+                group.refresh_volumes();
+            }
+        };
+        tokio::select! {
+            done = done => done?,
+            () = deliveries => {}
+        }
+        self.settle(NODES).await
+    }
+
+    /// Every tenth node loses power, and later its Node is deleted, as a cloud would do. Clients ask
+    /// for the keys of the other nodes.
+    async fn lose_nodes(&mut self) -> Result<()> {
+        sleep_until(self.next_death).await;
+        let client = self.test_cluster.plane.client();
+        let routers = LARGE.routers(&client).await?;
+        let names = self.pools.iter().flatten().flat_map(Nodes::names);
+        let names = names.filter(|name| routers.iter().all(|router| router.node != **name));
+        let lost = BTreeSet::from_iter(names.step_by(NODES / POOL).cloned());
+        let mut pods = LARGE.pods(&client).await?;
+        pods.retain(|pod| lost.contains(&pod.node));
+        let keys = keys_of(&self.record, |uid| pods.iter().all(|pod| pod.uid != uid));
+        let phase = format!("loss of {} nodes", lost.len());
+        let loss = self.under_traffic(&phase, keys, async |life| {
+            let begun = Instant::now();
+            for node in &lost {
+                life.group_of(node)?.power_off(node)?;
+            }
+            for pod in &pods {
+                Record::without(life.test_cluster, LARGE.0, &pod.uid).await?;
+            }
+            let row = format!("{}, {phase}: until their keys have owners", life.name);
+            life.report.plain(row, begun.elapsed().as_secs_f64(), "s");
+            life.report
+                .note(format!("{} pods; heartbeats of 5 s", pods.len()));
+            let nodes: Api<Node> = Api::all(client.clone());
+            for node in &lost {
+                nodes.delete(node, &DeleteParams::default()).await?;
+            }
+            life.settle(NODES - lost.len()).await
+        });
+        loss.await?;
+        // The Deployment replaces the pods once Kubernetes has collected them.
+        LARGE.serving(self.test_cluster, POOL).await?;
+        self.record = self.even().await?;
+        Ok(())
+    }
+
+    /// An autoscaler destroys the nodes without pods, two pools at a time, until cells merge.
+    async fn shrink(&mut self) -> Result<Record> {
+        let nodes: Api<Node> = Api::all(self.test_cluster.plane.client());
+        let mut members = self.record.members.len();
+        while self.pools.len() > 2 {
+            let pools = self.pools.split_off(self.pools.len() - 2);
+            let before = nodes.list_metadata(&Default::default()).await?.items.len();
+            join_all(pools.into_iter().flatten().map(Nodes::remove)).await;
+            members -= before - nodes.list_metadata(&Default::default()).await?.items.len();
+            self.settle(members).await?;
+        }
+        wait::slowly_until("cells to merge", DEADLINE, async || {
+            let record = self.settle(members).await?;
+            Ok((record.cells.len() < self.record.cells.len()).then_some(record))
+        })
+        .await
+    }
+
+    async fn add_pool(&mut self) -> Result<()> {
+        let pool = self.test_cluster.add_quiet_nodes(POOL).await?;
+        self.pools.push(pool);
+        Ok(())
+    }
+
+    fn group_of(&self, node: &str) -> Result<&Nodes> {
+        let mut groups = self.pools.iter().flatten();
+        let group = groups.find(|group| group.names().iter().any(|name| name == node));
+        group.with_context(|| format!("there is no node {node}"))
+    }
+
+    async fn settle(&self, members: usize) -> Result<Record> {
+        workload::at_rest(self.test_cluster, LARGE.0, members).await
+    }
+
+    /// Waits until no pod lacks a part of its share.
+    async fn even(&self) -> Result<Record> {
+        let client = self.test_cluster.plane.client();
+        wait::slowly_until("even shares", DEADLINE, async || {
+            let record = Record::whole(self.test_cluster, LARGE.0).await?;
+            let pods = LARGE.pods(&client).await?;
+            let shares = BTreeSet::from_iter(pods.iter().map(|pod| record.owned_by(&pod.uid)));
+            let spread = shares.last().zip(shares.first());
+            let is_even = spread.is_some_and(|(most, least)| most - least <= 1);
+            ensure!(is_even && !record.in_transit, "pods own {shares:?}");
+            Ok(Some(record))
+        })
+        .await
+    }
+
+    async fn leader(&mut self) -> Result<Usage> {
+        let leader = wait::until("an operator to lead", DEADLINE, async || {
+            self.test_cluster.leader().await.map(Some)
+        });
+        let usage = Usage::of(self.test_cluster.pid_of(&leader.await?.name)?)?;
+        self.peak_mib = self.peak_mib.max(usage.peak_mib);
+        Ok(usage)
+    }
+
+    async fn leader_changes(&self) -> Result<i32> {
+        let client = self.test_cluster.plane.client();
+        let leases: Api<Lease> = Api::namespaced(client, OPERATOR_NAMESPACE);
+        let lease = leases.get(&format!("{RELEASE}-operator")).await?;
+        Ok(lease
+            .spec
+            .and_then(|spec| spec.lease_transitions)
+            .unwrap_or(0))
+    }
+}
