@@ -53,7 +53,8 @@ fn main() -> Result<()> {
 
 fn measure(report: &mut Report, nodes: usize, max_members: usize) -> Result<()> {
     let name = format!("{nodes} simulated nodes, maxMembers {max_members}");
-    let mut cluster = LargeCluster::new(nodes, max_members, cpu_time)?;
+    let cluster = LargeCluster::new(nodes, max_members, cpu_time);
+    let mut cluster = cluster.with_context(|| format!("{name} do not form"))?;
     let mut meter = Meter {
         key: Keypair::from_seed([1; 32]),
         newest: BTreeMap::new(),
@@ -78,7 +79,8 @@ fn measure(report: &mut Report, nodes: usize, max_members: usize) -> Result<()> 
             if outcome.is_ok() {
                 outcome = meter.add(&map, &mut cost);
             }
-        })?;
+        });
+        let planner = planner.with_context(|| format!("{name}, {what}"))?;
         outcome?;
         let row = |figure: &str| format!("{name}, {what}: {figure}");
         let written = cost.record_bytes as f64 / KIB / KIB;

@@ -108,7 +108,9 @@ struct Thread(Option<Runtime>);
 impl Drop for Thread {
     fn drop(&mut self) {
         // A task may not wait for the end of a runtime.
-        self.0.take().map(Runtime::shutdown_background);
+        if let Some(runtime) = self.0.take() {
+            runtime.shutdown_background();
+        }
     }
 }
 
