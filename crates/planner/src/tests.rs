@@ -453,7 +453,7 @@ fn a_full_cell_admits_no_new_pod_until_a_member_leaves() {
         at(1000),
         Policy {
             splitting: Splitting {
-                max_members: 1000,
+                mode: Automation::Disabled,
                 ..Splitting::default()
             },
             balancing: Balancing {

@@ -20,8 +20,8 @@ pub(super) const TABLE: Table = Table {
         ),
         Part::new(
             "one-cell",
-            "1,000 agents in one cell: growth, rest, deaths and a roll-out",
-            10,
+            "1,000 agents in one cell: growth, rest, and deaths with and without an operator",
+            7,
             |report, _| Box::pin(life::measure_one_cell(report)),
         )
         .on_request(),

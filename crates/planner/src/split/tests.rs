@@ -86,6 +86,13 @@ fn each_part_lists_the_other_in_its_directory() {
 }
 
 #[test]
+fn a_full_cell_is_split_at_the_highest_setting_too() {
+    let most = u16::try_from(limits::MEMBERS_MAX).unwrap();
+    assert!(is_due(&map(most, 0, 1, 16), limits::MEMBERS_MAX));
+    assert!(!is_due(&map(most - 1, 0, 1, 16), limits::MEMBERS_MAX));
+}
+
+#[test]
 fn only_a_cell_with_all_slots_served_and_no_failed_member_is_split() {
     let well = map(12, 0, 1, 1366);
     assert!(is_due(&well, 11));

@@ -11,7 +11,7 @@ use k8s_openapi::api::core::v1::Node;
 use kube::Api;
 use kube::api::DeleteParams;
 use serde_json::json;
-use slotmesh_api::{KeyRotationStep, names};
+use slotmesh_api::{Automation, KeyRotationStep, names};
 use slotmesh_report::Report;
 use tokio::time::{Instant, sleep_until};
 
@@ -60,7 +60,7 @@ struct Life<'a> {
 
 /// With the default cells.
 pub(super) async fn measure(report: &mut Report) -> Result<()> {
-    with_life(report, None, async |life| {
+    with_life(report, Automation::Automatic, async |life| {
         life.kill(Operators::Well).await?;
         life.phase("roll-out", Life::roll_agents).await?;
         life.kill(Operators::Away).await?;
@@ -72,11 +72,11 @@ pub(super) async fn measure(report: &mut Report) -> Result<()> {
     .await
 }
 
+/// The cell is full, so a roll-out could not add its agents.
 pub(super) async fn measure_one_cell(report: &mut Report) -> Result<()> {
-    with_life(report, Some(NODES), async |life| {
+    with_life(report, Automation::Disabled, async |life| {
         life.kill(Operators::Well).await?;
-        life.kill(Operators::Away).await?;
-        life.phase("roll-out", Life::roll_agents).await
+        life.kill(Operators::Away).await
     })
     .await
 }
@@ -84,7 +84,7 @@ pub(super) async fn measure_one_cell(report: &mut Report) -> Result<()> {
 /// Lets a cluster grow to its full size and rest, and then runs `body`.
 async fn with_life(
     report: &mut Report,
-    max_members: Option<usize>,
+    cells: Automation,
     body: impl AsyncFnOnce(&mut Life<'_>) -> Result<()>,
 ) -> Result<()> {
     allow_all_files()?;
@@ -94,11 +94,14 @@ async fn with_life(
         ..Options::default()
     };
     with_test_cluster(options, async |test_cluster| {
-        let cells = max_members.map_or("default cells", |_| "one cell");
+        let name = match cells {
+            Automation::Automatic => "default cells",
+            Automation::Preview | Automation::Disabled => "one cell",
+        };
         let mut life = Life {
             report,
             test_cluster,
-            name: format!("{NODES} agents, {cells}"),
+            name: format!("{NODES} agents, {name}"),
             pools: Vec::new(),
             record: Record::default(),
             peak_mib: 0.0,
@@ -106,7 +109,7 @@ async fn with_life(
             deaths: 0,
             needless_changes: 0,
         };
-        life.form(max_members).await?;
+        life.form(cells).await?;
         let aim = Some(REST_AIM_PERCENT);
         at_rest(life.report, &life.name, life.test_cluster, aim).await?;
         let outcome = body(&mut life).await;
@@ -122,13 +125,11 @@ async fn with_life(
 }
 
 impl Life<'_> {
-    async fn form(&mut self, max_members: Option<usize>) -> Result<()> {
+    async fn form(&mut self, cells: Automation) -> Result<()> {
         self.add_pool().await?;
         let begun = self.leader().await?;
-        let mut spec = json!({"health": {"heartbeatIntervalMilliseconds": 5000}});
-        if let Some(members) = max_members {
-            json_patch::merge(&mut spec, &json!({"cells": {"maxMembers": members}}));
-        }
+        let spec =
+            json!({"health": {"heartbeatIntervalMilliseconds": 5000}, "cells": {"mode": cells}});
         let first = self.pools.first().context("no nodes")?;
         workload::apply(self.test_cluster, LARGE, spec, POOL, first).await?;
         self.settle(POOL).await?;
