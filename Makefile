@@ -132,7 +132,7 @@ build-unit:
 
 unit: ## unit, property and simulator tests (SEED=36 for the properties)
 	@# Many tests wait for a socket or a timer, so on two cores four threads are sooner done.
-	RUST_TEST_THREADS=$${RUST_TEST_THREADS:-$$(($$(nproc) + 2))} PROPTEST_RNG_SEED=$(or $(SEED),36) $(CARGO) test --workspace --locked --all-features
+	RUST_TEST_THREADS=$${RUST_TEST_THREADS:-$$(($$(nproc) + 2))} PROPTEST_RNG_SEED=$(or $(SEED),36) $(CARGO) test --workspace --locked --all-features --no-fail-fast
 
 .PHONY: test-node
 test-node: ## tests of the Node.js package and its example, with PostgreSQL and Valkey (SEEDS=100 of each case of moves)

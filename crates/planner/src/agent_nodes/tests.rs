@@ -164,7 +164,7 @@ fn an_agent_stays_while_the_pod_that_it_has_preempted_waits() {
 #[test]
 fn a_label_goes_two_minutes_after_the_last_pod() {
     let mut world = World::new(20, 1, &[0, 1, 2, 3, 4, 5]);
-    world.run(5);
+    world.run(10);
     world.demand.pod_nodes = set(0..5);
     assert_eq!(world.plan().next_at, Some(world.now + LABEL_KEPT_FOR));
     world.run(120);
