@@ -54,6 +54,7 @@ pub struct ControlPlane {
     kubeconfig: PathBuf,
     client: DebugClient,
     audit_log: Option<PathBuf>,
+    has_quiet_nodes: bool,
     slow_calls: SlowCalls,
     // In the order of their start.
     running: Vec<Running>,
@@ -178,6 +179,7 @@ impl ControlPlane {
             kubeconfig,
             client,
             audit_log,
+            has_quiet_nodes: options.has_quiet_nodes,
             slow_calls: SlowCalls::create(folder)?,
             running: Vec::new(),
         })
@@ -205,6 +207,10 @@ impl ControlPlane {
         ));
         if let Some(log) = &self.audit_log {
             arguments.extend(audit::arguments(folder, log)?);
+        }
+        if options.has_quiet_nodes {
+            // They are Ready from the start, so nobody needs to take a taint off each of them.
+            arguments.push("--disable-admission-plugins=TaintNodesByCondition".into());
         }
         self.start_component(Component::ApiServer, arguments, run)?;
         self.wait_ready().await?;
@@ -243,12 +249,13 @@ impl ControlPlane {
         arguments: Vec<String>,
         run: &RunFolder,
     ) -> Result<()> {
+        let memory = if self.has_quiet_nodes { "4GiB" } else { "1GiB" };
         let program = Program {
             name: component.name().to_owned(),
             binary: self.assets.path(component.name())?.to_owned(),
             arguments: arguments.into_iter().map(Into::into).collect(),
             // Collecting garbage is a large part of their CPU time, which tests are short of.
-            environment: [("GOGC", "400"), ("GOMEMLIMIT", "1GiB")]
+            environment: [("GOGC", "400"), ("GOMEMLIMIT", memory)]
                 .map(|(name, value)| (name.into(), value.into()))
                 .into(),
             namespace: None,

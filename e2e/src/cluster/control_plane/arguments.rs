@@ -13,7 +13,9 @@ const SERVICES: [u8; 4] = [10, 0, 0, 0];
 const API_SERVICE: [u8; 4] = [10, 0, 0, 1];
 const LOCAL: [u8; 4] = [127, 0, 0, 1];
 /// Further flags of the controller-manager, where there are many nodes that seldom report.
-pub(super) const FOR_QUIET_NODES: [&str; 4] = [
+pub(super) const FOR_QUIET_NODES: [&str; 5] = [
+    // It would patch every Node whenever their number passes one of its steps.
+    "--controllers=-ttl-controller",
     "--node-monitor-grace-period=1h",
     "--node-monitor-period=1m",
     "--kube-api-qps=100",

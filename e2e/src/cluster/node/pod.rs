@@ -310,13 +310,19 @@ impl PodWorker {
     }
 
     fn start(&self, program: &Program) -> Result<Process> {
-        if self.container.working_dir.is_none() {
-            return Process::start_container(program, &self.host.run);
+        let mut program = program.clone();
+        if self.container.working_dir.is_some() {
+            let command = std::iter::once(program.binary.clone().into());
+            let command = command.chain(program.arguments.clone());
+            program = exec::in_working_directory(program, command);
         }
-        let command = std::iter::once(program.binary.clone().into());
-        let command = command.chain(program.arguments.iter().cloned());
-        let program = exec::in_working_directory(program.clone(), command);
-        Process::start_container(&program, &self.host.run)
+        let process = Process::start_container(&program, &self.host.run)?;
+        // A map wakes hundreds of agents at once. The API server, the operators and the routers
+        // would have machines of their own, so they must not queue behind all of these.
+        if self.host.is_quiet && program.binary.ends_with("slotmesh-agent") {
+            process.lower_priority();
+        }
+        Ok(process)
     }
 
     /// Runs the preStop hook and sends SIGTERM; sends SIGKILL when both together exceed the grace

@@ -8,7 +8,7 @@ use anyhow::Result;
 use k8s_openapi::api::core::v1::Node;
 use kube::api::{Patch, PatchParams, PostParams};
 use kube::{Api, Client, ResourceExt};
-use serde_json::json;
+use serde_json::{Value, json};
 
 use super::{Host, NodesOptions, logs};
 
@@ -23,10 +23,13 @@ pub(super) async fn register(host: &Host, admin: &Client, options: &NodesOptions
             "labels": {
                 "kubernetes.io/hostname": host.node,
                 "kubernetes.io/os": "linux",
+                // Otherwise the node controller adds it.
+                "beta.kubernetes.io/os": "linux",
                 "slotmesh.dev/e2e": options.prefix,
             },
         },
         "spec": {"taints": Vec::from_iter(options.taint.iter().map(taint))},
+        "status": ready_status(host),
     }))?;
     let zone = options.quiet_in_zone.clone();
     let zone = zone.map(|zone| ("topology.kubernetes.io/zone".to_owned(), zone));
@@ -35,11 +38,13 @@ pub(super) async fn register(host: &Host, admin: &Client, options: &NodesOptions
     Api::<Node>::all(admin.clone())
         .create(&PostParams::default(), &node)
         .await?;
-    report_ready(host).await?;
+    if host.is_quiet {
+        return Ok(());
+    }
     renew(host).await
 }
 
-async fn report_ready(host: &Host) -> Result<()> {
+fn ready_status(host: &Host) -> Value {
     let now = jiff::Timestamp::now();
     let condition = |kind: &str, status: &str| {
         json!({
@@ -49,7 +54,7 @@ async fn report_ready(host: &Host) -> Result<()> {
     };
     let resources = json!({"cpu": "64", "memory": "256Gi", "pods": "200"});
     let boot = format!("boot-{}", host.boots.load(Ordering::Relaxed));
-    let status = json!({"status": {
+    json!({
         "capacity": resources,
         "allocatable": resources,
         "addresses": [
@@ -68,7 +73,11 @@ async fn report_ready(host: &Host) -> Result<()> {
             "kernelVersion": "", "kubeProxyVersion": "", "kubeletVersion": "v1.35.4",
             "machineID": "", "operatingSystem": "linux", "osImage": "", "systemUUID": "",
         },
-    }});
+    })
+}
+
+async fn report_ready(host: &Host) -> Result<()> {
+    let status = json!({"status": ready_status(host)});
     let nodes: Api<Node> = Api::all(host.client.clone());
     nodes
         .patch_status(
