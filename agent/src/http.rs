@@ -6,6 +6,7 @@ mod answers;
 mod clients;
 mod connection;
 mod drained;
+mod encoded_map;
 #[cfg(feature = "fuzzing")]
 pub(crate) mod fuzzing;
 mod leases;
@@ -14,6 +15,7 @@ mod load;
 mod location;
 mod map;
 mod owned;
+mod owner_name;
 mod page;
 mod probe;
 mod problem;
@@ -37,7 +39,7 @@ use crate::metrics::Metrics;
 use crate::shared::Shared;
 use crate::snapshot::{MapFreshness, Snapshot};
 use answers::MembersBody;
-use map::EncodedMapCache;
+use encoded_map::EncodedMapCache;
 use problem::Refusal;
 use watch::WatchPermits;
 

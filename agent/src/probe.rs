@@ -31,7 +31,7 @@ use tokio_util::task::AbortOnDropHandle;
 
 use crate::shared::Shared;
 use crate::snapshot::Snapshot;
-use attempt::Outcome;
+use attempt::AttemptResult;
 use records::Records;
 use targets::{Target, targets};
 
@@ -110,7 +110,7 @@ async fn probe_late_member(mesh: Handle<MemberMachine>, snapshot: Arc<Snapshot>,
     if join_all(attempts)
         .await
         .iter()
-        .all(|outcome| *outcome == Outcome::Nothing)
+        .all(|outcome| *outcome == AttemptResult::Nothing)
     {
         // If the driver has ended, the result is not needed.
         let _ = mesh.input(Input::OwnersSilent { uid }).await;
@@ -186,7 +186,7 @@ async fn run(
     }
 }
 
-async fn attempt(target: &Target, probe: &OwnerProbe) -> (Uid, Outcome) {
+async fn attempt(target: &Target, probe: &OwnerProbe) -> (Uid, AttemptResult) {
     let timeout = if target.is_here() {
         Duration::from_millis(probe.period_ms.into()).max(INDIRECT_TIMEOUT)
     } else {

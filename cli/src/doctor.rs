@@ -13,7 +13,7 @@ mod report;
 use crate::connection::Connection;
 use crate::failure::Failure;
 use crate::screen::Screen;
-use crate::{Outcome, Output};
+use crate::{CommandResult, Output};
 
 /// Examines an installation and its clusters, and says what to do.
 #[derive(clap::Args, Debug)]
@@ -31,7 +31,7 @@ pub async fn run(
     arguments: &Arguments,
     connection: &Connection,
     screen: &Screen,
-) -> Result<Outcome, Failure> {
+) -> Result<CommandResult, Failure> {
     let facts = gather::gather(connection).await?;
     let checks = checks::examine(&facts);
     match arguments.output {
@@ -39,11 +39,11 @@ pub async fn run(
         None => screen.print(&report::lines(&checks)),
     };
     match report::sum(&checks) {
-        (0, 0) => Ok(Outcome::Healthy),
+        (0, 0) => Ok(CommandResult::Healthy),
         (0, unknown) => Err(Failure::new(format!(
             "{unknown} of {} checks could not be made",
             checks.len()
         ))),
-        _ => Ok(Outcome::Unhealthy),
+        _ => Ok(CommandResult::Unhealthy),
     }
 }

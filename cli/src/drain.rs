@@ -13,7 +13,7 @@ use crate::failure::Failure;
 use crate::ownership::{self, Cell};
 use crate::screen::{Line, Screen, Style};
 use crate::waiting::{Waiting, until};
-use crate::{Outcome, drain::moves::Moves};
+use crate::{CommandResult, drain::moves::Moves};
 
 pub use target::ANNOTATION_CAPACITY;
 use target::Target;
@@ -57,8 +57,8 @@ impl Change {
     }
 }
 
-/// Drains a node or pod, or ends that. The outcome is [`Outcome::Unhealthy`] if slots stay where
-/// they were.
+/// Drains a node or pod, or ends that. The outcome is [`CommandResult::Unhealthy`] if slots stay
+/// where they were.
 ///
 /// # Errors
 /// If the node or pod cannot be read or changed.
@@ -67,7 +67,7 @@ pub async fn run(
     arguments: &Arguments,
     connection: &Connection,
     screen: &Screen,
-) -> Result<Outcome, Failure> {
+) -> Result<CommandResult, Failure> {
     let (clusters, unseen) = clusters_with_records(connection).await?;
     let target = Target::find(&arguments.target, connection, &clusters).await?;
     let mut moves = Vec::new();
@@ -89,7 +89,7 @@ pub async fn run(
     if arguments.dry_run {
         lines.push(Line::new().add(Style::Plain, "nothing was changed (--dry-run)"));
         screen.print(&lines);
-        return Ok(Outcome::Healthy);
+        return Ok(CommandResult::Healthy);
     }
     screen.print(&lines);
     let undo = target.set(change, connection).await?;
@@ -114,9 +114,9 @@ async fn wait(
     target: &Target,
     clusters: &[GossipCluster],
     moves: &[Moves],
-) -> Result<Outcome, Failure> {
+) -> Result<CommandResult, Failure> {
     if !arguments.waiting.wait {
-        return Ok(Outcome::Healthy);
+        return Ok(CommandResult::Healthy);
     }
     let is_concerned = |cluster: &&GossipCluster| {
         let place = clusters::place(cluster);
@@ -154,11 +154,11 @@ async fn wait(
             Line::command("next:  ", next)
         }));
         screen.print(&lines);
-        return Ok(Outcome::Unhealthy);
+        return Ok(CommandResult::Unhealthy);
     };
     let text = format!("{target} {what} (waited {:.1} s)", took.as_secs_f64());
     screen.print(&[Line::new().add(Style::Good, text)]);
-    Ok(Outcome::Healthy)
+    Ok(CommandResult::Healthy)
 }
 
 type ClustersWithRecords = Vec<(GossipCluster, Vec<Cell>)>;

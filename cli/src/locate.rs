@@ -10,7 +10,7 @@ use crate::connection::Connection;
 use crate::failure::Failure;
 use crate::ownership::{self, Cell, Owner};
 use crate::screen::clean;
-use crate::{Outcome, Output};
+use crate::{CommandResult, Output};
 
 /// The longest key, as in the API of the agents.
 const KEY_BYTES_MAX: usize = 4096;
@@ -69,11 +69,11 @@ pub struct Replica {
     pub ready: bool,
 }
 
-/// Prints who owns the keys. The outcome is [`Outcome::Unhealthy`] if one has no owner.
+/// Prints who owns the keys. The outcome is [`CommandResult::Unhealthy`] if one has no owner.
 ///
 /// # Errors
 /// If the records cannot be read, or a key is too long.
-pub async fn run(arguments: &Arguments, connection: &Connection) -> Result<Outcome, Failure> {
+pub async fn run(arguments: &Arguments, connection: &Connection) -> Result<CommandResult, Failure> {
     if arguments.keys.is_empty() && std::io::stdin().is_terminal() {
         return Err(Failure::new("which key?").next("kubectl slotmesh locate user:42"));
     }
@@ -186,7 +186,7 @@ struct Table<'a> {
     /// Width of the column of replicas; `None` in a cluster without any.
     replicas_width: Option<usize>,
     begun: bool,
-    outcome: Outcome,
+    outcome: CommandResult,
 }
 
 impl<'a> Table<'a> {
@@ -210,7 +210,7 @@ impl<'a> Table<'a> {
                 widest(&mut owners().map(|owner| owner.address.len())),
             ],
             begun: false,
-            outcome: Outcome::Healthy,
+            outcome: CommandResult::Healthy,
         }
     }
 
@@ -218,7 +218,7 @@ impl<'a> Table<'a> {
     fn write(&mut self, key: &[u8], output: &mut impl Write) -> Result<bool, Failure> {
         let located = locate(self.cells, key);
         if located.owner.is_none() {
-            self.outcome = Outcome::Unhealthy;
+            self.outcome = CommandResult::Unhealthy;
         }
         if self.json {
             let text = serde_json::to_string(&located)

@@ -109,7 +109,7 @@ pub enum Output {
 
 /// What a command found out. A [`Failure`] means that it has no result.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Outcome {
+pub enum CommandResult {
     /// All is healthy, or done: exit code 0.
     Healthy,
     /// Something is unhealthy, or not done: exit code 1.
@@ -140,10 +140,10 @@ fn main() -> ExitCode {
     exit_code(runtime.block_on(run(Arguments::parse())))
 }
 
-fn exit_code(done: Result<Outcome, Failure>) -> ExitCode {
+fn exit_code(done: Result<CommandResult, Failure>) -> ExitCode {
     match done {
-        Ok(Outcome::Healthy) => ExitCode::SUCCESS,
-        Ok(Outcome::Unhealthy) => ExitCode::FAILURE,
+        Ok(CommandResult::Healthy) => ExitCode::SUCCESS,
+        Ok(CommandResult::Unhealthy) => ExitCode::FAILURE,
         Err(failure) => {
             Screen::of_stderr().print_error(&failure.lines());
             ExitCode::from(EXIT_UNKNOWN)
@@ -151,7 +151,7 @@ fn exit_code(done: Result<Outcome, Failure>) -> ExitCode {
     }
 }
 
-async fn run(arguments: Arguments) -> Result<Outcome, Failure> {
+async fn run(arguments: Arguments) -> Result<CommandResult, Failure> {
     let screen = Screen::of_stdout();
     let connection = arguments.connection.connect().await?;
     match arguments.command {

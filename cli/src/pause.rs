@@ -7,7 +7,7 @@ use kube::api::{Patch, PatchParams};
 use serde_json::json;
 use slotmesh_api::GossipCluster;
 
-use crate::Outcome;
+use crate::CommandResult;
 use crate::clusters::{self, place};
 use crate::connection::{Connection, FIELD_MANAGER};
 use crate::failure::Failure;
@@ -32,7 +32,7 @@ pub async fn run(
     arguments: &Arguments,
     connection: &Connection,
     screen: &Screen,
-) -> Result<Outcome, Failure> {
+) -> Result<CommandResult, Failure> {
     let cluster = clusters::find(connection, arguments.cluster.as_deref()).await?;
     let (namespace, name) = place(&cluster);
     let api: Api<GossipCluster> = connection.api(false);
@@ -51,7 +51,7 @@ pub async fn run(
         .generation;
     screen.print(&confirmation(paused, namespace, name));
     if !arguments.waiting.wait {
-        return Ok(Outcome::Healthy);
+        return Ok(CommandResult::Healthy);
     }
     let what = format!("read the GossipCluster {name}");
     let can_i = format!("get gossipclusters.slotmesh.dev -n {namespace}");
@@ -62,7 +62,7 @@ pub async fn run(
     });
     if observed.await?.is_some() {
         screen.print(&[Line::new().add(Style::Good, "the operator has seen it")]);
-        return Ok(Outcome::Healthy);
+        return Ok(CommandResult::Healthy);
     }
     screen.print(&[
         Line::new().add(
@@ -71,7 +71,7 @@ pub async fn run(
         ),
         Line::command("next:  ", "kubectl slotmesh doctor"),
     ]);
-    Ok(Outcome::Unhealthy)
+    Ok(CommandResult::Unhealthy)
 }
 
 fn confirmation(paused: bool, namespace: &str, name: &str) -> Vec<Line> {

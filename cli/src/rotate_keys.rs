@@ -8,7 +8,7 @@ use serde_json::json;
 use slotmesh_api::names::ANNOTATION_ROTATE_KEYS;
 use slotmesh_api::{GossipCluster, KeyRotationStatus, KeyRotationStep};
 
-use crate::Outcome;
+use crate::CommandResult;
 use crate::clusters::{self, place};
 use crate::connection::{Connection, FIELD_MANAGER};
 use crate::failure::Failure;
@@ -37,7 +37,7 @@ pub async fn run(
     arguments: &Arguments,
     connection: &Connection,
     screen: &Screen,
-) -> Result<Outcome, Failure> {
+) -> Result<CommandResult, Failure> {
     let cluster = clusters::find(connection, arguments.cluster.as_deref()).await?;
     let (namespace, name) = place(&cluster);
     let api: Api<GossipCluster> = connection.api(false);
@@ -68,7 +68,7 @@ pub async fn run(
     let follow = format!("kubectl slotmesh status {name} -n {namespace}");
     if !arguments.waiting.wait {
         screen.print(&[Line::command("next:  ", follow)]);
-        return Ok(Outcome::Healthy);
+        return Ok(CommandResult::Healthy);
     }
     let what = format!("read the GossipCluster {name}");
     let can_i = format!("get gossipclusters.slotmesh.dev -n {namespace}");
@@ -99,7 +99,7 @@ pub async fn run(
     if done.await?.is_some() && !is_withdrawn {
         let text = "the old keys are refused; back up the Secrets again (docs/operations.md)";
         screen.print(&[Line::new().add(Style::Good, text)]);
-        return Ok(Outcome::Healthy);
+        return Ok(CommandResult::Healthy);
     }
     let (text, next) = match last {
         _ if withdrawn_since.is_some() => (
@@ -125,7 +125,7 @@ pub async fn run(
         Line::new().add(Style::Act, text).wrapped(2),
         Line::command("next:  ", next),
     ]);
-    Ok(Outcome::Unhealthy)
+    Ok(CommandResult::Unhealthy)
 }
 
 /// The request that this command has made.

@@ -19,10 +19,10 @@ use crate::clusters;
 use crate::connection::Connection;
 use crate::failure::Failure;
 use crate::screen::Screen;
-use crate::{Outcome, Output};
+use crate::{CommandResult, Output};
 
 use gather::Gathered;
-use report::Report;
+use report::StatusReport;
 
 /// Pause before a transient problem is read again. An operator writes a status within 2 s, and
 /// moves slots sooner.
@@ -45,7 +45,8 @@ pub struct Arguments {
     output: Option<Output>,
 }
 
-/// Shows the state of clusters. The outcome is [`Outcome::Unhealthy`] if one of them is not Ready.
+/// Shows the state of clusters. The outcome is [`CommandResult::Unhealthy`] if one of them is not
+/// Ready.
 ///
 /// # Errors
 /// If the clusters cannot be read.
@@ -53,7 +54,7 @@ pub async fn run(
     arguments: &Arguments,
     connection: &Connection,
     screen: &Screen,
-) -> Result<Outcome, Failure> {
+) -> Result<CommandResult, Failure> {
     if arguments.watch {
         return watch::run(arguments, connection, screen).await;
     }
@@ -65,21 +66,21 @@ pub async fn run(
     Ok(outcome(&report))
 }
 
-fn outcome(report: &Report) -> Outcome {
+fn outcome(report: &StatusReport) -> CommandResult {
     if report.clusters.iter().all(|cluster| cluster.ready) {
-        Outcome::Healthy
+        CommandResult::Healthy
     } else {
-        Outcome::Unhealthy
+        CommandResult::Unhealthy
     }
 }
 
-fn json(report: &Report) -> Result<String, Failure> {
+fn json(report: &StatusReport) -> Result<String, Failure> {
     let text = serde_json::to_string(report);
     let text = text.map_err(|error| Failure::new(format!("cannot write JSON: {error}")))?;
     Ok(format!("{text}\n"))
 }
 
-async fn read(arguments: &Arguments, connection: &Connection) -> Result<Report, Failure> {
+async fn read(arguments: &Arguments, connection: &Connection) -> Result<StatusReport, Failure> {
     let report = read_once(arguments, connection).await?;
     let mut problems = report.clusters.iter().flat_map(|cluster| &cluster.problems);
     if !problems.any(problems::is_transient) {
@@ -89,7 +90,10 @@ async fn read(arguments: &Arguments, connection: &Connection) -> Result<Report, 
     read_once(arguments, connection).await
 }
 
-async fn read_once(arguments: &Arguments, connection: &Connection) -> Result<Report, Failure> {
+async fn read_once(
+    arguments: &Arguments,
+    connection: &Connection,
+) -> Result<StatusReport, Failure> {
     let found = clusters::list(connection, arguments.all_namespaces).await?;
     let chosen = match &arguments.cluster {
         Some(name) => vec![clusters::choose(found, Some(name), &connection.namespace)?],
@@ -114,7 +118,7 @@ async fn read_once(arguments: &Arguments, connection: &Connection) -> Result<Rep
     let gathered = clusters::each(gathered).await?;
     let now = Timestamp::now();
     let reports = gathered.iter().map(|cluster| build::report(cluster, now));
-    Ok(Report {
+    Ok(StatusReport {
         clusters: reports.collect::<Result<_, _>>()?,
     })
 }

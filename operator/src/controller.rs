@@ -1,7 +1,7 @@
 //! Reconciles GossipClusters, several at once, driven by kube's `Controller`:
 //!
 //! ```text
-//!   Report of the cluster's task ─▶ restore keys ─▶ build and apply children ─▶ events ─▶ status
+//!   report of the cluster's task ─▶ restore keys ─▶ build and apply children ─▶ events ─▶ status
 //! ```
 //!
 //! Nothing here is on the way of a map: [`crate::runtime`] runs the cells, and does not wait for
@@ -32,7 +32,7 @@ use crate::context::Context;
 use crate::error::Error;
 use crate::interface::ClusterId;
 use crate::metrics::clusters::Series;
-use crate::runtime::{Report, Reports};
+use crate::runtime::{Reports, TaskReport};
 
 use apply::Applied;
 use status::Rollout;
@@ -114,7 +114,7 @@ impl Reconciler {
 
     /// The task's report, if it is about this generation of the spec. If not, the task's next
     /// report triggers another reconcile.
-    fn report(&self, cluster: &GossipCluster, id: &ClusterId) -> Option<Arc<Report>> {
+    fn report(&self, cluster: &GossipCluster, id: &ClusterId) -> Option<Arc<TaskReport>> {
         let report = self.reports.get(id.uid);
         report.filter(|report| report.generation == cluster.metadata.generation)
     }
@@ -192,7 +192,7 @@ async fn run_steps(
         &applied,
         error.as_ref(),
     );
-    let outcome = notices::Outcome {
+    let outcome = notices::Reconciled {
         error: error.as_ref(),
         rollout: &rollout,
         report: &report,
@@ -246,7 +246,7 @@ async fn apply_secrets_and_children(
     context: &Context,
     cluster: &GossipCluster,
     id: &ClusterId,
-    report: &Report,
+    report: &TaskReport,
     memory: &mut apply::drift::Memory,
 ) -> Applied {
     let (Some(keys), Some(_)) = (&report.keys, &report.cells) else {

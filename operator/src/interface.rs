@@ -26,7 +26,7 @@ use slotmesh_mesh::packet_loss::LossyPlace;
 use slotmesh_mesh::server_reports::{Loss, ServerProblem};
 pub use slotmesh_planner::driver::{RecordFailure, RecordList, RecordVersion, Recorded};
 use slotmesh_planner::{
-    DeselectedPod, FrozenCause, Inheritance, PodFacts, Report, RotationStep, RotationWait,
+    DeselectedPod, FrozenCause, Inheritance, PlannerReport, PodFacts, RotationStep, RotationWait,
 };
 use thiserror::Error;
 use tokio::sync::watch;
@@ -208,7 +208,7 @@ pub struct MapConvergence {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct CellStatus {
     /// Its times and percentages are rounded, so that the status seldom changes.
-    pub planner: Report,
+    pub planner: PlannerReport,
     /// Converts the planner's times.
     pub clock: WallClock,
     /// Number of agents that should be members.

@@ -327,14 +327,14 @@ impl Port {
 
 /// The outcome of a request.
 #[derive(Clone, Copy, Debug)]
-struct Outcome {
+struct JoinResult {
     /// Metric label.
     name: &'static str,
     /// What a certificate was issued for, if one was.
     certificate: Option<&'static str>,
 }
 
-impl Outcome {
+impl JoinResult {
     const fn without_certificate(name: &'static str) -> Self {
         Self {
             name,
@@ -357,7 +357,7 @@ async fn answer<K: Kubernetes>(
     kubernetes: &K,
     lifetime: Duration,
     leader: &watch::Receiver<Option<SocketAddr>>,
-) -> Outcome {
+) -> JoinResult {
     let Request {
         request,
         remote,
@@ -370,7 +370,7 @@ async fn answer<K: Kubernetes>(
         responder
             .finish(&retry(RETRY_BUSY_MS, "many agents join at once"))
             .await;
-        return Outcome::without_certificate("busy");
+        return JoinResult::without_certificate("busy");
     };
     let daemon_set = registration.inventory.borrow().daemon_set_uid;
     let admitted = admission::admit(
@@ -389,7 +389,7 @@ async fn answer<K: Kubernetes>(
         },
         Err(admission::Rejection::Later { after_ms, reason }) => {
             responder.finish(&retry(after_ms, &reason)).await;
-            return Outcome::without_certificate("later");
+            return JoinResult::without_certificate("later");
         }
         Err(no @ admission::Rejection::Refused { .. }) => {
             return refuse(no, remote, &registration, responder).await;
@@ -411,7 +411,7 @@ async fn answer<K: Kubernetes>(
         .await
         .is_err()
     {
-        return Outcome::certified("gone");
+        return JoinResult::certified("gone");
     }
     await_admission(candidate, &registration, responder, leader).await
 }
@@ -422,7 +422,7 @@ async fn await_admission(
     registration: &Registration,
     responder: Responder,
     leader: &watch::Receiver<Option<SocketAddr>>,
-) -> Outcome {
+) -> JoinResult {
     let (reply, admission) = oneshot::channel();
     let (uid, key) = (candidate.uid, candidate.key);
     // If the cell does not get the request, the reply is dropped, and `admission` fails below.
@@ -434,26 +434,26 @@ async fn await_admission(
         admission = admission => match admission {
             Ok(Admission::Listed(map)) => {
                 responder.finish(&JoinResponse::Map(map.encode())).await;
-                Outcome::certified("admitted")
+                JoinResult::certified("admitted")
             }
             Ok(Admission::Renewed) => {
                 // The agent disconnects when it has read its certificate.
                 let _ = tokio::time::timeout(DRAIN_TIMEOUT, responder.gone()).await;
-                Outcome { name: "renewed", certificate: Some("renewal") }
+                JoinResult { name: "renewed", certificate: Some("renewal") }
             }
             Err(_) if !registration.join_events.is_closed() => {
                 responder.finish(&retry(RETRY_BUSY_MS, "many agents join at once")).await;
-                Outcome::certified("busy")
+                JoinResult::certified("busy")
             }
             // This operator no longer leads, or has other keys by now. The agent asks again.
             Err(_) => {
                 responder.finish(&not_leader(leader)).await;
-                Outcome::certified("not_leader")
+                JoinResult::certified("not_leader")
             }
         },
         () = responder.gone() => {
             let _ = registration.join_events.send(JoinEvent::Withdraw { uid, key }).await;
-            Outcome::certified("gone")
+            JoinResult::certified("gone")
         }
     }
 }
@@ -464,14 +464,14 @@ async fn refuse(
     remote: SocketAddr,
     registration: &Registration,
     responder: Responder,
-) -> Outcome {
+) -> JoinResult {
     let admission::Rejection::Refused {
         pod,
         category,
         message,
     } = no
     else {
-        return Outcome::without_certificate("later");
+        return JoinResult::without_certificate("later");
     };
     let cluster = &registration.cluster;
     tracing::warn!(%cluster, %remote, pod, category, message, "join refused");
@@ -488,7 +488,7 @@ async fn refuse(
             message,
         })
         .await;
-    Outcome::without_certificate("refused")
+    JoinResult::without_certificate("refused")
 }
 
 fn not_leader(leader: &watch::Receiver<Option<SocketAddr>>) -> JoinResponse {

@@ -6,7 +6,7 @@
 //!   views ─▶ runtime, a task for each cluster ─▶ cells: planner, records, meshes
 //!     │        │                              ├▶ failover: pods of dead nodes leave Services
 //!     │        │                              └▶ labelling: which nodes get an agent
-//!     │        ▼ Report
+//!     │        ▼ TaskReport
 //!     └─────▶ controller: keys, children, status; several clusters at once
 //! ```
 //!

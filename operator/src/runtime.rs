@@ -2,7 +2,7 @@
 //! and its fail-over of Services. So the way from a deleted pod to the planner has no call to the
 //! API server in it, and nothing that another cluster could delay.
 //!
-//! The reconciler learns what a task knows from its [`Report`]. The task never waits for the
+//! The reconciler learns what a task knows from its [`TaskReport`]. The task never waits for the
 //! reconciler.
 
 mod epochs;
@@ -40,7 +40,7 @@ pub use reachability::{UnreachableOwner, UnreachableOwners};
 
 /// What the task of a cluster knows.
 #[derive(Clone, Debug, Default)]
-pub struct Report {
+pub struct TaskReport {
     /// `metadata.generation` of the spec that the task follows.
     pub generation: Option<i64>,
     /// `None` if the keys cannot be read or made, or if the cluster has been paused from the start.
@@ -68,14 +68,14 @@ pub struct Report {
 /// The newest report of each cluster. Clones share them.
 #[derive(Clone, Debug, Default)]
 pub struct Reports {
-    newest: Arc<Mutex<BTreeMap<Uid, Arc<Report>>>>,
+    newest: Arc<Mutex<BTreeMap<Uid, Arc<TaskReport>>>>,
     changes: Changes,
 }
 
 impl Reports {
     /// `None` until the cluster's task has reported, and after the cluster is gone.
     #[must_use]
-    pub fn get(&self, cluster: Uid) -> Option<Arc<Report>> {
+    pub fn get(&self, cluster: Uid) -> Option<Arc<TaskReport>> {
         self.newest.lock().get(&cluster).cloned()
     }
 
@@ -85,7 +85,7 @@ impl Reports {
         self.changes.subscribe()
     }
 
-    fn publish(&self, cluster: &ClusterId, report: Report) {
+    fn publish(&self, cluster: &ClusterId, report: TaskReport) {
         self.newest.lock().insert(cluster.uid, Arc::new(report));
         self.changes.notify(cluster.namespaced_name());
     }

@@ -13,10 +13,10 @@ use slotmesh_mesh::statement::Edge;
 use slotmesh_watch::claims::TokenEntry;
 
 use super::leases::{LeaseBody, boot_id};
-use super::owned::OwnerName;
+use super::owner_name::OwnerName;
 use super::problem::Refusal;
 use crate::snapshot::{Departed, Snapshot};
-use crate::table::cell_map::{self, CellMap, Move, guarantee, token_entries};
+use crate::table::cell_map::{self, CellMap, MoveEntry, guarantee, token_entries};
 use crate::table::{Claim, Table};
 
 /// The owner of a key or a slot.
@@ -156,7 +156,7 @@ pub(super) struct OwnedBody {
     owner: OwnerBody,
     held: Vec<TokenEntry>,
     #[serde(skip_serializing_if = "Vec::is_empty")]
-    moves: Vec<Move>,
+    moves: Vec<MoveEntry>,
     #[serde(skip_serializing_if = "Vec::is_empty")]
     replicas: Vec<ReplicaBody>,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -189,7 +189,7 @@ impl OwnedBody {
         Ok(Self {
             owner: OwnerBody::of(member, owner),
             held: token_entries(map, &slots),
-            moves: Move::of(map, &slots),
+            moves: MoveEntry::of(map, &slots),
             replicas: ReplicaBody::all_of(table.own(), owner.uid),
             replica_of: PrimaryBody::of(table.own(), owner.uid),
             leases: None,

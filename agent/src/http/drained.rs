@@ -14,9 +14,10 @@ use axum::response::{IntoResponse, Response};
 use tokio::time::{Instant, sleep_until};
 
 use super::connection::Connection;
-use super::map::SECONDS_MAX;
-use super::owned::{OwnerName, redirect};
+use super::owned::redirect;
+use super::owner_name::OwnerName;
 use super::problem::{Problem, Refusal, shutting_down};
+use super::watch::SECONDS_MAX;
 use super::{Api, no_store, query};
 use crate::metrics::WatchEnd;
 use crate::other_cells;

@@ -5,24 +5,21 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use axum::Extension;
-use axum::body::Bytes;
 use axum::extract::{RawQuery, State};
 use axum::http::{HeaderValue, header};
 use axum::response::{IntoResponse, Response};
-use parking_lot::Mutex;
 use slotmesh_map::identity::Epoch;
 use tokio::time::Instant;
 
 use super::connection::Connection;
 use super::problem::{Problem, Refusal, shutting_down};
-use super::watch::{Subject, Watch};
+use super::watch::{SECONDS_MAX, Subject, Watch};
 use super::{Api, marked, query};
 use crate::metrics::WatchEnd;
 use crate::other_cells;
 use crate::shared::Shared;
 use crate::snapshot::Snapshot;
 use crate::table::Table;
-use crate::table::cell_map::CellMap;
 use crate::table::feed::Feed;
 
 pub(super) async fn map(
@@ -101,8 +98,6 @@ fn whole(api: &Api, snapshot: &Snapshot) -> Response {
     marked(snapshot, body)
 }
 
-/// Longest watch, and longest wait for a newer map. After it the client asks again.
-pub(super) const SECONDS_MAX: u64 = 3600;
 /// Longest wait for the maps of other cells, unless the client names another one.
 const OTHER_CELLS_WAIT: Duration = Duration::from_secs(2);
 
@@ -162,54 +157,5 @@ impl<'a> MapQuery<'a> {
             },
             _ => self,
         }
-    }
-}
-
-/// The newest map as bytes, encoded once for all clients.
-#[derive(Debug, Default)]
-pub(super) struct EncodedMapCache(Mutex<Option<Entry>>);
-
-#[derive(Debug)]
-struct Entry {
-    map: Arc<CellMap>,
-    stale_seconds: Option<u64>,
-    encoded: Encoded,
-}
-
-/// A map as a line of a watch, and the part of that line that is only the map.
-#[derive(Clone, Debug)]
-pub(super) struct Encoded {
-    pub(super) line: Bytes,
-    pub(super) json: Bytes,
-}
-
-impl Encoded {
-    fn of(map: &CellMap) -> Self {
-        let (before, after) = (br#"{"type":"MODIFIED","object":"#, b"}\n");
-        // Encoding a plain structure cannot fail.
-        let json = serde_json::to_vec(map).unwrap_or_default();
-        let line: Bytes = [&before[..], &json, after].concat().into();
-        let json = line.slice(before.len()..before.len() + json.len());
-        Self { line, json }
-    }
-}
-
-impl EncodedMapCache {
-    pub(super) fn encoded(&self, map: &Arc<CellMap>) -> Encoded {
-        let stale_seconds = map.confirmed_at.map(|at| at.elapsed().as_secs());
-        let mut newest = self.0.lock();
-        if let Some(entry) = newest.as_ref()
-            && Arc::ptr_eq(&entry.map, map)
-            && entry.stale_seconds == stale_seconds
-        {
-            return entry.encoded.clone();
-        }
-        let encoded = Encoded::of(map);
-        *newest = Some(Entry {
-            map: map.clone(),
-            stale_seconds,
-            encoded: encoded.clone(),
-        });
-        encoded
     }
 }

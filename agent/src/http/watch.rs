@@ -24,9 +24,9 @@ use tokio::time::Instant;
 
 use super::answers::{BookmarkBody, OwnedBody};
 use super::connection::Connection;
+use super::encoded_map::EncodedMapCache;
 use super::leases::{Granting, displaced};
-use super::map::EncodedMapCache;
-use super::owned::OwnerName;
+use super::owner_name::OwnerName;
 use super::problem::{Problem, Refusal, RefusalBody, shutting_down};
 use super::{Api, no_store};
 use crate::metrics::{Metrics, WatchEnd};
@@ -36,6 +36,9 @@ use crate::snapshot::{Snapshot, Version};
 use crate::table::Table;
 use crate::table::cell_map::CellMap;
 use crate::table::feed::Feed;
+
+/// Longest watch, and longest wait for a newer map. After it the client asks again.
+pub(super) const SECONDS_MAX: u64 = 3600;
 
 /// The time limits of a watch.
 #[derive(Clone, Copy, Debug)]

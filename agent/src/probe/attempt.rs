@@ -19,7 +19,7 @@ const STATUS_LINE: usize = 12;
 
 /// The outcome of one attempt.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Outcome {
+pub(super) enum AttemptResult {
     /// The owner is healthy.
     Answered,
     /// No process uses its port.
@@ -37,7 +37,7 @@ pub(super) async fn attempt(
     owner: SocketAddr,
     http: Option<&HttpProbe>,
     timeout: Duration,
-) -> Outcome {
+) -> AttemptResult {
     let address = probed_address(owner, http);
     let probed = async {
         let mut stream = connect(address).await?;
@@ -47,17 +47,21 @@ pub(super) async fn attempt(
         }
     };
     match tokio::time::timeout(timeout, probed).await {
-        Ok(Ok(true)) => Outcome::Answered,
-        Ok(Ok(false)) => Outcome::Failed,
-        Ok(Err(error)) if error.kind() == io::ErrorKind::ConnectionRefused => Outcome::Refused,
-        Ok(Err(error)) if error.kind() == io::ErrorKind::PermissionDenied => Outcome::Rejected,
-        _ => Outcome::Nothing,
+        Ok(Ok(true)) => AttemptResult::Answered,
+        Ok(Ok(false)) => AttemptResult::Failed,
+        Ok(Err(error)) if error.kind() == io::ErrorKind::ConnectionRefused => {
+            AttemptResult::Refused
+        }
+        Ok(Err(error)) if error.kind() == io::ErrorKind::PermissionDenied => {
+            AttemptResult::Rejected
+        }
+        _ => AttemptResult::Nothing,
     }
 }
 
 /// Whether no process uses the probed port of an owner on this node.
 pub(super) async fn is_refused(owner: SocketAddr, http: Option<&HttpProbe>) -> bool {
-    attempt(probed_address(owner, http), None, REFUSAL_TIMEOUT).await == Outcome::Refused
+    attempt(probed_address(owner, http), None, REFUSAL_TIMEOUT).await == AttemptResult::Refused
 }
 
 fn probed_address(owner: SocketAddr, http: Option<&HttpProbe>) -> SocketAddr {
@@ -123,22 +127,28 @@ mod tests {
     async fn an_open_port_answers_and_a_closed_one_refuses() {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap();
-        assert_eq!(attempt(address, None, TIMEOUT).await, Outcome::Answered);
+        assert_eq!(
+            attempt(address, None, TIMEOUT).await,
+            AttemptResult::Answered
+        );
         drop(listener);
-        assert_eq!(attempt(address, None, TIMEOUT).await, Outcome::Refused);
+        assert_eq!(
+            attempt(address, None, TIMEOUT).await,
+            AttemptResult::Refused
+        );
     }
 
     #[tokio::test]
     async fn the_status_of_an_answer_decides() {
         for (answer, expected) in [
-            (Some("HTTP/1.1 200 OK\r\n\r\n"), Outcome::Answered),
-            (Some("HTTP/1.0 302 Found\r\n\r\n"), Outcome::Answered),
+            (Some("HTTP/1.1 200 OK\r\n\r\n"), AttemptResult::Answered),
+            (Some("HTTP/1.0 302 Found\r\n\r\n"), AttemptResult::Answered),
             (
                 Some("HTTP/1.1 503 Service Unavailable\r\n\r\n"),
-                Outcome::Failed,
+                AttemptResult::Failed,
             ),
-            (Some("SSH-2.0-OpenSSH_9.2\r\n"), Outcome::Failed),
-            (None, Outcome::Nothing),
+            (Some("SSH-2.0-OpenSSH_9.2\r\n"), AttemptResult::Failed),
+            (None, AttemptResult::Nothing),
         ] {
             let address = server(answer).await;
             // The owner's own port is another one.

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use slotmesh_map::identity::Uid;
 use slotmesh_mesh::owners::{ProbeResult, ProbeState};
 
-use super::attempt::Outcome;
+use super::attempt::AttemptResult;
 use super::targets::Target;
 
 #[derive(Clone, Copy, Debug, Default)]
@@ -27,31 +27,31 @@ struct Record {
 pub(super) struct Records(BTreeMap<Uid, Record>);
 
 impl Records {
-    pub(super) fn note(&mut self, outcomes: Vec<(Uid, Outcome)>, threshold: u8) {
+    pub(super) fn note(&mut self, outcomes: Vec<(Uid, AttemptResult)>, threshold: u8) {
         for (owner, outcome) in outcomes {
             let record = self.0.entry(owner).or_default();
             match outcome {
-                Outcome::Answered => {
+                AttemptResult::Answered => {
                     *record = Record {
                         heard: true,
                         ..Record::default()
                     };
                 }
-                Outcome::Refused => self.note_refusal(owner),
+                AttemptResult::Refused => self.note_refusal(owner),
                 // The owner is left to Kubernetes, unless it was already known to have failed.
-                Outcome::Rejected if !record.refuses => {
+                AttemptResult::Rejected if !record.refuses => {
                     (record.heard, record.silent) = (false, false)
                 }
                 // An error status shows that no network policy blocks probes. Only a pod that has
                 // been healthy gets further tries.
-                Outcome::Failed => {
+                AttemptResult::Failed => {
                     record.missed = record.missed.saturating_add(1);
                     record.silent |= record.missed >= threshold || !record.heard || record.refuses;
                     (record.heard, record.refuses) = (true, false);
                 }
                 // `refuses` stays set: once the pod is deleted, its address is silent instead of
                 // refusing.
-                Outcome::Nothing | Outcome::Rejected => {
+                AttemptResult::Nothing | AttemptResult::Rejected => {
                     record.missed = record.missed.saturating_add(1);
                     record.silent |= record.missed >= threshold;
                 }

@@ -47,7 +47,7 @@ pub(crate) struct CellMap {
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(crate) transfers: Vec<Transfer>,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub(crate) moves: Vec<Move>,
+    pub(crate) moves: Vec<MoveEntry>,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(crate) replicas: Vec<Replica>,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
@@ -149,7 +149,7 @@ pub(crate) struct Disk {
 /// How slots came to their owners.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-pub(crate) struct Move {
+pub(crate) struct MoveEntry {
     #[serde(with = "text")]
     pub(crate) slots: SlotSet,
     reason: Reason,
@@ -225,7 +225,7 @@ impl CellMap {
             },
             directory: map.directory.iter().map(other).collect(),
             transfers: map.transfers.iter().map(transfer).collect(),
-            moves: Move::of(map, &map.owned()),
+            moves: MoveEntry::of(map, &map.owned()),
             replicas: map.replicas.iter().map(replica).collect(),
             disks: map.disks.iter().map(disk).collect(),
             allows_transfers: map.protocol.wire_version >= WIRE_VERSION_WITH_TRANSFERS,
@@ -296,7 +296,7 @@ pub(crate) fn token_entries(map: &Map, slots: &SlotSet) -> Vec<TokenEntry> {
     }
 }
 
-impl Move {
+impl MoveEntry {
     /// The moves of owned slots. What the map says of a slot in transfer is meant for its next
     /// owner.
     pub(crate) fn of(map: &Map, slots: &SlotSet) -> Vec<Self> {

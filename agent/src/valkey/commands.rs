@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use redis::{Cmd, InfoDict, RedisResult, Value, cmd};
 use slotmesh_map::slot::SLOT_COUNT;
-use slotmesh_valkey::{Info, Link, Report, Topology};
+use slotmesh_valkey::{Info, Link, ServerAnswer, Topology};
 
 use super::connection::Connection;
 
@@ -44,7 +44,10 @@ impl Connection {
     }
 
     /// What the server at that address says about itself; `None` if it is in no cluster.
-    pub(super) async fn report(&mut self, address: SocketAddr) -> RedisResult<Option<Report>> {
+    pub(super) async fn report(
+        &mut self,
+        address: SocketAddr,
+    ) -> RedisResult<Option<ServerAnswer>> {
         let Some(topology) = self.topology().await? else {
             return Ok(None);
         };
@@ -55,7 +58,7 @@ impl Connection {
             && !info.is_empty()
             // The user may lack the permission to count keys by slot.
             && (is_linked || self.has_keys_of_shard().await.unwrap_or(true));
-        Ok(Some(Report {
+        Ok(Some(ServerAnswer {
             address,
             topology,
             info,

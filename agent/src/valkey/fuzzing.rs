@@ -3,7 +3,7 @@
 use std::net::{Ipv4Addr, SocketAddr};
 
 use slotmesh_map::slot::{Slot, SlotSet};
-use slotmesh_valkey::Report;
+use slotmesh_valkey::ServerAnswer;
 use tokio::io::DuplexStream;
 
 use super::connection::{Access, problem_of};
@@ -16,7 +16,7 @@ pub struct Readings {
     /// Those of the slots that it would move at once to a server with the same memory.
     pub portion: Option<SlotSet>,
     pub costs: Vec<(Slot, f64)>,
-    pub report: Option<Report>,
+    pub report: Option<ServerAnswer>,
 }
 
 impl Readings {

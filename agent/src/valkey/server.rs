@@ -17,7 +17,7 @@ use slotmesh_mesh::server_reports::{Loss, ServerProblem};
 use slotmesh_mesh::time::Instant;
 use slotmesh_transport::clock;
 use slotmesh_valkey::{
-    Activity, Command, Decision, Desired, Follower, KeyLoss, Link, Next, Poll, Report,
+    Activity, Command, Decision, Desired, Follower, KeyLoss, Link, Next, Poll, ServerAnswer,
 };
 use tokio::sync::watch;
 
@@ -32,7 +32,7 @@ use super::survey::Surveyor;
 use crate::metrics::Metrics;
 use crate::shared::{ServerState, Shared};
 use crate::table::Table;
-use permitted::Outcome;
+use permitted::PermitResult;
 
 /// Time between two polls of a server, and after a poll that led to commands.
 const PAUSE: Duration = Duration::from_secs(1);
@@ -79,7 +79,7 @@ pub(super) struct Server {
 
 /// What the server itself says in one poll.
 struct Answer {
-    report: Report,
+    report: ServerAnswer,
     activity: Activity,
     migrations: Vec<Migration>,
 }
@@ -338,11 +338,11 @@ impl Server {
                 break;
             }
             let error = match self.execute(server, poll, permit, migrations).await {
-                Ok(Outcome::Done) => {
+                Ok(PermitResult::Done) => {
                     self.note_loss(poll.loss_by(permit));
                     continue;
                 }
-                Ok(Outcome::Postponed) => continue,
+                Ok(PermitResult::Postponed) => continue,
                 Err(error) => error,
             };
             let address = self.address;
@@ -396,7 +396,7 @@ impl Server {
     fn problem(
         &mut self,
         desired: &Desired,
-        own: &Report,
+        own: &ServerAnswer,
         decision: &Decision,
         is_migrating: bool,
         missing: u16,

@@ -65,14 +65,14 @@ async fn reply(
     if let Some(mut server) = open
         && let Ok(Some(report)) = server.report(address).await
     {
-        return Some((Reply::Report(report), server));
+        return Some((Reply::Answer(report), server));
     }
     let mut server = access.connect(address).await.ok()?;
     let reply = match server.report(address).await {
         Err(error) if problem_of(&error) == ServerProblem::NotInClusterMode => {
             Reply::Standalone(address, server.info().await.ok()?)
         }
-        report => Reply::Report(report.ok()??),
+        report => Reply::Answer(report.ok()??),
     };
     Some((reply, server))
 }

@@ -16,12 +16,12 @@ pub struct Check {
     /// What was examined.
     pub name: &'static str,
     /// The result.
-    pub result: Outcome,
+    pub result: CheckResult,
 }
 
 /// The result of a check.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Outcome {
+pub enum CheckResult {
     /// The check passed; with a short summary.
     Healthy(String),
     /// The check was skipped because of what earlier checks found; with the reason.
@@ -78,9 +78,9 @@ impl Check {
     #[must_use]
     pub fn new(name: &'static str, findings: Vec<Finding>, summary: impl Into<String>) -> Self {
         let result = if findings.is_empty() {
-            Outcome::Healthy(summary.into())
+            CheckResult::Healthy(summary.into())
         } else {
-            Outcome::Found(findings)
+            CheckResult::Found(findings)
         };
         Self { name, result }
     }
@@ -90,7 +90,7 @@ impl Check {
     pub fn left_out(name: &'static str, why: impl Into<String>) -> Self {
         Self {
             name,
-            result: Outcome::LeftOut(why.into()),
+            result: CheckResult::LeftOut(why.into()),
         }
     }
 
@@ -98,8 +98,8 @@ impl Check {
     #[must_use]
     pub fn and(mut self, more: Vec<Finding>) -> Self {
         self.result = match self.result {
-            Outcome::Found(findings) => Outcome::Found([findings, more].concat()),
-            _ if !more.is_empty() => Outcome::Found(more),
+            CheckResult::Found(findings) => CheckResult::Found([findings, more].concat()),
+            _ if !more.is_empty() => CheckResult::Found(more),
             result => result,
         };
         self
@@ -107,29 +107,31 @@ impl Check {
 
     fn findings(&self) -> &[Finding] {
         match &self.result {
-            Outcome::Found(findings) => findings,
+            CheckResult::Found(findings) => findings,
             _ => &[],
         }
     }
 
     fn why_left_out(&self) -> Option<&str> {
         match &self.result {
-            Outcome::LeftOut(why) => Some(why),
+            CheckResult::LeftOut(why) => Some(why),
             _ => None,
         }
     }
 
     fn state(&self) -> &'static str {
         match &self.result {
-            Outcome::Healthy(_) => "ok",
-            Outcome::LeftOut(_) => "left out",
-            Outcome::Found(findings) if findings.iter().any(|finding| finding.is_wrong) => "wrong",
-            Outcome::Found(_) => "unknown",
+            CheckResult::Healthy(_) => "ok",
+            CheckResult::LeftOut(_) => "left out",
+            CheckResult::Found(findings) if findings.iter().any(|finding| finding.is_wrong) => {
+                "wrong"
+            }
+            CheckResult::Found(_) => "unknown",
         }
     }
 
     fn add_to(&self, lines: &mut Vec<Line>) {
-        if let Outcome::Healthy(text) = &self.result {
+        if let CheckResult::Healthy(text) = &self.result {
             lines.push(row(Style::Good, self.state(), self.name, text));
         }
         for (number, finding) in self.findings().iter().take(FINDINGS_MAX).enumerate() {
@@ -207,8 +209,8 @@ pub fn json(checks: &[Check]) -> Value {
             })
         });
         let message = match &check.result {
-            Outcome::Healthy(text) | Outcome::LeftOut(text) => Some(clean(text)),
-            Outcome::Found(_) => None,
+            CheckResult::Healthy(text) | CheckResult::LeftOut(text) => Some(clean(text)),
+            CheckResult::Found(_) => None,
         };
         json!({
             "name": check.name,

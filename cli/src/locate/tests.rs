@@ -52,7 +52,7 @@ fn rows_line_up_and_steer_no_terminal() {
         .collect();
     assert_eq!(columns, [7, 7, 7], "{text}");
     assert!(!text.contains('\x1b'), "{text}");
-    assert_eq!(table.outcome, Outcome::Healthy);
+    assert_eq!(table.outcome, CommandResult::Healthy);
 }
 
 #[test]
@@ -61,7 +61,7 @@ fn replicas_are_named_and_a_held_slot_has_no_owner() {
     let mut table = Table::new(&cells, false);
     let mut output = Vec::new();
     for key in ["b", "c", "user:42"] {
-        assert_eq!(table.outcome, Outcome::Healthy);
+        assert_eq!(table.outcome, CommandResult::Healthy);
         table.write(key.as_bytes(), &mut output).unwrap();
     }
     let expected = "\
@@ -71,6 +71,6 @@ SLOT   OWNER    NODE      ADDRESS         REPLICAS          EPOCH       KEY
 15880  <held>   <none>    <none>          <none>            1767258007  user:42
 ";
     assert_eq!(String::from_utf8(output).unwrap(), expected);
-    assert_eq!(table.outcome, Outcome::Unhealthy);
+    assert_eq!(table.outcome, CommandResult::Unhealthy);
     assert_eq!(locate(&cells, b"user:42").held_for.unwrap(), "rooms-5");
 }

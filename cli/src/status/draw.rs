@@ -6,7 +6,7 @@ use slotmesh_api::HeldSlots;
 
 use crate::screen::{Line, Style};
 
-use super::report::{Change, ClusterReport, Missing, Owner, Problem, Report, Urgency};
+use super::report::{Change, ClusterReport, Missing, Owner, Problem, StatusReport, Urgency};
 
 /// Rows of a table. All of them are in the JSON.
 const ROWS_MAX: usize = 10;
@@ -19,7 +19,7 @@ const BAR_MAX: usize = 20;
 
 /// All lines for a report. The terminal has `height` lines, if it is one.
 #[must_use]
-pub fn draw(report: &Report, now: Timestamp, height: Option<usize>) -> Vec<Line> {
+pub fn draw(report: &StatusReport, now: Timestamp, height: Option<usize>) -> Vec<Line> {
     match report.clusters.as_slice() {
         [only] => one(only, now, height.unwrap_or(usize::MAX)),
         several => overview(several),

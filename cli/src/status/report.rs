@@ -8,7 +8,7 @@ use slotmesh_api::{HeldSlots, ReplicationStatus, RouterStatus, WaitingSlots};
 /// The answer: one entry for each cluster.
 #[derive(Clone, Debug, Default, PartialEq, Serialize)]
 #[serde(rename_all = "camelCase")]
-pub struct Report {
+pub struct StatusReport {
     pub clusters: Vec<ClusterReport>,
 }
 

@@ -7,9 +7,9 @@ use jiff::Timestamp;
 use crate::connection::Connection;
 use crate::failure::Failure;
 use crate::screen::{Line, Screen, Style};
-use crate::{Outcome, Output};
+use crate::{CommandResult, Output};
 
-use super::report::Report;
+use super::report::StatusReport;
 use super::{Arguments, draw, json, outcome, read};
 
 /// Shortest time between two polls.
@@ -22,13 +22,13 @@ pub(super) async fn run(
     arguments: &Arguments,
     connection: &Connection,
     screen: &Screen,
-) -> Result<Outcome, Failure> {
+) -> Result<CommandResult, Failure> {
     let mut begun = Instant::now();
     // If the first poll fails, the name is wrong or a permission is missing. A later failure may be
     // transient.
     let mut last = read(arguments, connection).await?;
     let mut failure: Option<Failure> = None;
-    let mut shown: Option<Report> = None;
+    let mut shown: Option<StatusReport> = None;
     if let (Some(height), None) = (screen.height, arguments.output) {
         // Push the terminal's contents into the scrollback, so that redrawing does not erase them.
         screen.print_text(&"\n".repeat(height));
@@ -70,7 +70,7 @@ pub(super) async fn run(
     }
 }
 
-fn picture(report: &Report, failure: Option<&Failure>, height: Option<usize>) -> Vec<Line> {
+fn picture(report: &StatusReport, failure: Option<&Failure>, height: Option<usize>) -> Vec<Line> {
     let mut lines = Vec::new();
     if let Some(failure) = failure {
         lines.extend(failure.lines());

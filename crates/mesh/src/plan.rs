@@ -49,7 +49,7 @@ pub struct OwnerSlots {
 
 /// Slots that change their owner.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Move {
+pub struct Reassignment {
     /// The previous owner; `None` if the slots had none.
     pub from: Option<Uid>,
     /// The new owner.
@@ -79,7 +79,7 @@ pub struct Plan {
     /// Epoch of the map that the plan changes.
     pub parent_epoch: Epoch,
     /// The moves.
-    pub moves: Vec<Move>,
+    pub moves: Vec<Reassignment>,
     /// The fewest slots that have to move.
     pub minimum_moves: u16,
 }
@@ -193,7 +193,7 @@ pub fn excess(snapshot: &Snapshot, layout: &Layout) -> Vec<(Uid, u16)> {
 /// Slots that move, each with the owner that they come from.
 type Supply = VecDeque<(Option<Uid>, SlotSet)>;
 
-fn deal(supply: &mut Supply, to: Uid, lacking: &mut u16, moves: &mut Vec<Move>) {
+fn deal(supply: &mut Supply, to: Uid, lacking: &mut u16, moves: &mut Vec<Reassignment>) {
     while *lacking > 0
         && let Some((from, left)) = supply.front_mut()
     {
@@ -203,7 +203,7 @@ fn deal(supply: &mut Supply, to: Uid, lacking: &mut u16, moves: &mut Vec<Move>) 
         }
         *lacking -= slots.len();
         if !slots.is_empty() {
-            moves.push(Move { from, to, slots });
+            moves.push(Reassignment { from, to, slots });
         }
     }
 }

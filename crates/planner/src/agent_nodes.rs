@@ -5,7 +5,7 @@
 //! | | a node | its label |
 //! |---|---|---|
 //! | 1 | is *needed*: a selected pod is bound to it, or its member has owners or is a voter | comes at once |
-//! | 2 | is chosen as a *spare* ([`spares`]) | comes at once |
+//! | 2 | is chosen as a *spare* (`spares.rs`) | comes at once |
 //! | 3 | has been neither for [`LABEL_KEPT_FOR`] | goes, unless that is a risk now |
 
 mod spares;
@@ -16,7 +16,7 @@ use std::time::Duration;
 use slotmesh_map::identity::Uid;
 use slotmesh_mesh::time::Instant;
 
-use crate::Report;
+use crate::PlannerReport;
 
 /// With fewer members, the survivors of two deaths are too few for a verdict.
 pub const AGENTS_MIN: usize = 5;
@@ -77,7 +77,7 @@ pub struct MemberNodes {
 
 impl MemberNodes {
     #[must_use]
-    pub fn of(report: &Report) -> Self {
+    pub fn of(report: &PlannerReport) -> Self {
         let mut nodes = Self {
             are_in_doubt: !report.frozen.is_empty() || report.restructuring.is_some(),
             ..Self::default()

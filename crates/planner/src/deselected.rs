@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use slotmesh_map::identity::Uid;
 
-use crate::facts::WallClock;
+use crate::clock::WallClock;
 use crate::records::Records;
 use crate::{Inventory, Readiness, SelectedPod};
 

@@ -1,37 +1,17 @@
-//! What each stage of a plan may read.
+//! What each stage of a plan may read. The modules that it imports are inputs, and know no stage.
 
 use std::cell::Cell;
-use std::time::Duration;
 
 use slotmesh_map::map::{Member, WIRE_VERSION_WITH_SESSIONS};
 use slotmesh_mesh::time::Instant;
 
-use crate::members::Roster;
+use crate::clock::WallClock;
+use crate::deselected::Deselected;
 use crate::observation::Observations;
-use crate::owners::deselected::Deselected;
 use crate::records::Records;
+use crate::roster::Roster;
 use crate::usage::Usage;
 use crate::{Inventory, Policy, Settings, UsePolicy};
-
-/// Converts between this process's instants and Unix time, which all operators share.
-#[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct WallClock {
-    pub(crate) at: Instant,
-    /// The time since the Unix epoch at that instant.
-    pub(crate) unix: Duration,
-}
-
-impl WallClock {
-    /// The Unix time of an instant, rounded up.
-    pub(crate) fn unix_seconds(self, at: Instant) -> u64 {
-        let unix = self.unix + at.saturating_since(self.at);
-        unix.as_secs() + u64::from(unix.subsec_nanos() > 0)
-    }
-
-    pub(crate) fn instant(self, unix: Duration) -> Instant {
-        self.at + unix.saturating_sub(self.unix) - self.unix.saturating_sub(unix)
-    }
-}
 
 /// The planner's inputs at one moment.
 pub(crate) struct Facts<'a> {

@@ -8,7 +8,7 @@ use slotmesh_mesh::time::Instant;
 
 use crate::WaitingSlots;
 
-/// The part of a [`Report`](crate::Report) that the next planner needs.
+/// The part of a [`PlannerReport`](crate::PlannerReport) that the next planner needs.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Inheritance {
     pub quarantines: Vec<QuarantinedSlots>,

@@ -9,7 +9,9 @@ pub mod agent_nodes;
 mod batch;
 mod cells;
 pub mod checker;
+mod clock;
 mod copies;
+mod deselected;
 mod draft;
 pub mod driver;
 mod facts;
@@ -28,6 +30,7 @@ mod planner;
 mod policy;
 mod records;
 mod report;
+mod roster;
 mod rotation;
 mod sequence;
 pub mod split;
@@ -37,11 +40,10 @@ mod voters;
 mod write;
 
 pub use batch::BATCH;
+pub use deselected::DeselectedPod;
 pub use inheritance::{Inheritance, QuarantinedSlots};
 pub use inventory::{CAPACITY_DEFAULT, Inventory, PodFacts, Readiness, SelectedPod, SelectedPods};
-pub use members::{Candidate, Joining, LastMap};
 pub use observation::MeshObservation;
-pub use owners::deselected::DeselectedPod;
 pub use placement::fragments::TOKENS_MAX;
 pub use planner::Planner;
 pub use policy::{Balancing, LoadPolicy, Policy, Settings, Splitting, UsePolicy};
@@ -51,8 +53,9 @@ pub use report::copies::{
 };
 pub use report::{
     CellReport, DeadOwners, FrozenCause, Isolation, LeaseProblems, OwnerProblems, PlanPreview,
-    Report, Restructuring, WaitCause, WaitingSlots, some,
+    PlannerReport, Restructuring, WaitCause, WaitingSlots, some,
 };
+pub use roster::{Candidate, Joining, LastMap};
 pub use rotation::{RotationStep, RotationWait};
 pub use usage::{
     MergedUseUpdate, NoReport, RouterAnswer, USE_POLL_TIMEOUT, UnknownUse, UnknownUseCause,

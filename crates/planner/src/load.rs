@@ -16,7 +16,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use slotmesh_map::identity::Uid;
 use slotmesh_map::slot::{SLOT_COUNT, Slot, SlotSet};
 
-use slotmesh_mesh::plan::{Move, OwnerSlots};
+use slotmesh_mesh::plan::{OwnerSlots, Reassignment};
 
 /// Load of each slot: what its keys cost a second, in thousandths of the application's unit.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -127,7 +127,7 @@ pub struct HotSlot {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct LoadPlan {
     /// The moves, by giver and receiver.
-    pub moves: Vec<Move>,
+    pub moves: Vec<Reassignment>,
     /// Load of the owner that is the furthest above its target, in percent of that, before the
     /// moves and after them.
     pub highest_percent: (u64, u64),
@@ -244,7 +244,7 @@ pub fn plan_by_load(snapshot: &LoadSnapshot<'_>, limits: Limits) -> LoadPlan {
             excesses.insert((giver.excess(tolerance / 2), from));
         }
     }
-    let moves = given.into_iter().map(|((from, to), slots)| Move {
+    let moves = given.into_iter().map(|((from, to), slots)| Reassignment {
         from: Some(from),
         to,
         slots,

@@ -15,7 +15,6 @@
 pub(crate) mod admission;
 pub(crate) mod disposition;
 pub(crate) mod freeze;
-mod roster;
 pub(crate) mod successors;
 
 use slotmesh_map::map::Member;
@@ -24,8 +23,6 @@ use crate::draft::Draft;
 use crate::facts::Facts;
 
 use disposition::{Disposition, Dispositions};
-pub(crate) use roster::Roster;
-pub use roster::{Candidate, Joining, LastMap};
 
 /// Removes members according to their dispositions, and returns them. Failed members that keep
 /// their slots are marked as failed instead.

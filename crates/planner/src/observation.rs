@@ -11,9 +11,10 @@ use slotmesh_mesh::operator::{OperatorMachine, VoterStatus};
 use slotmesh_mesh::owners::{CopyReports, ProbeState};
 use slotmesh_mesh::time::Instant;
 
-use crate::owners::PROBE_WAIT;
 use crate::records::Records;
 
+/// Time within which members report the results of their probes.
+pub(crate) const PROBE_WAIT: Duration = Duration::from_secs(2);
 /// A member, or a whole cell, counts as silent when it has not answered the operator for this time.
 const SILENT_AFTER: Duration = Duration::from_secs(5);
 

@@ -11,13 +11,11 @@
 //!
 //! If nobody can take the slots of an owner, it keeps them.
 
-pub(crate) mod deselected;
 pub(crate) mod history;
 pub(crate) mod listing;
 pub(crate) mod quarantine;
 
 use std::collections::BTreeSet;
-use std::time::Duration;
 
 use slotmesh_map::map::{Map, Member, Owner};
 use slotmesh_mesh::owners::{OwnerHealth, PodLifecycle, ProbeState};
@@ -25,12 +23,10 @@ use slotmesh_mesh::owners::{OwnerHealth, PodLifecycle, ProbeState};
 use crate::facts::Facts;
 use crate::members::disposition::{Disposition, Dispositions};
 use crate::members::successors;
+use crate::observation::PROBE_WAIT;
 use crate::{Readiness, SelectedPod};
 
 use history::History;
-
-/// Time within which members report the results of their probes.
-pub(crate) const PROBE_WAIT: Duration = Duration::from_secs(2);
 
 /// What an owner does in the next plan.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -19,7 +19,7 @@ use crate::checker::check;
 use crate::draft::Draft;
 use crate::owners::{Judged, JudgedCell, Role};
 use crate::{LoadGain, PlanError};
-use slotmesh_mesh::plan::{Layout, Move, OwnerSlots, Reach, Snapshot, excess, plan_across};
+use slotmesh_mesh::plan::{Layout, OwnerSlots, Reach, Reassignment, Snapshot, excess, plan_across};
 
 use in_use::PinnedSlots;
 
@@ -30,8 +30,8 @@ pub(crate) struct Pool {
     /// For each cell, the owners that lose their slots, and why.
     losers: Vec<BTreeMap<Uid, Role>>,
     /// Slots that go to the owners that have them provisionally, before the plan.
-    provisional: Vec<Move>,
-    joins_ranges: bool,
+    provisional: Vec<Reassignment>,
+    defragments: bool,
 }
 
 impl Pool {
@@ -101,7 +101,7 @@ impl Pool {
             layout: Layout { slots, homes },
             losers,
             provisional: Vec::new(),
-            joins_ranges: pinned.is_some_and(|pinned| pinned.joins_ranges),
+            defragments: pinned.is_some_and(|pinned| pinned.defragments),
         }
     }
 
@@ -116,7 +116,7 @@ impl Pool {
             let owner = self.snapshot.owners.get_mut(&to);
             if let Some(owner) = owner.filter(|owner| owner.capacity > 0 && !slots.is_empty()) {
                 owner.slots = owner.slots.union(&slots);
-                self.provisional.push(Move {
+                self.provisional.push(Reassignment {
                     from: None,
                     to,
                     slots,
@@ -126,7 +126,7 @@ impl Pool {
     }
 
     /// The moves by number of slots, checked.
-    pub(crate) fn by_count(&self, reach: Reach) -> Result<Vec<Move>, PlanError> {
+    pub(crate) fn by_count(&self, reach: Reach) -> Result<Vec<Reassignment>, PlanError> {
         let plan = plan_across(&self.snapshot, reach, &self.layout);
         check(&self.snapshot, reach, &plan)?;
         Ok(plan.moves)
@@ -134,16 +134,16 @@ impl Pool {
 
     /// The moves by number that leave slots in use alone. If there are none, those that join
     /// ranges.
-    pub(crate) fn of_idle_slots(&self) -> Result<Vec<Move>, PlanError> {
+    pub(crate) fn of_idle_slots(&self) -> Result<Vec<Reassignment>, PlanError> {
         let moves = self.by_count(Reach::Idle)?;
-        if moves.is_empty() && self.joins_ranges {
-            return Ok(fragments::join(&self.snapshot, &self.layout)?);
+        if moves.is_empty() && self.defragments {
+            return Ok(fragments::defragment(&self.snapshot, &self.layout)?);
         }
         Ok(moves)
     }
 
     /// The same moves, but those of slots in use lead to the pods that have the fewest.
-    pub(crate) fn spread(&self, moves: Vec<Move>, in_use: &SlotSet) -> Vec<Move> {
+    pub(crate) fn spread(&self, moves: Vec<Reassignment>, in_use: &SlotSet) -> Vec<Reassignment> {
         spread::spread(&self.snapshot, moves, in_use)
     }
 
@@ -156,7 +156,7 @@ impl Pool {
     pub(crate) fn carry_out(
         &self,
         drafts: &mut [Draft],
-        moves: &[Move],
+        moves: &[Reassignment],
         load_gain: Option<LoadGain>,
     ) {
         self.write(drafts, &self.provisional);
@@ -175,7 +175,7 @@ impl Pool {
         }
     }
 
-    fn write(&self, drafts: &mut [Draft], moves: &[Move]) {
+    fn write(&self, drafts: &mut [Draft], moves: &[Reassignment]) {
         let mut routes: BTreeMap<(usize, usize), BTreeMap<Uid, SlotSet>> = BTreeMap::new();
         for step in moves {
             let has = |cell: &SlotSet| {

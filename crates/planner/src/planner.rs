@@ -15,17 +15,20 @@ use slotmesh_mesh::server_reports::ServerProblem;
 use slotmesh_mesh::time::Instant;
 
 use crate::batch::{BATCH, Batch};
-use crate::facts::{Facts, WallClock};
-use crate::members::{Roster, disposition};
+use crate::clock::WallClock;
+use crate::deselected::Deselected;
+use crate::facts::Facts;
+use crate::members::disposition;
 use crate::observation::Observations;
-use crate::owners::deselected::Deselected;
 use crate::records::Records;
+use crate::roster::Roster;
 use crate::rotation::Rotation;
 use crate::stages::Stages;
 use crate::usage::Usage;
 use crate::{
     Candidate, Changes, DeselectedPod, Inheritance, Inventory, Joining, MeshObservation, PlanError,
-    Policy, Record, Report, RotationStep, RotationWait, RouterAnswer, Settings, UsePoll, Write,
+    PlannerReport, Policy, Record, RotationStep, RotationWait, RouterAnswer, Settings, UsePoll,
+    Write,
 };
 
 /// Pause after a plan that was refused.
@@ -602,8 +605,8 @@ impl Planner {
 
     /// The state of the cluster.
     #[must_use]
-    pub fn report(&self, now: Instant) -> Report {
-        Report::of(&self.inputs.at(now), &self.stages)
+    pub fn report(&self, now: Instant) -> PlannerReport {
+        PlannerReport::of(&self.inputs.at(now), &self.stages)
     }
 }
 

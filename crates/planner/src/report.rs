@@ -19,7 +19,7 @@ const NAMES_MAX: usize = 5;
 
 /// The state of a cluster.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Report {
+pub struct PlannerReport {
     /// The cells in force, sorted by name.
     pub cells: Vec<CellReport>,
     /// Number of agents that wait to be listed.
@@ -74,7 +74,7 @@ pub enum WaitCause {
     Rebalance,
 }
 
-impl Report {
+impl PlannerReport {
     /// Number of slots whose owners are alive, according to the maps and the probes of pods.
     #[must_use]
     pub fn served_slots(&self) -> u32 {

@@ -63,7 +63,7 @@ use crate::rotation::Rotation;
 use crate::sequence::DeathSequences;
 use crate::voters::Election;
 use crate::{Changes, Inheritance, Inventory, LoadGain, PlanError, Policy, Write};
-use slotmesh_mesh::plan::{Move, Reach};
+use slotmesh_mesh::plan::{Reach, Reassignment};
 
 /// Time after the first join for which the first map waits for agents that are still missing.
 const FIRST_MAP_WAIT: Duration = Duration::from_secs(10);
@@ -470,7 +470,7 @@ impl Stages {
         &self,
         facts: &Facts<'_>,
         pool: &Pool,
-    ) -> Result<(Vec<Move>, Option<LoadGain>), PlanError> {
+    ) -> Result<(Vec<Reassignment>, Option<LoadGain>), PlanError> {
         if facts.use_policy().is_some() {
             return Ok((pool.of_idle_slots()?, None));
         }

@@ -21,7 +21,7 @@ pub enum Command {
     /// ends a record which gives them to a server that is gone.
     BumpEpoch(SocketAddr),
     /// `MIGRATESLOTS`: give slots to another server with their keys.
-    Migrate(Move),
+    Migrate(SlotMigration),
     /// `REPLICATE`: drop all keys, and copy that primary.
     Attach(String),
     /// `REPLICATE NO ONE`: drop all keys, and become a primary without slots.
@@ -73,7 +73,7 @@ impl Claim {
 
 /// Slots that are to go to another server.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Move {
+pub struct SlotMigration {
     pub slots: SlotSet,
     pub target: String,
     pub address: SocketAddr,

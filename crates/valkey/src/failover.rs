@@ -21,7 +21,7 @@ use std::time::Duration;
 use crate::command::Command;
 use crate::desired::Desired;
 use crate::info::Link;
-use crate::survey::{Report, Survey};
+use crate::survey::{ServerAnswer, Survey};
 use crate::sync::Replicas;
 use crate::topology::Node;
 
@@ -41,7 +41,7 @@ pub(crate) fn propose(
         pods.any(|pod| pod.is_healthy && primary.has_any_of(&pod.slots))
             || survey.is_blank_instead(desired, &primary.id)
     };
-    let is_due = |replica: &Report| match answer {
+    let is_due = |replica: &ServerAnswer| match answer {
         Some(answer) => has_restarted_behind(answer, replica), // Rows 1 and 2.
         None => is_given_away(),                               // Rows 3 and 4.
     };
@@ -50,7 +50,7 @@ pub(crate) fn propose(
         let would_get_slots = its_primary.is_some_and(|primary| !primary.slots.is_empty());
         would_get_slots && replica.has_copy() && is_due(replica)
     });
-    let candidates: Vec<&Report> = candidates.collect();
+    let candidates: Vec<&ServerAnswer> = candidates.collect();
 
     let history = common_history(desired, replicas, &candidates);
     let best = candidates.iter().max_by_key(|replica| {
@@ -79,13 +79,17 @@ pub(crate) fn propose(
 
 /// The replication ID to which a replica's offset belongs. It has none until its first sync after
 /// a restart.
-fn history_of(replica: &Report) -> Option<u64> {
+fn history_of(replica: &ServerAnswer) -> Option<u64> {
     (replica.info.link != Link::None).then_some(replica.info.replication_id)
 }
 
 /// Offsets can be compared only within one history. This is the one that counts: that of a replica
 /// in sync, or else the one that all candidates have.
-fn common_history(desired: &Desired, replicas: &Replicas, candidates: &[&Report]) -> Option<u64> {
+fn common_history(
+    desired: &Desired,
+    replicas: &Replicas,
+    candidates: &[&ServerAnswer],
+) -> Option<u64> {
     let mut all = candidates.iter();
     if let Some(in_sync) = all.find(|replica| replicas.is_in_sync(desired, replica)) {
         return history_of(in_sync);
@@ -108,7 +112,7 @@ fn common_history(desired: &Desired, replicas: &Replicas, candidates: &[&Report]
 /// | 4 | the primary ran before the replica's last write: so it has that write | no |
 /// | 5 | the primary has started since, and its history includes the replica's offset | no |
 /// | 6 | anything else | yes, whichever offset is higher: those of two histories say nothing |
-pub(crate) fn has_restarted_behind(primary: &Report, replica: &Report) -> bool {
+pub(crate) fn has_restarted_behind(primary: &ServerAnswer, replica: &ServerAnswer) -> bool {
     let is_blank = primary.info.is_empty() && !primary.info.is_loading;
     let down_for = match replica.info.link {
         Link::Up => return false, // Row 1.

@@ -5,7 +5,7 @@ use slotmesh_map::map::Map;
 use slotmesh_mesh::owners::ProbeResult;
 
 use crate::desired::Desired;
-use crate::survey::Report;
+use crate::survey::ServerAnswer;
 use crate::sync::Replicas;
 
 /// What one poll has shown about a server.
@@ -24,7 +24,7 @@ pub struct Findings {
 }
 
 impl Findings {
-    pub(crate) fn of(desired: &Desired, own: &Report, replicas: &Replicas) -> Self {
+    pub(crate) fn of(desired: &Desired, own: &ServerAnswer, replicas: &Replicas) -> Self {
         let (info, observed) = (&own.info, &own.topology);
         let primary = desired.server(desired.primary()).map(|primary| primary.uid);
         let behind = desired.replicas().filter(|(address, _)| {

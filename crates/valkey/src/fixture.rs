@@ -10,8 +10,8 @@ use slotmesh_map::slot::SlotSet;
 use slotmesh_mesh::time::Instant;
 
 use crate::{
-    Activity, Decision, Desired, Disk, Follower, Info, Link, Listed, Next, Node, Reply, Report,
-    Topology,
+    Activity, Decision, Desired, Disk, Follower, Info, Link, Listed, Next, Node, Reply,
+    ServerAnswer, Topology,
 };
 
 pub(crate) const FIRST: &str = "0-7999";
@@ -284,9 +284,9 @@ impl Servers {
         }
     }
 
-    fn report(&self, number: u8) -> Report {
+    fn report(&self, number: u8) -> ServerAnswer {
         let Server { node, info, .. } = &self.all[&number];
-        Report {
+        ServerAnswer {
             address: address(number),
             topology: self.observed(number),
             info: *info,
@@ -330,7 +330,7 @@ impl Servers {
                         let standalone = self.standalone.iter();
                         let standalone = standalone
                             .map(|(number, info)| Reply::Standalone(address(*number), *info));
-                        let replies = reports.map(Reply::Report).chain(standalone).collect();
+                        let replies = reports.map(Reply::Answer).chain(standalone).collect();
                         poll.survey.add(addresses, replies);
                     }
                 }

@@ -25,7 +25,7 @@ use crate::gate::{Gate, Permit, Proof, Wait};
 use crate::replaced::{self, Replaced};
 use crate::restarts::Restarts;
 use crate::steps::{Activity, StepPlanner};
-use crate::survey::{Report, Survey};
+use crate::survey::{ServerAnswer, Survey};
 use crate::sync::{LAG_MAX, Replicas};
 use crate::topology::Node;
 use crate::{failover, roles};
@@ -167,7 +167,7 @@ impl Follower {
         &mut self,
         now: Instant,
         desired: &Desired,
-        own: Report,
+        own: ServerAnswer,
         activity: Activity,
     ) -> Result<Poll, ServerProblem> {
         let before = self.answered_at.replace(now);

@@ -38,7 +38,7 @@ use slotmesh_mesh::time::Instant;
 use crate::absences::Absences;
 use crate::command::Command;
 use crate::desired::Desired;
-use crate::survey::{Report, Survey};
+use crate::survey::{ServerAnswer, Survey};
 use crate::sync::Replicas;
 use crate::topology::Node;
 
@@ -145,7 +145,8 @@ impl Gate<'_> {
     fn has_disks(&self) -> bool {
         let folders = self.desired.folders.as_ref();
         // A server turns its log off while it loads.
-        let may_write_log = |report: &Report| report.info.is_persistent || report.info.is_loading;
+        let may_write_log =
+            |report: &ServerAnswer| report.info.is_persistent || report.info.is_loading;
         !self.desired.disks.is_empty()
             || folders.is_some_and(|folders| folders.every_pod_has_disk)
             || self.survey.reports().any(may_write_log)
@@ -191,7 +192,7 @@ impl Gate<'_> {
 
     /// The listed servers that this one does not hear may know of changes that it has missed. The
     /// others gossip their changes to it, and asking them would delay a failover.
-    fn require_asked_unheard_by(&self, server: &Report) -> Result<(), Wait> {
+    fn require_asked_unheard_by(&self, server: &ServerAnswer) -> Result<(), Wait> {
         let heard = server.topology.heard_addresses();
         let listed = self.desired.servers.keys().copied();
         self.require_asked(listed.filter(|address| !heard.contains(address)))
@@ -218,7 +219,7 @@ impl Gate<'_> {
 
     /// A server's next epoch is above those of all others only if it hears them. A replica does not
     /// wait for a blank server: that has no epoch, and the replica might sync from it meanwhile.
-    fn require_joined_with_all(&self, server: &Report) -> Result<(), Wait> {
+    fn require_joined_with_all(&self, server: &ServerAnswer) -> Result<(), Wait> {
         let reports = self.survey.reports();
         let mut listed = reports.filter(|report| self.desired.lists(Some(report.address)));
         require(listed.all(|report| {
@@ -240,7 +241,7 @@ impl Gate<'_> {
         self.require_asked(later.iter().filter_map(|owner| owner.address))?;
         require(later.iter().all(|owner| {
             let mut copies = self.survey.replicas_of(owner);
-            self.survey.of(&owner.id).is_none() && !copies.any(Report::may_have_copy)
+            self.survey.of(&owner.id).is_none() && !copies.any(ServerAnswer::may_have_copy)
         }))?;
         Ok(later)
     }

@@ -39,7 +39,7 @@ mod survey;
 pub mod sync;
 mod topology;
 
-pub use command::{Claim, Command, Move};
+pub use command::{Claim, Command, SlotMigration};
 pub use desired::{Cell, Desired, Disk, Listed, Pod, Share};
 pub use findings::Findings;
 pub use follower::{Decision, Follower, KeyLoss, Next, Poll};
@@ -47,5 +47,5 @@ pub use gate::{Permit, Proof, Wait};
 pub use info::{Info, Link};
 pub use replaced::Replaced;
 pub use steps::Activity;
-pub use survey::{Reply, Report, Survey};
+pub use survey::{Reply, ServerAnswer, Survey};
 pub use topology::{Node, Topology};

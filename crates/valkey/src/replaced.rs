@@ -20,7 +20,7 @@
 //! without the server's part in it.
 
 use crate::desired::Desired;
-use crate::survey::{Report, Survey};
+use crate::survey::{ServerAnswer, Survey};
 
 /// Why a server must take no writes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -37,7 +37,7 @@ pub enum Replaced {
 pub(crate) fn judge(desired: &Desired, survey: &Survey) -> Option<Replaced> {
     let (observed, me) = (&survey.own.topology, survey.own.me());
     let heard = observed.heard_addresses();
-    let is_rival = |other: &&Report| {
+    let is_rival = |other: &&ServerAnswer| {
         desired.peers.contains_key(&other.address)
             && !heard.contains(&other.address)
             && other.me().has_any_of(&me.slots)

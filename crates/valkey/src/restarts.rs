@@ -13,7 +13,7 @@ use slotmesh_mesh::server_reports::LossCause;
 use slotmesh_mesh::time::Instant;
 
 use crate::follower::KeyLoss;
-use crate::survey::{Report, Survey};
+use crate::survey::{ServerAnswer, Survey};
 
 /// Servers round their uptime.
 const ROUNDING: Duration = Duration::from_secs(2);
@@ -32,7 +32,7 @@ pub(crate) struct Restarts(Option<Seen>);
 impl Restarts {
     /// The keys that the server may have had count no longer: they have left, or their loss is
     /// reported in another way.
-    pub(crate) fn write_off(&mut self, now: Instant, own: &Report) {
+    pub(crate) fn write_off(&mut self, now: Instant, own: &ServerAnswer) {
         self.0 = Some(Seen {
             at: now,
             replication_id: own.info.replication_id,
@@ -56,7 +56,7 @@ impl Restarts {
         }
         let is_emptied = info.is_empty() || has_restarted_empty;
         let may_take_over =
-            |replica: &Report| replica.has_keys_of_primary && !info.continues(&replica.info);
+            |replica: &ServerAnswer| replica.has_keys_of_primary && !info.continues(&replica.info);
         if is_emptied && survey.replicas_of(me).any(may_take_over) {
             return None;
         }

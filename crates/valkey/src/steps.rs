@@ -12,10 +12,10 @@ use slotmesh_map::slot::SlotSet;
 use slotmesh_mesh::server_reports::ServerProblem;
 use slotmesh_mesh::time::Instant;
 
-use crate::command::{Claim, Command, Move};
+use crate::command::{Claim, Command, SlotMigration};
 use crate::desired::Desired;
 use crate::roles::awaits_switchover;
-use crate::survey::Report;
+use crate::survey::ServerAnswer;
 use crate::topology::{Node, Topology};
 
 /// Servers that are introduced in one poll. The others hear of them from each other.
@@ -84,7 +84,7 @@ impl StepPlanner {
         &mut self,
         now: Instant,
         desired: &Desired,
-        own: &Report,
+        own: &ServerAnswer,
         activity: Activity,
     ) -> Result<Vec<Command>, ServerProblem> {
         let observed = &own.topology;
@@ -145,7 +145,7 @@ impl StepPlanner {
         &self,
         desired: &Desired,
         observed: &Topology,
-        other: &Report,
+        other: &ServerAnswer,
     ) -> bool {
         let theirs = &other.topology;
         let mut living = observed.others.iter().filter(|node| node.is_up);
@@ -240,7 +240,7 @@ impl StepPlanner {
         &mut self,
         now: Instant,
         desired: &Desired,
-        own: &Report,
+        own: &ServerAnswer,
         peers: &[Peer<'_>],
         activity: Activity,
     ) -> Option<Command> {
@@ -344,7 +344,7 @@ fn migrations(
         }
         let others = observed.others.iter().filter(|node| node.id != target.id);
         let others = others.filter(|node| node.has_any_of(share));
-        Some(Command::Migrate(Move {
+        Some(Command::Migrate(SlotMigration {
             slots,
             target: target.id.clone(),
             address: *address,

@@ -14,7 +14,7 @@ use crate::topology::{Node, Topology};
 
 /// The answer of one server.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Report {
+pub struct ServerAnswer {
     pub address: SocketAddr,
     pub topology: Topology,
     pub info: Info,
@@ -22,7 +22,7 @@ pub struct Report {
     pub has_keys_of_primary: bool,
 }
 
-impl Report {
+impl ServerAnswer {
     /// What the server says about itself in `CLUSTER NODES`.
     #[must_use]
     pub fn me(&self) -> &Node {
@@ -51,7 +51,7 @@ impl Report {
 /// What a server that was asked has said.
 #[derive(Clone, Debug)]
 pub enum Reply {
-    Report(Report),
+    Answer(ServerAnswer),
     /// The server at that address is not in cluster mode, and so none of ours.
     Standalone(SocketAddr, Info),
 }
@@ -59,15 +59,15 @@ pub enum Reply {
 /// The answers of the agent's own server and of others.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Survey {
-    pub own: Report,
-    others: Vec<Report>,
+    pub own: ServerAnswer,
+    others: Vec<ServerAnswer>,
     standalone: BTreeMap<SocketAddr, Info>,
     /// Those of them without a report have not answered.
     asked: BTreeSet<SocketAddr>,
 }
 
 impl Survey {
-    pub(crate) fn new(own: Report) -> Self {
+    pub(crate) fn new(own: ServerAnswer) -> Self {
         Self {
             asked: [own.address].into(),
             others: Vec::new(),
@@ -81,7 +81,7 @@ impl Survey {
         self.asked.extend(asked);
         for reply in replies {
             match reply {
-                Reply::Report(report) => self.others.push(report),
+                Reply::Answer(report) => self.others.push(report),
                 Reply::Standalone(address, info) => drop(self.standalone.insert(address, info)),
             }
         }
@@ -97,36 +97,39 @@ impl Survey {
             .collect()
     }
 
-    pub(crate) fn reports(&self) -> impl Iterator<Item = &Report> + Clone {
+    pub(crate) fn reports(&self) -> impl Iterator<Item = &ServerAnswer> + Clone {
         std::iter::once(&self.own).chain(&self.others)
     }
 
     /// The answer of the server with that ID, at whichever address it is by now.
-    pub(crate) fn of(&self, id: &str) -> Option<&Report> {
+    pub(crate) fn of(&self, id: &str) -> Option<&ServerAnswer> {
         self.reports().find(|report| report.me().id == id)
     }
 
     /// The answer of the server at that address, if it was asked and has answered.
     #[must_use]
-    pub fn at(&self, address: Option<SocketAddr>) -> Option<&Report> {
+    pub fn at(&self, address: Option<SocketAddr>) -> Option<&ServerAnswer> {
         self.reports()
             .find(|report| Some(report.address) == address)
     }
 
-    pub(crate) fn replicas_of(&self, primary: &Node) -> impl Iterator<Item = &Report> + Clone {
+    pub(crate) fn replicas_of(
+        &self,
+        primary: &Node,
+    ) -> impl Iterator<Item = &ServerAnswer> + Clone {
         self.reports()
             .filter(|report| report.me().replica_of.as_ref() == Some(&primary.id))
     }
 
     /// Whether a replica has synced from another server that has got its primary's address. Only
     /// that server's own word counts: it is a primary with the replica's history.
-    pub(crate) fn copies_stranger(&self, replica: &Report) -> bool {
+    pub(crate) fn copies_stranger(&self, replica: &ServerAnswer) -> bool {
         let source = replica.source().filter(|_| replica.info.link == Link::Up);
         let (Some(address), Some(primary)) = (source, replica.topology.primary()) else {
             return false;
         };
         // Another replica of the shard may have taken over, and have that address now.
-        let is_of_shard = |source: &&Report| {
+        let is_of_shard = |source: &&ServerAnswer| {
             source.me().id == primary.id
                 || replica.topology.node(&source.me().id).is_some()
                     && source.me().has_any_of(&primary.slots)
@@ -169,7 +172,7 @@ impl Survey {
     pub(crate) fn owners_of<'a>(&'a self, slots: &SlotSet) -> Vec<&'a Node> {
         let records = self.reports().flat_map(|report| &report.topology.others);
         let silent = records.filter(|node| node.has_any_of(slots) && self.of(&node.id).is_none());
-        let answering = self.reports().map(Report::me);
+        let answering = self.reports().map(ServerAnswer::me);
         let answering = answering.filter(|node| node.has_any_of(slots));
         answering.chain(silent).collect()
     }

@@ -24,7 +24,7 @@ use slotmesh_mesh::time::Instant;
 
 use crate::desired::Desired;
 use crate::info::{Info, Link};
-use crate::survey::{Report, Survey};
+use crate::survey::{ServerAnswer, Survey};
 use crate::topology::{Node, Topology};
 
 /// How far a replica may be behind. A crash can lose the writes of that time.
@@ -75,8 +75,8 @@ impl Progress {
     fn is_outdated(
         &self,
         primary_id: &str,
-        primary: Option<&Report>,
-        replica: Option<&Report>,
+        primary: Option<&ServerAnswer>,
+        replica: Option<&ServerAnswer>,
     ) -> bool {
         let compared_with = self.caught_up_with.as_ref();
         let has_new_primary = compared_with.is_some_and(|former| former != primary_id);
@@ -102,7 +102,7 @@ impl Progress {
         &mut self,
         now: Instant,
         elapsed: Duration,
-        primary: &Report,
+        primary: &ServerAnswer,
         replica: Option<&Info>,
     ) {
         let (history, offset) = (primary.info.replication_id, primary.info.offset);
@@ -189,7 +189,7 @@ impl Replicas {
         }
     }
 
-    pub(crate) fn is_in_sync(&self, desired: &Desired, replica: &Report) -> bool {
+    pub(crate) fn is_in_sync(&self, desired: &Desired, replica: &ServerAnswer) -> bool {
         if replica.info.link == Link::None {
             return false; // Row 2.
         }
@@ -217,7 +217,7 @@ impl Replicas {
 
     /// Whether the agent's own server could take over the slots of its primary in the map. None if
     /// the map lists it as no replica.
-    pub(crate) fn is_ready(&self, desired: &Desired, own: &Report) -> Option<bool> {
+    pub(crate) fn is_ready(&self, desired: &Desired, own: &ServerAnswer) -> Option<bool> {
         let (primary, observed) = (desired.primary()?, &own.topology);
         let slots = &desired.servers.get(&primary)?.slots;
         let mut living = observed.others.iter().filter(|node| node.is_up);

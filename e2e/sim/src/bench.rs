@@ -15,7 +15,7 @@ use clap::ValueEnum;
 use slotmesh_map::limits;
 use slotmesh_report::Report;
 use slotmesh_report::origin::Origin;
-use slotmesh_sim::mesh::scenario::{Outcome, Scenario, parse};
+use slotmesh_sim::mesh::scenario::{RunResult, Scenario, parse};
 
 /// The name of the table, which also contains the rows that are measured live.
 const TABLE: &str = "mesh";
@@ -134,7 +134,7 @@ impl Bench {
 }
 
 /// Runs a scenario with the seeds from 1 to `seeds`.
-fn outcomes(text: &str, seeds: u64) -> Result<Vec<Outcome>> {
+fn outcomes(text: &str, seeds: u64) -> Result<Vec<RunResult>> {
     let scenario = scenario(text)?;
     let outcomes = crate::sweep::outcomes(&scenario.title, &scenario, 1, seeds, None)?;
     // A row counts only violations of its own promise; this prints all others.

@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 use anyhow::Result;
 use slotmesh_mesh::counters::Counters;
 use slotmesh_sim::mesh::Simulation;
-use slotmesh_sim::mesh::scenario::{self, Outcome, Scenario};
+use slotmesh_sim::mesh::scenario::{self, RunResult, Scenario};
 
 /// Runs a scenario once and prints the result.
 pub fn run(name: &str, seed: u64) -> Result<bool> {
@@ -32,7 +32,7 @@ fn times_real(simulated: Duration, took: Duration) -> f64 {
 }
 
 /// Prints the result of a run.
-pub fn print(scenario: &Scenario, outcome: &Outcome, simulation: &Simulation) {
+pub fn print(scenario: &Scenario, outcome: &RunResult, simulation: &Simulation) {
     println!(
         "seed            {} (digest {:016x})",
         outcome.seed, outcome.digest
@@ -109,7 +109,7 @@ fn print_counters(simulation: &Simulation) {
 }
 
 /// Prints violations; returns whether there were none.
-pub fn verdict(outcome: &Outcome) -> bool {
+pub fn verdict(outcome: &RunResult) -> bool {
     for broken in &outcome.broken {
         println!("BROKEN          {broken}");
     }

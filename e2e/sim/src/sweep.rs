@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::Result;
 use parking_lot::Mutex;
-use slotmesh_sim::mesh::scenario::{self, Outcome, Scenario, State};
+use slotmesh_sim::mesh::scenario::{self, RunResult, Scenario, State};
 
 /// Number of violations that are printed for each seed.
 const BROKEN_SHOWN: usize = 4;
@@ -43,7 +43,7 @@ pub fn outcomes(
     first: u64,
     seeds: u64,
     jobs: Option<usize>,
-) -> Result<Vec<Outcome>> {
+) -> Result<Vec<RunResult>> {
     let count = usize::try_from(seeds)?;
     let run = |number: usize| Ok(scenario::run(scenario, first + number as u64)?.0);
     on_all_cores(name, "seeds", count, jobs, run, |outcome| {
@@ -94,8 +94,8 @@ pub fn on_all_cores<T: Send>(
     Ok(done.into_iter().map(|(_, result)| result).collect())
 }
 
-fn summary(name: &str, scenario: &Scenario, outcomes: &[Outcome], took: Duration) -> bool {
-    let failed: Vec<&Outcome> = outcomes.iter().filter(|o| !o.broken.is_empty()).collect();
+fn summary(name: &str, scenario: &Scenario, outcomes: &[RunResult], took: Duration) -> bool {
+    let failed: Vec<&RunResult> = outcomes.iter().filter(|o| !o.broken.is_empty()).collect();
     let reached: BTreeSet<State> = outcomes.iter().flat_map(|o| o.reached.0.clone()).collect();
     let missed: Vec<String> = scenario
         .reach
@@ -126,7 +126,7 @@ fn summary(name: &str, scenario: &Scenario, outcomes: &[Outcome], took: Duration
 }
 
 /// Prints the violations of each seed, if there were any.
-pub fn print_violations(outcomes: &[Outcome]) {
+pub fn print_violations(outcomes: &[RunResult]) {
     for outcome in outcomes {
         for broken in outcome.broken.iter().take(BROKEN_SHOWN) {
             println!("  seed {:<6} {broken}", outcome.seed);

@@ -55,7 +55,7 @@ pub fn replay(name: &str, seed: u64, node: Option<u16>, lines: usize) -> Result<
     Ok(crate::run::verdict(&outcome))
 }
 
-fn faults(scenario: &Scenario, outcome: &scenario::Outcome) -> Vec<(u64, String)> {
+fn faults(scenario: &Scenario, outcome: &scenario::RunResult) -> Vec<(u64, String)> {
     let mut timeline = Vec::new();
     for fault in &scenario.faults {
         let at = (scenario.settle + fault.at).as_micros();

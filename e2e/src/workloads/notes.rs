@@ -31,7 +31,7 @@ use crate::host::run_folder::RunFolder;
 use crate::observe::record::Record;
 use crate::wait;
 
-pub use editors::{Editors, Outcome};
+pub use editors::{EditCounts, Editors};
 
 /// The GossipCluster, and the pods of both colours.
 pub const NOTES: Workload = Workload("notes");

@@ -102,7 +102,7 @@ use slotmesh_e2e::skip::skip;
 use slotmesh_e2e::workloads::{self, browser, routed, stock_clients, valkey as servers};
 
 use fixture::Fixture;
-use runner::Outcome;
+use runner::ScenarioResult;
 
 /// Name, description, and the function that runs it.
 type Scenario = (&'static str, &'static str, Run);
@@ -486,8 +486,8 @@ async fn run_all(
         }
         if let Some(why) = missing(name, form) {
             let outcome = match skip(name, why) {
-                Ok(()) => Outcome::Skipped,
-                Err(error) => Outcome::Failed(format!("{error:#}")),
+                Ok(()) => ScenarioResult::Skipped,
+                Err(error) => ScenarioResult::Failed(format!("{error:#}")),
             };
             runner::write_result(results, name, outcome)?;
             continue;
@@ -505,12 +505,12 @@ async fn run_all(
                 "scenario {name}: ok ({:.1} s)",
                 begun.elapsed().as_secs_f64()
             );
-            runner::write_result(results, name, Outcome::Passed)?;
+            runner::write_result(results, name, ScenarioResult::Passed)?;
             continue;
         };
         all_well = false;
         println!("scenario {name}: FAILED: {error:#}");
-        runner::write_result(results, name, Outcome::Failed(format!("{error:#}")))?;
+        runner::write_result(results, name, ScenarioResult::Failed(format!("{error:#}")))?;
         let cleaned = clean::clean(&test_cluster).await;
         cleaned.context("cannot clean the test cluster, so it runs no more scenarios")?;
     }

@@ -40,7 +40,7 @@ const END: Duration = Duration::from_secs(60);
 
 /// The outcome of a scenario.
 #[derive(Debug, PartialEq, Serialize, Deserialize)]
-pub enum Outcome {
+pub enum ScenarioResult {
     Passed,
     Skipped,
     Failed(String),
@@ -55,7 +55,7 @@ pub fn claim(results: &Path, scenario: &str) -> Result<bool> {
 }
 
 /// Writes the outcome of a claimed scenario.
-pub fn write_result(results: &Path, scenario: &str, outcome: Outcome) -> Result<()> {
+pub fn write_result(results: &Path, scenario: &str, outcome: ScenarioResult) -> Result<()> {
     let written = std::fs::write(results.join(scenario), serde_json::to_vec(&outcome)?);
     written.context("cannot write the result")
 }
@@ -89,9 +89,9 @@ fn sum_up(scenarios: &[Scenario], results: &Path) -> bool {
     for (name, _, _) in scenarios {
         let result = std::fs::read(results.join(name)).unwrap_or_default();
         match serde_json::from_slice(&result) {
-            Ok(Outcome::Passed) => passed += 1,
-            Ok(Outcome::Skipped) => skipped += 1,
-            Ok(Outcome::Failed(error)) => {
+            Ok(ScenarioResult::Passed) => passed += 1,
+            Ok(ScenarioResult::Skipped) => skipped += 1,
+            Ok(ScenarioResult::Failed(error)) => {
                 failed += 1;
                 println!("scenario {name}: FAILED: {error}");
             }

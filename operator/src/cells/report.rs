@@ -11,8 +11,8 @@ use slotmesh_mesh::packet_loss::LossyPlace;
 use slotmesh_mesh::server_reports::ServerProblem;
 use slotmesh_planner::driver::WriteOutcome;
 use slotmesh_planner::{
-    Changes, FrozenCause, Inventory, KeyChange, Report, RotationStep, RotationWait, WaitCause,
-    WaitingSlots, some,
+    Changes, FrozenCause, Inventory, KeyChange, PlannerReport, RotationStep, RotationWait,
+    WaitCause, WaitingSlots, some,
 };
 use slotmesh_transport::clock;
 use tokio::sync::{mpsc, watch};
@@ -336,7 +336,7 @@ impl Reporter {
     }
 
     /// Rounds what would otherwise differ in each report.
-    fn round(&self, report: &mut Report) {
+    fn round(&self, report: &mut PlannerReport) {
         let waiting = report.waiting_slots.iter_mut();
         let disk_waits = report.held.iter_mut();
         let shards = report
@@ -379,7 +379,7 @@ impl Reporter {
     /// `unopened` says why the operator cannot open its end of a mesh.
     pub(super) fn report(
         &mut self,
-        mut report: Report,
+        mut report: PlannerReport,
         inventory: &Inventory,
         unopened: Option<&String>,
     ) {
@@ -420,7 +420,7 @@ impl Reporter {
         });
     }
 
-    fn phase(&self, report: &Report, inventory: &Inventory) -> CellPhase {
+    fn phase(&self, report: &PlannerReport, inventory: &Inventory) -> CellPhase {
         let mut owners = report.cells.iter().flat_map(|cell| cell.map.owners());
         if !self.knows_records {
             CellPhase::Starting
@@ -442,7 +442,7 @@ impl Reporter {
         }
     }
 
-    fn degraded(&self, report: &Report, unopened: Option<&String>) -> Option<Degraded> {
+    fn degraded(&self, report: &PlannerReport, unopened: Option<&String>) -> Option<Degraded> {
         if let Some(cell) = report.cells.iter().find(|cell| cell.unreachable) {
             let because = match unopened {
                 Some(error) => format!(

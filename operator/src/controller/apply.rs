@@ -17,7 +17,7 @@ use crate::context::Context;
 use crate::error::Error;
 use crate::interface::{ClusterId, ClusterKeys};
 use crate::labelling::fit::selects_label;
-use crate::runtime::Report;
+use crate::runtime::TaskReport;
 
 use super::validate::{classify, invalid_overrides};
 use drift::{Judgement, Memory};
@@ -61,7 +61,7 @@ pub(super) async fn children(
     cluster: &GossipCluster,
     id: &ClusterId,
     keys: &ClusterKeys,
-    report: &Report,
+    report: &TaskReport,
     memory: &mut Memory,
 ) -> Applied {
     let spec = &cluster.spec;

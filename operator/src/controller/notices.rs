@@ -14,15 +14,15 @@ use crate::events::{self, Event};
 use crate::interface::{ClusterId, SlotTotals};
 use crate::inventory::UnclearCapacity;
 use crate::keys::Restored;
-use crate::runtime::Report;
+use crate::runtime::TaskReport;
 
 use super::status::Rollout;
 
 /// What one reconcile has found.
-pub(super) struct Outcome<'a> {
+pub(super) struct Reconciled<'a> {
     pub(super) error: Option<&'a Error>,
     pub(super) rollout: &'a Rollout,
-    pub(super) report: &'a Report,
+    pub(super) report: &'a TaskReport,
 }
 
 /// What has been published.
@@ -38,7 +38,7 @@ pub(super) async fn publish(
     context: &Context,
     cluster: &GossipCluster,
     id: &ClusterId,
-    outcome: &Outcome<'_>,
+    outcome: &Reconciled<'_>,
     memory: &mut Memory,
 ) {
     let mut new = new_capacities(outcome.report, memory);
@@ -82,7 +82,7 @@ fn new_error(id: &ClusterId, error: Option<&Error>, memory: &mut Memory) -> Opti
 }
 
 /// One event for each node whose annotation is no valid capacity.
-fn new_capacities(report: &Report, memory: &mut Memory) -> Vec<Event> {
+fn new_capacities(report: &TaskReport, memory: &mut Memory) -> Vec<Event> {
     let current = &report.unclear_capacities;
     let previous = std::mem::replace(&mut memory.unclear_capacities, current.clone());
     current
@@ -95,7 +95,11 @@ fn new_capacities(report: &Report, memory: &mut Memory) -> Vec<Event> {
 }
 
 /// An event once the last agent has been replaced.
-fn completed_rollout(id: &ClusterId, outcome: &Outcome<'_>, memory: &mut Memory) -> Option<Event> {
+fn completed_rollout(
+    id: &ClusterId,
+    outcome: &Reconciled<'_>,
+    memory: &mut Memory,
+) -> Option<Event> {
     let agents = outcome
         .rollout
         .agents

@@ -54,7 +54,7 @@ impl Node {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Outcome {
+enum KubeletProbe {
     Answered,
     /// By a firewall on the way, which says nothing about the node.
     Rejected,
@@ -74,7 +74,7 @@ impl Kubelets {
             due.retain(|(_, node)| node.due <= Instant::now());
             due.sort_by_key(|(_, node)| node.due);
             due.truncate(PROBES_MAX);
-            self.probe(&due, Outcome::Silent).await;
+            self.probe(&due, KubeletProbe::Silent).await;
             tokio::time::sleep(PERIOD_OF_SILENT).await;
         }
     }
@@ -120,11 +120,11 @@ impl Kubelets {
         probed.truncate(PROBES_MAX);
         witnesses.sort_by_key(|(_, node)| std::cmp::Reverse(node.answered));
         witnesses.truncate(WITNESSES);
-        let silent = self.probe(&probed, Outcome::Silent).await;
+        let silent = self.probe(&probed, KubeletProbe::Silent).await;
         // The witnesses are probed second. If the operator's own network failed during the first
         // probes, theirs fail too.
         if silent.is_empty()
-            || self.probe(&witnesses, Outcome::Answered).await.len() < WITNESSES_NEEDED
+            || self.probe(&witnesses, KubeletProbe::Answered).await.len() < WITNESSES_NEEDED
         {
             return BTreeSet::new();
         }
@@ -141,16 +141,16 @@ impl Kubelets {
     }
 
     /// Returns the nodes with the `wanted` outcome.
-    async fn probe(&self, nodes: &[(String, Node)], wanted: Outcome) -> BTreeSet<String> {
+    async fn probe(&self, nodes: &[(String, Node)], wanted: KubeletProbe) -> BTreeSet<String> {
         let outcomes = future::join_all(nodes.iter().map(|(_, node)| probe(node.address))).await;
         let (mut known, now) = (self.0.lock(), Instant::now());
         let mut found = BTreeSet::new();
         for ((name, _), outcome) in nodes.iter().zip(outcomes) {
             if let Some(node) = known.get_mut(name) {
                 (node.answered, node.due) = match outcome {
-                    Outcome::Answered => (Some(now), now + PERIOD),
-                    Outcome::Rejected => (None, now + PERIOD_OF_SILENT),
-                    Outcome::Silent => (node.answered, now + PERIOD_OF_SILENT),
+                    KubeletProbe::Answered => (Some(now), now + PERIOD),
+                    KubeletProbe::Rejected => (None, now + PERIOD_OF_SILENT),
+                    KubeletProbe::Silent => (node.answered, now + PERIOD_OF_SILENT),
                 };
             }
             found.extend((outcome == wanted).then(|| name.clone()));
@@ -159,7 +159,7 @@ impl Kubelets {
     }
 }
 
-async fn probe(address: SocketAddr) -> Outcome {
+async fn probe(address: SocketAddr) -> KubeletProbe {
     // Each attempt has its own time, so that an operator that is short of CPU does not take its
     // delay for silence.
     let attempt = |number: u32| async move {
@@ -167,12 +167,12 @@ async fn probe(address: SocketAddr) -> Outcome {
         let time_left = PROBE_TIMEOUT.saturating_sub(ATTEMPT_PAUSE * number);
         let connected = tokio::time::timeout(time_left, tcp_probe::connect(address)).await;
         match connected.ok()?.err().map(|error| error.kind()) {
-            None | Some(ErrorKind::ConnectionRefused) => Some(Outcome::Answered),
-            Some(ErrorKind::PermissionDenied) => Some(Outcome::Rejected),
+            None | Some(ErrorKind::ConnectionRefused) => Some(KubeletProbe::Answered),
+            Some(ErrorKind::PermissionDenied) => Some(KubeletProbe::Rejected),
             Some(_) => None,
         }
     };
     let attempts: FuturesUnordered<_> = (0..ATTEMPTS).map(attempt).collect();
     let first = attempts.filter_map(future::ready).next().await;
-    first.unwrap_or(Outcome::Silent)
+    first.unwrap_or(KubeletProbe::Silent)
 }

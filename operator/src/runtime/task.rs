@@ -24,7 +24,7 @@ use super::epochs::{self, Epochs};
 use super::inputs::{Sources, policy_of};
 use super::reachability::Reachability;
 use super::rotation::Rotation;
-use super::{Report, Reports, failover, inheritance, labelling, secrets};
+use super::{Reports, TaskReport, failover, inheritance, labelling, secrets};
 
 /// Pause after a failure.
 const RETRY: Duration = Duration::from_secs(5);
@@ -92,7 +92,7 @@ struct Cells {
 
 impl ClusterRuntime {
     /// Follows the views. Returns `None` if there is nothing to report yet.
-    async fn update(&mut self) -> Option<Report> {
+    async fn update(&mut self) -> Option<TaskReport> {
         if self.keys.is_none() {
             let cluster = self.cluster()?;
             // The selected pods are listed while the keys are read. An error is reported below.
@@ -103,10 +103,10 @@ impl ClusterRuntime {
                     self.keys = Some(loaded.keys);
                 }
                 without_keys => {
-                    return Some(Report {
+                    return Some(TaskReport {
                         generation: cluster.metadata.generation,
                         error: without_keys.err(),
-                        ..Report::default()
+                        ..TaskReport::default()
                     });
                 }
             }
@@ -137,7 +137,7 @@ impl ClusterRuntime {
         });
         let labels = labels.unwrap_or_default();
         let forbidden = forbidden.map(|why| Error::stalled(reasons::FORBIDDEN_BY_RBAC, why));
-        Some(Report {
+        Some(TaskReport {
             key_rotation,
             generation: cluster.metadata.generation,
             keys: Some(keys),

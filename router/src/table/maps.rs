@@ -29,7 +29,7 @@ pub struct Map {
     #[serde(default)]
     pub tokens: Vec<TokenEntry>,
     #[serde(default)]
-    pub moves: Vec<Move>,
+    pub moves: Vec<MoveEntry>,
     #[serde(default)]
     directory: Vec<DirectoryEntry>,
 }
@@ -68,7 +68,7 @@ fn usual_capacity() -> u16 {
 
 #[derive(Debug, Deserialize)]
 #[serde(rename_all = "camelCase")]
-pub struct Move {
+pub struct MoveEntry {
     #[serde(with = "text")]
     pub slots: SlotSet,
     pub reason: Reason,

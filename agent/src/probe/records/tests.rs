@@ -13,7 +13,7 @@ fn target(owner: u8, elsewhere: Option<u8>, waits: bool) -> Target {
     }
 }
 
-fn note(records: &mut Records, outcomes: &[(u8, Outcome)]) {
+fn note(records: &mut Records, outcomes: &[(u8, AttemptResult)]) {
     let outcomes = outcomes
         .iter()
         .map(|(owner, outcome)| (uid(*owner), *outcome));
@@ -24,7 +24,7 @@ fn note(records: &mut Records, outcomes: &[(u8, Outcome)]) {
 fn a_frozen_owner_is_silent_although_it_answers_and_also_without_slots() {
     let mut records = Records::default();
     let mut results_with = |waits, frozen: &[Uid]| {
-        note(&mut records, &[(1, Outcome::Answered)]);
+        note(&mut records, &[(1, AttemptResult::Answered)]);
         records.note_frozen(&frozen.iter().copied().collect());
         records.results(&[target(1, None, waits)])
     };
@@ -50,12 +50,12 @@ fn an_owner_is_silent_after_three_misses_and_refuses_at_once() {
     );
     note(
         &mut records,
-        &[(1, Outcome::Answered), (2, Outcome::Answered)],
+        &[(1, AttemptResult::Answered), (2, AttemptResult::Answered)],
     );
     assert!(records.results(&targets).is_empty());
     note(
         &mut records,
-        &[(1, Outcome::Nothing), (2, Outcome::Refused)],
+        &[(1, AttemptResult::Nothing), (2, AttemptResult::Refused)],
     );
     assert_eq!(
         records.results(&targets),
@@ -63,14 +63,14 @@ fn an_owner_is_silent_after_three_misses_and_refuses_at_once() {
     );
     note(
         &mut records,
-        &[(1, Outcome::Nothing), (2, Outcome::Answered)],
+        &[(1, AttemptResult::Nothing), (2, AttemptResult::Answered)],
     );
-    note(&mut records, &[(1, Outcome::Nothing)]);
+    note(&mut records, &[(1, AttemptResult::Nothing)]);
     assert_eq!(
         records.results(&targets),
         [ProbeResult::Owner(ProbeState::Silent, uid(1))]
     );
-    note(&mut records, &[(1, Outcome::Answered)]);
+    note(&mut records, &[(1, AttemptResult::Answered)]);
     assert!(records.results(&targets).is_empty());
 }
 
@@ -80,7 +80,7 @@ fn an_owner_without_slots_is_reported_when_it_answers() {
     let mut records = Records::default();
     note(
         &mut records,
-        &[(1, Outcome::Answered), (2, Outcome::Nothing)],
+        &[(1, AttemptResult::Answered), (2, AttemptResult::Nothing)],
     );
     let expected = [
         ProbeResult::Owner(ProbeState::Answers, uid(1)),
@@ -100,9 +100,9 @@ fn of_the_owners_on_another_node_only_exceptions_are_reported() {
     note(
         &mut records,
         &[
-            (1, Outcome::Answered),
-            (2, Outcome::Nothing),
-            (3, Outcome::Nothing),
+            (1, AttemptResult::Answered),
+            (2, AttemptResult::Nothing),
+            (3, AttemptResult::Nothing),
         ],
     );
     let expected = [
@@ -122,9 +122,9 @@ fn a_bad_answer_is_an_answer() {
     note(
         &mut records,
         &[
-            (1, Outcome::Failed),
-            (2, Outcome::Answered),
-            (2, Outcome::Failed),
+            (1, AttemptResult::Failed),
+            (2, AttemptResult::Answered),
+            (2, AttemptResult::Failed),
         ],
     );
     assert_eq!(
@@ -135,7 +135,7 @@ fn a_bad_answer_is_an_answer() {
 
 #[test]
 fn a_rejected_probe_neither_kills_an_owner_nor_revives_it() {
-    use Outcome::{Answered, Nothing, Refused, Rejected};
+    use AttemptResult::{Answered, Nothing, Refused, Rejected};
     for (outcomes, state) in [
         (&[Answered, Rejected][..], ProbeState::Unheard),
         (

@@ -4,7 +4,7 @@
 use redis::RedisResult;
 use slotmesh_map::slot::SlotSet;
 use slotmesh_transport::clock;
-use slotmesh_valkey::{Move, Report};
+use slotmesh_valkey::{ServerAnswer, SlotMigration};
 
 use super::super::commands::{Memory, Migration};
 use super::super::connection::Connection;
@@ -16,8 +16,8 @@ impl Server {
     pub(super) async fn prepare_migration(
         &mut self,
         server: &mut Connection,
-        own: &Report,
-        moved: &Move,
+        own: &ServerAnswer,
+        moved: &SlotMigration,
         migrations: &[Migration],
         is_cache: bool,
     ) -> RedisResult<Option<SlotSet>> {
@@ -94,7 +94,7 @@ impl Server {
     }
 
     /// Logs the cause, keeps it for the status, and delays the next attempt.
-    pub(super) fn note_failed_move(&mut self, moved: &Move, cause: &str) {
+    pub(super) fn note_failed_move(&mut self, moved: &SlotMigration, cause: &str) {
         let (server, target) = (self.address, moved.address);
         tracing::warn!(%server, %target, cause, "keys cannot be moved");
         let handover = self.handovers.entry(moved.target.clone()).or_default();

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use redis::{Pipeline, RedisResult};
 use slotmesh_map::slot::SlotSet;
-use slotmesh_valkey::{Claim, Command, Link, Move, Permit, Poll, Proof, Topology};
+use slotmesh_valkey::{Claim, Command, Link, Permit, Poll, Proof, SlotMigration, Topology};
 use tokio::time::{Instant, sleep, timeout_at};
 
 use super::super::commands::{Migration, cluster};
@@ -25,7 +25,7 @@ const BUMP_PAUSE: Duration = Duration::from_millis(10);
 
 /// What became of a permit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Outcome {
+pub(super) enum PermitResult {
     Done,
     /// The servers have changed since the poll, or it is too early. The next poll decides anew.
     Postponed,
@@ -55,9 +55,9 @@ impl Server {
         poll: &Poll,
         permit: &Permit,
         migrations: &[Migration],
-    ) -> RedisResult<Outcome> {
+    ) -> RedisResult<PermitResult> {
         let outcome = self.send(server, poll, permit, migrations).await?;
-        if outcome == Outcome::Done {
+        if outcome == PermitResult::Done {
             let (command, proof) = (permit.command(), permit.proof());
             self.metrics.server_command(metric_label(command));
             let server = self.address;
@@ -76,13 +76,13 @@ impl Server {
         poll: &Poll,
         permit: &Permit,
         migrations: &[Migration],
-    ) -> RedisResult<Outcome> {
+    ) -> RedisResult<PermitResult> {
         let own = &poll.survey.own;
         match (permit.command(), permit.proof()) {
             (Command::Meet(address), _) => meet(server, poll, *address).await,
             (Command::Forget(id), _) => {
                 server.ask::<()>(cluster("FORGET").arg(id)).await?;
-                Ok(Outcome::Done)
+                Ok(PermitResult::Done)
             }
             (Command::Claim(claim), Proof::EmptyOwner(owner)) => {
                 self.claim_from_empty(server, claim, &own.me().id, owner)
@@ -90,13 +90,13 @@ impl Server {
             }
             (Command::Claim(claim), _) => {
                 self.claim(server, claim, &own.me().id).await?;
-                Ok(Outcome::Done)
+                Ok(PermitResult::Done)
             }
             (Command::BumpEpoch(address), _) => {
                 let mut owner = self.connect_to(*address).await?;
                 match bump_epoch(&mut owner, redis::pipe()).await? {
-                    Bump::Bumped => Ok(Outcome::Done),
-                    Bump::Still => Ok(Outcome::Postponed),
+                    Bump::Bumped => Ok(PermitResult::Done),
+                    Bump::Still => Ok(PermitResult::Postponed),
                 }
             }
             (Command::Migrate(moved), proof) => {
@@ -104,16 +104,16 @@ impl Server {
                 let prepared = self.prepare_migration(server, own, moved, migrations, is_cache);
                 match prepared.await? {
                     Some(portion) => self.start_migration(server, moved, &portion).await,
-                    None => Ok(Outcome::Postponed),
+                    None => Ok(PermitResult::Postponed),
                 }
             }
             (Command::Attach(primary), _) => {
                 server.ask::<()>(cluster("REPLICATE").arg(primary)).await?;
-                Ok(Outcome::Done)
+                Ok(PermitResult::Done)
             }
             (Command::Detach, _) => {
                 detach(server, own.info.is_persistent).await?;
-                Ok(Outcome::Done)
+                Ok(PermitResult::Done)
             }
             (
                 Command::TakeOver {
@@ -132,21 +132,21 @@ impl Server {
     async fn start_migration(
         &mut self,
         server: &mut Connection,
-        moved: &Move,
+        moved: &SlotMigration,
         portion: &SlotSet,
-    ) -> RedisResult<Outcome> {
+    ) -> RedisResult<PermitResult> {
         let mut migrate = cluster("MIGRATESLOTS");
         migrate.arg(("SLOTSRANGE", runs(portion), "NODE", &moved.target));
         match server.ask::<()>(&migrate).await {
             Ok(()) => {
                 let handover = self.handovers.entry(moved.target.clone()).or_default();
                 handover.is_started = true;
-                Ok(Outcome::Done)
+                Ok(PermitResult::Done)
             }
             // For example, a module forbids migrations.
             Err(error) if error.code() == Some("ERR") => {
                 self.note_failed_move(moved, error.detail().unwrap_or_default());
-                Ok(Outcome::Postponed)
+                Ok(PermitResult::Postponed)
             }
             Err(error) => Err(error),
         }
@@ -202,17 +202,17 @@ impl Server {
         claim: &Claim,
         me: &str,
         owner: SocketAddr,
-    ) -> RedisResult<Outcome> {
+    ) -> RedisResult<PermitResult> {
         let mut owner = self.connect_to(owner).await?;
         let paused_at = pause_writes(&mut owner).await?;
         if !owner.info().await?.is_empty() || paused_at.elapsed() > CATCH_UP_TIMEOUT {
             owner.resume_writes().await?;
-            return Ok(Outcome::Postponed);
+            return Ok(PermitResult::Postponed);
         }
         self.claim(server, claim, me).await?;
         let has_heard = |topology: &Topology| !topology.me.has_any_of(&claim.slots);
         resume_writes_when(&mut owner, paused_at, has_heard).await?;
-        Ok(Outcome::Done)
+        Ok(PermitResult::Done)
     }
 
     /// Makes a replica the primary of its shard at once, without votes.
@@ -221,7 +221,7 @@ impl Server {
         replica: SocketAddr,
         primary: &str,
         offset: u64,
-    ) -> RedisResult<Outcome> {
+    ) -> RedisResult<PermitResult> {
         let mut server = self.connect_to(replica).await?;
         // Another agent may have acted since the survey, and a sibling may be the primary by now.
         let topology = server.topology().await?;
@@ -229,12 +229,12 @@ impl Server {
             topology.is_some_and(|topology| topology.me.replica_of.as_deref() == Some(primary));
         // A takeover drops the writes that the replica has received and not applied.
         if !follows || server.info().await?.offset != offset {
-            return Ok(Outcome::Postponed);
+            return Ok(PermitResult::Postponed);
         }
         server
             .ask::<()>(cluster("FAILOVER").arg("TAKEOVER"))
             .await?;
-        Ok(Outcome::Done)
+        Ok(PermitResult::Done)
     }
 
     /// Takes over from a living primary, which pauses writes meanwhile and then redirects them.
@@ -244,10 +244,10 @@ impl Server {
         server: &mut Connection,
         id: &str,
         address: SocketAddr,
-    ) -> RedisResult<Outcome> {
+    ) -> RedisResult<PermitResult> {
         let mut old = self.connect_to(address).await?;
         if is_migrating(&mut old).await? {
-            return Ok(Outcome::Postponed);
+            return Ok(PermitResult::Postponed);
         }
         let paused_at = pause_writes(&mut old).await?;
         let caught_up =
@@ -257,7 +257,7 @@ impl Server {
         if !matches!(caught_up, Ok(CatchUp::Complete)) || paused_at.elapsed() > 2 * CATCH_UP_TIMEOUT
         {
             old.resume_writes().await?;
-            return caught_up.map(|_| Outcome::Postponed);
+            return caught_up.map(|_| PermitResult::Postponed);
         }
         server
             .ask::<()>(cluster("FAILOVER").arg("TAKEOVER"))
@@ -266,7 +266,7 @@ impl Server {
         let server = self.address;
         let paused = paused_at.elapsed();
         tracing::info!(%server, old = %address, ?paused, "switchover completed");
-        Ok(Outcome::Done)
+        Ok(PermitResult::Done)
     }
 }
 
@@ -282,9 +282,13 @@ fn metric_label(command: &Command) -> &'static str {
     }
 }
 
-async fn meet(server: &mut Connection, poll: &Poll, address: SocketAddr) -> RedisResult<Outcome> {
+async fn meet(
+    server: &mut Connection,
+    poll: &Poll,
+    address: SocketAddr,
+) -> RedisResult<PermitResult> {
     let Some(other) = poll.survey.at(Some(address)) else {
-        return Ok(Outcome::Postponed);
+        return Ok(PermitResult::Postponed);
     };
     let mut meet = cluster("MEET");
     meet.arg((
@@ -293,7 +297,7 @@ async fn meet(server: &mut Connection, poll: &Poll, address: SocketAddr) -> Redi
         other.me().bus_port,
     ));
     server.ask::<()>(&meet).await?;
-    Ok(Outcome::Done)
+    Ok(PermitResult::Done)
 }
 
 /// Begins a transaction that gives the server these slots, of which others own the `taken` ones.

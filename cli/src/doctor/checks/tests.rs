@@ -8,14 +8,14 @@ use fixture::{agent, cluster_with, event, facts, finding, from_yaml, operator_po
 use super::examine;
 use crate::doctor::facts::{Agent, NodeFacts};
 use crate::doctor::rbac;
-use crate::doctor::report::{Outcome, sum};
+use crate::doctor::report::{CheckResult, sum};
 use crate::failure::Failure;
 
 #[test]
 fn a_healthy_installation_has_no_findings() {
     let checks = examine(&facts());
     let is_well =
-        |check: &crate::doctor::report::Check| matches!(check.result, Outcome::Healthy(_));
+        |check: &crate::doctor::report::Check| matches!(check.result, CheckResult::Healthy(_));
     assert!(checks.iter().all(is_well), "{checks:#?}");
     assert_eq!(checks.len(), 12);
 }
@@ -93,11 +93,11 @@ fn the_operator_is_scaled_to_0() {
     // What the clusters report is old, and says nothing.
     for name in ["leader", "mesh", "certificates", "records", "slots"] {
         assert!(
-            matches!(result(&facts, name), Outcome::LeftOut(_)),
+            matches!(result(&facts, name), CheckResult::LeftOut(_)),
             "{name}"
         );
     }
-    assert!(matches!(result(&facts, "agents"), Outcome::Healthy(_)));
+    assert!(matches!(result(&facts, "agents"), CheckResult::Healthy(_)));
 }
 
 #[test]
@@ -133,7 +133,10 @@ reason: Evicted";
         "{what}"
     );
     facts.releases.as_mut().unwrap()[0].pods = Ok(vec![operator_pod(evicted)]);
-    assert!(matches!(result(&facts, "operator"), Outcome::Healthy(_)));
+    assert!(matches!(
+        result(&facts, "operator"),
+        CheckResult::Healthy(_)
+    ));
 }
 
 #[test]
@@ -234,7 +237,7 @@ fn a_user_who_sees_no_operator_sees_the_conditions() {
         "somebody edited it",
     )]);
     assert!(finding(&facts, "records").0.contains("somebody edited it"));
-    assert!(matches!(result(&facts, "agents"), Outcome::Healthy(_)));
+    assert!(matches!(result(&facts, "agents"), CheckResult::Healthy(_)));
 }
 
 #[test]
@@ -242,7 +245,7 @@ fn there_is_no_cluster_yet() {
     let mut facts = facts();
     facts.clusters = Ok(Vec::new());
     assert_eq!(sum(&examine(&facts)), (0, 0));
-    let Outcome::LeftOut(why) = result(&facts, "clusters") else {
+    let CheckResult::LeftOut(why) = result(&facts, "clusters") else {
         panic!("not left out");
     };
     assert!(
@@ -428,7 +431,7 @@ fn a_node_without_an_agent_is_named_with_its_taint() {
                 NoSchedule}]}, status: {conditions: [{type: Ready, status: 'True'}]}}";
     let node: k8s_openapi::api::core::v1::Node = from_yaml(node);
     facts.nodes.as_mut().unwrap().push(NodeFacts::from(node));
-    let Outcome::Healthy(text) = result(&facts, "agents") else {
+    let CheckResult::Healthy(text) = result(&facts, "agents") else {
         panic!("a taint is a choice");
     };
     assert!(
@@ -455,7 +458,7 @@ fn an_agent_was_refused() {
     assert_eq!(next, "kubectl -n default logs sessions-agent-a");
     // It has joined since then.
     facts.agents = self::facts().agents;
-    assert!(matches!(result(&facts, "joins"), Outcome::Healthy(_)));
+    assert!(matches!(result(&facts, "joins"), CheckResult::Healthy(_)));
 }
 
 #[test]
@@ -482,7 +485,7 @@ fn a_policy_keeps_agents_from_joining() {
     ] {
         facts.policies = policy(open);
         assert!(
-            matches!(result(&facts, "mesh"), Outcome::Healthy(_)),
+            matches!(result(&facts, "mesh"), CheckResult::Healthy(_)),
             "{open}"
         );
     }
@@ -579,7 +582,7 @@ spec: {{containers: [{{name: a, {container}}}]}}"
         match words {
             Some(words) => assert!(finding(&facts, "data").0.contains(words), "{owners}"),
             None => assert!(
-                !matches!(result(&facts, "data"), Outcome::Found(_)),
+                !matches!(result(&facts, "data"), CheckResult::Found(_)),
                 "{owners}"
             ),
         }

@@ -15,7 +15,7 @@ fn rooms() -> ClusterReport {
 }
 
 fn drawn(clusters: Vec<ClusterReport>) -> String {
-    PIPE.render(&draw(&Report { clusters }, fixture::now(), None))
+    PIPE.render(&draw(&StatusReport { clusters }, fixture::now(), None))
 }
 
 #[test]

@@ -106,7 +106,7 @@ fn deal(map: &Map, dead: &[&Owner]) -> Vec<Succession> {
     };
     let token = map.epoch + if dead.len() == 1 { 1 } else { FIRST_TOKENS };
     let moves = plan(&snapshot, Reach::Ownerless).moves.into_iter();
-    let succession = |step: crate::plan::Move| Succession {
+    let succession = |step: crate::plan::Reassignment| Succession {
         owner: step.to,
         slots: step.slots,
         token,

@@ -138,30 +138,39 @@ impl ProvisionalOwners {
             }
         }
         let shown = match self.shown.take() {
-            Some(before) if !is_new && late == self.replaced => before,
+            Some(last) if !is_new && late == self.replaced => last,
             None if late.is_empty() => ShownMap {
                 map: map.clone(),
                 revision: 0,
             },
-            before => {
-                let same = before
-                    .as_ref()
-                    .filter(|before| before.map.version() == map.version());
-                let revision = same.map_or(0, |before| before.revision) + 1;
-                let moved_from = same.map_or(map, |before| &before.map).clone();
-                let before = before.map_or_else(|| map.clone(), |before| before.map);
-                let mut next = with_provisional_owners(map, &before, &late, revision);
-                self.shared_tokens += u64::from(shares_a_token(&moved_from, &next));
-                next.moves = moves(&moved_from, &next, &late, failed);
-                ShownMap {
-                    map: Arc::new(next),
-                    revision,
-                }
-            }
+            last => self.next_shown(map, last.as_ref(), &late, failed),
         };
         self.replaced = late;
         self.shown = Some(shown.clone());
         shown
+    }
+
+    /// The map in which `dead` are replaced. `last` is what readers saw until now, and may stem
+    /// from an earlier recorded map.
+    fn next_shown(
+        &mut self,
+        recorded: &Map,
+        last: Option<&ShownMap>,
+        dead: &BTreeSet<Uid>,
+        failed: &BTreeSet<MemberId>,
+    ) -> ShownMap {
+        // Revisions and moves begin anew with each recorded map, but tokens never do.
+        let last_of_epoch = last.filter(|last| last.map.version() == recorded.version());
+        let revision = last_of_epoch.map_or(0, |last| last.revision) + 1;
+        let moved_from = last_of_epoch.map_or(recorded, |last| &last.map);
+        let seen = last.map_or(recorded, |last| &last.map);
+        let mut next = with_provisional_owners(recorded, seen, dead, revision);
+        self.shared_tokens += u64::from(shares_a_token(moved_from, &next));
+        next.moves = moves(moved_from, &next, dead, failed);
+        ShownMap {
+            map: Arc::new(next),
+            revision,
+        }
     }
 
     /// How often slots have changed their owner without a higher token, since the last call.
@@ -252,38 +261,50 @@ fn higher(first: &Tokens, second: &Tokens) -> SlotSet {
     higher
 }
 
-/// The tokens for the owners of `next`. Each slot continues from what readers saw before or from
-/// the recorded map, whichever has the higher token.
-fn tokens_after(before: &Map, recorded: &Map, next: &Map, revision: u32) -> Tokens {
-    let shown = tokens(before);
-    let unused = shown.iter().map(|(token, _)| token + 1).max().unwrap_or(0);
-    let following = |base: &Map, epoch: Epoch, slots: SlotSet| {
-        let epoch = epoch.min(recorded.epoch + PROVISIONAL_TOKENS);
-        Tokens::following(
-            base,
-            &Map {
-                epoch,
-                ..next.clone()
-            },
-        )
-        .within(&slots)
-    };
+/// The tokens for the owners of `next`, after readers have `seen` another map. Each slot is
+/// compared with the map that has its higher token. It keeps that token if it has the same owner
+/// there.
+///
+/// | slots | are compared with | a new owner gets |
+/// |---|---|---|
+/// | *outranked*: the record has a higher token, or readers saw no owner | `recorded` | the token of this revision |
+/// | *staying*: the others, unless they go to another cell | `seen` | the same |
+/// | *outgoing*: the others, which go to another cell | `seen` | the lowest token above all that were seen |
+///
+/// For example, the record has epoch 100 and gives a slot to A with token 40. A dies, and its first
+/// successor B gets token 101. When B dies too, revision 2 gives the slot to C with token 104: the
+/// epoch, two tokens that are kept for first successors, and the revision. If A turns out to be
+/// alive, revision 3 gives it the slot with 105, because stores refuse 40 by now.
+fn tokens_after(seen: &Map, recorded: &Map, next: &Map, revision: u32) -> Tokens {
+    let seen_tokens = tokens(seen);
+    let above_seen = seen_tokens.iter().map(|(token, _)| token + 1).max();
+    let above_seen = above_seen.unwrap_or(0);
     let reserved = if has_first_successors(recorded) {
         FIRST_TOKENS
     } else {
         0
     };
-    let new = unused.max(recorded.epoch + reserved + u64::from(revision));
-    let carried = before
-        .owned()
-        .difference(&higher(&tokens(recorded), &shown));
-    let outgoing = recorded.outgoing();
-    let parts = [
-        following(recorded, new, recorded.slots.difference(&carried)),
-        following(before, new, carried.difference(&outgoing)),
+    let of_revision = above_seen.max(recorded.epoch + reserved + u64::from(revision));
+
+    let as_seen = (seen.owned()).difference(&higher(&tokens(recorded), &seen_tokens));
+    let outranked = recorded.slots.difference(&as_seen);
+    let outgoing = as_seen.intersection(&recorded.outgoing());
+    let staying = as_seen.difference(&outgoing);
+    let rows = [
+        (outranked, recorded, of_revision),
+        (staying, seen, of_revision),
         // The giver's epoch may have passed the token that the taker has given these.
-        following(before, unused, carried.intersection(&outgoing)),
+        (outgoing, seen, above_seen),
     ];
+    let parts = rows.map(|(slots, compared, for_new_owners)| {
+        // `Tokens::following` gives new owners the epoch of the map as their token.
+        let epoch = for_new_owners.min(recorded.epoch + PROVISIONAL_TOKENS);
+        let next = Map {
+            epoch,
+            ..next.clone()
+        };
+        Tokens::following(compared, &next).within(&slots)
+    });
     let parts = parts.iter().flat_map(Tokens::iter);
     parts.map(|(token, slots)| (token, slots.clone())).collect()
 }
@@ -315,10 +336,10 @@ fn dead_owners(
 /// The map in which provisional owners have the slots of the dead. Each owner that gets a slot,
 /// even a recorded owner that turns out to be alive, gets a higher token than the slot had. The
 /// operator leaves room for these tokens below its next epoch.
-fn with_provisional_owners(map: &Map, before: &Map, dead: &BTreeSet<Uid>, revision: u32) -> Map {
+fn with_provisional_owners(map: &Map, seen: &Map, dead: &BTreeSet<Uid>, revision: u32) -> Map {
     let mut next = replace_dead_owners(map, dead);
-    let mut tokens = tokens_after(before, map, &next, revision);
-    let shown = self::tokens(before);
+    let mut tokens = tokens_after(seen, map, &next, revision);
+    let shown = self::tokens(seen);
     for Succession { slots, token, .. } in first_successors(map, dead) {
         // A slot that has had another owner since the death needs a higher token than that one's.
         let later = shown.iter().filter(|(shown, _)| *shown > token);

@@ -28,7 +28,7 @@ use slotmesh_mesh::time::Instant;
 
 use crate::draft::Draft;
 use crate::facts::Facts;
-use crate::owners::PROBE_WAIT;
+use crate::observation::PROBE_WAIT;
 use crate::{KeyOutcome, SelectedPod};
 
 use super::pods::{CopyState, Pod, Pods};

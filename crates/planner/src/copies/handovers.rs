@@ -19,7 +19,8 @@ use slotmesh_mesh::time::Instant;
 use crate::KeyOutcome;
 use crate::draft::Draft;
 use crate::facts::Facts;
-use crate::owners::{PROBE_WAIT, Role};
+use crate::observation::PROBE_WAIT;
+use crate::owners::Role;
 
 use super::pods::{CopyState, Pod, Pods};
 use super::promotion::{promote, successors};

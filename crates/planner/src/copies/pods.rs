@@ -11,7 +11,8 @@ use slotmesh_mesh::time::Instant;
 
 use crate::FailureDomain;
 use crate::facts::Facts;
-use crate::owners::{Judged, JudgedCell, PROBE_WAIT, Role, awaits_probes, is_probed};
+use crate::observation::PROBE_WAIT;
+use crate::owners::{Judged, JudgedCell, Role, awaits_probes, is_probed};
 
 /// Time after the arrival of its agent in which a pod becomes Ready, if it has waited for that.
 pub(super) const AGENT_YOUTH: Duration = Duration::from_secs(30);

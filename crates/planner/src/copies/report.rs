@@ -6,14 +6,19 @@ use slotmesh_map::slot::SlotSet;
 
 use crate::facts::Facts;
 use crate::owners::JudgedCell;
-use crate::{HeldSlots, ReplicaReport, Replication, Report, ShardReport};
+use crate::{HeldSlots, PlannerReport, ReplicaReport, Replication, ShardReport};
 
 use super::pods::{CopyState, Pods};
 use super::{Copies, blocked_by, disks};
 
 impl Copies {
     /// `cells` are the recorded maps.
-    pub(crate) fn report(&self, facts: &Facts<'_>, cells: &[JudgedCell<'_>], report: &mut Report) {
+    pub(crate) fn report(
+        &self,
+        facts: &Facts<'_>,
+        cells: &[JudgedCell<'_>],
+        report: &mut PlannerReport,
+    ) {
         let is_away = |disk: &&Disk| disk.away_since.is_some();
         let has_waits = cells
             .iter()

@@ -150,7 +150,7 @@ fn the_checker_refuses_bad_plans() {
             slots.insert(slot(*number));
         }
         LoadPlan {
-            moves: vec![Move {
+            moves: vec![Reassignment {
                 from: Some(uid(from)),
                 to: uid(to),
                 slots,

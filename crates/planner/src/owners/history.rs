@@ -9,9 +9,10 @@ use slotmesh_mesh::owners::{OwnerHealth, PodLifecycle, ProbeState};
 use slotmesh_mesh::time::Instant;
 
 use crate::facts::Facts;
+use crate::observation::PROBE_WAIT;
 use crate::{Changes, Readiness};
 
-use super::{JudgedCell, PROBE_WAIT, Role, is_gated, is_probed, unready_lifecycle};
+use super::{JudgedCell, Role, is_gated, is_probed, unready_lifecycle};
 
 /// A pod counts as flapping after this many failures in a row. It then waits before it gets slots
 /// again, twice as long each time.

@@ -1,7 +1,7 @@
 //! Keeps the record small where slots in use stay.
 //!
 //! Such slots stay behind when their neighbours move, which leaves many short ranges, and each move
-//! adds a token. [`join`] moves idle slots so that ranges grow together again, and
+//! adds a token. [`defragment`] moves idle slots so that ranges grow together again, and
 //! [`limit_tokens`] gives the slots of many tokens a single one.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -11,13 +11,13 @@ use slotmesh_map::slot::SlotSet;
 
 use crate::checker::{PlanError, check};
 use crate::draft::Draft;
-use slotmesh_mesh::plan::{Layout, Move, Reach, Snapshot, plan_across};
+use slotmesh_mesh::plan::{Layout, Reach, Reassignment, Snapshot, plan_across};
 
 /// Ranges that are not worth a move: so many, and some more for each owner.
 const RANGES_TOLERATED: usize = 512;
 const RANGES_TOLERATED_PER_OWNER: usize = 4;
-/// Most slots that join a neighbour in one map. As many again move to even out the shares.
-const JOINED_MAX: u16 = 1024;
+/// Most slots that go to a neighbour in one map. As many again move to even out the shares.
+const DEFRAGMENTED_MAX: u16 = 1024;
 /// Slots move only if that ends this share of the ranges. So the moves come to an end.
 const GAIN_PERCENT_MIN: usize = 5;
 /// Beyond so many tokens in a map, some are merged.
@@ -53,13 +53,16 @@ fn runs(snapshot: &Snapshot) -> impl Iterator<Item = Run> {
     })
 }
 
-/// Whether joining ranges is worth a try.
+/// Whether defragmenting is worth a try.
 pub(super) fn has_many_ranges(snapshot: &Snapshot) -> bool {
     runs(snapshot).count() > RANGES_TOLERATED + RANGES_TOLERATED_PER_OWNER * snapshot.owners.len()
 }
 
 /// Moves of idle slots that leave fewer ranges and equally even shares; none if they gain little.
-pub(super) fn join(snapshot: &Snapshot, layout: &Layout) -> Result<Vec<Move>, PlanError> {
+pub(super) fn defragment(
+    snapshot: &Snapshot,
+    layout: &Layout,
+) -> Result<Vec<Reassignment>, PlanError> {
     let mut next = snapshot.clone();
     apply(&mut next, &give_short_runs_to_neighbours(snapshot));
     let evening_out = plan_across(&next, Reach::Idle, layout);
@@ -73,7 +76,7 @@ pub(super) fn join(snapshot: &Snapshot, layout: &Layout) -> Result<Vec<Move>, Pl
 
 /// The moves that lead from one snapshot to another with the same owners. A slot that has moved
 /// twice in between moves once.
-fn moves_between(before: &Snapshot, after: &Snapshot) -> Vec<Move> {
+fn moves_between(before: &Snapshot, after: &Snapshot) -> Vec<Reassignment> {
     let mut moves = Vec::new();
     for ((to, has), had) in after.owners.iter().zip(before.owners.values()) {
         let gained = has.slots.difference(&had.slots);
@@ -83,7 +86,7 @@ fn moves_between(before: &Snapshot, after: &Snapshot) -> Vec<Move> {
         for (from, giver) in &before.owners {
             let slots = gained.intersection(&giver.slots);
             if !slots.is_empty() {
-                moves.push(Move {
+                moves.push(Reassignment {
                     from: Some(*from),
                     to: *to,
                     slots,
@@ -95,7 +98,7 @@ fn moves_between(before: &Snapshot, after: &Snapshot) -> Vec<Move> {
 }
 
 /// Gives the shortest idle runs to the owner of the longer run beside each.
-fn give_short_runs_to_neighbours(snapshot: &Snapshot) -> Vec<Move> {
+fn give_short_runs_to_neighbours(snapshot: &Snapshot) -> Vec<Reassignment> {
     let mut all: Vec<Run> = runs(snapshot).collect();
     all.sort_unstable();
     let mut idle: Vec<(usize, Run)> = all.iter().copied().enumerate().collect();
@@ -107,7 +110,7 @@ fn give_short_runs_to_neighbours(snapshot: &Snapshot) -> Vec<Move> {
     };
     // A run is either given away or extended: both together would join nothing.
     let (mut given, mut extended) = (BTreeSet::new(), BTreeSet::new());
-    let (mut routes, mut slots_left) = (BTreeMap::<_, SlotSet>::new(), JOINED_MAX);
+    let (mut routes, mut slots_left) = (BTreeMap::<_, SlotSet>::new(), DEFRAGMENTED_MAX);
     for (place, run) in idle {
         if run.len() > slots_left || extended.contains(&run) {
             continue;
@@ -127,7 +130,7 @@ fn give_short_runs_to_neighbours(snapshot: &Snapshot) -> Vec<Move> {
         let slots = routes.entry((run.owner, neighbour.owner)).or_default();
         slots.insert_range(run.first, run.last);
     }
-    let step = |((from, to), slots)| Move {
+    let step = |((from, to), slots)| Reassignment {
         from: Some(from),
         to,
         slots,
@@ -135,7 +138,7 @@ fn give_short_runs_to_neighbours(snapshot: &Snapshot) -> Vec<Move> {
     routes.into_iter().map(step).collect()
 }
 
-fn apply(snapshot: &mut Snapshot, moves: &[Move]) {
+fn apply(snapshot: &mut Snapshot, moves: &[Reassignment]) {
     for step in moves {
         if let Some(giver) = step.from.and_then(|uid| snapshot.owners.get_mut(&uid)) {
             giver.slots.remove(&step.slots);

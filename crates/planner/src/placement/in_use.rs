@@ -43,8 +43,8 @@ const BATCH_INTERVAL: Duration = Duration::from_secs(5);
 /// The same after a batch whose map was not recorded: requests have waited for it in vain, and
 /// would most likely do so again.
 const BATCH_INTERVAL_AFTER_FAILURE: Duration = Duration::from_secs(20);
-/// Time between two attempts to join ranges.
-const JOIN_INTERVAL: Duration = Duration::from_secs(300);
+/// Time between two attempts to defragment a map.
+const DEFRAGMENTATION_INTERVAL: Duration = Duration::from_secs(300);
 /// If the routers cannot be asked, overdue slots move after this time without being parked. That is
 /// still before their pod is killed.
 const PARKING_WAIT_MAX: Duration = Duration::from_secs(3);
@@ -63,13 +63,27 @@ pub(crate) struct Conditions<'a> {
     pub(crate) quarantined: &'a SlotSet,
 }
 
+/// What both the trial plan and the real plan of one round start from.
+struct Round<'a, 'cell> {
+    facts: &'a Facts<'a>,
+    cells: &'a [JudgedCell<'cell>],
+    conditions: &'a Conditions<'a>,
+    owners: Vec<&'a Judged<'cell>>,
+    departing: DepartingSlots,
+    /// The slots that are not known to be idle.
+    in_use: SlotSet,
+    /// The slots whose new requests all routers hold back.
+    parked: SlotSet,
+    is_defragmentation_due: bool,
+}
+
 /// What placement must leave alone in one round.
 #[derive(Default)]
 pub(crate) struct PinnedSlots {
     /// These slots stay with their owners, unless those have failed.
     pub(crate) slots: SlotSet,
-    /// The other slots may move for no other reason than to join ranges.
-    pub(crate) joins_ranges: bool,
+    /// The other slots may move for no other reason than to defragment the map.
+    pub(crate) defragments: bool,
     /// Slots that may have streams, which a new token would close.
     busy: SlotSet,
     /// Slots in use whose pods have reached their deadline.
@@ -103,7 +117,7 @@ pub(crate) struct SlotsInUse {
     owners: Vec<(Uid, Role, u16)>,
     next_batch: Instant,
     /// Set while the map has many ranges.
-    next_join: Option<Instant>,
+    next_defragmentation: Option<Instant>,
     /// The slots of owners that have too many. A batch is due when one of them is idle.
     movable_if_idle: SlotSet,
     /// The slots of each terminating pod that nobody can relieve, and whether all were idle.
@@ -164,65 +178,94 @@ impl SlotsInUse {
             return Ok(None);
         };
 
-        // 1. Find the slots that are due. The owners come first, because a change among them ends
-        //    the pause between two batches.
+        // The owners come first, because a change among them ends the pause between two batches.
         let owners: Vec<&Judged<'_>> = cells.iter().flat_map(|cell| &cell.owners).collect();
         self.follow_owners(facts.now, &owners);
         let departing = self
             .departures
             .sort(facts, policy, cells, conditions.drains);
         self.spare = spare::for_new_pods(facts, policy, cells);
-        let in_use = self.in_use(facts, policy);
+        let round = Round {
+            facts,
+            cells,
+            conditions,
+            owners,
+            departing,
+            in_use: self.in_use(facts, policy),
+            parked: facts.usage.parked(facts.now, facts.records),
+            is_defragmentation_due: self.next_defragmentation.is_some_and(|at| facts.now >= at),
+        };
+        self.make_trial_plan(&round)?;
+        Ok(Some(self.pin_for_real_plan(&round)))
+    }
+
+    /// The trial plan may move all that is due, as if it were parked already. It is never recorded:
+    /// what it moves is parked for the next round.
+    fn make_trial_plan(&mut self, round: &Round<'_, '_>) -> Result<(), PlanError> {
+        let Round {
+            facts,
+            conditions,
+            departing,
+            ..
+        } = round;
         let idle = if conditions.in_transit || facts.now < self.next_batch {
             SlotSet::empty()
         } else {
-            SlotSet::full().difference(&in_use)
+            SlotSet::full().difference(&round.in_use)
         };
-
-        // 2. The trial plan may move all that is due, as if it were parked already.
-        let is_join_due = self.next_join.is_some_and(|at| facts.now >= at);
         let due = idle.union(&departing.overdue).union(&departing.stopped);
         let trial = PinnedSlots {
             slots: SlotSet::full().difference(&due),
-            joins_ranges: is_join_due && !idle.is_empty(),
+            defragments: round.is_defragmentation_due && !idle.is_empty(),
             ..PinnedSlots::default()
         };
-        let pools = cells.chunks(conditions.pool_size);
+        let pools = round.cells.chunks(conditions.pool_size);
         let pools = pools.map(|cells| Pool::of(cells, conditions.quarantined, Some(&trial)));
         let pools: Vec<Pool> = pools.collect();
-        self.note_waiting(&owners, &departing, &pools, conditions, &in_use);
+        self.note_waiting(round, &pools);
 
-        // 3. What it moves is parked for the next round. One parking ends before the next begins.
+        // One parking ends before the next begins.
         let is_first_round = !facts.usage.is_parking(facts.now);
         if is_first_round {
-            let moving = trial_moves(&pools, conditions.balances)?;
-            self.choose_slots_to_park(facts, &moving, &departing, &in_use);
+            self.choose_slots_to_park(round, &trial_moves(&pools, conditions.balances)?);
         }
-        let parked = facts.usage.parked(facts.now, facts.records);
-        let has_tried_to_join =
-            !parked.is_empty() || is_first_round && trial.joins_ranges && self.to_park.is_empty();
-        self.schedule_join(facts, &pools, conditions, is_join_due && has_tried_to_join);
+        let found_nothing = is_first_round && trial.defragments && self.to_park.is_empty();
+        let has_tried = round.is_defragmentation_due && (!round.parked.is_empty() || found_nothing);
+        self.schedule_defragmentation(round, &pools, has_tried);
+        Ok(())
+    }
 
-        // 4. The real plan may move only what is parked already, or cannot wait for that. A parked
-        //    slot in which a key has begun stays, unless it is overdue.
-        let mut free = self.moving_without_parking(facts, &departing);
+    /// The real plan may move only what is parked already, or cannot wait for that. A parked slot
+    /// in which a key has begun stays, unless it is overdue.
+    fn pin_for_real_plan(&mut self, round: &Round<'_, '_>) -> PinnedSlots {
+        let Round {
+            facts,
+            conditions,
+            departing,
+            in_use,
+            parked,
+            ..
+        } = round;
+        let mut free = self.moving_without_parking(round);
         free = free.union(&parked.intersection(&departing.overdue));
         if !conditions.in_transit {
-            free = free.union(&parked.difference(&in_use));
+            free = free.union(&parked.difference(in_use));
         }
-        Ok(Some(PinnedSlots {
+        PinnedSlots {
             slots: SlotSet::full().difference(&free),
-            joins_ranges: is_join_due && !parked.is_empty() && !conditions.in_transit,
-            idle_owners: self.find_idle_owners(facts, &owners, &in_use),
+            defragments: round.is_defragmentation_due
+                && !parked.is_empty()
+                && !conditions.in_transit,
+            idle_owners: self.find_idle_owners(facts, &round.owners, in_use),
             interrupted: departing.overdue.intersection(facts.usage.reported()),
             // Only the poll that has just parked is recent enough to show that a slot has no
             // stream.
             busy: if parked.is_empty() {
                 SlotSet::full()
             } else {
-                in_use
+                in_use.clone()
             },
-        }))
+        }
     }
 
     /// A change of the owners does not wait for the next batch.
@@ -237,14 +280,14 @@ impl SlotsInUse {
     }
 
     /// Notes which slots would move if they were idle.
-    fn note_waiting(
-        &mut self,
-        owners: &[&Judged<'_>],
-        departing: &DepartingSlots,
-        pools: &[Pool],
-        conditions: &Conditions<'_>,
-        in_use: &SlotSet,
-    ) {
+    fn note_waiting(&mut self, round: &Round<'_, '_>, pools: &[Pool]) {
+        let Round {
+            conditions,
+            owners,
+            departing,
+            in_use,
+            ..
+        } = round;
         if conditions.in_transit {
             // A round follows anyway when the transit has ended.
             self.movable_if_idle = SlotSet::empty();
@@ -280,33 +323,33 @@ impl SlotsInUse {
     }
 
     /// Takes the slots that the trial plan moves away from living pods.
-    fn choose_slots_to_park(
-        &mut self,
-        facts: &Facts<'_>,
-        moving: &SlotSet,
-        departing: &DepartingSlots,
-        in_use: &SlotSet,
-    ) {
+    fn choose_slots_to_park(&mut self, round: &Round<'_, '_>, moving: &SlotSet) {
+        let Round {
+            facts, departing, ..
+        } = round;
         let overdue = moving.intersection(&departing.overdue);
         self.overdue
             .take_if(|(slots, _)| slots.intersection(&overdue).is_empty());
         if self.overdue.is_none() && !overdue.is_empty() {
             self.overdue = Some((overdue, facts.now + PARKING_WAIT_MAX));
         }
-        let moves_now = self.moving_without_parking(facts, departing);
+        let moves_now = self.moving_without_parking(round);
         self.to_park = moving
             .intersection(&departing.of_living)
             .difference(&moves_now);
 
         let parks_idle_slots = !self.to_park.difference(&departing.overdue).is_empty();
-        if parks_idle_slots || self.is_batch_due(facts.now, in_use) {
+        if parks_idle_slots || self.is_batch_due(facts.now, &round.in_use) {
             self.next_batch = facts.now + BATCH_INTERVAL;
         }
     }
 
     /// The slots of pods that no longer serve, and the overdue ones that have waited for the
     /// routers as long as they can.
-    fn moving_without_parking(&self, facts: &Facts<'_>, departing: &DepartingSlots) -> SlotSet {
+    fn moving_without_parking(&self, round: &Round<'_, '_>) -> SlotSet {
+        let Round {
+            facts, departing, ..
+        } = round;
         match &self.overdue {
             Some((slots, limit)) if facts.has_passed(*limit) => {
                 // Those that another map has moved in the meantime are overdue no longer.
@@ -317,24 +360,24 @@ impl SlotsInUse {
         }
     }
 
-    /// While a map has many ranges, a batch tries to join them from time to time.
-    fn schedule_join(
-        &mut self,
-        facts: &Facts<'_>,
-        pools: &[Pool],
-        conditions: &Conditions<'_>,
-        has_tried: bool,
-    ) {
+    /// While a map has many ranges, a batch tries to make them fewer from time to time.
+    fn schedule_defragmentation(&mut self, round: &Round<'_, '_>, pools: &[Pool], has_tried: bool) {
+        let Round {
+            facts, conditions, ..
+        } = round;
         if conditions.in_transit {
             return;
         }
         let is_fragmented = |pool: &Pool| fragments::has_many_ranges(&pool.snapshot);
         if !conditions.balances || !pools.iter().any(is_fragmented) {
-            self.next_join = None;
-        } else if has_tried || self.next_join.is_none() {
-            self.next_join = Some(facts.now + JOIN_INTERVAL);
+            self.next_defragmentation = None;
+        } else if has_tried || self.next_defragmentation.is_none() {
+            self.next_defragmentation = Some(facts.now + DEFRAGMENTATION_INTERVAL);
         }
-        if self.next_join.is_some_and(|at| facts.has_passed(at)) {
+        if self
+            .next_defragmentation
+            .is_some_and(|at| facts.has_passed(at))
+        {
             self.movable_if_idle = SlotSet::full();
         }
     }

@@ -11,11 +11,15 @@ use std::collections::{BTreeMap, BinaryHeap};
 
 use slotmesh_map::identity::Uid;
 use slotmesh_map::slot::SlotSet;
-use slotmesh_mesh::plan::{Move, Snapshot};
+use slotmesh_mesh::plan::{Reassignment, Snapshot};
 
 /// Gives some of the moving slots that are `in_use` to other pods than `moves` does. It changes as
 /// few as it can, because each such slot may add two ranges to the map.
-pub(super) fn spread(snapshot: &Snapshot, mut moves: Vec<Move>, in_use: &SlotSet) -> Vec<Move> {
+pub(super) fn spread(
+    snapshot: &Snapshot,
+    mut moves: Vec<Reassignment>,
+    in_use: &SlotSet,
+) -> Vec<Reassignment> {
     let mut planned: BTreeMap<Uid, u16> = BTreeMap::new();
     for step in &moves {
         *planned.entry(step.to).or_default() += step.slots.intersection(in_use).len();
@@ -39,7 +43,7 @@ pub(super) fn spread(snapshot: &Snapshot, mut moves: Vec<Move>, in_use: &SlotSet
                 break;
             }
             *due -= slots.len();
-            moves.push(Move {
+            moves.push(Reassignment {
                 from,
                 to: *to,
                 slots,

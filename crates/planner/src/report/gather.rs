@@ -13,13 +13,14 @@ use crate::batch::WINDOW_MAX;
 use crate::cells::{self, transfers};
 use crate::facts::Facts;
 use crate::members::disposition::is_dead;
+use crate::observation::PROBE_WAIT;
 use crate::owners::history::READY_WITHIN;
-use crate::owners::{Judged, JudgedCell, PROBE_WAIT, Role};
+use crate::owners::{Judged, JudgedCell, Role};
 use crate::planner::interval;
 use crate::stages::{Stages, pool_size};
 use crate::{Readiness, records};
 
-use super::{CellReport, FrozenCause, Isolation, PlanPreview, Report, Restructuring};
+use super::{CellReport, FrozenCause, Isolation, PlanPreview, PlannerReport, Restructuring};
 
 /// Time to record the next map. Until then new owners are on their way, and a death is not worth a
 /// report.
@@ -27,7 +28,7 @@ const RECORDING: Duration = Duration::from_secs(1);
 /// A pod that is Ready and fails probes for this time is not merely starting or restarting.
 const FAILING_AFTER: Duration = Duration::from_secs(10);
 
-impl Report {
+impl PlannerReport {
     pub(crate) fn of(facts: &Facts<'_>, stages: &Stages) -> Self {
         let records = facts.records;
         let lost = facts

@@ -100,7 +100,7 @@ impl Cluster {
         SlotSet::full().iter().map(entry).collect()
     }
 
-    fn report(&self) -> Report {
+    fn report(&self) -> PlannerReport {
         self.planner.report(at(self.now))
     }
 }

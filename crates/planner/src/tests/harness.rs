@@ -153,7 +153,7 @@ impl Harness {
     }
 
     /// The report, where its time does not matter.
-    pub(super) fn state(&self) -> Report {
+    pub(super) fn state(&self) -> PlannerReport {
         self.report(at(0))
     }
 }

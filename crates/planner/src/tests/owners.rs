@@ -100,7 +100,7 @@ impl Cell {
         self.set_policy(self.policy);
     }
 
-    fn report(&self) -> Report {
+    fn report(&self) -> PlannerReport {
         self.planner.report(at(self.now))
     }
 

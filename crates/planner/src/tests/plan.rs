@@ -208,12 +208,12 @@ fn the_checker_refuses_every_kind_of_wrong_plan() {
     } else {
         ("1".parse().unwrap(), "8192".parse().unwrap())
     };
-    swapped.moves.push(Move {
+    swapped.moves.push(Reassignment {
         from: Some(uid(1)),
         to: uid(2),
         slots: one,
     });
-    swapped.moves.push(Move {
+    swapped.moves.push(Reassignment {
         from: Some(uid(2)),
         to: uid(1),
         slots: other,

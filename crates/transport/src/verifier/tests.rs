@@ -20,9 +20,9 @@ use crate::testing::{
 const DAY: Duration = Duration::from_secs(24 * 3600);
 
 /// The result of a handshake on the dialing and on the accepting side.
-type Outcome = [Result<(), Refusal>; 2];
+type HandshakeResults = [Result<(), Refusal>; 2];
 
-async fn shake(listening: Endpoint, dialing: Endpoint, config: ClientConfig) -> Outcome {
+async fn shake(listening: Endpoint, dialing: Endpoint, config: ClientConfig) -> HandshakeResults {
     let address = listening.local_addr().unwrap();
     let accepting = async {
         let connection = listening.accept().await.unwrap().await?;
@@ -49,7 +49,7 @@ async fn shake(listening: Endpoint, dialing: Endpoint, config: ClientConfig) -> 
 
 type Party<'a> = (&'a Credentials, &'a Arc<PeerVerifier>);
 
-async fn between(server: Party<'_>, client: Party<'_>) -> Outcome {
+async fn between(server: Party<'_>, client: Party<'_>) -> HandshakeResults {
     let listening = bind(ANY).unwrap();
     accept_as(&listening, server.0, server.1).unwrap();
     let (dialing, config) = dialing_endpoint(ANY, client.0, client.1).unwrap();
@@ -63,7 +63,7 @@ async fn by(
     client_auth: impl FnOnce(
         rustls::ConfigBuilder<rustls::ClientConfig, rustls::client::WantsClientCert>,
     ) -> rustls::ClientConfig,
-) -> Outcome {
+) -> HandshakeResults {
     let listening = bind(ANY).unwrap();
     let trust = verifier(authority);
     accept_as(&listening, &credentials(authority, 1), &trust).unwrap();

@@ -31,7 +31,7 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use super::{Gate, Proof, Wait, require};
-use crate::survey::Report;
+use crate::survey::ServerAnswer;
 
 /// Servers that are gone, and are remembered because their folders may return.
 const REMEMBERED_MAX: usize = 32;
@@ -62,7 +62,7 @@ impl Gate<'_> {
         require(!reports().any(|first| reports().any(|second| self.are_rivals(first, second))))?;
 
         // Row 6.
-        let is_meeting = |report: &Report| {
+        let is_meeting = |report: &ServerAnswer| {
             let has_records = !report.topology.recorded_slots().is_empty();
             !has_records && report.topology.others.iter().any(|node| node.is_new)
         };
@@ -71,8 +71,8 @@ impl Gate<'_> {
         Ok(Proof::NoKeys) // Row 7.
     }
 
-    fn are_rivals(&self, first: &Report, second: &Report) -> bool {
-        let may_have_keys = |side: &Report| {
+    fn are_rivals(&self, first: &ServerAnswer, second: &ServerAnswer) -> bool {
+        let may_have_keys = |side: &ServerAnswer| {
             let mut owners = side.topology.nodes().filter(|node| !node.slots.is_empty());
             owners.any(|owner| {
                 let answer = self.survey.of(&owner.id);

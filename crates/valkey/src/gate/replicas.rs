@@ -46,7 +46,7 @@ use std::net::SocketAddr;
 use super::{Gate, Proof, Wait, require};
 use crate::failover::has_restarted_behind;
 use crate::info::Link;
-use crate::survey::Report;
+use crate::survey::ServerAnswer;
 use crate::topology::Node;
 
 impl Gate<'_> {
@@ -76,7 +76,7 @@ impl Gate<'_> {
         }
 
         // Row 9.
-        let is_as_new = |other: &Report| {
+        let is_as_new = |other: &ServerAnswer| {
             let (ours, theirs) = (&replica.info, &other.info);
             ours.replication_id == theirs.replication_id && ours.offset >= theirs.offset
         };
@@ -98,7 +98,11 @@ impl Gate<'_> {
 
     /// After a restart the offsets of the two cannot be compared. The primary's file may lack its
     /// last second, and the replica all that was written since it last caught up.
-    fn replace_restarted(&self, primary: &Report, replica: &Report) -> Result<Proof, Wait> {
+    fn replace_restarted(
+        &self,
+        primary: &ServerAnswer,
+        replica: &ServerAnswer,
+    ) -> Result<Proof, Wait> {
         let info = &primary.info;
         if info.is_empty() && !info.is_loading {
             return Ok(Proof::NewerCopyStays); // Row 4.

@@ -47,9 +47,9 @@ use slotmesh_map::slot::SlotSet;
 use slotmesh_mesh::server_reports::LossCause;
 
 use super::{Gate, Proof, Wait, require};
-use crate::command::{Claim, Move};
+use crate::command::{Claim, SlotMigration};
 use crate::replaced;
-use crate::survey::Report;
+use crate::survey::ServerAnswer;
 use crate::topology::Node;
 
 /// A primary refuses all requests for two seconds after its start, and rounds its uptime.
@@ -175,7 +175,7 @@ impl Gate<'_> {
         })
     }
 
-    pub(super) fn migrate(&self, moved: &Move) -> Result<Proof, Wait> {
+    pub(super) fn migrate(&self, moved: &SlotMigration) -> Result<Proof, Wait> {
         let own = &self.survey.own;
         if let Some(cause) = own.info.cannot_migrate() {
             return Err(Wait::Migration(cause)); // Rows 1 and 2.
@@ -212,7 +212,7 @@ impl Gate<'_> {
 }
 
 /// A primary that loads takes the slots of all keys that it finds and nobody owns.
-fn loads_own_keys(report: &Report) -> bool {
+fn loads_own_keys(report: &ServerAnswer) -> bool {
     report.info.is_loading && report.me().is_primary
 }
 

@@ -38,8 +38,8 @@ const MIGRATING: Kind = (
     },
 );
 
-fn report(topology: &Topology, number: u8, migrates_keys: bool) -> Report {
-    Report {
+fn report(topology: &Topology, number: u8, migrates_keys: bool) -> ServerAnswer {
+    ServerAnswer {
         address: address(number),
         topology: topology.clone(),
         info: Info {
@@ -101,7 +101,7 @@ fn claim(slots: &str, taken: &str, import_from: Option<u8>) -> Command {
 }
 
 fn handed(slots: &str, to: u8) -> Command {
-    Command::Migrate(Move {
+    Command::Migrate(SlotMigration {
         slots: slots.parse().unwrap(),
         target: id(to),
         address: address(to),

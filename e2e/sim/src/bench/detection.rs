@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use anyhow::Result;
-use slotmesh_sim::mesh::scenario::Outcome;
+use slotmesh_sim::mesh::scenario::RunResult;
 
 use super::{Bench, NETWORK, NEVER, outcomes, percentile};
 
@@ -31,7 +31,7 @@ pub(super) fn crash(bench: &mut Bench) -> Result<()> {
 }
 
 /// The time at which the last survivor agreed.
-fn all_agreed(outcome: &Outcome) -> Duration {
+fn all_agreed(outcome: &RunResult) -> Duration {
     let all = outcome.agreed_after.len() == outcome.survivors;
     let last = outcome.agreed_after.last().filter(|_| all);
     last.copied().unwrap_or(NEVER)
@@ -70,7 +70,7 @@ pub(super) fn mass_death(bench: &mut Bench) -> Result<()> {
         let case = format!("30 % of {n} die");
         let text = format!("title {case}\nnodes {n}\n{NETWORK}run 8s\nat 0s crash some 30%\n");
         let outcomes = outcomes(&text, seeds)?;
-        let is_late = |outcome: &&Outcome| {
+        let is_late = |outcome: &&RunResult| {
             let is_gone = |node| outcome.removals.iter().any(|(gone, _)| gone == node);
             !outcome.faulty.iter().all(is_gone) || outcome.changes > MAPS_MAX
         };

@@ -17,7 +17,7 @@ use slotmesh_mesh::machine::Event;
 use slotmesh_mesh::time::Instant;
 use slotmesh_planner::driver::PlannerDriver;
 use slotmesh_planner::{
-    Candidate, Inventory, Planner, Policy, Report, RouterAnswer, Settings, UsePoll,
+    Candidate, Inventory, Planner, PlannerReport, Policy, RouterAnswer, Settings, UsePoll,
 };
 
 use super::agents::Asker;
@@ -230,7 +230,7 @@ impl Operators {
 
 impl Cluster {
     /// What the leader says about the cluster.
-    pub(super) fn report(&self) -> Report {
+    pub(super) fn report(&self) -> PlannerReport {
         self.operators
             .planner()
             .map(|planner| planner.report(self.now))

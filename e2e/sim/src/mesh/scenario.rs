@@ -36,7 +36,7 @@ pub use parse::{LINES_MAX, ParseError, parse};
 pub use promise::Promise;
 pub use reach::{Reached, State};
 pub(super) use reach::{of_event, of_machine};
-pub use run::{Outcome, run};
+pub use run::{RunResult, run};
 
 /// A scenario.
 #[derive(Clone, Debug, PartialEq)]

@@ -61,7 +61,7 @@ const STAGES: [(&str, Source); 5] = [
 ];
 
 /// What the clients of one proxy saw in one round.
-struct Outcome {
+struct ProxyRound {
     slowest_seconds: f64,
     /// From the death until a request for one of the pod's keys was answered.
     answered_seconds: f64,
@@ -120,7 +120,7 @@ impl Trial<'_> {
         deaths: &mut Vec<PastDeath>,
     ) -> Result<()> {
         let case = release.case(&self.operators.case(self.death));
-        let mut outcomes: [Vec<Outcome>; 3] = Default::default();
+        let mut outcomes: [Vec<ProxyRound>; 3] = Default::default();
         let mut stages: [Vec<f64>; STAGES.len()] = Default::default();
         for round in 0..usize::try_from(rounds)? {
             let victim = self.victim(round).await?;
@@ -210,7 +210,7 @@ impl Trial<'_> {
     }
 
     /// Returns the time of the death, and an outcome for each of [`PROXIES`].
-    async fn observe(&self, victim: &Pod, slots: &SlotSet) -> Result<(Timestamp, Vec<Outcome>)> {
+    async fn observe(&self, victim: &Pod, slots: &SlotSet) -> Result<(Timestamp, Vec<ProxyRound>)> {
         let test_cluster = self.test_cluster;
         let mut outage = Outage::begin(test_cluster, self.operators).await?;
         let traffic = self.proxies.map(Traffic::to);
@@ -273,7 +273,12 @@ impl Traffic {
     }
 
     /// The pod that had these slots died within the time `died`.
-    async fn stop(self, died: Range<Timestamp>, victim: &Pod, slots: &SlotSet) -> Result<Outcome> {
+    async fn stop(
+        self,
+        died: Range<Timestamp>,
+        victim: &Pod,
+        slots: &SlotSet,
+    ) -> Result<ProxyRound> {
         let served = self.requests.stop().await?;
         let answers = self
             .answers
@@ -298,7 +303,7 @@ impl Traffic {
         let slowest = later
             .map(|answer| answer.ended.duration_since(answer.began))
             .max();
-        Ok(Outcome {
+        Ok(ProxyRound {
             slowest_seconds: slowest.unwrap_or_default().as_secs_f64(),
             answered_seconds: answered_at.duration_since(died.start).as_secs_f64(),
             failed: served.failed,

@@ -15,7 +15,7 @@ use crate::bench::figures::{add_times, median};
 use crate::bench::fixture::{Death, with_isolated_nodes};
 use crate::cluster::node::Nodes;
 use crate::cluster::test_cluster::TestCluster;
-use crate::workloads::notes::{CHANGES, Change, NOTES, Notes, Outcome, PODS, Server};
+use crate::workloads::notes::{CHANGES, Change, EditCounts, NOTES, Notes, PODS, Server};
 use crate::workloads::routed::Service;
 
 /// The editors go on for so long after a change. HAProxy needs 6 s to find a node dead.
@@ -55,7 +55,7 @@ pub(super) async fn measure(report: &mut Report) -> Result<()> {
     .await
 }
 
-fn add_rows(report: &mut Report, name: &str, case: Case, outcomes: [&Outcome; 4]) {
+fn add_rows(report: &mut Report, name: &str, case: Case, outcomes: [&EditCounts; 4]) {
     let row = |what: &str| format!("hand-over: {name}: {what}");
     let [with, without, timer_only, haproxy] = outcomes;
     for (who, outcome, is_promised) in [
@@ -99,7 +99,7 @@ async fn play_all(
     nodes: &Nodes,
     server: Server,
     proxy: Kind,
-) -> Result<Vec<Outcome>> {
+) -> Result<Vec<EditCounts>> {
     let notes = Notes::start(test_cluster, server, &json!({})).await?;
     test_cluster.wait_ready(NOTES.0, NODES.into()).await?;
     let mut play = async |address: SocketAddr| {

@@ -256,8 +256,8 @@ impl Life<'_> {
         self.settle(NODES).await
     }
 
-    /// Every tenth node loses power, and later its Node is deleted, as a cloud would do. Clients ask
-    /// for the keys of the other nodes.
+    /// Every tenth node loses power, and later its Node is deleted, as a cloud would do. Clients
+    /// ask for the keys of the other nodes.
     async fn lose_nodes(&mut self) -> Result<()> {
         sleep_until(self.next_death).await;
         let client = self.test_cluster.plane.client();

@@ -24,7 +24,7 @@ struct Status {
 /// What the editors found in the database at their end.
 #[derive(Debug, Deserialize)]
 #[serde(rename_all = "camelCase")]
-pub struct Outcome {
+pub struct EditCounts {
     /// Edits that a server has confirmed.
     pub accepted: u32,
     /// Those of them that the database lacks.
@@ -55,7 +55,7 @@ impl Editors {
     }
 
     /// Ends the editors, and has them look for their edits.
-    pub async fn finish(mut self) -> Result<Outcome> {
+    pub async fn finish(mut self) -> Result<EditCounts> {
         self.0.signal(Signal::SIGTERM);
         let ended = timeout(DEADLINE, self.0.wait()).await;
         ended.context("the editors do not end")??;

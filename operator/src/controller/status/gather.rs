@@ -11,7 +11,7 @@ use crate::context::Context;
 use crate::controller::apply::{Applied, drift};
 use crate::error::{Error, Stalled};
 use crate::interface::{CellPhase, CellStatus, ClusterId};
-use crate::runtime::Report;
+use crate::runtime::TaskReport;
 
 use super::absent::{Absent, absent};
 use super::routers::Routers;
@@ -83,7 +83,7 @@ pub(in crate::controller) async fn gather(
     context: &Context,
     cluster: &GossipCluster,
     id: &ClusterId,
-    report: &Report,
+    report: &TaskReport,
     rollout: &Rollout,
     stalled: Option<&Stalled>,
     memory: &mut Memory,

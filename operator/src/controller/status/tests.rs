@@ -4,7 +4,7 @@ mod missing;
 use slotmesh_api::GossipClusterSpec;
 use slotmesh_api::pods::Next;
 use slotmesh_map::identity::Uid;
-use slotmesh_planner::{FrozenCause, Report, fixture};
+use slotmesh_planner::{FrozenCause, PlannerReport, fixture};
 
 use crate::controller::status::absent::AbsentPod;
 use crate::interface::{Degraded, MemberStatus};
@@ -64,9 +64,9 @@ fn cell() -> CellStatus {
         unreachable: false,
     };
     CellStatus {
-        planner: Report {
+        planner: PlannerReport {
             cells: vec![report],
-            ..Report::default()
+            ..PlannerReport::default()
         },
         desired: 1,
         members: vec![member],

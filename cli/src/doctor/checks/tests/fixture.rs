@@ -6,7 +6,7 @@ use slotmesh_api::GossipCluster;
 
 use super::super::examine;
 use crate::doctor::facts::{Agent, Facts, NodeFacts, Release};
-use crate::doctor::report::Outcome;
+use crate::doctor::report::CheckResult;
 
 const DEPLOYMENT: &str = "
 metadata:
@@ -130,7 +130,7 @@ pub fn cluster_with(kind: &str, reason: &str, message: &str) -> GossipCluster {
 }
 
 /// The result of one check.
-pub fn result(facts: &Facts, name: &str) -> Outcome {
+pub fn result(facts: &Facts, name: &str) -> CheckResult {
     let checks = examine(facts).into_iter();
     let mut found = checks.filter(|check| check.name == name);
     found.next().unwrap().result
@@ -139,7 +139,7 @@ pub fn result(facts: &Facts, name: &str) -> Outcome {
 /// The only finding of a check, and its next step.
 pub fn finding(facts: &Facts, name: &str) -> (String, String) {
     match result(facts, name) {
-        Outcome::Found(findings) if findings.len() == 1 => {
+        CheckResult::Found(findings) if findings.len() == 1 => {
             let finding = findings[0].clone();
             (finding.what, finding.next.unwrap())
         }

@@ -1,7 +1,7 @@
 use super::fixture::{facts, finding, from_yaml, result};
 use crate::doctor::facts::{Facts, Routed};
 use crate::doctor::rbac::Permission;
-use crate::doctor::report::Outcome;
+use crate::doctor::report::CheckResult;
 
 fn with_routers_on(nodes: &[&str]) -> Facts {
     let mut facts = facts();
@@ -27,7 +27,7 @@ status: {{conditions: [{{type: Ready, status: 'True'}}]}}"
 }
 
 fn is_ok(facts: &Facts, check: &str) -> bool {
-    !matches!(result(facts, check), Outcome::Found(_))
+    !matches!(result(facts, check), CheckResult::Found(_))
 }
 
 #[test]

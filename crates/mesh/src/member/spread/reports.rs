@@ -19,7 +19,7 @@ use crate::time::Instant;
 use crate::wire::Frame;
 
 #[derive(Clone, Copy, Debug)]
-struct Report {
+struct ConvergenceReport {
     version: (u32, Epoch),
     to: ConnectionId,
     counts: Counts,
@@ -29,7 +29,7 @@ struct Report {
 #[derive(Debug, Default)]
 pub(crate) struct Reports {
     /// One for each map, the newest first.
-    reports: VecDeque<Report>,
+    reports: VecDeque<ConvergenceReport>,
     /// The age of the current map when the member applied it, and when that was.
     age: Option<(Duration, Instant)>,
 }
@@ -50,8 +50,8 @@ impl Reports {
         *self = Self::default();
     }
 
-    fn take_due(&mut self, now: Instant) -> Option<Report> {
-        let due = |report: &&mut Report| report.due.is_some_and(|due| due <= now);
+    fn take_due(&mut self, now: Instant) -> Option<ConvergenceReport> {
+        let due = |report: &&mut ConvergenceReport| report.due.is_some_and(|due| due <= now);
         let report = self.reports.iter_mut().find(due)?;
         let taken = *report;
         report.due = None;
@@ -70,7 +70,7 @@ impl MemberMachine {
     ) {
         self.reports.age = Some((age, now));
         let version = self.map().version();
-        let report = Report {
+        let report = ConvergenceReport {
             version,
             to: from,
             counts: Counts::one(age),
@@ -103,7 +103,7 @@ impl MemberMachine {
         }
     }
 
-    fn send_report(&mut self, report: Report) {
+    fn send_report(&mut self, report: ConvergenceReport) {
         if report.counts.is_empty() {
             return;
         }

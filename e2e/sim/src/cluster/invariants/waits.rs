@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use slotmesh_mesh::time::Instant;
-use slotmesh_planner::{Inheritance, Report};
+use slotmesh_planner::{Inheritance, PlannerReport};
 
 use crate::cluster::incidents::Incident;
 use crate::cluster::kubernetes::Pod;
@@ -31,7 +31,7 @@ pub(in crate::cluster) struct Waits {
 #[derive(Debug)]
 struct Change {
     at: Instant,
-    report: Report,
+    report: PlannerReport,
     /// How many waits for a disk may have ended.
     ended_waits: u64,
 }
@@ -114,7 +114,7 @@ impl Cluster {
         })
     }
 
-    fn check_quarantines(&self, change: &Change, report: &Report) -> Result<(), Violation> {
+    fn check_quarantines(&self, change: &Change, report: &PlannerReport) -> Result<(), Violation> {
         for before in &change.report.quarantines {
             let pod = self.kubernetes.pods.get(&before.pod);
             let stays = pod.is_some_and(|pod| !pod.terminating && self.has_working_agent(pod));
@@ -131,10 +131,10 @@ impl Cluster {
         Ok(())
     }
 
-    fn check_deadlines(&self, change: &Change, report: &Report) -> Result<(), Violation> {
+    fn check_deadlines(&self, change: &Change, report: &PlannerReport) -> Result<(), Violation> {
         let mut pods = self.kubernetes.pods.values();
         let is_delayed = |pod: &&Pod| {
-            let deadline = |report: &Report| {
+            let deadline = |report: &PlannerReport| {
                 let mut waiting = report.waiting_slots.iter();
                 waiting.find(|wait| wait.pod == pod.name)?.until
             };
@@ -157,7 +157,7 @@ impl Cluster {
         self.trace.counts.returns + self.trace.counts.failovers
     }
 
-    fn check_holds(&self, change: &Change, report: &Report) -> Result<(), Violation> {
+    fn check_holds(&self, change: &Change, report: &PlannerReport) -> Result<(), Violation> {
         // The time of a hold begins anew when there was no pod that could have taken the slots.
         let mut pods = self.kubernetes.pods.values();
         let had_taker = pods.any(|pod| {
@@ -197,7 +197,7 @@ impl Cluster {
     }
 }
 
-fn has_waits(report: &Report) -> bool {
+fn has_waits(report: &PlannerReport) -> bool {
     let mut shards = report.replication.iter().flat_map(|all| &all.shards);
     !report.quarantines.is_empty()
         || !report.waiting_slots.is_empty()

@@ -420,7 +420,7 @@ impl Servers {
                             .filter_map(|address| {
                                 Some(Reply::Standalone(*address, self.stranger(link, *address)?))
                             });
-                    let reports = reached.filter_map(report).map(Reply::Report);
+                    let reports = reached.filter_map(report).map(Reply::Answer);
                     let replies = reports.chain(strangers).collect();
                     poll.survey.add(addresses, replies);
                 }

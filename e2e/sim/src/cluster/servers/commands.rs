@@ -2,7 +2,7 @@
 
 use rand::RngExt;
 use slotmesh_map::slot::SlotSet;
-use slotmesh_valkey::{Command, Move};
+use slotmesh_valkey::{Command, SlotMigration};
 
 use super::keys::Change;
 use super::{Folder, Servers};
@@ -125,7 +125,7 @@ impl Servers {
         Some(Change::Claim(slots.clone()))
     }
 
-    fn migrate(&mut self, own: Folder, target: Folder, moved: &Move) -> Option<Change> {
+    fn migrate(&mut self, own: Folder, target: Folder, moved: &SlotMigration) -> Option<Change> {
         let (source, receiver) = (self.all.get(&own)?, self.all.get(&target)?);
         let recorded = receiver.topology.node(&source.me().id)?;
         let has_all = |slots: &SlotSet| moved.slots.difference(slots).is_empty();

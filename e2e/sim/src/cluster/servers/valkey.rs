@@ -9,7 +9,7 @@ use rand::RngExt;
 use slotmesh_map::identity::Uid;
 use slotmesh_map::slot::{Slot, SlotSet};
 use slotmesh_mesh::time::Instant;
-use slotmesh_valkey::{Info, Link, Node, Report, Topology};
+use slotmesh_valkey::{Info, Link, Node, ServerAnswer, Topology};
 
 use super::{Folder, Servers};
 use crate::cluster;
@@ -194,13 +194,13 @@ impl Server {
         })
     }
 
-    pub(super) fn report(&self, now: Instant, has_disk: bool) -> Option<Report> {
+    pub(super) fn report(&self, now: Instant, has_disk: bool) -> Option<ServerAnswer> {
         let has_keys_in = |primary: &Node| {
             self.keys
                 .iter()
                 .any(|(slot, _)| primary.slots.contains(*slot))
         };
-        Some(Report {
+        Some(ServerAnswer {
             address: self.process.as_ref()?.address,
             topology: self.topology.clone(),
             info: self.info(now, has_disk)?,

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use slotmesh_mesh::machine::Event;
 
-use super::run::Outcome;
+use super::run::RunResult;
 use crate::mesh::{NodeId, Simulation};
 
 /// A promise. The *faulty* nodes are those that a fault hits, except for faults of the operator and
@@ -42,7 +42,7 @@ impl Promise {
     ///
     /// # Errors
     /// Says what happened instead.
-    pub fn check(&self, simulation: &Simulation, outcome: &Outcome) -> Result<(), String> {
+    pub fn check(&self, simulation: &Simulation, outcome: &RunResult) -> Result<(), String> {
         match *self {
             Self::AllAgree(limit) => {
                 let missing = outcome.survivors - outcome.agreed_after.len();
@@ -108,7 +108,7 @@ impl Promise {
     }
 }
 
-fn exactly_crashed(outcome: &Outcome, limit: Duration) -> Result<(), String> {
+fn exactly_crashed(outcome: &RunResult, limit: Duration) -> Result<(), String> {
     let mut left = outcome.crashed.clone();
     for (node, after) in &outcome.removals {
         let Some(crash) = left.remove(node) else {

@@ -15,7 +15,7 @@ use slotmesh_mesh::time::Instant;
 
 /// The result of a run.
 #[derive(Clone, Debug, Default, PartialEq)]
-pub struct Outcome {
+pub struct RunResult {
     /// Seed of the run.
     pub seed: u64,
     /// Digest of the run: the same seed gives the same digest.
@@ -52,7 +52,7 @@ pub struct Outcome {
 ///
 /// # Errors
 /// When its first map cannot be made.
-pub fn run(scenario: &Scenario, seed: u64) -> Result<(Outcome, Simulation), MapError> {
+pub fn run(scenario: &Scenario, seed: u64) -> Result<(RunResult, Simulation), MapError> {
     let mut settings = scenario.settings;
     settings.seed = seed;
     let mut simulation = Simulation::new(settings)?;
@@ -80,7 +80,7 @@ pub fn run(scenario: &Scenario, seed: u64) -> Result<(Outcome, Simulation), MapE
     let rate = |bytes: u64| bytes * 1000 / seconds;
 
     let begin = Instant::ZERO + scenario.settle + first_fault(scenario);
-    let mut outcome = Outcome {
+    let mut outcome = RunResult {
         seed,
         digest: simulation.trace_digest(),
         inputs: simulation.inputs(),
@@ -95,7 +95,7 @@ pub fn run(scenario: &Scenario, seed: u64) -> Result<(Outcome, Simulation), MapE
         reached: Reached::by(&simulation),
         faulty,
         crashed,
-        ..Outcome::default()
+        ..RunResult::default()
     };
     let removed = outcome.removals.iter();
     outcome.healthy_removed = removed

@@ -4,7 +4,7 @@ use super::*;
 use crate::mesh::{NodeId, Simulation};
 
 /// The result of a scenario with so many nodes, on a network without any other loss.
-fn outcome(nodes: u16, lines: &str) -> (Outcome, Simulation) {
+fn outcome(nodes: u16, lines: &str) -> (RunResult, Simulation) {
     let text = format!(
         "title a fault\nnodes {nodes}\nadmission off\nrun 20s\nnetwork latency 200us jitter 100us \
          loss 0%\n{lines}"

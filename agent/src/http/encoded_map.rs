@@ -1,0 +1,57 @@
+//! The JSON of a map is made once, however many clients want it.
+
+use std::sync::Arc;
+
+use axum::body::Bytes;
+use parking_lot::Mutex;
+
+use crate::table::cell_map::CellMap;
+
+/// The newest map as bytes, encoded once for all clients.
+#[derive(Debug, Default)]
+pub(super) struct EncodedMapCache(Mutex<Option<Entry>>);
+
+#[derive(Debug)]
+struct Entry {
+    map: Arc<CellMap>,
+    stale_seconds: Option<u64>,
+    encoded: Encoded,
+}
+
+/// A map as a line of a watch, and the part of that line that is only the map.
+#[derive(Clone, Debug)]
+pub(super) struct Encoded {
+    pub(super) line: Bytes,
+    pub(super) json: Bytes,
+}
+
+impl Encoded {
+    fn of(map: &CellMap) -> Self {
+        let (before, after) = (br#"{"type":"MODIFIED","object":"#, b"}\n");
+        // Encoding a plain structure cannot fail.
+        let json = serde_json::to_vec(map).unwrap_or_default();
+        let line: Bytes = [&before[..], &json, after].concat().into();
+        let json = line.slice(before.len()..before.len() + json.len());
+        Self { line, json }
+    }
+}
+
+impl EncodedMapCache {
+    pub(super) fn encoded(&self, map: &Arc<CellMap>) -> Encoded {
+        let stale_seconds = map.confirmed_at.map(|at| at.elapsed().as_secs());
+        let mut newest = self.0.lock();
+        if let Some(entry) = newest.as_ref()
+            && Arc::ptr_eq(&entry.map, map)
+            && entry.stale_seconds == stale_seconds
+        {
+            return entry.encoded.clone();
+        }
+        let encoded = Encoded::of(map);
+        *newest = Some(Entry {
+            map: map.clone(),
+            stale_seconds,
+            encoded: encoded.clone(),
+        });
+        encoded
+    }
+}

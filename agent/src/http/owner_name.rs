@@ -1,0 +1,69 @@
+//! Finds the owner that a request names.
+
+use std::net::{IpAddr, SocketAddr};
+
+use slotmesh_map::identity::Uid;
+use slotmesh_map::map::{Map, Member, Owner};
+
+use super::problem::{Problem, Refusal};
+use crate::table::Table;
+use crate::table::cell_map::{self, CellMap};
+
+/// How an owner names itself: by UID, name or address.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) struct OwnerName(pub(super) String);
+
+impl OwnerName {
+    fn is_of(&self, name: &str, uid: Uid, address: SocketAddr) -> bool {
+        let named = |address: SocketAddr| {
+            self.0.parse() == Ok(address)
+                || self
+                    .0
+                    .parse::<IpAddr>()
+                    .is_ok_and(|ip| ip.to_canonical() == address.ip())
+        };
+        self.0 == name || self.0.parse() == Ok(uid) || named(address)
+    }
+
+    pub(super) fn within<'a>(&self, map: &'a CellMap) -> Option<&'a cell_map::Owner> {
+        let mut owners = map.owners.iter().map(|owner| &**owner);
+        owners.find(|owner| self.is_of(&owner.name, owner.uid, owner.address))
+    }
+
+    /// The owner of that name in any cell whose members answer, with the newest map that lists it.
+    pub(super) fn anywhere<'a>(
+        &self,
+        table: &'a Table,
+    ) -> Option<(&'a CellMap, &'a cell_map::Owner)> {
+        let maps = table
+            .cells()
+            .map(|cell| &*cell.map)
+            .filter(|map| !map.stale);
+        let found = maps.filter_map(|map| Some((map, self.within(map)?)));
+        found.max_by_key(|(map, _)| map.version())
+    }
+
+    /// Whether slots of this owner go to another cell. Only that cell's map says when they have
+    /// arrived.
+    pub(super) fn gives_slots(&self, map: &Map) -> bool {
+        map.transfers.iter().any(|transfer| {
+            self.find(map)
+                .is_ok_and(|(_, owner)| !owner.slots.intersection(&transfer.slots).is_empty())
+        })
+    }
+
+    /// The owner of that name, with its member.
+    pub(super) fn find<'a>(&self, map: &'a Map) -> Result<(&'a Member, &'a Owner), Refusal> {
+        map.owners()
+            .find(|(_, owner)| self.is_of(&owner.name, owner.uid, owner.address))
+            .ok_or_else(|| {
+                let name: String = self.0.chars().take(80).collect();
+                Problem::NotAnOwner.because(format!(
+                    "{name:?} owns nothing in cell {}: a pod can own slots when spec.owners \
+                     selects it, a member runs on its node, and it is Ready or answers probes; \
+                     kubectl describe the GossipCluster says what is missing",
+                    map.cell
+                ))
+            })
+    }
+}

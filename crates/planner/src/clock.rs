@@ -1,0 +1,25 @@
+//! The planner's two kinds of time.
+
+use std::time::Duration;
+
+use slotmesh_mesh::time::Instant;
+
+/// Converts between this process's instants and Unix time, which all operators share.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct WallClock {
+    pub(crate) at: Instant,
+    /// The time since the Unix epoch at that instant.
+    pub(crate) unix: Duration,
+}
+
+impl WallClock {
+    /// The Unix time of an instant, rounded up.
+    pub(crate) fn unix_seconds(self, at: Instant) -> u64 {
+        let unix = self.unix + at.saturating_since(self.at);
+        unix.as_secs() + u64::from(unix.subsec_nanos() > 0)
+    }
+
+    pub(crate) fn instant(self, unix: Duration) -> Instant {
+        self.at + unix.saturating_sub(self.unix) - self.unix.saturating_sub(unix)
+    }
+}
