@@ -28,6 +28,12 @@ use super::{Reports, TaskReport, failover, inheritance, labelling, secrets};
 
 /// Pause after a failure.
 const RETRY: Duration = Duration::from_secs(5);
+/// An update and the reconcile after it read all of a cluster's agents, and more agents also change
+/// more often. So that the work does not grow with the square of their number, a pause for each
+/// agent follows an update, and the changes in it become one update. Deaths do not wait for that:
+/// the cells hear of them from the mesh.
+const PAUSE_PER_AGENT: Duration = Duration::from_micros(500);
+const PAUSE_MAX: Duration = Duration::from_secs(1);
 
 /// Runs until it is aborted. `changed` is notified when the views have changed.
 pub(super) async fn run(
@@ -57,6 +63,7 @@ pub(super) async fn run(
         if let Some(report) = report {
             reports.publish(&runtime.id, report);
         }
+        tokio::time::sleep(runtime.pause()).await;
         tokio::select! {
             () = changed.notified() => {}
             () = cells_changed(&mut runtime.cells) => {}
@@ -155,6 +162,11 @@ impl ClusterRuntime {
             labels,
             cells,
         })
+    }
+
+    fn pause(&self) -> Duration {
+        let agents = u32::try_from(self.inventory.borrow().pods.len()).unwrap_or(u32::MAX);
+        (PAUSE_PER_AGENT * agents).min(PAUSE_MAX)
     }
 
     /// Goes on to the next step of a key rotation. The next update passes its keys to the cells.
