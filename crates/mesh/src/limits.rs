@@ -238,7 +238,8 @@ pub const OPERATOR_HEARD_BEATS: u32 = 5;
 pub const OPERATOR_HEARD_MIN: Duration = Duration::from_secs(1);
 /// A connection that carries nothing for this time is closed. This is no failure detector.
 pub const IDLE_TIMEOUT: Duration = Duration::from_secs(10);
-/// Time for a handshake; a peer that is down does not answer.
+/// Time for a handshake; a peer that is down does not answer. Slow heartbeats
+/// [make it longer](crate::pace::handshake_timeout).
 pub const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(2);
 /// A member that hears no other member for this time asks the operator whether it is still listed.
 pub const ALONE_AFTER: Duration = Duration::from_secs(5);

@@ -349,4 +349,7 @@ pub trait Machine {
 
     /// When [`Input::Timer`] is due.
     fn next_deadline(&self) -> Option<Instant>;
+
+    /// How long a handshake in either direction may take.
+    fn handshake_timeout(&self) -> Duration;
 }

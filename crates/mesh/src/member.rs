@@ -498,6 +498,10 @@ impl Machine for MemberMachine {
         self.judge(now);
     }
 
+    fn handshake_timeout(&self) -> Duration {
+        crate::pace::handshake_timeout(self.interval())
+    }
+
     fn poll_output(&mut self) -> Option<Output> {
         self.outputs.pop_front()
     }

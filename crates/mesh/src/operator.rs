@@ -591,6 +591,10 @@ impl Machine for OperatorMachine {
         self.emit_convergence(now);
     }
 
+    fn handshake_timeout(&self) -> Duration {
+        crate::pace::handshake_timeout(self.interval())
+    }
+
     fn poll_output(&mut self) -> Option<Output> {
         self.outputs.pop_front()
     }

@@ -12,3 +12,10 @@ pub fn at_pace(wait: Duration, interval: Duration) -> Duration {
     let usual = milliseconds(limits::USUAL_INTERVAL);
     wait.saturating_mul(milliseconds(interval).max(usual)) / usual
 }
+
+/// The time for a handshake. Slow heartbeats are chosen for machines that are short of CPU. If
+/// those gave up the many handshakes after a split, they would begin them again and again.
+#[must_use]
+pub fn handshake_timeout(interval: Duration) -> Duration {
+    (2 * interval).clamp(limits::HANDSHAKE_TIMEOUT, limits::IDLE_TIMEOUT)
+}

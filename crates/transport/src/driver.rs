@@ -25,7 +25,7 @@ use slotmesh_mesh::machine::{
     CloseReason, ConnectionId, Disconnect, Event, Input, Machine, Output,
 };
 use thiserror::Error;
-use tokio::sync::{Semaphore, mpsc, oneshot};
+use tokio::sync::{Semaphore, mpsc, oneshot, watch};
 use tokio_util::task::AbortOnDropHandle;
 
 use crate::clock;
@@ -149,9 +149,11 @@ impl<M: Machine + Send + 'static> Driver<M> {
         let dialer = Dialer(Arc::new(RwLock::new(config.client.clone())));
         let traffic = Arc::new(Traffic::default());
         let refusals = Arc::new(Refusals::default());
+        let handshake_timeout = watch::Sender::new(machine.handshake_timeout());
         let acceptor = tokio::spawn(handshake::accept(
             endpoint.clone(),
             config.cluster,
+            handshake_timeout.subscribe(),
             network_events.clone(),
             refusals.clone(),
         ));
@@ -159,6 +161,7 @@ impl<M: Machine + Send + 'static> Driver<M> {
             traffic: traffic.clone(),
             refusals: refusals.clone(),
             machine,
+            handshake_timeout,
             endpoint: config.endpoint,
             cluster: config.cluster,
             dialer: dialer.clone(),
@@ -238,6 +241,8 @@ struct Worker<M> {
     traffic: Arc<Traffic>,
     refusals: Arc<Refusals>,
     machine: M,
+    /// What the machine said last, for the task that accepts connections.
+    handshake_timeout: watch::Sender<Duration>,
     endpoint: Endpoint,
     cluster: Uid,
     dialer: Dialer,
@@ -327,10 +332,13 @@ impl<M: Machine + Send + 'static> Worker<M> {
     }
 
     fn execute_outputs(&mut self) {
+        let timeout = self.machine.handshake_timeout();
+        self.handshake_timeout.send_replace(timeout);
         while let Some(output) = self.machine.poll_output() {
             match output {
                 Output::Dial { uid, address, key } => {
                     let dial = Dial {
+                        timeout,
                         uid,
                         key,
                         address,

@@ -116,14 +116,6 @@ impl Process {
         self.pid
     }
 
-    /// Gives it the lowest priority, which the threads that it starts later inherit.
-    pub fn lower_priority(&self) {
-        if let Some(pid) = rustix::process::Pid::from_raw(self.pid.as_raw()) {
-            // This fails only if it has ended already.
-            let _ = rustix::process::setpriority_process(Some(pid), 19);
-        }
-    }
-
     /// Where its output goes.
     #[must_use]
     pub fn log(&self) -> &Path {

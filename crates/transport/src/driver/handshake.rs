@@ -3,13 +3,13 @@
 
 use std::net::SocketAddr;
 use std::sync::Arc;
+use std::time::Duration;
 
 use quinn::{ClientConfig, Connection, Endpoint, Incoming, VarInt};
 use rustls::pki_types::CertificateDer;
 use slotmesh_map::identity::{PublicKey, Uid};
-use slotmesh_mesh::limits;
 use slotmesh_mesh::machine::{CloseReason, Input, PeerIdentity};
-use tokio::sync::{Semaphore, mpsc};
+use tokio::sync::{Semaphore, mpsc, watch};
 
 use super::connection::NetworkEvent;
 use crate::identity::{peer_of, server_name};
@@ -28,6 +28,7 @@ pub(super) struct Dial {
     pub(super) cluster: Uid,
     pub(super) endpoint: Endpoint,
     pub(super) client: ClientConfig,
+    pub(super) timeout: Duration,
 }
 
 impl Dial {
@@ -37,7 +38,7 @@ impl Dial {
         refusals: Arc<Refusals>,
     ) {
         let (uid, address) = (self.uid, self.address);
-        let outcome = tokio::time::timeout(limits::HANDSHAKE_TIMEOUT, self.connect()).await;
+        let outcome = tokio::time::timeout(self.timeout, self.connect()).await;
         let event = match outcome.unwrap_or(Err((Refusal::NoAnswer, String::new()))) {
             Ok((connection, peer)) => NetworkEvent::Up {
                 connection,
@@ -81,6 +82,7 @@ impl Dial {
 pub(super) async fn accept(
     endpoint: Endpoint,
     cluster: Uid,
+    timeout: watch::Receiver<Duration>,
     network_events: mpsc::Sender<NetworkEvent>,
     refusals: Arc<Refusals>,
 ) {
@@ -91,9 +93,10 @@ pub(super) async fn accept(
             continue;
         };
         let (network_events, refusals) = (network_events.clone(), refusals.clone());
+        let timeout = *timeout.borrow();
         tokio::spawn(async move {
             let remote = incoming.remote_address();
-            let outcome = accept_one(incoming, cluster).await;
+            let outcome = accept_one(incoming, cluster, timeout).await;
             drop(permit);
             match outcome {
                 Ok((connection, peer)) => {
@@ -113,8 +116,9 @@ pub(super) async fn accept(
 async fn accept_one(
     incoming: Incoming,
     cluster: Uid,
+    timeout: Duration,
 ) -> Result<(Connection, PeerIdentity), (Refusal, String)> {
-    let connection = tokio::time::timeout(limits::HANDSHAKE_TIMEOUT, incoming)
+    let connection = tokio::time::timeout(timeout, incoming)
         .await
         .map_err(|_| (Refusal::NoAnswer, String::new()))?
         .map_err(|error| (Refusal::of(&error), error.to_string()))?;

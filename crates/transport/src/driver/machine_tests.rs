@@ -31,6 +31,10 @@ impl Machine for FakeMachine {
         self.inputs.push((now, input));
     }
 
+    fn handshake_timeout(&self) -> Duration {
+        slotmesh_mesh::limits::HANDSHAKE_TIMEOUT
+    }
+
     fn poll_output(&mut self) -> Option<Output> {
         self.wants.pop_front()
     }

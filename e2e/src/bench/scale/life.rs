@@ -137,8 +137,12 @@ impl Life<'_> {
         self.add_pool().await?;
         self.record = self.settle(2 * POOL).await?;
         self.phase("growth", async |life| {
+            // All pools at once would be more handshakes than two cores make before they time out.
             while life.pools.len() * POOL < NODES {
                 life.add_pool().await?;
+                let members = life.pools.len() * POOL;
+                let cells = life.settle(members).await?.cells.len();
+                println!("  {members} members in {cells} cells");
             }
             life.settle(NODES).await
         })

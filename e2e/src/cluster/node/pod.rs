@@ -316,13 +316,14 @@ impl PodWorker {
             let command = command.chain(program.arguments.clone());
             program = exec::in_working_directory(program, command);
         }
-        let process = Process::start_container(&program, &self.host.run)?;
         // A map wakes hundreds of agents at once. The API server, the operators and the routers
-        // would have machines of their own, so they must not queue behind all of these.
+        // would have machines of their own, so agents get only the time that those leave idle.
         if self.host.is_quiet && program.binary.ends_with("slotmesh-agent") {
-            process.lower_priority();
+            let agent = std::mem::replace(&mut program.binary, "chrt".into());
+            let before = ["--idle".into(), "0".into(), agent.into()];
+            program.arguments.splice(..0, before);
         }
-        Ok(process)
+        Process::start_container(&program, &self.host.run)
     }
 
     /// Runs the preStop hook and sends SIGTERM; sends SIGKILL when both together exceed the grace

@@ -243,7 +243,7 @@ impl MemberMachine {
 
     /// Asks for a newer map by sending the version of the current one.
     pub(super) fn ask_for_map(&mut self, now: Instant) {
-        while let Some(connection) = self.pull.ask(now) {
+        while let Some(connection) = self.pull.ask(now, self.interval()) {
             if self.peers.get(connection).is_some() {
                 return self.say_hello(connection);
             }

@@ -25,6 +25,7 @@ use slotmesh_map::identity::Epoch;
 
 use crate::limits;
 use crate::machine::ConnectionId;
+use crate::pace::at_pace;
 use crate::time::Instant;
 
 /// (era, epoch).
@@ -42,6 +43,8 @@ pub(crate) struct Pull {
     /// Offers of versions newer than the current map.
     offers: VecDeque<Offer>,
     asked: Option<(ConnectionId, Instant)>,
+    /// The end of the pause after that request.
+    pause_ends: Instant,
     /// Requests since the last new map.
     questions: u32,
 }
@@ -61,19 +64,18 @@ impl Pull {
     /// When to ask a peer.
     pub(crate) fn deadline(&self) -> Option<Instant> {
         let first = self.offers.iter().map(|offer| offer.due).min()?;
-        let free = self
-            .asked
-            .map_or(Instant::ZERO, |(_, at)| at + self.pause());
-        Some(first.max(free))
+        Some(first.max(self.pause_ends))
     }
 
-    /// The peer to ask now, if one is due.
-    pub(crate) fn ask(&mut self, now: Instant) -> Option<ConnectionId> {
+    /// The peer to ask now, if one is due. Slow heartbeats stretch the pause: they are chosen for
+    /// machines that are short of CPU, where a map that is merely late would arrive many times.
+    pub(crate) fn ask(&mut self, now: Instant, interval: Duration) -> Option<ConnectionId> {
         self.deadline().filter(|due| *due <= now)?;
         let first = (0..).zip(&self.offers).min_by_key(|(_, offer)| offer.due);
         let offer = self.offers.remove(first?.0)?;
         self.asked = Some((offer.from, now));
         self.questions = self.questions.saturating_add(1);
+        self.pause_ends = now + at_pace(self.pause(), interval);
         Some(offer.from)
     }
 
@@ -87,6 +89,7 @@ impl Pull {
     pub(crate) fn settle(&mut self, version: Version) {
         self.offers.retain(|offer| offer.version > version);
         self.asked = None;
+        self.pause_ends = Instant::ZERO;
         self.questions = 0;
     }
 

@@ -11,23 +11,40 @@ fn the_nearest_peer_is_asked_at_once_and_only_once() {
     let mut pull = Pull::default();
     let later = NOW + Duration::from_millis(20);
     pull.offer((0, 7), peer(1), later);
-    assert_eq!((pull.ask(NOW), pull.deadline()), (None, Some(later)));
+    assert_eq!(
+        (pull.ask(NOW, limits::USUAL_INTERVAL), pull.deadline()),
+        (None, Some(later))
+    );
     pull.offer((0, 7), peer(2), NOW);
     pull.offer((0, 7), peer(2), NOW);
-    assert_eq!(pull.ask(NOW), Some(peer(2)));
+    assert_eq!(pull.ask(NOW, limits::USUAL_INTERVAL), Some(peer(2)));
     assert_eq!(pull.asked_at(peer(2)), Some(NOW));
-    assert_eq!((pull.asked_at(peer(1)), pull.ask(NOW)), (None, None));
+    assert_eq!(
+        (
+            pull.asked_at(peer(1)),
+            pull.ask(NOW, limits::USUAL_INTERVAL)
+        ),
+        (None, None)
+    );
 }
 
 #[test]
 fn the_next_peer_is_asked_after_a_pause_that_doubles() {
     let mut pull = Pull::default();
     (1..=4).for_each(|number| pull.offer((0, 7), peer(number), NOW));
-    assert!(pull.ask(NOW).is_some());
+    assert!(pull.ask(NOW, limits::USUAL_INTERVAL).is_some());
     let second = NOW + limits::PULL_PAUSE_MIN;
     assert_eq!(pull.deadline(), Some(second));
-    assert!(pull.ask(second).is_some());
+    assert!(pull.ask(second, limits::USUAL_INTERVAL).is_some());
     assert_eq!(pull.deadline(), Some(second + limits::PULL_PAUSE_MIN * 2));
+}
+
+#[test]
+fn slow_heartbeats_stretch_the_pause() {
+    let mut pull = Pull::default();
+    (1..=2).for_each(|number| pull.offer((0, 7), peer(number), NOW));
+    assert!(pull.ask(NOW, limits::USUAL_INTERVAL * 25).is_some());
+    assert_eq!(pull.deadline(), Some(NOW + limits::PULL_PAUSE_MIN * 25));
 }
 
 #[test]
@@ -49,8 +66,11 @@ fn a_false_offer_does_not_hide_a_true_one() {
     let mut pull = Pull::default();
     pull.offer((0, u64::MAX), peer(1), NOW);
     pull.offer((0, 7), peer(2), NOW);
-    assert_eq!(pull.ask(NOW), Some(peer(1)));
-    assert_eq!(pull.ask(NOW + limits::PULL_PAUSE_MIN), Some(peer(2)));
+    assert_eq!(pull.ask(NOW, limits::USUAL_INTERVAL), Some(peer(1)));
+    assert_eq!(
+        pull.ask(NOW + limits::PULL_PAUSE_MIN, limits::USUAL_INTERVAL),
+        Some(peer(2))
+    );
 }
 
 #[test]
