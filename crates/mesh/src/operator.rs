@@ -99,6 +99,8 @@ pub struct OperatorMachine {
     /// Number of the tick, used as the nonce of its probes.
     tick: u32,
     next_tick: Instant,
+    /// When the polls of all members last took a turn.
+    polled_at: Instant,
 }
 
 /// What the voters have confirmed to the operator ([`crate::lease`]).
@@ -165,6 +167,7 @@ impl OperatorMachine {
             publications: Publications::default(),
             tick: 0,
             next_tick: now,
+            polled_at: now,
         };
         machine.rebuild_edges(now);
         machine.dial(now);
@@ -601,7 +604,7 @@ impl Machine for OperatorMachine {
 
     fn next_deadline(&self) -> Option<Instant> {
         let edges = self.edges.deadline().into_iter();
-        let nearest = edges.chain(self.judges_at()).min();
+        let nearest = edges.chain(self.judges_at()).chain(self.polls_at()).min();
         Some(nearest.map_or(self.next_tick, |due| due.min(self.next_tick)))
     }
 }

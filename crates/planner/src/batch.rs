@@ -12,7 +12,8 @@
 //!
 //! All users of a dead member's slots wait for the next map, so a death must not wait long. Agents
 //! that start together are better listed in one map than one by one, because every map costs every
-//! member.
+//! member. Slow heartbeats say that CPU is scarcer than time: with them `BATCH` is at least half
+//! an interval, and `WINDOW_MAX` a whole one.
 
 use std::time::Duration;
 
@@ -28,9 +29,11 @@ pub(crate) const SHORT_BATCH: Duration = Duration::from_millis(20);
 /// A window stays open for further joins for this time at most.
 pub(crate) const WINDOW_MAX: Duration = Duration::from_millis(1500);
 
-/// The window that is open, if one is.
 #[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct Batch(Option<Open>);
+pub(crate) struct Batch {
+    open: Option<Open>,
+    heartbeat_interval: Duration,
+}
 
 #[derive(Clone, Copy, Debug)]
 struct Open {
@@ -47,17 +50,26 @@ struct Open {
 impl Batch {
     /// When the window closes.
     pub(crate) fn ends(self) -> Option<Instant> {
-        let open = self.0?;
+        let open = self.open?;
         let longer = open.awaits_deaths.max(open.verdict_settles);
         let ends = longer.map_or(open.ends, |longer| longer.max(open.ends));
         Some(open.ends_early.map_or(ends, |early| early.min(ends)))
     }
 
+    pub(crate) fn set_heartbeat_interval(&mut self, milliseconds: u32) {
+        self.heartbeat_interval = Duration::from_millis(milliseconds.into());
+    }
+
+    fn length(self) -> Duration {
+        BATCH.max(self.heartbeat_interval / 2)
+    }
+
     /// Something changed: opens the window.
     pub(crate) fn begin(&mut self, now: Instant) {
-        self.0.get_or_insert(Open {
+        let ends = now + self.length();
+        self.open.get_or_insert(Open {
             began: now,
-            ends: now + BATCH,
+            ends,
             awaits_deaths: None,
             verdict_settles: None,
             ends_early: None,
@@ -68,16 +80,18 @@ impl Batch {
     /// further joins.
     pub(crate) fn wait_for_joins(&mut self, now: Instant) {
         self.begin(now);
-        if let Some(open) = &mut self.0 {
-            open.ends = (now + BATCH).min(open.began + WINDOW_MAX).max(open.ends);
+        let (length, longest) = (self.length(), WINDOW_MAX.max(self.heartbeat_interval));
+        if let Some(open) = &mut self.open {
+            open.ends = (now + length).min(open.began + longest).max(open.ends);
         }
     }
 
     /// A member is gone: its removal does not wait for further joins.
     pub(crate) fn on_member_gone(&mut self, now: Instant) {
         self.begin(now);
-        if let Some(open) = &mut self.0 {
-            open.ends = open.ends.min(now + BATCH);
+        let length = self.length();
+        if let Some(open) = &mut self.open {
+            open.ends = open.ends.min(now + length);
         }
     }
 
@@ -85,7 +99,7 @@ impl Batch {
     /// from the mesh, so the window closes early.
     pub(crate) fn close_early(&mut self, now: Instant) {
         self.begin(now);
-        if let Some(open) = &mut self.0 {
+        if let Some(open) = &mut self.open {
             open.ends = open.ends.min(now + SHORT_BATCH);
         }
     }
@@ -95,7 +109,7 @@ impl Batch {
     /// open for them, and the departure of another member does not shorten this.
     pub(crate) fn on_verdict(&mut self, now: Instant, interval: Duration) {
         self.on_member_gone(now);
-        if let Some(open) = &mut self.0
+        if let Some(open) = &mut self.open
             && interval > limits::USUAL_INTERVAL
         {
             open.verdict_settles
@@ -106,7 +120,7 @@ impl Batch {
     /// Takes the time of the cluster's only death, or `None` if there is none or a sign of more. A
     /// death from before this window has had its map.
     pub(crate) fn set_only_death(&mut self, now: Instant, died: Option<Instant>) {
-        if let Some(open) = &mut self.0 {
+        if let Some(open) = &mut self.open {
             let is_new = died.is_some_and(|at| at >= open.began);
             open.ends_early = is_new.then(|| open.ends_early.unwrap_or(now + SHORT_BATCH));
         }
@@ -115,7 +129,7 @@ impl Batch {
     /// Reports of more deaths are coming: the known deaths wait for them, so that all are in one
     /// map.
     pub(crate) fn wait_for_deaths(&mut self, now: Instant, interval: Duration) {
-        if let Some(open) = &mut self.0 {
+        if let Some(open) = &mut self.open {
             let longest = open.began + at_pace(WINDOW_MAX, interval);
             let timeout = at_pace(limits::VERDICT_DELAY_MAX, interval);
             open.awaits_deaths = Some((now + timeout).min(longest));
@@ -124,14 +138,14 @@ impl Batch {
 
     /// The verdict has arrived, so the window no longer waits for more deaths.
     pub(crate) fn release(&mut self) {
-        if let Some(open) = &mut self.0 {
+        if let Some(open) = &mut self.open {
             open.awaits_deaths = None;
         }
     }
 
     /// Closes the window, after a round of planning.
     pub(crate) fn close(&mut self) {
-        self.0 = None;
+        self.open = None;
     }
 }
 

@@ -132,6 +132,8 @@ pub struct Planner {
 impl Planner {
     #[must_use]
     pub fn new(settings: Settings) -> Self {
+        let mut batch = Batch::default();
+        batch.set_heartbeat_interval(settings.heartbeat_interval_ms);
         Self {
             inputs: Inputs {
                 settings,
@@ -146,7 +148,7 @@ impl Planner {
                 clock: WallClock::default(),
             },
             stages: Stages::default(),
-            batch: Batch::default(),
+            batch,
             alarm: None,
             follow_up: None,
             has_unrecorded_move: false,
@@ -238,6 +240,7 @@ impl Planner {
     /// The next map of each cell has this interval.
     pub fn set_heartbeat_interval(&mut self, now: Instant, milliseconds: u32) {
         self.inputs.settings.heartbeat_interval_ms = milliseconds;
+        self.batch.set_heartbeat_interval(milliseconds);
         self.batch.begin(now);
     }
 

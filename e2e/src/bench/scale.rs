@@ -19,13 +19,6 @@ pub(super) const TABLE: Table = Table {
             |report, _| Box::pin(life::measure(report)),
         ),
         Part::new(
-            "one-cell",
-            "1,000 agents in one cell: growth, rest, and deaths with and without an operator",
-            7,
-            |report, _| Box::pin(life::measure_one_cell(report)),
-        )
-        .on_request(),
-        Part::new(
             "deaths",
             "fail-over on 12 nodes in two cells and in one, with and without an operator",
             9,

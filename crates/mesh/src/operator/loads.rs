@@ -22,6 +22,12 @@ pub(super) struct LoadPolls {
     done: Option<BTreeMap<Uid, LoadReport>>,
 }
 
+impl LoadPolls {
+    pub(super) fn is_on(&self) -> bool {
+        self.every.is_some()
+    }
+}
+
 impl OperatorMachine {
     /// Polls all members for their load at this interval; `None` stops polling.
     pub fn ask_for_load(&mut self, every: Option<Duration>) {

@@ -48,10 +48,10 @@ impl OperatorMachine {
             for uid in self.peers.keys().copied().collect::<Vec<_>>() {
                 self.probe(uid);
             }
-            self.run_load_rounds(now);
-            self.run_trust_rounds(now);
-            self.dial(now);
+            self.poll(now);
             self.judge(now);
+        } else if self.polls_at().is_some_and(|due| due <= now) {
+            self.poll(now);
         }
         let due = self.edges.due(now);
         if self.judges_at().is_some_and(|due| due <= now) {
@@ -66,6 +66,21 @@ impl OperatorMachine {
             }
         }
         self.update_statement(now, ticks);
+    }
+
+    fn poll(&mut self, now: Instant) {
+        self.polled_at = now;
+        self.run_load_rounds(now);
+        self.run_trust_rounds(now);
+        self.dial(now);
+    }
+
+    /// A poll of all members asks a few in each turn. With slow heartbeats it takes turns between
+    /// the ticks too, or its round would be over before most members were asked.
+    pub(super) fn polls_at(&self) -> Option<Instant> {
+        let is_polling = self.loads.is_on() || self.rotation.is_on() || self.awaited.missing() > 0;
+        let is_slow = self.interval() > limits::USUAL_INTERVAL;
+        (is_polling && is_slow).then(|| self.polled_at + limits::USUAL_INTERVAL)
     }
 
     /// All contacts may die at once, and then none is left to report it. So the operator replaces

@@ -28,6 +28,12 @@ pub(super) struct Rotation {
     pub(super) must_sign_again: bool,
 }
 
+impl Rotation {
+    pub(super) fn is_on(&self) -> bool {
+        self.digest.is_some()
+    }
+}
+
 impl OperatorMachine {
     /// Begins to ask the members whether they trust the keys of that digest. Call it before the
     /// first input.

@@ -35,6 +35,21 @@ fn a_death_waits_for_window_max_at_most() {
     assert_eq!(batch.ends(), Some(at(0) + WINDOW_MAX));
 }
 
+#[test]
+fn where_beats_are_slow_joins_and_departures_are_gathered_for_longer() {
+    let mut batch = Batch::default();
+    batch.set_heartbeat_interval(5000);
+    batch.on_member_gone(at(0));
+    assert_eq!(batch.ends(), Some(at(2500)));
+    batch.close_early(at(100));
+    assert_eq!(batch.ends(), Some(at(100) + SHORT_BATCH));
+    batch.close();
+    for ms in [1000, 3000, 5000] {
+        batch.wait_for_joins(at(ms));
+    }
+    assert_eq!(batch.ends(), Some(at(6000)));
+}
+
 /// Each waiting time at the usual interval and at one ten times as long; faster heartbeats do not
 /// shorten it.
 #[test]

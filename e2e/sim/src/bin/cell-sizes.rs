@@ -42,10 +42,15 @@ struct Meter {
 
 fn main() -> Result<()> {
     let mut report = Report::default();
-    for nodes in [1000, 5000] {
-        for max_members in [250, 1000] {
-            measure(&mut report, nodes, max_members)?;
-        }
+    // A cell is split at 1,000 members. One of 900 has room for the surge of a roll-out.
+    for (nodes, max_members) in [
+        (1000, 250),
+        (1000, 1000),
+        (900, 1000),
+        (5000, 250),
+        (5000, 1000),
+    ] {
+        measure(&mut report, nodes, max_members)?;
     }
     println!("{}", serde_json::to_string_pretty(&report)?);
     Ok(())

@@ -11,7 +11,7 @@ use k8s_openapi::api::core::v1::Node;
 use kube::Api;
 use kube::api::DeleteParams;
 use serde_json::json;
-use slotmesh_api::{Automation, KeyRotationStep, names};
+use slotmesh_api::{KeyRotationStep, names};
 use slotmesh_report::Report;
 use tokio::time::{Instant, sleep_until};
 
@@ -32,6 +32,9 @@ use crate::workloads::routed::Workload;
 
 const LARGE: Workload = Workload("large");
 const NODES: usize = 1000;
+/// A roll-out is 20 handshakes for each agent, and a map for all of them every few seconds. Beside
+/// the heartbeats of more agents than these, two cores have no time for that.
+const ROLLED: usize = 600;
 /// Nodes come and go in pools of this size. The first pool has the pods, one on each node.
 const POOL: usize = 100;
 const PER_SECOND: u32 = 50;
@@ -51,6 +54,9 @@ struct Life<'a> {
     pools: Vec<Vec<Nodes>>,
     /// The record after the last phase.
     record: Record,
+    /// The seconds of CPU that the operator has taken for the first pool, and for all so far.
+    first_pool_cpu: f64,
+    forming_cpu: f64,
     peak_mib: f64,
     next_death: Instant,
     deaths: usize,
@@ -58,12 +64,13 @@ struct Life<'a> {
     needless_changes: i32,
 }
 
-/// With the default cells.
 pub(super) async fn measure(report: &mut Report) -> Result<()> {
-    with_life(report, Automation::Automatic, async |life| {
+    with_life(report, async |life| {
+        life.grow(ROLLED).await?;
+        let roll_out = format!("roll-out of {ROLLED}");
+        life.phase(&roll_out, Life::roll_agents).await?;
+        life.grow_and_rest().await?;
         life.kill(Operators::Well).await?;
-        life.phase("roll-out", Life::roll_agents).await?;
-        life.kill(Operators::Away).await?;
         life.phase("rotation", Life::rotate).await?;
         life.kill(Operators::LeaderDiesToo).await?;
         life.lose_nodes().await?;
@@ -72,19 +79,9 @@ pub(super) async fn measure(report: &mut Report) -> Result<()> {
     .await
 }
 
-/// The cell is full, so a roll-out could not add its agents.
-pub(super) async fn measure_one_cell(report: &mut Report) -> Result<()> {
-    with_life(report, Automation::Disabled, async |life| {
-        life.kill(Operators::Well).await?;
-        life.kill(Operators::Away).await
-    })
-    .await
-}
-
-/// Lets a cluster grow to its full size and rest, and then runs `body`.
+/// Forms a cluster of two pools, and then runs `body`.
 async fn with_life(
     report: &mut Report,
-    cells: Automation,
     body: impl AsyncFnOnce(&mut Life<'_>) -> Result<()>,
 ) -> Result<()> {
     allow_all_files()?;
@@ -94,14 +91,12 @@ async fn with_life(
         ..Options::default()
     };
     with_test_cluster(options, async |test_cluster| {
-        let name = match cells {
-            Automation::Automatic => "default cells",
-            Automation::Preview | Automation::Disabled => "one cell",
-        };
         let mut life = Life {
             report,
             test_cluster,
-            name: format!("{NODES} agents, {name}"),
+            name: format!("{NODES} agents"),
+            first_pool_cpu: 0.0,
+            forming_cpu: 0.0,
             pools: Vec::new(),
             record: Record::default(),
             peak_mib: 0.0,
@@ -109,9 +104,7 @@ async fn with_life(
             deaths: 0,
             needless_changes: 0,
         };
-        life.form(cells).await?;
-        let aim = Some(REST_AIM_PERCENT);
-        at_rest(life.report, &life.name, life.test_cluster, aim).await?;
+        life.form().await?;
         let outcome = body(&mut life).await;
         let row = format!("{}: the operator's peak of memory", life.name);
         life.report
@@ -125,35 +118,50 @@ async fn with_life(
 }
 
 impl Life<'_> {
-    async fn form(&mut self, cells: Automation) -> Result<()> {
+    async fn form(&mut self) -> Result<()> {
         self.add_pool().await?;
         let begun = self.leader().await?;
-        let spec =
-            json!({"health": {"heartbeatIntervalMilliseconds": 5000}, "cells": {"mode": cells}});
+        let spec = json!({"health": {"heartbeatIntervalMilliseconds": 5000}});
         let first = self.pools.first().context("no nodes")?;
         workload::apply(self.test_cluster, LARGE, spec, POOL, first).await?;
         self.settle(POOL).await?;
-        let for_pool = self.leader().await?.cpu_seconds - begun.cpu_seconds;
+        self.first_pool_cpu = self.leader().await?.cpu_seconds - begun.cpu_seconds;
         self.add_pool().await?;
         self.record = self.settle(2 * POOL).await?;
-        self.phase("growth", async |life| {
-            // All pools at once would be more handshakes than two cores make before they time out.
-            while life.pools.len() * POOL < NODES {
+        self.forming_cpu = self.leader().await?.cpu_seconds - begun.cpu_seconds;
+        Ok(())
+    }
+
+    /// All pools at once would be more handshakes than two cores make before they time out.
+    async fn grow(&mut self, nodes: usize) -> Result<()> {
+        let begun = self.leader().await?;
+        self.phase(&format!("growth to {nodes}"), async |life| {
+            while life.nodes() < nodes {
                 life.add_pool().await?;
-                let members = life.pools.len() * POOL;
-                let cells = life.settle(members).await?.cells.len();
-                println!("  {members} members in {cells} cells");
+                let cells = life.settle(life.nodes()).await?.cells.len();
+                println!("  {} members in {cells} cells", life.nodes());
             }
-            life.settle(NODES).await
+            life.settle(nodes).await
         })
         .await?;
-        let for_all = self.leader().await?.cpu_seconds - begun.cpu_seconds;
+        self.forming_cpu += self.leader().await?.cpu_seconds - begun.cpu_seconds;
+        Ok(())
+    }
+
+    async fn grow_and_rest(&mut self) -> Result<()> {
+        self.grow(NODES).await?;
+        let (for_all, for_pool) = (self.forming_cpu, self.first_pool_cpu);
         let row = format!("{}: CPU to form them, to that for {POOL}", self.name);
         self.report
             .at_most(row, for_all / for_pool, "times", FORMING_AIM_RATIO);
         self.report
             .note(format!("{for_all:.2} s and {for_pool:.2} s"));
-        Ok(())
+        let aim = Some(REST_AIM_PERCENT);
+        at_rest(self.report, &self.name, self.test_cluster, aim).await
+    }
+
+    fn nodes(&self) -> usize {
+        self.pools.len() * POOL
     }
 
     /// Measures a change that must fail no request and move no slot.
@@ -228,7 +236,7 @@ impl Life<'_> {
             Ok(Some(()))
         })
         .await?;
-        let record = self.settle(NODES).await?;
+        let record = self.settle(self.nodes()).await?;
         let is_old = |uid: &String| self.record.members.contains_key(uid);
         ensure!(!record.members.keys().any(is_old), "an old agent is left");
         Ok(record)

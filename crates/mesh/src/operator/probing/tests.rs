@@ -150,3 +150,17 @@ fn an_unready_member_that_nobody_reports_is_unproven_unless_it_answers() {
         [(dead, limits::HANDSHAKE_TIMEOUT)]
     );
 }
+
+#[test]
+fn a_poll_reaches_all_members_although_heartbeats_are_slow() {
+    let mut map = map(50);
+    map.protocol.heartbeat_interval_ms = 5000;
+    let mut machine = watch_over(&map);
+    machine.ask_for_load(Some(std::time::Duration::from_secs(10)));
+    let mut asked = std::collections::BTreeSet::new();
+    while let Some(now) = machine.next_deadline().filter(|due| *due < at(10_000)) {
+        machine.handle(now, Input::Timer);
+        asked.extend(machine.loads.rounds.awaited());
+    }
+    assert_eq!(asked.len(), map.members.len());
+}
