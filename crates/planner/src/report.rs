@@ -6,7 +6,7 @@ mod gather;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use slotmesh_map::identity::{Epoch, MemberId};
+use slotmesh_map::identity::{Epoch, MemberId, Uid};
 use slotmesh_map::map::Map;
 use slotmesh_map::slot::SLOT_COUNT;
 use slotmesh_mesh::time::Instant;
@@ -22,8 +22,8 @@ const NAMES_MAX: usize = 5;
 pub struct PlannerReport {
     /// The cells in force, sorted by name.
     pub cells: Vec<CellReport>,
-    /// Number of agents that wait to be listed.
-    pub waiting: usize,
+    /// The agents that have asked to join, and wait to be listed.
+    pub waiting: BTreeSet<Uid>,
     /// Why slots do not move, each cause with a message: who, why, and the next command.
     pub frozen: BTreeMap<FrozenCause, String>,
     /// Names of members that failed and are not back.

@@ -14,9 +14,15 @@ pub(super) const TABLE: Table = Table {
     parts: &[
         Part::new(
             "life",
-            "1,000 agents under traffic: growth, roll-out, rotation, a new leader, a loss, merges",
-            16,
+            "1,000 agents under traffic: growth, rotation, a new leader, a loss, merges",
+            20,
             |report, _| Box::pin(life::measure(report)),
+        ),
+        Part::new(
+            "roll-out",
+            "a roll-out of 600 agents under traffic",
+            12,
+            |report, _| Box::pin(life::measure_roll_out(report)),
         ),
         Part::new(
             "deaths",

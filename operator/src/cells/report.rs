@@ -413,7 +413,7 @@ impl Reporter {
         self.status.send_if_modified(|current| {
             // These two change often, and alone are no reason to make the cluster's status anew.
             current.planner.slots_in_use = status.planner.slots_in_use;
-            current.planner.waiting = status.planner.waiting;
+            current.planner.waiting.clone_from(&status.planner.waiting);
             let changed = *current != status;
             *current = status;
             changed
@@ -436,7 +436,7 @@ impl Reporter {
             }
         } else {
             CellPhase::Bootstrapping {
-                joined: report.waiting,
+                joined: report.waiting.len(),
                 desired: inventory.desired_members,
             }
         }

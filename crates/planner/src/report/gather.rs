@@ -40,7 +40,7 @@ impl PlannerReport {
             .current()
             .find_map(|map| stages.election.problems(facts, map));
         let mut report = Self {
-            waiting: facts.roster.candidates.len(),
+            waiting: facts.roster.candidates.keys().copied().collect(),
             frozen: stages.freezes.causes().clone(),
             failed: lost
                 .filter(|pod| pod.lives())

@@ -110,7 +110,7 @@ pub(in crate::bench) async fn at_rest(
 /// A timeout is no error here: writes that never end are what the measurement has to show.
 async fn wait_for_silence(test_cluster: &TestCluster) {
     let (mut last, mut since) = (0, Instant::now());
-    let silence = wait::until("the writes to end", LENGTH, async || {
+    let silence = wait::until("the writes to end", 3 * LENGTH, async || {
         let writes = test_cluster.plane.writes()?;
         let now = writes.into_iter().filter(is_unexpected).count();
         if now != last {

@@ -42,7 +42,7 @@ const RECORDED_AIM_SECONDS: f64 = 5.0;
 
 /// What one death has cost one cluster.
 pub(super) struct Cost {
-    served: Served,
+    pub(super) served: Served,
     /// From the death until the record is without the pod, if the leader died too.
     recorded_after: Option<Duration>,
 }
@@ -150,13 +150,7 @@ pub(super) async fn observe(
     Ok(served.into_iter().zip(times).map(cost).collect())
 }
 
-pub(super) fn add_rows(
-    report: &mut Report,
-    name: &str,
-    death: Death,
-    operators: Operators,
-    costs: &[Cost],
-) {
+fn add_rows(report: &mut Report, name: &str, death: Death, operators: Operators, costs: &[Cost]) {
     let case = format!("{name}, {}", operators.case(death));
     let slowest = costs.iter().map(|cost| cost.served.longest.as_secs_f64());
     let slowest = Vec::from_iter(slowest);
@@ -167,9 +161,14 @@ pub(super) fn add_rows(
     add_times(report, &row, slowest, aim.as_slice());
     let failed: u64 = costs.iter().map(|cost| cost.served.failed).sum();
     report.exactly(format!("{case}: failed GETs"), count(failed), "", 0.0);
-    if operators == Operators::LeaderDiesToo {
-        let times = costs.iter().filter_map(|cost| cost.recorded_after);
-        let times = times.map(|time| time.as_secs_f64()).collect();
+    add_time_to_record(report, &case, costs);
+}
+
+/// Adds nothing unless the leader has died too.
+pub(super) fn add_time_to_record(report: &mut Report, case: &str, costs: &[Cost]) {
+    let times = costs.iter().filter_map(|cost| cost.recorded_after);
+    let times = Vec::from_iter(times.map(|time| time.as_secs_f64()));
+    if !times.is_empty() {
         let row = format!("{case}: until the new leader has recorded it");
         add_times(report, &row, times, &[Aim::Slowest(RECORDED_AIM_SECONDS)]);
     }

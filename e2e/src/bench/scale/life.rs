@@ -40,6 +40,8 @@ const POOL: usize = 100;
 const PER_SECOND: u32 = 50;
 /// Kubelets deliver a changed ConfigMap this often. Real ones take a minute or more.
 const DELIVERY_PERIOD: Duration = Duration::from_secs(20);
+/// Kubernetes gives up on a silent node after this time. Quiet nodes have a longer one.
+const NODE_GRACE: Duration = Duration::from_secs(50);
 const DEADLINE: Duration = Duration::from_secs(900);
 /// The chart's `resources.limits.memory`.
 const MEMORY_AIM_MIB: f64 = 256.0;
@@ -65,10 +67,7 @@ struct Life<'a> {
 }
 
 pub(super) async fn measure(report: &mut Report) -> Result<()> {
-    with_life(report, async |life| {
-        life.grow(ROLLED).await?;
-        let roll_out = format!("roll-out of {ROLLED}");
-        life.phase(&roll_out, Life::roll_agents).await?;
+    with_life(report, NODES, async |life| {
         life.grow_and_rest().await?;
         life.kill(Operators::Well).await?;
         life.phase("rotation", Life::rotate).await?;
@@ -79,9 +78,18 @@ pub(super) async fn measure(report: &mut Report) -> Result<()> {
     .await
 }
 
+pub(super) async fn measure_roll_out(report: &mut Report) -> Result<()> {
+    with_life(report, ROLLED, async |life| {
+        life.grow(ROLLED).await?;
+        life.phase("roll-out", Life::roll_agents).await
+    })
+    .await
+}
+
 /// Forms a cluster of two pools, and then runs `body`.
 async fn with_life(
     report: &mut Report,
+    nodes: usize,
     body: impl AsyncFnOnce(&mut Life<'_>) -> Result<()>,
 ) -> Result<()> {
     allow_all_files()?;
@@ -94,7 +102,7 @@ async fn with_life(
         let mut life = Life {
             report,
             test_cluster,
-            name: format!("{NODES} agents"),
+            name: format!("{nodes} agents"),
             first_pool_cpu: 0.0,
             forming_cpu: 0.0,
             pools: Vec::new(),
@@ -135,7 +143,7 @@ impl Life<'_> {
     /// All pools at once would be more handshakes than two cores make before they time out.
     async fn grow(&mut self, nodes: usize) -> Result<()> {
         let begun = self.leader().await?;
-        self.phase(&format!("growth to {nodes}"), async |life| {
+        self.phase("growth", async |life| {
             while life.nodes() < nodes {
                 life.add_pool().await?;
                 let cells = life.settle(life.nodes()).await?.cells.len();
@@ -190,16 +198,19 @@ impl Life<'_> {
         let traffic = Traffic::start(self.test_cluster, LARGE, keys, PER_SECOND).await?;
         let record = change(self).await?;
         let served = traffic.stop().await?;
-        self.needless_changes += self.leader_changes().await? - leaders;
+        let changes = self.leader_changes().await? - leaders;
+        self.needless_changes += changes;
         let after = self.leader().await?;
         let row = |what: &str| format!("{}, {phase}: {what}", self.name);
         let (seconds, cells) = (after.seconds_since(&before), record.cells.len());
         let cpu_seconds = after.cpu_seconds - before.cpu_seconds;
-        println!("  {phase}: {seconds:.0} s, {cpu_seconds:.1} s of the operator, {served:?}");
+        println!("  {phase}: {seconds:.0} s, {served:?}");
         let report = &mut self.report;
         report.plain(row("duration"), seconds, "s");
         report.note(format!("{} members in {cells} cells", record.members.len()));
-        report.plain(row("the operator's CPU"), cpu_seconds, "s");
+        if changes == 0 {
+            report.plain(row("the operator's CPU"), cpu_seconds, "s");
+        }
         report.exactly(row("failed GETs"), count(served.failed), "", 0.0);
         let error = served.first_error.unwrap_or_default();
         report.note(format!("{} were answered {error}", served.answers));
@@ -207,17 +218,30 @@ impl Life<'_> {
         Ok(record)
     }
 
+    /// Kills the process of a pod. Two cores take seconds to bring the new maps to all agents, so
+    /// the wait for that pod's keys has no aim here; the part `deaths` measures it.
     async fn kill(&mut self, operators: Operators) -> Result<()> {
         sleep_until(self.next_death).await;
         let victims = deaths::victims(self.test_cluster, &[LARGE], self.deaths).await?;
         let (_, pod) = victims.first().context("no pod")?;
-        let nodes = self.group_of(&pod.node)?;
-        let death = Death::Process;
-        let costs = deaths::observe(self.test_cluster, nodes, &victims, death, operators).await?;
+        let keys = keys_of(&self.record, |uid| uid != pod.uid);
+        let phase = operators.case(Death::Process);
+        let death = self.under_traffic(&phase, keys, async |life| {
+            let (test_cluster, nodes) = (&*life.test_cluster, life.group_of(&pod.node)?);
+            let costs = deaths::observe(test_cluster, nodes, &victims, Death::Process, operators);
+            let costs = costs.await?;
+            let served = &costs.first().context("no cost")?.served;
+            let case = format!("{}, {phase}", life.name);
+            let row = format!("{case}: slowest GET for its keys");
+            life.report.plain(row, served.longest.as_secs_f64(), "s");
+            life.report.note(format!("{} failed", served.failed));
+            deaths::add_time_to_record(life.report, &case, &costs);
+            LARGE.serving(life.test_cluster, POOL).await?;
+            life.even().await
+        });
+        self.record = death.await?;
+        self.needless_changes -= i32::from(operators == Operators::LeaderDiesToo);
         (self.deaths, self.next_death) = (self.deaths + 1, Instant::now() + SEQUENCE_WINDOW);
-        deaths::add_rows(self.report, &self.name, death, operators, &costs);
-        LARGE.serving(self.test_cluster, POOL).await?;
-        self.record = self.even().await?;
         Ok(())
     }
 
@@ -286,17 +310,23 @@ impl Life<'_> {
             for node in &lost {
                 life.group_of(node)?.power_off(node)?;
             }
+            tokio::time::sleep(NODE_GRACE).await;
+            let members = Record::whole(life.test_cluster, LARGE.0)
+                .await?
+                .members
+                .len();
+            let row = format!("{}, {phase}: found by the mesh first", life.name);
+            life.report.plain(row, (NODES - members) as f64, "");
+            let nodes: Api<Node> = Api::all(client.clone());
+            for node in &lost {
+                nodes.delete(node, &DeleteParams::default()).await?;
+            }
             for pod in &pods {
                 Record::without(life.test_cluster, LARGE.0, &pod.uid).await?;
             }
             let row = format!("{}, {phase}: until their keys have owners", life.name);
             life.report.plain(row, begun.elapsed().as_secs_f64(), "s");
-            life.report
-                .note(format!("{} pods; heartbeats of 5 s", pods.len()));
-            let nodes: Api<Node> = Api::all(client.clone());
-            for node in &lost {
-                nodes.delete(node, &DeleteParams::default()).await?;
-            }
+            life.report.note(format!("{} pods", pods.len()));
             life.settle(NODES - lost.len()).await
         });
         loss.await?;

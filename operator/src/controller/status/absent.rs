@@ -99,12 +99,14 @@ impl Absent {
         affected.next().or(pods.first())
     }
 
-    /// The names of agents that run and have had time to join.
+    /// The names of agents that run and have had time to join. Those that are `waiting` for a map
+    /// have reached the operator, so the network is not at fault.
     #[must_use]
-    pub fn unable_to_join(&self, now: jiff::Timestamp) -> Vec<String> {
+    pub fn unable_to_join(&self, waiting: &BTreeSet<Uid>, now: jiff::Timestamp) -> Vec<String> {
+        let has_asked = |pod: &AbsentPod| pod.uid.parse().is_ok_and(|uid| waiting.contains(&uid));
         let is_late = |since| now.duration_since(since) >= JOIN_TIMEOUT;
         let pods = self.pods.iter();
-        let late = pods.filter(|pod| pod.joining_since.is_some_and(is_late));
+        let late = pods.filter(|pod| pod.joining_since.is_some_and(is_late) && !has_asked(pod));
         late.map(|pod| pod.name.clone()).collect()
     }
 

@@ -1,6 +1,7 @@
 //! Collects what the status is made from: the task's report, the views, and two things that have
 //! to be read from the API server when something is wrong.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use k8s_openapi::api::apps::v1::DaemonSet;
@@ -158,8 +159,10 @@ fn missing(
         memory.failed_before = Some(still_failed(known, cluster.status.as_ref(), &absent));
     }
     let subject = absent.subject(daemon_set.as_deref(), rolls);
+    let nobody = BTreeSet::new();
+    let waiting = cell.map_or(&nobody, |cell| &cell.planner.waiting);
     Missing {
-        unable_to_join: absent.unable_to_join(jiff::Timestamp::now()),
+        unable_to_join: absent.unable_to_join(waiting, jiff::Timestamp::now()),
         events: memory.pod_events.about(context, id, subject),
         failed_before: memory.failed_before.clone().unwrap_or_default(),
         absent,

@@ -307,13 +307,18 @@ fn an_agent_that_runs_and_does_not_join_points_to_the_network() {
     let (cell, rollout) = (cell(), Rollout::default());
     let mut running = pod("far", None);
     running.joining_since = Some(jiff::Timestamp::UNIX_EPOCH);
+    let uid = slotmesh_map::identity::Uid::from_bytes([9; 16]);
+    running.uid = uid.to_string();
     let absent = Absent {
         pods: vec![running],
         ..Absent::default()
     };
-    for (second, is_reported) in [(29, false), (30, true)] {
+    for (second, waiting, is_reported) in
+        [(29, None, false), (30, None, true), (30, Some(uid), false)]
+    {
+        let now = jiff::Timestamp::from_second(second).unwrap();
         let missing = Missing {
-            unable_to_join: absent.unable_to_join(jiff::Timestamp::from_second(second).unwrap()),
+            unable_to_join: absent.unable_to_join(&waiting.into_iter().collect(), now),
             absent: absent.clone(),
             ..Missing::default()
         };
