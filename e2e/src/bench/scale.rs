@@ -14,8 +14,8 @@ pub(super) const TABLE: Table = Table {
     parts: &[
         Part::new(
             "life",
-            "1,000 agents under traffic: growth, rotation, a new leader, a loss, merges",
-            20,
+            "600 agents under traffic: growth, rotation, a new leader, a loss, merges",
+            13,
             |report, _| Box::pin(life::measure(report)),
         ),
         Part::new(
@@ -23,6 +23,12 @@ pub(super) const TABLE: Table = Table {
             "a roll-out of 600 agents under traffic",
             12,
             |report, _| Box::pin(life::measure_roll_out(report)),
+        ),
+        Part::new(
+            "thousand",
+            "1,000 agents form under traffic, and rest",
+            12,
+            |report, _| Box::pin(life::measure_thousand(report)),
         ),
         Part::new(
             "deaths",

@@ -1,4 +1,4 @@
-//! The life of a cluster of 1,000 real agents on quiet nodes, under traffic through its routers.
+//! The life of a large cluster of real agents on quiet nodes, under traffic through its routers.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -31,10 +31,11 @@ use crate::wait;
 use crate::workloads::routed::Workload;
 
 const LARGE: Workload = Workload("large");
-const NODES: usize = 1000;
-/// A roll-out is 20 handshakes for each agent, and a map for all of them every few seconds. Beside
-/// the heartbeats of more agents than these, two cores have no time for that.
-const ROLLED: usize = 600;
+/// The most that two cores carry through every phase.
+const NODES: usize = 600;
+/// So many form and rest. Their heartbeats alone take a core, and further work can starve agents
+/// until their peers find them dead.
+const NODES_AT_REST: usize = 1000;
 /// Nodes come and go in pools of this size. The first pool has the pods, one on each node.
 const POOL: usize = 100;
 const PER_SECOND: u32 = 50;
@@ -68,7 +69,7 @@ struct Life<'a> {
 
 pub(super) async fn measure(report: &mut Report) -> Result<()> {
     with_life(report, NODES, async |life| {
-        life.grow_and_rest().await?;
+        life.grow(NODES).await?;
         life.kill(Operators::Well).await?;
         life.phase("rotation", Life::rotate).await?;
         life.kill(Operators::LeaderDiesToo).await?;
@@ -79,9 +80,16 @@ pub(super) async fn measure(report: &mut Report) -> Result<()> {
 }
 
 pub(super) async fn measure_roll_out(report: &mut Report) -> Result<()> {
-    with_life(report, ROLLED, async |life| {
-        life.grow(ROLLED).await?;
+    with_life(report, NODES, async |life| {
+        life.grow(NODES).await?;
         life.phase("roll-out", Life::roll_agents).await
+    })
+    .await
+}
+
+pub(super) async fn measure_thousand(report: &mut Report) -> Result<()> {
+    with_life(report, NODES_AT_REST, async |life| {
+        life.grow_and_rest().await
     })
     .await
 }
@@ -157,7 +165,7 @@ impl Life<'_> {
     }
 
     async fn grow_and_rest(&mut self) -> Result<()> {
-        self.grow(NODES).await?;
+        self.grow(NODES_AT_REST).await?;
         let (for_all, for_pool) = (self.forming_cpu, self.first_pool_cpu);
         let row = format!("{}: CPU to form them, to that for {POOL}", self.name);
         self.report
@@ -292,7 +300,7 @@ impl Life<'_> {
         self.settle(NODES).await
     }
 
-    /// Every tenth node loses power, and later its Node is deleted, as a cloud would do. Clients
+    /// A hundred nodes lose power, and later their Nodes are deleted, as a cloud would do. Clients
     /// ask for the keys of the other nodes.
     async fn lose_nodes(&mut self) -> Result<()> {
         sleep_until(self.next_death).await;
