@@ -15,7 +15,7 @@ pub(super) const TABLE: Table = Table {
         Part::new(
             "life",
             "600 agents under traffic: growth, rotation, a new leader, a loss, merges",
-            13,
+            11,
             |report, _| Box::pin(life::measure(report)),
         ),
         Part::new(

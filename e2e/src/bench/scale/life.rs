@@ -38,6 +38,8 @@ const NODES: usize = 600;
 const NODES_AT_REST: usize = 1000;
 /// Nodes come and go in pools of this size. The first pool has the pods, one on each node.
 const POOL: usize = 100;
+/// The default of `cells.maxMembers`.
+const CELL_MEMBERS_MAX: usize = 250;
 const PER_SECOND: u32 = 50;
 /// Kubelets deliver a changed ConfigMap this often. Real ones take a minute or more.
 const DELIVERY_PERIOD: Duration = Duration::from_secs(20);
@@ -314,7 +316,6 @@ impl Life<'_> {
         let keys = keys_of(&self.record, |uid| pods.iter().all(|pod| pod.uid != uid));
         let phase = format!("loss of {} nodes", lost.len());
         let loss = self.under_traffic(&phase, keys, async |life| {
-            let begun = Instant::now();
             for node in &lost {
                 life.group_of(node)?.power_off(node)?;
             }
@@ -323,7 +324,7 @@ impl Life<'_> {
                 .await?
                 .members
                 .len();
-            let row = format!("{}, {phase}: found by the mesh first", life.name);
+            let row = format!("{}, {phase}: found dead within 50 s", life.name);
             life.report.plain(row, (NODES - members) as f64, "");
             let nodes: Api<Node> = Api::all(client.clone());
             for node in &lost {
@@ -332,9 +333,6 @@ impl Life<'_> {
             for pod in &pods {
                 Record::without(life.test_cluster, LARGE.0, &pod.uid).await?;
             }
-            let row = format!("{}, {phase}: until their keys have owners", life.name);
-            life.report.plain(row, begun.elapsed().as_secs_f64(), "s");
-            life.report.note(format!("{} pods", pods.len()));
             life.settle(NODES - lost.len()).await
         });
         loss.await?;
@@ -375,7 +373,12 @@ impl Life<'_> {
     }
 
     async fn settle(&self, members: usize) -> Result<Record> {
-        workload::at_rest(self.test_cluster, LARGE.0, members).await
+        // The status is at rest also in the moment before a split begins.
+        wait::slowly_until("cells to be split", DEADLINE, async || {
+            let record = workload::at_rest(self.test_cluster, LARGE.0, members).await?;
+            Ok((members <= record.cells.len() * CELL_MEMBERS_MAX).then_some(record))
+        })
+        .await
     }
 
     /// Waits until no pod lacks a part of its share.
