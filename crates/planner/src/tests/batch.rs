@@ -29,10 +29,10 @@ fn joins_are_batched_and_a_death_does_not_wait_for_them() {
     );
 }
 
-/// At a tenth of the usual pace, a verdict waits ten times as long for others; a departure does not
-/// wait longer.
+/// At a tenth of the usual pace, a verdict waits ten times as long for others. A departure waits
+/// only half an interval, because the leaving agent does not stay for long.
 #[test]
-fn slow_beats_delay_a_verdict_but_no_departure() {
+fn slow_beats_delay_a_verdict_more_than_a_departure() {
     let mut planner = Harness::new(
         Settings {
             heartbeat_interval_ms: 2000,
@@ -44,11 +44,11 @@ fn slow_beats_delay_a_verdict_but_no_departure() {
     for n in 1..=4 {
         planner.join(at(0), candidate(n, n));
     }
-    let first = planner.propose(at(300)).unwrap().unwrap();
+    let first = planner.propose(at(1000)).unwrap().unwrap();
     planner.recorded(&first, at(1000));
     planner.leave(at(2000), id(&planner, 1));
-    assert_eq!(planner.next_deadline(), Some(at(2300)));
-    step(&mut planner, 2300);
+    assert_eq!(planner.next_deadline(), Some(at(3000)));
+    step(&mut planner, 3000);
     die(&mut planner, 4000, [2]);
     assert_eq!(planner.next_deadline(), Some(at(7000)));
     planner.await_deaths(at(5000));
