@@ -67,6 +67,8 @@ struct Agent {
     maps: Vec<(Value, String)>,
     watches: Vec<UnboundedSender<String>>,
     refuses: bool,
+    /// It promises a line each second, and sends none.
+    promises: bool,
     /// The request line of each request so far.
     requests: Vec<String>,
 }
@@ -89,7 +91,11 @@ async fn serve(listener: TcpListener, agents: Vec<Arc<Mutex<Agent>>>) {
         if agent.refuses || !head.starts_with("GET") {
             let _ = watch.send("HTTP/1.1 503 Service Unavailable\r\n\r".to_owned());
         } else {
-            let _ = watch.send("HTTP/1.1 200 OK\r\n\r".to_owned());
+            let _ = watch.send("HTTP/1.1 200 OK\r".to_owned());
+            if agent.promises {
+                let _ = watch.send("slotmesh-follower: true\r".to_owned());
+            }
+            let _ = watch.send("\r".to_owned());
             for (_, line) in &agent.maps {
                 let _ = watch.send(line.clone());
             }
@@ -139,6 +145,8 @@ impl Play {
             let mut agent = agent.lock();
             agent.maps.clear();
             agent.watches.clear();
+        } else if step["promise"] == true {
+            agent.lock().promises = true;
         } else if step["answer"] == "/v1/map" {
             agent.lock().refuses = step["status"] != 200;
         } else if let Some(path) = step["asked"].as_str() {
