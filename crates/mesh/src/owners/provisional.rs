@@ -265,11 +265,11 @@ fn higher(first: &Tokens, second: &Tokens) -> SlotSet {
 /// compared with the map that has its higher token. It keeps that token if it has the same owner
 /// there.
 ///
-/// | slots | are compared with | a new owner gets |
-/// |---|---|---|
-/// | *outranked*: the record has a higher token, or readers saw no owner | `recorded` | the token of this revision |
-/// | *staying*: the others, unless they go to another cell | `seen` | the same |
-/// | *outgoing*: the others, which go to another cell | `seen` | the lowest token above all that were seen |
+/// | slots | which | compared with | a new owner gets |
+/// |---|---|---|---|
+/// | outranked | higher token on record, or no owner seen | `recorded` | the revision's token |
+/// | staying | the others that stay in the cell | `seen` | the revision's token |
+/// | outgoing | the others that leave the cell | `seen` | the lowest token above all seen |
 ///
 /// For example, the record has epoch 100 and gives a slot to A with token 40. A dies, and its first
 /// successor B gets token 101. When B dies too, revision 2 gives the slot to C with token 104: the
