@@ -18,7 +18,7 @@ metadata:
     app.kubernetes.io/instance: slotmesh
     app.kubernetes.io/name: slotmesh
     app.kubernetes.io/part-of: slotmesh
-    app.kubernetes.io/version: 0.4.0
+    app.kubernetes.io/version: 0.5.0
 spec:
   podSelector:
     matchLabels:
@@ -41,7 +41,7 @@ metadata:
     app.kubernetes.io/instance: slotmesh
     app.kubernetes.io/name: slotmesh
     app.kubernetes.io/part-of: slotmesh
-    app.kubernetes.io/version: 0.4.0
+    app.kubernetes.io/version: 0.5.0
 spec:
   maxUnavailable: 1
   selector:
@@ -60,7 +60,7 @@ metadata:
     app.kubernetes.io/instance: slotmesh
     app.kubernetes.io/name: slotmesh
     app.kubernetes.io/part-of: slotmesh
-    app.kubernetes.io/version: 0.4.0
+    app.kubernetes.io/version: 0.5.0
 automountServiceAccountToken: false
 ---
 apiVersion: apiextensions.k8s.io/v1
@@ -2427,7 +2427,7 @@ metadata:
     app.kubernetes.io/instance: slotmesh
     app.kubernetes.io/name: slotmesh
     app.kubernetes.io/part-of: slotmesh
-    app.kubernetes.io/version: 0.4.0
+    app.kubernetes.io/version: 0.5.0
 rules:
   - apiGroups: [slotmesh.dev]
     resources: [gossipclusters]
@@ -2480,7 +2480,7 @@ metadata:
     app.kubernetes.io/instance: slotmesh
     app.kubernetes.io/name: slotmesh
     app.kubernetes.io/part-of: slotmesh
-    app.kubernetes.io/version: 0.4.0
+    app.kubernetes.io/version: 0.5.0
     rbac.authorization.k8s.io/aggregate-to-admin: "true"
     rbac.authorization.k8s.io/aggregate-to-edit: "true"
     rbac.authorization.k8s.io/aggregate-to-view: "true"
@@ -2498,7 +2498,7 @@ metadata:
     app.kubernetes.io/instance: slotmesh
     app.kubernetes.io/name: slotmesh
     app.kubernetes.io/part-of: slotmesh
-    app.kubernetes.io/version: 0.4.0
+    app.kubernetes.io/version: 0.5.0
     rbac.authorization.k8s.io/aggregate-to-admin: "true"
     rbac.authorization.k8s.io/aggregate-to-edit: "true"
 rules:
@@ -2515,7 +2515,7 @@ metadata:
     app.kubernetes.io/instance: slotmesh
     app.kubernetes.io/name: slotmesh
     app.kubernetes.io/part-of: slotmesh
-    app.kubernetes.io/version: 0.4.0
+    app.kubernetes.io/version: 0.5.0
 roleRef:
   apiGroup: rbac.authorization.k8s.io
   kind: ClusterRole
@@ -2536,7 +2536,7 @@ metadata:
     app.kubernetes.io/instance: slotmesh
     app.kubernetes.io/name: slotmesh
     app.kubernetes.io/part-of: slotmesh
-    app.kubernetes.io/version: 0.4.0
+    app.kubernetes.io/version: 0.5.0
 rules:
   - apiGroups: [""]
     resources: [secrets]
@@ -2566,7 +2566,7 @@ metadata:
     app.kubernetes.io/instance: slotmesh
     app.kubernetes.io/name: slotmesh
     app.kubernetes.io/part-of: slotmesh
-    app.kubernetes.io/version: 0.4.0
+    app.kubernetes.io/version: 0.5.0
 roleRef:
   apiGroup: rbac.authorization.k8s.io
   kind: Role
@@ -2586,7 +2586,7 @@ metadata:
     app.kubernetes.io/instance: slotmesh
     app.kubernetes.io/name: slotmesh
     app.kubernetes.io/part-of: slotmesh
-    app.kubernetes.io/version: 0.4.0
+    app.kubernetes.io/version: 0.5.0
 spec:
   type: ClusterIP
   selector:
@@ -2606,7 +2606,7 @@ metadata:
     app.kubernetes.io/instance: slotmesh
     app.kubernetes.io/name: slotmesh
     app.kubernetes.io/part-of: slotmesh
-    app.kubernetes.io/version: 0.4.0
+    app.kubernetes.io/version: 0.5.0
 spec:
   replicas: 2
   selector:
@@ -2636,7 +2636,7 @@ spec:
           type: RuntimeDefault
       containers:
         - name: operator
-          image: slotmesh/slotmesh-operator:0.4.0
+          image: slotmesh/slotmesh-operator:0.5.0
           imagePullPolicy: IfNotPresent
           args:
             - --leader-elect-lease-name=slotmesh-operator
@@ -2653,7 +2653,7 @@ spec:
             - name: SLOTMESH_OPERATOR_POD_IP
               valueFrom: {fieldRef: {fieldPath: status.podIP}}
             - name: SLOTMESH_OPERATOR_AGENT_IMAGE
-              value: "slotmesh/slotmesh-agent:0.4.0"
+              value: "slotmesh/slotmesh-agent:0.5.0"
             - name: SLOTMESH_OPERATOR_JOIN_SERVICE
               value: slotmesh-join
           ports:
@@ -2706,7 +2706,7 @@ metadata:
     app.kubernetes.io/instance: slotmesh
     app.kubernetes.io/name: slotmesh
     app.kubernetes.io/part-of: slotmesh
-    app.kubernetes.io/version: 0.4.0
+    app.kubernetes.io/version: 0.5.0
 spec:
   failurePolicy: Fail
   matchConstraints:
@@ -2746,7 +2746,7 @@ metadata:
     app.kubernetes.io/instance: slotmesh
     app.kubernetes.io/name: slotmesh
     app.kubernetes.io/part-of: slotmesh
-    app.kubernetes.io/version: 0.4.0
+    app.kubernetes.io/version: 0.5.0
   annotations:
     slotmesh.dev/release-namespace: slotmesh-system
 spec:
