@@ -103,6 +103,10 @@ impl Servers {
             self.agents.follow(process.pod) || is_heard(&server.me().id)
         });
         let present: Vec<Folder> = present.map(|(folder, ..)| folder).collect();
+        // An agent cannot tell on which side of a cut it is, so the time also runs behind one.
+        let is_watched = self
+            .running()
+            .any(|(.., process)| !process.is_frozen && self.agents.follow(process.pod));
         for (folder, server) in &mut self.all {
             if present.contains(folder) {
                 (server.worked_at, server.away_for) = (self.now, Duration::ZERO);
@@ -110,6 +114,8 @@ impl Servers {
                 self.keys.worked_at.insert(*folder, self.now);
             } else if !present.is_empty() {
                 server.was_scaled_away |= !server.has_pod;
+                server.away_for += elapsed;
+            } else if is_watched && server.process.is_none() {
                 server.away_for += elapsed;
             }
         }
