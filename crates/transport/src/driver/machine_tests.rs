@@ -21,6 +21,7 @@ struct FakeMachine {
     inputs: Vec<(Instant, Input)>,
     wants: VecDeque<Output>,
     deadline: Option<Instant>,
+    interval: Duration,
 }
 
 impl Machine for FakeMachine {
@@ -32,7 +33,7 @@ impl Machine for FakeMachine {
     }
 
     fn handshake_timeout(&self) -> Duration {
-        slotmesh_mesh::limits::HANDSHAKE_TIMEOUT
+        slotmesh_mesh::pace::handshake_timeout(self.interval)
     }
 
     fn poll_output(&mut self) -> Option<Output> {
@@ -368,6 +369,22 @@ async fn a_dial_without_an_answer_fails_in_time() {
         one.driver.refusals(),
         BTreeMap::from([(Refusal::NoAnswer, 1)])
     );
+}
+
+#[tokio::test]
+async fn slow_heartbeats_give_a_dial_more_time() {
+    let one = party(&authority(), 1);
+    let interval = Duration::from_millis(1500);
+    let handle = one.driver.handle();
+    let slowed = handle.with(move |puppet| puppet.interval = interval);
+    slowed.await.unwrap();
+    let silent = std::net::UdpSocket::bind(crate::testing::ANY).unwrap();
+    let asked = clock::now();
+    one.dial(silent.local_addr().unwrap(), 2, keypair(2).public())
+        .await;
+    one.await_matching(|input| matches!(input, Input::DialFailed { .. }))
+        .await;
+    assert!(clock::now().saturating_since(asked) >= 2 * interval);
 }
 
 #[tokio::test]

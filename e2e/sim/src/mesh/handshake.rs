@@ -7,7 +7,6 @@ use std::time::Duration;
 use super::connection::{Arrival, Connection, End, EndId, State};
 use super::{NodeId, OPERATOR, ProcessId, Scheduled, Simulation};
 use slotmesh_map::identity::{PublicKey, Uid};
-use slotmesh_mesh::limits;
 use slotmesh_mesh::machine::{Disconnect, PeerIdentity};
 use slotmesh_mesh::time::Instant;
 
@@ -53,7 +52,10 @@ impl Simulation {
             return self.establish(&dial, to);
         }
         let next = self.now + dial.pause;
-        let end = dial.since + limits::HANDSHAKE_TIMEOUT;
+        let Some(dialer) = self.machine_mut(from) else {
+            return;
+        };
+        let end = dial.since + dialer.handshake_timeout();
         dial.pause *= 2;
         if next < end {
             return self

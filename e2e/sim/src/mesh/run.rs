@@ -76,7 +76,7 @@ impl Simulation {
         self.carry_out(node);
     }
 
-    fn machine_mut(&mut self, node: NodeId) -> Option<&mut dyn Machine> {
+    pub(super) fn machine_mut(&mut self, node: NodeId) -> Option<&mut dyn Machine> {
         if node == OPERATOR {
             return self.operator.watch.as_mut().map(|watch| watch as _);
         }

@@ -43,7 +43,10 @@ impl Real {
         let mut micros = self.rng.random_range(100..LATENCY_MICROS_MAX);
         let due = match output {
             Output::Dial { uid, key, .. } => {
-                let until = now + limits::HANDSHAKE_TIMEOUT;
+                let Some(host) = self.hosts.get_mut(&from) else {
+                    return;
+                };
+                let until = now + host.machine().handshake_timeout();
                 Due::Handshake {
                     from,
                     uid,
