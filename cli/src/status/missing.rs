@@ -111,7 +111,7 @@ fn missing_owners(gathered: &Gathered, without_agent: &BTreeSet<&str>) -> Vec<Mi
             }
             None if !is_ready(pod) => "it is not Ready",
             None if gathered.cluster.primaries().is_some() => "it is in no shard yet",
-            None => "it has not got slots yet",
+            None => "it has no slots",
         };
         let cause = cause_of(pod).unwrap_or_else(|| usual.to_owned());
         of_pod(pod, false, death, cause)
