@@ -255,13 +255,11 @@ async fn process(
     let (agents, owner) = owner(test_cluster, KEY).await?;
     let died = Instant::now();
     nodes.keep_down(NAMESPACE, &owner.name)?;
-    let named = rooms::replaced(&agents, KEY, &owner, died);
-    let answered = async {
-        // The first request can still be faster than the end of the process.
-        while room(router, KEY).await?.pod == owner.name {}
-        Ok(died.elapsed().as_secs_f64())
-    };
-    let ((_, seconds), waited) = tokio::try_join!(named, answered)?;
+    // The first request can still be faster than the end of the process.
+    while room(router, KEY).await?.pod == owner.name {}
+    let waited = died.elapsed().as_secs_f64();
+    // Only now, because polling all agents would take the CPU that the fail-over needs.
+    let (_, seconds) = rooms::replaced(&agents, KEY, &owner, died).await?;
     let after = Record::without(test_cluster, NAME, &owner.uid).await?;
     let moved = after.since(&before).moved;
     let owned = before.owned_by(&owner.uid) as u64;
