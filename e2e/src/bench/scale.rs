@@ -14,20 +14,14 @@ pub(super) const TABLE: Table = Table {
     parts: &[
         Part::new(
             "life",
-            "600 agents under traffic: growth, rotation, a new leader, a loss, merges",
-            11,
+            "up to 600 agents under traffic: growth, roll-out, rotation, new leader, loss, merges",
+            13,
             |report, _| Box::pin(life::measure(report)),
         ),
         Part::new(
-            "roll-out",
-            "a roll-out of 600 agents under traffic",
-            12,
-            |report, _| Box::pin(life::measure_roll_out(report)),
-        ),
-        Part::new(
             "thousand",
-            "1,000 agents form under traffic, and rest",
-            12,
+            "1,000 agents form under traffic, or as many as the machine carries, and rest",
+            8,
             |report, _| Box::pin(life::measure_thousand(report)),
         ),
         Part::new(

@@ -31,11 +31,17 @@ use crate::wait;
 use crate::workloads::routed::Workload;
 
 const LARGE: Workload = Workload("large");
-/// The most that two cores carry through every phase.
+/// The most that two cores carry through every phase but a roll-out.
 const NODES: usize = 600;
+/// A roll-out starts a tenth of the agents at once, and keeps both cores busy to its end. With more
+/// nodes, agents can starve until the pods beside them lose their slots.
+const NODES_IN_ROLL_OUT: usize = 400;
 /// So many form and rest. Their heartbeats alone take a core, and further work can starve agents
 /// until their peers find them dead.
 const NODES_AT_REST: usize = 1000;
+/// No further pool is added after this time, so that a slower machine measures as many as it
+/// carries.
+const GROWTH_MAX: Duration = Duration::from_secs(270);
 /// Nodes come and go in pools of this size. The first pool has the pods, one on each node.
 const POOL: usize = 100;
 /// The default of `cells.maxMembers`.
@@ -49,13 +55,14 @@ const DEADLINE: Duration = Duration::from_secs(900);
 /// The chart's `resources.limits.memory`.
 const MEMORY_AIM_MIB: f64 = 256.0;
 const REST_AIM_PERCENT: f64 = 5.0;
-const FORMING_AIM_RATIO: f64 = 12.0;
+/// Ten pools may cost twelve times as much as one.
+const FORMING_AIM_PER_POOL: f64 = 1.2;
 
 struct Life<'a> {
     report: &'a mut Report,
     test_cluster: &'a mut TestCluster,
-    /// The beginning of each row.
-    name: String,
+    /// The most nodes that there have been.
+    most_nodes: usize,
     pools: Vec<Vec<Nodes>>,
     /// The record after the last phase.
     record: Record,
@@ -70,7 +77,9 @@ struct Life<'a> {
 }
 
 pub(super) async fn measure(report: &mut Report) -> Result<()> {
-    with_life(report, NODES, async |life| {
+    with_life(report, async |life| {
+        life.grow(NODES_IN_ROLL_OUT).await?;
+        life.phase("roll-out", Life::roll_agents).await?;
         life.grow(NODES).await?;
         life.kill(Operators::Well).await?;
         life.phase("rotation", Life::rotate).await?;
@@ -81,25 +90,13 @@ pub(super) async fn measure(report: &mut Report) -> Result<()> {
     .await
 }
 
-pub(super) async fn measure_roll_out(report: &mut Report) -> Result<()> {
-    with_life(report, NODES, async |life| {
-        life.grow(NODES).await?;
-        life.phase("roll-out", Life::roll_agents).await
-    })
-    .await
-}
-
 pub(super) async fn measure_thousand(report: &mut Report) -> Result<()> {
-    with_life(report, NODES_AT_REST, async |life| {
-        life.grow_and_rest().await
-    })
-    .await
+    with_life(report, async |life| life.grow_and_rest().await).await
 }
 
 /// Forms a cluster of two pools, and then runs `body`.
 async fn with_life(
     report: &mut Report,
-    nodes: usize,
     body: impl AsyncFnOnce(&mut Life<'_>) -> Result<()>,
 ) -> Result<()> {
     allow_all_files()?;
@@ -112,7 +109,7 @@ async fn with_life(
         let mut life = Life {
             report,
             test_cluster,
-            name: format!("{nodes} agents"),
+            most_nodes: 0,
             first_pool_cpu: 0.0,
             forming_cpu: 0.0,
             pools: Vec::new(),
@@ -124,10 +121,10 @@ async fn with_life(
         };
         life.form().await?;
         let outcome = body(&mut life).await;
-        let row = format!("{}: the operator's peak of memory", life.name);
+        let row = format!("{}: the operator's peak of memory", life.name());
         life.report
             .at_most(row, life.peak_mib, "MiB", MEMORY_AIM_MIB);
-        let row = format!("{}: needless changes of the leader", life.name);
+        let row = format!("{}: needless changes of the leader", life.name());
         life.report
             .exactly(row, life.needless_changes.into(), "", 0.0);
         outcome
@@ -153,13 +150,17 @@ impl Life<'_> {
     /// All pools at once would be more handshakes than two cores make before they time out.
     async fn grow(&mut self, nodes: usize) -> Result<()> {
         let begun = self.leader().await?;
-        self.phase("growth", async |life| {
-            while life.nodes() < nodes {
+        let (phase, end) = (
+            format!("growth from {}", self.nodes()),
+            Instant::now() + GROWTH_MAX,
+        );
+        self.phase(&phase, async |life| {
+            while life.nodes() < nodes && Instant::now() < end {
                 life.add_pool().await?;
                 let cells = life.settle(life.nodes()).await?.cells.len();
                 println!("  {} members in {cells} cells", life.nodes());
             }
-            life.settle(nodes).await
+            life.settle(life.nodes()).await
         })
         .await?;
         self.forming_cpu += self.leader().await?.cpu_seconds - begun.cpu_seconds;
@@ -169,13 +170,19 @@ impl Life<'_> {
     async fn grow_and_rest(&mut self) -> Result<()> {
         self.grow(NODES_AT_REST).await?;
         let (for_all, for_pool) = (self.forming_cpu, self.first_pool_cpu);
-        let row = format!("{}: CPU to form them, to that for {POOL}", self.name);
-        self.report
-            .at_most(row, for_all / for_pool, "times", FORMING_AIM_RATIO);
+        let row = format!("{}: CPU to form them, to that for {POOL}", self.name());
+        let aim = FORMING_AIM_PER_POOL * self.pools.len() as f64;
+        self.report.at_most(row, for_all / for_pool, "times", aim);
         self.report
             .note(format!("{for_all:.2} s and {for_pool:.2} s"));
         let aim = Some(REST_AIM_PERCENT);
-        at_rest(self.report, &self.name, self.test_cluster, aim).await
+        let name = self.name();
+        at_rest(self.report, &name, self.test_cluster, aim).await
+    }
+
+    /// The beginning of each row.
+    fn name(&self) -> String {
+        format!("{} agents", self.most_nodes)
     }
 
     fn nodes(&self) -> usize {
@@ -190,7 +197,7 @@ impl Life<'_> {
     ) -> Result<()> {
         let keys = keys_of(&self.record, |_| true);
         let record = self.under_traffic(phase, keys, change).await?;
-        let row = format!("{}, {phase}: moved slots", self.name);
+        let row = format!("{}, {phase}: moved slots", self.name());
         let moved = record.since(&self.record).moved;
         self.report.exactly(row, count(moved), "", 0.0);
         self.record = record;
@@ -211,7 +218,8 @@ impl Life<'_> {
         let changes = self.leader_changes().await? - leaders;
         self.needless_changes += changes;
         let after = self.leader().await?;
-        let row = |what: &str| format!("{}, {phase}: {what}", self.name);
+        let name = self.name();
+        let row = |what: &str| format!("{name}, {phase}: {what}");
         let (seconds, cells) = (after.seconds_since(&before), record.cells.len());
         let cpu_seconds = after.cpu_seconds - before.cpu_seconds;
         println!("  {phase}: {seconds:.0} s, {served:?}");
@@ -241,7 +249,7 @@ impl Life<'_> {
             let costs = deaths::observe(test_cluster, nodes, &victims, Death::Process, operators);
             let costs = costs.await?;
             let served = &costs.first().context("no cost")?.served;
-            let case = format!("{}, {phase}", life.name);
+            let case = format!("{}, {phase}", life.name());
             let row = format!("{case}: slowest GET for its keys");
             life.report.plain(row, served.longest.as_secs_f64(), "s");
             life.report.note(format!("{} failed", served.failed));
@@ -299,7 +307,7 @@ impl Life<'_> {
             done = done => done?,
             () = deliveries => {}
         }
-        self.settle(NODES).await
+        self.settle(self.nodes()).await
     }
 
     /// A hundred nodes lose power, and later their Nodes are deleted, as a cloud would do. Clients
@@ -310,7 +318,7 @@ impl Life<'_> {
         let routers = LARGE.routers(&client).await?;
         let names = self.pools.iter().flatten().flat_map(Nodes::names);
         let names = names.filter(|name| routers.iter().all(|router| router.node != **name));
-        let lost = BTreeSet::from_iter(names.step_by(NODES / POOL).cloned());
+        let lost = BTreeSet::from_iter(names.step_by(self.pools.len()).cloned());
         let mut pods = LARGE.pods(&client).await?;
         pods.retain(|pod| lost.contains(&pod.node));
         let keys = keys_of(&self.record, |uid| pods.iter().all(|pod| pod.uid != uid));
@@ -324,8 +332,9 @@ impl Life<'_> {
                 .await?
                 .members
                 .len();
-            let row = format!("{}, {phase}: found dead within 50 s", life.name);
-            life.report.plain(row, (NODES - members) as f64, "");
+            let row = format!("{}, {phase}: found dead within 50 s", life.name());
+            let dead = life.nodes() - members;
+            life.report.plain(row, dead as f64, "");
             let nodes: Api<Node> = Api::all(client.clone());
             for node in &lost {
                 nodes.delete(node, &DeleteParams::default()).await?;
@@ -333,7 +342,7 @@ impl Life<'_> {
             for pod in &pods {
                 Record::without(life.test_cluster, LARGE.0, &pod.uid).await?;
             }
-            life.settle(NODES - lost.len()).await
+            life.settle(life.nodes() - lost.len()).await
         });
         loss.await?;
         // The Deployment replaces the pods once Kubernetes has collected them.
@@ -363,6 +372,7 @@ impl Life<'_> {
     async fn add_pool(&mut self) -> Result<()> {
         let pool = self.test_cluster.add_quiet_nodes(POOL).await?;
         self.pools.push(pool);
+        self.most_nodes = self.nodes();
         Ok(())
     }
 
