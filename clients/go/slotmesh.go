@@ -373,7 +373,11 @@ func (c *Client) take(line []byte) error {
 		if known := cells[next.Cell]; known == nil || known.compare(next) <= 0 {
 			cells[next.Cell] = next
 		}
-		cells[next.Cell].connection = c.connection
+		// A placeholder stands for a map that the agent could not get. Until that comes, the map of a former cell may be
+		// the only one with its slots.
+		if kept := cells[next.Cell]; !kept.Stale || kept.Epoch != 0 {
+			kept.connection = c.connection
+		}
 	default:
 		return nil
 	}

@@ -863,6 +863,9 @@ data:
                 self._directories[news["cell"]] = {other["cell"] for other in news.get("directory", ())}
                 if cell[0] >= self._cells.get(news["cell"], cell)[0]:  # or else this agent is behind the one before
                     self._cells[news["cell"]] = cell
+                    if news.get("stale") and not news["epoch"]:
+                        # The agent could not get this map. Until it does, only a former cell's map may have its slots.
+                        del self._directories[news["cell"]]
                 self._exclusive = news.get("mode") == "Exclusive"
                 if self.me and self._exclusive:
                     self._ask_for_leases()

@@ -143,7 +143,10 @@ impl Watch {
         let mut map = known
             .filter(|known| known.version() > map.version())
             .unwrap_or(map);
-        map.is_sent = true;
+        // This stands for a map that the agent could not get. Until that comes, the map of a former
+        // cell may be the only one with its slots.
+        let is_placeholder = map.stale && map.epoch == 0;
+        map.is_sent = !is_placeholder;
         self.maps.insert(map.cell.clone(), map);
         if self.maps.len() > CELLS {
             let oldest = self.maps.values().min_by_key(|map| map.version());

@@ -158,9 +158,11 @@ impl Maps {
         if !known.is_some_and(is_outdated) {
             self.by_cell.insert(map.cell.clone(), map);
         }
-        // A cell that was split or merged between two watches may get no `DELETED`.
-        if self.is_complete() {
-            let is_sent = |map: &Map| self.sent.contains(&map.cell);
+        // A cell that was split or merged between two watches may get no `DELETED`. But while the
+        // agent lacks a cell's map, that of a former cell may be the only one with those slots.
+        let is_sent = |map: &Map| self.sent.contains(&map.cell);
+        let lacks_map = self.iter().any(|map| is_sent(map) && map.is_placeholder());
+        if self.is_complete() && !lacks_map {
             let newest = self
                 .by_cell
                 .values()
@@ -178,6 +180,11 @@ impl Map {
     /// See [`super::Assignment::history`].
     pub fn history(&self) -> u32 {
         hash::fingerprint(format!("{}/{}", self.cluster, self.era).as_bytes())
+    }
+
+    /// Whether an agent has sent this for a cell with slots, whose map it could not get.
+    fn is_placeholder(&self) -> bool {
+        self.stale && self.epoch == 0
     }
 
     pub fn version(&self) -> (u32, u64) {
