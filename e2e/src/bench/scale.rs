@@ -15,7 +15,7 @@ pub(super) const TABLE: Table = Table {
         Part::new(
             "life",
             "up to 600 agents under traffic: growth, roll-out, rotation, new leader, loss, merges",
-            13,
+            14,
             |report, _| Box::pin(life::measure(report)),
         ),
         Part::new(
@@ -40,7 +40,7 @@ pub(super) const TABLE: Table = Table {
         Part::new(
             "cell-sizes",
             "1,000 and 5,000 simulated nodes, in cells of 250 and of 1,000",
-            3,
+            1,
             |report, _| Box::pin(simulated::measure(report, "cell-sizes")),
         ),
     ],

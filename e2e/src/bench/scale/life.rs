@@ -41,7 +41,7 @@ const NODES_IN_ROLL_OUT: usize = 300;
 const NODES_AT_REST: usize = 1000;
 /// No further pool is added after this time, so that a slower machine measures as many as it
 /// carries.
-const GROWTH_MAX: Duration = Duration::from_secs(270);
+const GROWTH_MAX: Duration = Duration::from_secs(360);
 /// Nodes come and go in pools of this size. The first pool has the pods, one on each node.
 const POOL: usize = 100;
 /// The default of `cells.maxMembers`.
@@ -55,8 +55,8 @@ const DEADLINE: Duration = Duration::from_secs(900);
 /// The chart's `resources.limits.memory`.
 const MEMORY_AIM_MIB: f64 = 256.0;
 const REST_AIM_PERCENT: f64 = 5.0;
-/// Ten pools may cost twelve times as much as one.
-const FORMING_AIM_PER_POOL: f64 = 1.2;
+/// For ten pools; fewer get their share of it.
+const FORMING_AIM_RATIO: f64 = 12.0;
 
 struct Life<'a> {
     report: &'a mut Report,
@@ -171,7 +171,7 @@ impl Life<'_> {
         self.grow(NODES_AT_REST).await?;
         let (for_all, for_pool) = (self.forming_cpu, self.first_pool_cpu);
         let row = format!("{}: CPU to form them, to that for {POOL}", self.name());
-        let aim = FORMING_AIM_PER_POOL * self.pools.len() as f64;
+        let aim = FORMING_AIM_RATIO * self.nodes() as f64 / NODES_AT_REST as f64;
         self.report.at_most(row, for_all / for_pool, "times", aim);
         self.report
             .note(format!("{for_all:.2} s and {for_pool:.2} s"));
