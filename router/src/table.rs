@@ -159,6 +159,26 @@ impl Table {
         table
     }
 
+    /// Leaves slots in transit with their last known owner, while that is healthy. Agents do so
+    /// too, but one that the router has just turned to may never have known that owner.
+    pub fn keep_owners(&mut self, before: &Self, in_transit: &SlotSet) {
+        for slot in in_transit.iter() {
+            let Some((assignment, former)) = before.get(slot) else {
+                continue;
+            };
+            let mut pods = self.pods.iter_mut().enumerate();
+            let listed = pods.find(|(_, pod)| pod.uid == former.uid && !pod.unhealthy);
+            let place = self.slots.get_mut(usize::from(slot.number()));
+            if let (Some((index, pod)), Some(place @ None)) = (listed, place) {
+                pod.slots.insert(slot);
+                *place = Some(Assignment {
+                    pod: index,
+                    ..*assignment
+                });
+            }
+        }
+    }
+
     /// Sets the predecessors of the slots that this map has won.
     fn add_moves(&mut self, map: &Map, won: &SlotSet) {
         for moved in &map.moves {

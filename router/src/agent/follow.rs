@@ -171,12 +171,13 @@ impl Follower {
             Event::Deleted if self.maps.remove(cell) => {}
             Event::Deleted | Event::Bookmark => return Ok(()),
         }
-        let table = Table::of(&self.maps);
+        let mut table = Table::of(&self.maps);
         let is_complete = self.maps.is_complete();
         self.router.routes.send_modify(|routes| {
             if is_complete && !routes.is_ready {
                 tracing::info!(owners = table.pods.len(), "the router has the map");
             }
+            table.keep_owners(&routes.table, &self.maps.slots_in_transit());
             *routes = Arc::new(routes.advance(table, is_complete));
         });
         Ok(())

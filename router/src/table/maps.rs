@@ -83,6 +83,8 @@ pub struct PreviousOwner {
 #[derive(Debug, Deserialize)]
 struct DirectoryEntry {
     cell: String,
+    #[serde(default, with = "text")]
+    slots: SlotSet,
 }
 
 /// Why a map is not accepted.
@@ -125,6 +127,16 @@ impl Maps {
         let sent = self.iter().filter(|map| self.sent.contains(&map.cell));
         let mut named = sent.flat_map(|map| &map.directory);
         !self.sent.is_empty() && named.all(|other| self.sent.contains(&other.cell))
+    }
+
+    /// The slots that each map leaves to another cell: the giver's map has come, and the taker's
+    /// has not.
+    pub fn slots_in_transit(&self) -> SlotSet {
+        let elsewhere = |map: &Map| map.directory.iter().map(|other| &other.slots).collect();
+        let maps = self.iter().filter(|map| map.epoch > 0);
+        maps.map(elsewhere)
+            .reduce(|all: SlotSet, next| all.intersection(&next))
+            .unwrap_or_default()
     }
 
     /// Returns whether the cell was known.

@@ -61,6 +61,34 @@ fn a_cell_that_was_split_unseen_counts_until_both_parts_have_come() {
 }
 
 #[test]
+fn a_slot_keeps_its_owner_until_the_map_of_its_next_cell_has_come() {
+    let cell = |name, epoch, owners: &[Value], other: &str, slots: &str| {
+        let directory = json!([{"cell": other, "slots": slots}]);
+        with(map(name, epoch, owners), "directory", directory)
+    };
+    let (maps, mut table) = (&mut Maps::default(), Table::default());
+    let mut owner_after = |map: Value| {
+        let mut next = read(maps, map).unwrap();
+        next.keep_owners(&table, &maps.slots_in_transit());
+        table = next;
+        Some(table.get(Slot::new(0)?)?.1.name.clone())
+    };
+    let giver = |epoch, pod| cell("giver", epoch, &[pod], "taker", "0,2-16383");
+    owner_after(cell("giver", 5, &[owner(1, "0-1")], "taker", "2-16383"));
+    owner_after(cell("taker", 5, &[owner(2, "2-16383")], "giver", "0-1"));
+    assert_eq!(owner_after(giver(6, owner(1, "1"))).unwrap(), "1");
+    assert_eq!(owner_after(giver(7, owner(1, "1"))).unwrap(), "1");
+    // The slot has arrived in a cell that has no owner for it.
+    let arrived = cell("taker", 8, &[owner(2, "2-16383")], "giver", "1");
+    assert_eq!(owner_after(arrived), None);
+
+    owner_after(cell("giver", 9, &[owner(1, "0-1")], "taker", "2-16383"));
+    owner_after(cell("taker", 9, &[owner(2, "2-16383")], "giver", "0-1"));
+    let unhealthy = with(owner(1, "1"), "unhealthy", true.into());
+    assert_eq!(owner_after(giver(10, unhealthy)), None);
+}
+
+#[test]
 fn only_the_service_can_lead_to_another_cluster() {
     let maps = &mut Maps::default();
     after(maps, map("a", 5, &[owner(1, "0")]));
