@@ -356,35 +356,26 @@ async fn a_peer_of_another_authority_is_refused_in_both_directions() {
 
 #[tokio::test]
 async fn a_dial_without_an_answer_fails_in_time() {
-    let one = party(&authority(), 1);
-    // The test never reads this socket, so it behaves like a dead node.
-    let silent = std::net::UdpSocket::bind(crate::testing::ANY).unwrap();
-    let asked = clock::now();
-    one.dial(silent.local_addr().unwrap(), 2, keypair(2).public())
-        .await;
-    one.await_matching(|input| matches!(input, Input::DialFailed { .. }))
-        .await;
-    assert!(clock::now().saturating_since(asked) >= slotmesh_mesh::limits::HANDSHAKE_TIMEOUT);
-    assert_eq!(
-        one.driver.refusals(),
-        BTreeMap::from([(Refusal::NoAnswer, 1)])
-    );
-}
-
-#[tokio::test]
-async fn slow_heartbeats_give_a_dial_more_time() {
-    let one = party(&authority(), 1);
-    let interval = Duration::from_millis(1500);
-    let handle = one.driver.handle();
-    let slowed = handle.with(move |puppet| puppet.interval = interval);
-    slowed.await.unwrap();
-    let silent = std::net::UdpSocket::bind(crate::testing::ANY).unwrap();
-    let asked = clock::now();
-    one.dial(silent.local_addr().unwrap(), 2, keypair(2).public())
-        .await;
-    one.await_matching(|input| matches!(input, Input::DialFailed { .. }))
-        .await;
-    assert!(clock::now().saturating_since(asked) >= 2 * interval);
+    // Slow heartbeats give a handshake more time.
+    for (interval_ms, timeout_seconds) in [(200, 2), (1500, 3)] {
+        let one = party(&authority(), 1);
+        let interval = Duration::from_millis(interval_ms);
+        let handle = one.driver.handle();
+        let paced = handle.with(move |puppet| puppet.interval = interval);
+        paced.await.unwrap();
+        // The test never reads this socket, so it behaves like a dead node.
+        let silent = std::net::UdpSocket::bind(crate::testing::ANY).unwrap();
+        let asked = clock::now();
+        one.dial(silent.local_addr().unwrap(), 2, keypair(2).public())
+            .await;
+        one.await_matching(|input| matches!(input, Input::DialFailed { .. }))
+            .await;
+        assert!(clock::now().saturating_since(asked) >= Duration::from_secs(timeout_seconds));
+        assert_eq!(
+            one.driver.refusals(),
+            BTreeMap::from([(Refusal::NoAnswer, 1)])
+        );
+    }
 }
 
 #[tokio::test]
