@@ -99,10 +99,13 @@ type cell struct {
 	Cluster, Cell, Mode string
 	Era, Epoch          uint64
 	Stale               bool
-	Directory           []struct{ Cell string }
+	Directory           []struct{ Cell, Slots string }
 	Members             []member
-	Owners              []struct{ UID, Name, Address, Slots string }
-	Tokens              []struct {
+	Owners              []struct {
+		UID, Name, Address, Slots string
+		Unhealthy                 bool
+	}
+	Tokens []struct {
 		Slots string
 		Token uint64
 	}
@@ -474,12 +477,49 @@ func (c *Client) publish(cells map[string]*cell, cause *cell) error {
 			}
 		}
 	}
+	if err := next.keepOwners(before, newestFirst); err != nil {
+		return err
+	}
 	if gained, lost := before.changes(next); len(gained)+len(lost) == 0 {
 		next.epoch = before.epoch
 	}
 	c.cells = cells
 	c.table.Store(next)
 	notify(c.changed)
+	return nil
+}
+
+// keepOwners leaves slots in transit with their last known owner, while that is healthy. Each map leaves such a slot to
+// another cell: the giver's map has come, and the taker's has not. Agents keep the owner too, but one that the client has
+// just turned to may never have known it.
+func (t *table) keepOwners(before *table, cells []*cell) error {
+	var elsewhere [slotCount]int
+	healthy, count := map[string]bool{}, 0
+	for _, cell := range cells {
+		if cell.Epoch == 0 {
+			continue
+		}
+		left := slotCount
+		for _, other := range cell.Directory {
+			if err := eachSlot(other.Slots, &left, func(slot int) {
+				if elsewhere[slot] == count {
+					elsewhere[slot]++
+				}
+			}); err != nil {
+				return err
+			}
+		}
+		count++
+		for _, owner := range cell.Owners {
+			healthy[owner.Address] = healthy[owner.Address] || !owner.Unhealthy
+		}
+	}
+	for slot := range slotCount {
+		known := &before.slots[slot]
+		if t.slots[slot].address == "" && elsewhere[slot] == count && healthy[known.address] && t.cluster == before.cluster {
+			t.slots[slot] = *known
+		}
+	}
 	return nil
 }
 

@@ -46,13 +46,18 @@ def slot(key: str | bytes) -> int:
     return binascii.crc_hqx(data[start + 1:end] if start >= 0 and end > start + 1 else data, 0) % SLOTS
 
 
-def _slots(text: str) -> Iterator[int]:
+def _spans(text: str) -> Iterator[range]:
     for part in text.replace(",", " ").split():
         first, _, last = part.partition("-")
         slots = range(int(first), int(last or first) + 1)
         if not 0 <= slots.start < slots.stop <= SLOTS:
             raise ValueError(f"{part[:20]!r} is no range of slots")
-        yield from slots
+        yield slots
+
+
+def _slots(text: str) -> Iterator[int]:
+    for span in _spans(text):
+        yield from span
 
 
 def _ranges(slots: list[int]) -> str:
@@ -381,6 +386,16 @@ class _Claim(NamedTuple):
     moves: dict[int, Move]  # all of that map
 
 
+class _Cell(NamedTuple):
+    """What is kept of a cell's map."""
+
+    version: tuple[int, int]  # era and epoch
+    claims: list[_Claim]
+    healthy: set[str]  # addresses of owners
+    others: set[str]  # the cells in its directory
+    elsewhere: int  # one bit for each slot that the map leaves to another cell
+
+
 class SlotMesh:
     """Follows the map of a cluster. One for the whole process is enough."""
 
@@ -405,8 +420,8 @@ class SlotMesh:
         self._agent = self._agents[0]  # the one that is watched
         self._socket: socket.socket | None = None
         self._members: list[str] = []
-        self._cells: dict[str, tuple[tuple[int, int], list[_Claim]]] = {}
-        self._directories: dict[str, set[str]] = {}  # of the cells that the present connection has sent
+        self._cells: dict[str, _Cell] = {}
+        self._sent: set[str] = set()  # the cells that the present connection has sent
         # Both are replaced whole, so readers need no lock. A slot of this pod has its cluster and token, and all of
         # them the epoch of the map that changed them last.
         self._owners: dict[int, _Claim] = {}
@@ -594,7 +609,7 @@ class SlotMesh:
         connection = http.client.HTTPConnection(host, port, timeout=min(2, self._timeout))
         with contextlib.closing(connection):
             connection.connect()
-            self._socket, self._directories = connection.sock, {}
+            self._socket, self._sent = connection.sock, set()
             self._socket.settimeout(self._timeout)  # an agent sends a line at least every 15 s
             connection.request("GET", "/v1/map?watch=true&cells=all&follower=true")
             response = connection.getresponse()
@@ -622,30 +637,32 @@ class SlotMesh:
                 self._ready.set()
             self._wake_waiters()
             return
+        known = self._owners
         if kind == "MODIFIED":
-            cell = (int(news["era"]), int(news["epoch"])), self._read(news)
+            cell = self._read(news)
             if news["cluster"] != self._cluster:
-                self._cluster, self._cells, self._directories = news["cluster"], {}, {}
-            self._directories[news["cell"]] = {other["cell"] for other in news.get("directory", ())}
-            if cell[0] >= self._cells.get(news["cell"], cell)[0]:  # or else this agent is behind the one before
+                self._cluster, self._cells, self._sent, known = news["cluster"], {}, set(), {}
+            self._sent.add(news["cell"])
+            if cell.version >= self._cells.get(news["cell"], cell).version:  # or this agent is behind the one before
                 self._cells[news["cell"]] = cell
                 if news.get("stale") and not news["epoch"]:
                     # The agent could not get this map. Until it does, only a former cell's map may have its slots.
-                    del self._directories[news["cell"]]
+                    self._sent.remove(news["cell"])
             self._exclusive = news.get("mode") == "Exclusive"
             if self.me and self._exclusive:
                 self._ask_for_leases()
             if news["members"]:  # a cell can be without any
                 self._members = [member["address"].rpartition(":")[0].strip("[]") for member in news["members"]]
             if len(self._cells) > MAX_CELLS:
-                del self._cells[min(self._cells, key=lambda name: self._cells[name][0])]
+                del self._cells[min(self._cells, key=lambda name: self._cells[name].version)]
         elif kind == "DELETED":
             self._cells.pop(news["cell"], None)
         self._forget_former_cells()
         # If two cells claim a slot, the higher token counts, and then the newer map.
-        claims = [(claim.token, version, claim) for version, claims in self._cells.values() for claim in claims]
+        claims = [(claim.token, cell.version, claim) for cell in self._cells.values() for claim in cell.claims]
         claims.sort(key=lambda it: (it[0], it[1], it[2].address))
         winners = {number: claim for _, _, claim in claims for number in claim.slots}
+        self._keep_owners(winners, known)
         mine = {number: (self._cluster, claim.token) for number, claim in winners.items() if claim.is_mine}
         has_changed = mine != self._mine[0]
         held = (mine, news.get("epoch", self._mine[1])) if has_changed else self._mine
@@ -657,14 +674,24 @@ class SlotMesh:
             self._ready.set()
         self._wake_waiters()
 
+    def _keep_owners(self, owners: dict[int, _Claim], known: dict[int, _Claim]) -> None:
+        """Each map leaves a slot in transit to another cell: the giver's map has come, and the taker's has not.
+        Agents leave it with its last owner, but one that this client has just turned to may never have known that."""
+        cells = [cell for cell in self._cells.values() if cell.version[1]]
+        if cells and (in_transit := functools.reduce(int.__and__, (cell.elsewhere for cell in cells))):
+            healthy = {address for cell in cells for address in cell.healthy}
+            for number in known.keys() - owners.keys():
+                if in_transit >> number & 1 and known[number].address in healthy:
+                    owners[number] = known[number]
+
     def _forget_former_cells(self) -> None:
         """No DELETED comes for a cell that was split or merged between two connections."""
-        sent = self._directories = {name: others for name, others in self._directories.items() if name in self._cells}
-        if sent and all(others <= sent.keys() for others in sent.values()):
-            newest = max(self._cells[name][0] for name in sent)
-            self._cells = {name: cell for name, cell in self._cells.items() if name in sent or cell[0] > newest}
+        sent = self._sent = self._sent & self._cells.keys()
+        if sent and all(self._cells[name].others <= sent for name in sent):
+            newest = max(self._cells[name].version for name in sent)
+            self._cells = {name: cell for name, cell in self._cells.items() if name in sent or cell.version > newest}
 
-    def _read(self, news: dict[str, Any]) -> list[_Claim]:
+    def _read(self, news: dict[str, Any]) -> _Cell:
         tokens = {number: entry["token"] for entry in news.get("tokens", ()) for number in _slots(entry["slots"])}
         claims, moves = [], _moves(news)
         for owner in news["owners"]:
@@ -675,7 +702,13 @@ class SlotMesh:
             for number in _slots(owner["slots"]):
                 by_token.setdefault(tokens.get(number, news["epoch"]), []).append(number)
             claims += [_Claim(int(token), address, is_mine, slots, moves) for token, slots in by_token.items()]
-        return claims
+        healthy = {owner["address"] for owner in news["owners"] if not owner.get("unhealthy")}
+        others, elsewhere = set(), 0
+        for other in news.get("directory", ()):
+            others.add(other["cell"])
+            for span in _spans(other.get("slots", "")):
+                elsewhere |= (1 << span.stop) - (1 << span.start)
+        return _Cell((int(news["era"]), int(news["epoch"])), claims, healthy, others, elsewhere)
 
     def _report(self, on_change: Callable[[set[int], set[int], int], object]) -> None:
         known, failures, on_loop = self._reported, 0, False

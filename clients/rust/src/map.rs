@@ -64,6 +64,8 @@ pub(crate) struct Map {
 #[derive(Deserialize)]
 pub(crate) struct OtherCell {
     pub(crate) cell: String,
+    #[serde(default)]
+    slots: Ranges,
 }
 
 #[derive(Deserialize)]
@@ -74,6 +76,8 @@ struct Owner {
     uid: String,
     address: String,
     slots: Ranges,
+    #[serde(default)]
+    unhealthy: bool,
 }
 
 #[derive(Deserialize)]
@@ -147,7 +151,7 @@ fn host(address: &str) -> &str {
 }
 
 /// Slots in the notation of Redis: `0-5460,7000`.
-#[derive(Deserialize)]
+#[derive(Default, Deserialize)]
 #[serde(try_from = "String")]
 pub(crate) struct Ranges(Vec<(u16, u16)>);
 
@@ -169,6 +173,11 @@ impl TryFrom<String> for Ranges {
 impl Ranges {
     pub(crate) fn numbers(&self) -> impl Iterator<Item = u16> {
         self.0.iter().flat_map(|(first, last)| *first..=*last)
+    }
+
+    fn contains(&self, number: u16) -> bool {
+        let mut ranges = self.0.iter();
+        ranges.any(|(first, last)| (*first..=*last).contains(&number))
     }
 
     /// The ranges of slots that are given in ascending order.
@@ -195,7 +204,7 @@ impl fmt::Display for Ranges {
 }
 
 /// What is known of a slot.
-#[derive(Default)]
+#[derive(Clone, Default)]
 pub(crate) struct Slot {
     pub(crate) owner: Option<Arc<str>>,
     pub(crate) token: u64,
@@ -243,7 +252,7 @@ impl Table {
         // If two cells claim a slot for a moment, the higher token counts, and then the newer map.
         let mut maps: Vec<&Map> = maps.collect();
         maps.sort_by_key(|map| map.version());
-        for map in maps {
+        for map in &maps {
             table.is_exclusive |= map.is_exclusive();
             table.cluster.clone_from(&map.cluster);
             let tokens = map.tokens.iter();
@@ -279,6 +288,9 @@ impl Table {
         let is_same = table.cluster == before.cluster;
         for (slot, number) in table.slots.iter_mut().zip(0..) {
             let known = before.slot(number);
+            if is_same && slot.owner.is_none() && keeps_owner(&maps, number, known) {
+                slot.clone_from(known);
+            }
             if is_same && slot.since != 0 && known.since != 0 && slot.token == known.token {
                 slot.since = known.since;
             }
@@ -301,4 +313,18 @@ impl Table {
         let lost = changed.filter(|slot| before.slot(*slot).since != 0);
         (gained.collect(), lost.collect())
     }
+}
+
+/// Whether a slot is in transit, and its last known owner is healthy. Each map leaves such a slot
+/// to another cell: the giver's map has come, and the taker's has not. Agents keep the owner too,
+/// but one that the client has just turned to may never have known it.
+fn keeps_owner(maps: &[&Map], number: u16, known: &Slot) -> bool {
+    let Some(address) = known.owner.as_deref() else {
+        return false;
+    };
+    let maps = || maps.iter().filter(|map| map.epoch > 0);
+    let has_it = |other: &OtherCell| other.slots.contains(number);
+    let mut owners = maps().flat_map(|map| &map.owners);
+    maps().all(|map| map.directory.iter().any(has_it))
+        && owners.any(|owner| owner.address == address && !owner.unhealthy)
 }

@@ -46,7 +46,7 @@ async fn it_passes_the_conformance_cases_about_maps() {
             }
         }
     }
-    assert!(cases.len() >= 37, "{} cases", cases.len());
+    assert!(cases.len() >= 39, "{} cases", cases.len());
     let played = futures::stream::iter(cases).for_each_concurrent(4, async |(name, steps)| {
         let mut play = Play::default();
         for step in steps {
