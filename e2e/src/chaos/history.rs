@@ -40,6 +40,9 @@ pub struct Operation {
     pub outcome: Result<Served, String>,
 }
 
+/// How the error begins that a browser reports for its stream.
+pub const STREAM_ENDED: &str = "its stream";
+
 /// Who served a key.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Served {

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use super::{Kind, Success, Violation, conflict, safety, silent_key, successes};
-use crate::chaos::history::{History, Source};
+use crate::chaos::history::{History, STREAM_ENDED, Source};
 
 /// Each key is asked for within so many seconds.
 pub const TURN_SECONDS: f64 = 3.0;
@@ -36,12 +36,25 @@ pub fn judge(history: &History, change: &Change) -> Vec<Violation> {
 fn failed_requests(history: &History) -> impl Iterator<Item = Violation> {
     history.operations.iter().filter_map(|operation| {
         let error = operation.outcome.as_ref().err()?;
+        // Routers close the streams of a slot that moves.
+        let is_moved =
+            error.starts_with(STREAM_ENDED) && has_changed_pods(history, &operation.client);
         Some(Violation {
-            kind: Kind::RequestFailed,
+            kind: if is_moved {
+                Kind::SessionLost
+            } else {
+                Kind::RequestFailed
+            },
             at: operation.began,
             evidence: format!("{:?}, key {}: {error}", operation.source, operation.key),
         })
     })
+}
+
+fn has_changed_pods(history: &History, browser: &str) -> bool {
+    let mut answers = successes(history).filter(|(operation, _)| operation.client == browser);
+    let first = answers.next();
+    first.is_some_and(|(_, first)| answers.any(|(_, later)| later.pod != first.pod))
 }
 
 /// Compares each answer for a key with the one before it.
@@ -120,7 +133,7 @@ mod tests {
         moves: false,
     };
 
-    /// Each answer is a client, the pod or an empty name for a failure, and the second.
+    /// Each answer is a client, the pod or how it failed, and the second.
     fn judged(source: Source, change: Change, answers: &[(&str, &str, u32)]) -> Vec<Kind> {
         let operation = |&(client, pod, second): &(&str, &str, u32)| Operation {
             source,
@@ -128,12 +141,13 @@ mod tests {
             client: client.to_owned(),
             began: second.into(),
             ended: f64::from(second) + 0.5,
-            outcome: (!pod.is_empty())
-                .then(|| Served {
+            outcome: match pod {
+                "refused" | STREAM_ENDED => Err(pod.to_owned()),
+                _ => Ok(Served {
                     pod: pod.to_owned(),
                     token: second.into(),
-                })
-                .ok_or_else(|| "refused".to_owned()),
+                }),
+            },
         };
         let history = History {
             operations: answers.iter().map(operation).collect(),
@@ -145,7 +159,11 @@ mod tests {
 
     #[test]
     fn a_failure_and_a_long_gap_under_leases_are_failed_requests() {
-        let failed = judged(Source::Valkey, CHANGE, &[("c", "a", 1), ("c", "", 2)]);
+        let failed = judged(
+            Source::Valkey,
+            CHANGE,
+            &[("c", "a", 1), ("c", "refused", 2)],
+        );
         assert_eq!(failed, [Kind::RequestFailed]);
         let worked = |at| judged(Source::Exclusive, CHANGE, &[("a", "a", 1), ("a", "a", at)]);
         assert_eq!(worked(11), []);
@@ -158,6 +176,17 @@ mod tests {
         let lost = judged(Source::Browser, CHANGE, &next("ada"));
         assert_eq!(lost, [Kind::SessionLost]);
         assert_eq!(judged(Source::Browser, CHANGE, &next("bob")), []);
+    }
+
+    #[test]
+    fn a_stream_that_ends_with_a_move_is_part_of_the_lost_session() {
+        let visit = |failure, pod| {
+            let answers = [("ada", "a", 1), ("ada", failure, 2), ("ada", pod, 3)];
+            judged(Source::Browser, CHANGE, &answers)
+        };
+        assert_eq!(visit(STREAM_ENDED, "b"), [Kind::SessionLost; 2]);
+        assert_eq!(visit(STREAM_ENDED, "a"), [Kind::RequestFailed]);
+        assert!(visit("refused", "b").contains(&Kind::RequestFailed));
     }
 
     #[test]

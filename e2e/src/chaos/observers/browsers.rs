@@ -10,7 +10,7 @@ use tokio::time::{sleep, timeout};
 
 use super::Shared;
 use super::clients::{Connection, ROUTER_TIMEOUT, endpoint, served_by, within};
-use crate::chaos::history::{Event, Operation, Served, Source};
+use crate::chaos::history::{Event, Operation, STREAM_ENDED, Served, Source};
 use crate::chaos::schedule::Target;
 use crate::chaos::workloads::{KEYS, STREAM_PATH};
 use crate::workloads::cookie_jar::CookieJar;
@@ -69,8 +69,12 @@ impl Browser {
                 continue;
             };
             if let Ok(Err(error)) = timeout(PAUSE, open).await {
-                let failure = Err(format!("its stream: {error:#}"));
+                let failure = Err(format!("{STREAM_ENDED}: {error:#}"));
                 self.report(boot_seconds(), failure).await;
+                // This shows whether its slot has moved, also at the end of a visit.
+                let began = boot_seconds();
+                let outcome = within(ROUTER_TIMEOUT, self.click()).await;
+                self.report(began, outcome).await;
                 stream = None;
             }
         }
