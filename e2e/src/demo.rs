@@ -267,6 +267,12 @@ async fn process(
         "{waited:>8.2} s  kill -9 of its process: a request for the room is answered by its next owner"
     );
     println!("            {moved} slots moved, the pod owned {owned}");
+    if waited > 0.2 {
+        println!(
+            "            slow, because nine nodes share this machine and their programs are not \
+             optimized; make bench-apps measures optimized ones"
+        );
+    }
     report.plain("a pod's process dies: a request waited", waited, "s");
     report.at_most(
         "a pod's process dies: all agents name another owner",
