@@ -7,6 +7,7 @@ use std::collections::BTreeMap;
 use std::fmt;
 
 use slotmesh_map::slot::SLOT_COUNT;
+use slotmesh_mesh::owners::PROVISIONAL_TOKENS;
 
 use super::history::{History, Operation, Served, Source};
 use super::workloads::{AGENTS_MIN, KEYS, Workload};
@@ -91,13 +92,22 @@ pub fn safety(history: &History) -> Vec<Violation> {
             if source == Source::Exclusive && (overlap || same_token) {
                 violations.push(conflict(Kind::TwoActors, first, second));
             }
-            if second.1.token < first.1.token {
+            if second.1.token < first.1.token && !may_be_counted_apart(history, first, second) {
                 violations.push(conflict(Kind::TokenFell, first, second));
             }
         }
     }
     violations.sort_by(|a, b| a.at.total_cmp(&b.at));
     violations
+}
+
+/// Each agent counts the tokens of provisional owners by itself. So during a fault, a reader that
+/// changes agents can get a lower one of the same epoch, as `docs/agent-api.md` says.
+fn may_be_counted_apart(history: &History, first: Success<'_>, second: Success<'_>) -> bool {
+    let mut faults = history.faults.iter();
+    second.0.source != Source::Exclusive
+        && first.1.token < second.1.token + PROVISIONAL_TOKENS
+        && faults.any(|fault| fault.began <= second.0.ended && first.0.began <= fault.ended)
 }
 
 /// Whether in the last seconds nothing failed and each key had one pod, with a token that a fencing

@@ -50,6 +50,31 @@ fn without_leases_a_client_may_lag_but_not_go_back() {
     }
 }
 
+#[test]
+fn only_in_a_fault_may_agents_count_provisional_tokens_apart() {
+    use crate::chaos::schedule::{Fault, Timed};
+    let falls = |source, from, to, ended| {
+        let history = History {
+            operations: vec![
+                operation(source, "a", from, 5.0),
+                operation(source, "a", to, 7.0),
+            ],
+            faults: vec![Timed {
+                fault: Fault::Partition(vec![1]),
+                began: 0.0,
+                ended,
+                victim: None,
+            }],
+            ..History::default()
+        };
+        safety(&history).len()
+    };
+    assert_eq!(falls(Source::Router, 1015, 1001, 9.0), 0);
+    assert_eq!(falls(Source::Router, 1015, 1000, 9.0), 1);
+    assert_eq!(falls(Source::Router, 1003, 1001, 4.0), 1);
+    assert_eq!(falls(Source::Exclusive, 1003, 1001, 9.0), 1);
+}
+
 /// One moment of healthy workloads.
 fn healthy(at: f64) -> History {
     let slots = usize::from(SLOT_COUNT);
