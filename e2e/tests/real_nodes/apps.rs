@@ -56,7 +56,9 @@ pub async fn deploy_visits(fixture: &Fixture) -> Result<()> {
     let sample = include_str!("../../../deploy/samples/sessions.yaml");
     let spread = "0\n      topologySpreadConstraints: [{maxSkew: 1, whenUnsatisfiable: DoNotSchedule, \
         topologyKey: kubernetes.io/hostname, labelSelector: {matchLabels: {app: visits}}}]";
-    let sample = edited(sample, "Seconds: 900", &format!("Seconds: {spread}"))?;
+    // The sample's own value becomes a comment, so that it may change.
+    let grace = "terminationGracePeriodSeconds:";
+    let sample = edited(sample, grace, &format!("{grace} {spread} #"))?;
     apply(fixture, &edited(&sample, "replicas: 2", "replicas: 3")?).await?;
     VISITS.serving(&fixture.test_cluster, 3).await
 }
