@@ -32,9 +32,7 @@ const PROGRAMS: [&str; 6] = [
 
 /// An orderly end.
 pub async fn stop(plane: ControlPlane, run: &Path) -> Result<()> {
-    let children = children_of(run)?;
-    let alive = children.iter().filter(|child| child.is_alive()).count();
-    ensure!(alive == COMPONENTS, "{children:?}");
+    let children = running_components(run)?;
     plane.stop().await;
     ensure!(!children.iter().any(Noted::is_alive), "{children:?}");
     Ok(())
@@ -142,7 +140,7 @@ pub async fn panicking_run() -> ExitCode {
     let run = RunFolder::create().unwrap();
     let assets = Assets::ensure(|_| ()).await.unwrap();
     let plane = ControlPlane::start(assets, &run).await.unwrap();
-    for child in children_of(run.path()).unwrap() {
+    for child in running_components(run.path()).unwrap() {
         println!("{child}");
     }
     plane.kubectl(&["get", "namespaces"]).await.unwrap();
@@ -218,9 +216,7 @@ impl Home {
     fn children(&self) -> Result<Vec<Noted>> {
         let runs = self.runs()?;
         ensure!(runs.len() == 1, "{runs:?}");
-        let children = children_of(&runs[0])?;
-        ensure!(children.len() == COMPONENTS && children.iter().all(Noted::is_alive));
-        Ok(children)
+        running_components(&runs[0])
     }
 }
 
@@ -265,9 +261,14 @@ impl Noted {
     }
 }
 
-fn children_of(run: &Path) -> Result<Vec<Noted>> {
+/// The processes of a run's control plane. A control plane that failed to start is started again,
+/// so the run's list may also name the processes of an earlier attempt. Those must have ended.
+fn running_components(run: &Path) -> Result<Vec<Noted>> {
     let list = fs::read_to_string(run.join("children"))?;
-    Ok(list.lines().filter_map(Noted::parse).collect())
+    let listed = list.lines().filter_map(Noted::parse);
+    let running: Vec<Noted> = listed.filter(Noted::is_alive).collect();
+    ensure!(running.len() == COMPONENTS, "{running:?} run, of:\n{list}");
+    Ok(running)
 }
 
 /// Sends a signal to a child.
