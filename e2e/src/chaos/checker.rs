@@ -92,7 +92,9 @@ pub fn safety(history: &History) -> Vec<Violation> {
             if source == Source::Exclusive && (overlap || same_token) {
                 violations.push(conflict(Kind::TwoActors, first, second));
             }
-            if second.1.token < first.1.token && !may_be_counted_apart(history, first, second) {
+            if second.1.token < first.1.token
+                && !may_be_provisional_tokens_of_two_agents(history, first, second)
+            {
                 violations.push(conflict(Kind::TokenFell, first, second));
             }
         }
@@ -103,7 +105,11 @@ pub fn safety(history: &History) -> Vec<Violation> {
 
 /// Each agent counts the tokens of provisional owners by itself. So during a fault, a reader that
 /// changes agents can get a lower one of the same epoch, as `docs/agent-api.md` says.
-fn may_be_counted_apart(history: &History, first: Success<'_>, second: Success<'_>) -> bool {
+fn may_be_provisional_tokens_of_two_agents(
+    history: &History,
+    first: Success<'_>,
+    second: Success<'_>,
+) -> bool {
     let mut faults = history.faults.iter();
     second.0.source != Source::Exclusive
         && first.1.token < second.1.token + PROVISIONAL_TOKENS

@@ -51,7 +51,7 @@ fn without_leases_a_client_may_lag_but_not_go_back() {
 }
 
 #[test]
-fn only_in_a_fault_may_agents_count_provisional_tokens_apart() {
+fn a_provisional_token_may_fall_only_during_a_fault() {
     use crate::chaos::schedule::{Fault, Timed};
     let falls = |source, from, to, ended| {
         let history = History {
