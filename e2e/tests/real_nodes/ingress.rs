@@ -3,7 +3,7 @@
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
-use anyhow::{Result, ensure};
+use anyhow::{Context, Result, ensure};
 use futures::future::{try_join, try_join_all};
 use serde_json::json;
 use slotmesh_e2e::real_nodes::Fixture;
@@ -19,6 +19,8 @@ const PODS: usize = 3;
 const WITHOUT_ROUTERS: &str = "worker-3";
 const WITH_ROUTERS: &str = "worker-2";
 const PER_SECOND: u32 = 20;
+/// The annotation that chooses one of the transports in `traefik.yaml` for a Service.
+const TRANSPORT: &str = "traefik.ingress.kubernetes.io/service.serverstransport";
 
 /// No request and no unary call may fail, and each stream must follow its key.
 pub async fn rollout(fixture: &mut Fixture) -> Result<()> {
@@ -71,7 +73,10 @@ pub async fn power_cut(fixture: &mut Fixture) -> Result<()> {
     clients.in_sync().await?;
 
     // What Traefik sends to a lost router is lost too, until that router has left its Service.
+    // These requests leave idle connections to both routers, which Traefik uses after the cut.
+    many_at_once(address).await?;
     let cut = cut_power(fixture, WITH_ROUTERS).await?;
+    let at_the_cut = tokio::spawn(tokio::time::timeout(DEADLINE, many_at_once(address)));
     wait::until("Traefik to avoid the lost router", DEADLINE, async || {
         let all = try_join_all((0..20).map(|key| routed::get(format!("http://{address}/{key}"))));
         tokio::time::timeout(Duration::from_secs(1), all)
@@ -88,10 +93,26 @@ pub async fn power_cut(fixture: &mut Fixture) -> Result<()> {
          s; GETs from {answered:.1} s on: {served}"
     );
     served.ensure_all()?;
+    let answers = at_the_cut.await?;
+    let answers = answers.context("Traefik still waits for the lost router")??;
+    let timed_out = answers
+        .iter()
+        .filter(|answer| answer.starts_with("HTTP/1.1 504 "));
+    println!(
+        "  {} GETs at the moment of the cut: Traefik has ended {} with 504",
+        answers.len(),
+        timed_out.count()
+    );
     restore(fixture, WITH_ROUTERS).await?;
     clients.in_sync().await?;
     drop(clients);
     remove(fixture).await
+}
+
+/// Sends GETs through Traefik at the same time, and returns their answers, whatever the status.
+async fn many_at_once(address: SocketAddr) -> Result<Vec<String>> {
+    let head = "GET / HTTP/1.1\r\nHost: docs";
+    try_join_all((0..20).map(|_| traefik::exchange(address, head, ""))).await
 }
 
 /// The editors of `examples/yjs`, and the gRPC client.
@@ -144,11 +165,12 @@ async fn install(fixture: &Fixture) -> Result<SocketAddr> {
         },
     }}}});
     let docs = std::fs::read_to_string(routed::DOCS_MANIFEST)?;
-    let placed = format!("  router:\n    podOverrides: {overrides}\n");
+    let service = json!({"annotations": {TRANSPORT: "header-timeout@file"}});
+    let placed = format!("  router:\n    service: {service}\n    podOverrides: {overrides}\n");
     apps::apply(fixture, &apps::edited(&docs, "  router:\n", &placed)?).await?;
     let annotations = json!({
         "traefik.ingress.kubernetes.io/service.serversscheme": "h2c",
-        "traefik.ingress.kubernetes.io/service.serverstransport": "pinging@file",
+        TRANSPORT: "pinging@file",
     });
     let router = json!({
         "key": {"header": "x-key"}, "missingKey": "Reject",

@@ -31,11 +31,13 @@ apiVersion: v1
 kind: ConfigMap
 metadata: {name: traefik, namespace: traefik}
 data:
-  # Without pings, gRPC streams stay for minutes in a connection to a router whose node is lost.
+  # Without these, a request or a gRPC stream stays for many minutes in a connection to a router whose node is lost.
   transports.yaml: |
     http:
       serversTransports:
-        pinging:
+        header-timeout: # for HTTP/1.1 and WebSockets
+          forwardingTimeouts: {responseHeaderTimeout: 20s}
+        pinging: # for gRPC
           forwardingTimeouts: {readIdleTimeout: 5s, pingTimeout: 10s}
 ---
 apiVersion: apps/v1
