@@ -29,8 +29,10 @@ of_nodes() {
 # Whatever can be checked is checked before the build, which takes minutes.
 registry=${REGISTRY:-}
 [[ -z $registry || $registry =~ ^[a-zA-Z0-9][a-zA-Z0-9.-]*(:[0-9]+)?(/[a-z0-9._-]+)*$ ]] ||
-  fail "name a registry that your nodes pull from, without a scheme: make install REGISTRY=registry.example"
+  fail "name a registry that your nodes pull from, in lower case, without a scheme or a final slash: make install REGISTRY=registry.example"
 repository=${REPOSITORY:-slotmesh}
+[[ $repository =~ ^[a-z0-9]+([._-]+[a-z0-9]+)*(/[a-z0-9]+([._-]+[a-z0-9]+)*)*$ ]] ||
+  fail "write REPOSITORY in lower case, without a slash at either end: REPOSITORY=your-account"
 version=$(sed -n 's/^appVersion: //p' charts/slotmesh/Chart.yaml)
 need kubectl
 need helm

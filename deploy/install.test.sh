@@ -201,6 +201,10 @@ run "no registry for a remote cluster" "docker kind k3d minikube" install
 refuses "make install REGISTRY=registry.example"
 run "a registry with a scheme" docker install REGISTRY=https://registry.example
 refuses "without a scheme"
+for repository in MyAccount team/; do
+  run "the repository $repository" docker install REGISTRY=registry.example REPOSITORY=$repository
+  refuses "write REPOSITORY in lower case"
+done
 run "an old Helm" docker install REGISTRY=registry.example HELM_FLAG=
 refuses "Helm 3.14"
 run "no cluster" "docker kind" install CONTEXT=kind-kind FAILS="kubectl get"
