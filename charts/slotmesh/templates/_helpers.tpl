@@ -18,9 +18,9 @@
 {{ include "slotmesh.fullname" . }}-operator
 {{- end -}}
 
-{{/* The Service in front of the port on which agents join. */}}
+{{/* The Service in front of the port on which agents join. Unlike other names, a Service's cannot have a dot. */}}
 {{- define "slotmesh.joinService" -}}
-{{ include "slotmesh.fullname" . }}-join
+{{ include "slotmesh.fullname" . | replace "." "-" }}-join
 {{- end -}}
 
 {{- define "slotmesh.serviceAccount" -}}
@@ -48,9 +48,9 @@ namespace, labels and annotations. What the chart itself says wins over common v
   "app.kubernetes.io/instance" .root.Release.Name
   "app.kubernetes.io/component" (default "operator" .component)
   "app.kubernetes.io/part-of" "slotmesh"
-  "app.kubernetes.io/version" .root.Chart.AppVersion
+  "app.kubernetes.io/version" (.root.Chart.AppVersion | replace "+" "_")
   "app.kubernetes.io/managed-by" .root.Release.Service
-  "helm.sh/chart" (printf "%s-%s" .root.Chart.Name .root.Chart.Version | replace "+" "_") -}}
+  "helm.sh/chart" (printf "%s-%s" .root.Chart.Name .root.Chart.Version | replace "+" "_" | trunc 63 | trimAll "-_.") -}}
 {{- $annotations := mergeOverwrite (dict) .root.Values.commonAnnotations (default (dict) .annotations) -}}
 name: {{ .name | quote }}
 {{- with .namespace }}
@@ -87,7 +87,7 @@ istio.io/dataplane-mode: none
 {{- define "slotmesh.image" -}}
 {{- with default .root.Values.global.imageRegistry .image.registry -}}{{ . }}/{{- end -}}
 {{- .image.repository -}}
-{{- if .image.digest -}}@{{ .image.digest }}{{- else -}}:{{ default .root.Chart.AppVersion .image.tag }}{{- end -}}
+{{- if .image.digest -}}@{{ .image.digest }}{{- else -}}:{{ default (.root.Chart.AppVersion | replace "+" "_") .image.tag }}{{- end -}}
 {{- end -}}
 
 {{/* Constraints with the selector of our pods where none is given. */}}

@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 
 use anyhow::{Context, Result, bail, ensure};
-use slotmesh_e2e::cluster::chart::CHART;
+use slotmesh_e2e::cluster::chart::{CHART, OPERATOR_NAMESPACE};
 use slotmesh_e2e::cluster::test_cluster::TestCluster;
 
 use super::{accepted, objects, render};
@@ -91,6 +91,7 @@ pub async fn run(test_cluster: &TestCluster) -> Result<()> {
         REFUSED.len()
     );
     names_stay_text(test_cluster).await?;
+    unusual_names_and_versions(test_cluster).await?;
     own_runbooks(test_cluster).await?;
     another_cluster_label(test_cluster).await
 }
@@ -123,6 +124,24 @@ async fn names_stay_text(test_cluster: &TestCluster) -> Result<()> {
         ensure!(number.is_none(), "{} has {number:?}", object["kind"]);
     }
     Ok(())
+}
+
+/// Helm allows a dot in a release's name, and a long version with a `+`. But a Service's name has
+/// no dot, labels and tags of images have no `+`, and a label has at most 63 characters.
+async fn unusual_names_and_versions(test_cluster: &TestCluster) -> Result<()> {
+    let plane = &test_cluster.plane;
+    let folder = test_cluster.folder("repackaged")?.display().to_string();
+    let version = format!("1.0.0-rc.1.20260101+{}", "c".repeat(40));
+    let chart_version = format!("--version={version}");
+    let versions = [chart_version.as_str(), "--app-version=1.0.0+abc"];
+    let package = ["package", CHART, "--destination", &folder];
+    plane.helm(&[&package[..], &versions].concat()).await?;
+    let archive = format!("{folder}/slotmesh-{version}.tgz");
+    let template = ["template", "my.release", &archive, "--skip-tests"];
+    let template = [&template[..], &["-n", OPERATOR_NAMESPACE]].concat();
+    let manifest = plane.helm(&template).await?;
+    ensure!(!manifest.contains("+abc"), "an image's tag has a `+`");
+    accepted(test_cluster, &manifest).await.map(drop)
 }
 
 async fn own_runbooks(test_cluster: &TestCluster) -> Result<()> {
