@@ -24,6 +24,8 @@ use tokio_util::task::AbortOnDropHandle;
 
 use crate::call::{self, CallError};
 use crate::context::Context;
+use crate::controller::status::absent::Subject;
+use crate::controller::status::pod_events;
 use crate::error::Error;
 use crate::interface::ClusterId;
 use crate::views::{AgentLabel, NodeLabels};
@@ -38,6 +40,8 @@ const ROUND_MAX: usize = 64;
 const FULL_NODES_MAX: usize = 32;
 /// Time after which a full node is looked at again, if it would be the best spare.
 const FULL_FOR: Duration = Duration::from_secs(600);
+/// Time for which it counts as known whether a quota refuses agents.
+const QUOTA_KNOWN_FOR: Duration = Duration::from_secs(10);
 /// Pause after a failure.
 const RETRY: Duration = Duration::from_secs(2);
 /// Longest wait for the watch to show what was written.
@@ -49,6 +53,8 @@ pub struct Input {
     pub demand: Demand,
     /// `None` while there is no DaemonSet.
     pub constraints: Option<Constraints>,
+    /// UID of the DaemonSet, if selected pods cannot do without the agent on their node.
+    pub needed_daemon_set: Option<String>,
     pub is_paused: bool,
 }
 
@@ -86,6 +92,7 @@ impl Labelling {
             label: cluster.into(),
             rule: AgentNodes::new(cluster.uid),
             full: BTreeMap::new(),
+            quota: None,
             nodes,
             input,
             status: watch::Sender::default(),
@@ -105,16 +112,37 @@ struct Task {
     rule: AgentNodes,
     /// Nodes without room for an agent, and when that was found.
     full: BTreeMap<String, Instant>,
+    /// Known only while the DaemonSet does not create an agent that a pod needs.
+    quota: Option<Quota>,
     nodes: watch::Receiver<NodeLabels>,
     input: watch::Receiver<Input>,
     status: watch::Sender<LabelStatus>,
 }
 
+#[derive(Clone, Copy)]
+struct Quota {
+    refuses_agents: bool,
+    known_until: Instant,
+}
+
+/// The nodes from which a plan was made.
+struct SeenNodes {
+    version: u64,
+    labelled: Option<BTreeSet<String>>,
+}
+
 impl Task {
     async fn run(mut self) {
         loop {
-            let input = self.input.borrow_and_update().clone();
+            let mut input = self.input.borrow_and_update().clone();
+            input.demand.is_over_quota = self.quota.is_some_and(|quota| quota.refuses_agents);
             let (plan, seen) = self.plan(&input);
+            let daemon_set = input.needed_daemon_set.as_ref();
+            self.read_quota(daemon_set.filter(|_| plan.lacks_agent_pod))
+                .await;
+            if !input.demand.is_over_quota && self.quota.is_some_and(|quota| quota.refuses_agents) {
+                continue;
+            }
             if !input.is_paused && self.finds_full_spare(&input, &plan).await {
                 continue;
             }
@@ -132,10 +160,14 @@ impl Task {
                 continue;
             }
             let pause = plan.next_at.map(|at| at.saturating_since(clock::now()));
+            let pause = pause
+                .into_iter()
+                .chain(self.quota.map(|_| QUOTA_KNOWN_FOR))
+                .min();
             let label = &self.label;
             // The labels of other clusters are no reason to plan.
             let changed = self.nodes.wait_for(|nodes| {
-                (nodes.version, nodes.labelled.get(label)) != (seen.0, seen.1.as_ref())
+                (nodes.version, nodes.labelled.get(label)) != (seen.version, seen.labelled.as_ref())
             });
             tokio::select! {
                 changed = self.input.changed() => if changed.is_err() { return },
@@ -143,6 +175,27 @@ impl Task {
                 () = sleep_until(Instant::now() + pause.unwrap_or_default()), if pause.is_some() => {}
             }
         }
+    }
+
+    /// Finds out whether a quota is why that DaemonSet lacks a pod. With any other cause, an agent
+    /// that has made room could not come back.
+    async fn read_quota(&mut self, daemon_set: Option<&String>) {
+        let Some(uid) = daemon_set.cloned() else {
+            self.quota = None;
+            return;
+        };
+        if self
+            .quota
+            .is_some_and(|quota| Instant::now() < quota.known_until)
+        {
+            return;
+        }
+        let (client, subject) = (&self.context.client, Subject::DaemonSet { uid });
+        let cause = pod_events::read(client, &self.cluster.namespace, &subject).await;
+        self.quota = Some(Quota {
+            refuses_agents: matches!(cause, Ok(Some(cause)) if cause.contains("exceeded quota")),
+            known_until: Instant::now() + QUOTA_KNOWN_FOR,
+        });
     }
 
     /// Looks at the new spares of a plan. Returns whether one turns out to be full.
@@ -163,12 +216,14 @@ impl Task {
         self.full.len() > before
     }
 
-    /// Also returns the version of the nodes and the labelled ones, from which the plan is made.
-    fn plan(&mut self, input: &Input) -> (LabelPlan, (u64, Option<BTreeSet<String>>)) {
+    fn plan(&mut self, input: &Input) -> (LabelPlan, SeenNodes) {
         self.full.retain(|_, since| since.elapsed() < FULL_FOR);
         let view = self.nodes.borrow_and_update();
         let labelled = view.labelled.get(&self.label);
-        let seen = (view.version, labelled.cloned());
+        let seen = SeenNodes {
+            version: view.version,
+            labelled: labelled.cloned(),
+        };
         if !view.is_listed {
             return (LabelPlan::default(), seen);
         }
@@ -255,10 +310,12 @@ async fn set_label(
         }
         Err(error) if error.code() == Some(404) => Ok(()),
         Err(CallError::Refused(status)) if matches!(status.code, 400 | 403 | 422) => {
-            Err(not_permitted(&format!(
-                "the operator may not label node {node}: {}",
-                status.message
-            )))
+            let cause = format!("the operator may not label node {node}: {}", status.message);
+            Err(not_permitted(
+                &cause,
+                "rbac.labelNodes is set, so a policy or a role of your own refuses it: exempt the \
+                 operator's ServiceAccount there, or set spec.agent.placement to AllNodes",
+            ))
         }
         Err(error) => Err(Error::Transient(format!(
             "the label {key} of node {node} was not changed: {error}"
@@ -268,10 +325,10 @@ async fn set_label(
 
 /// `placement: BesidePods` cannot work, for that cause.
 #[must_use]
-pub fn not_permitted(cause: &str) -> Error {
+pub fn not_permitted(cause: &str, next_step: &str) -> Error {
     let message = format!(
         "spec.agent.placement is BesidePods, but {cause}, so no agent comes to a new pod's node, \
-         and no label leaves a node; upgrade the chart with --set rbac.labelNodes=true"
+         and no label leaves a node; {next_step}"
     );
     Error::stalled(reasons::FORBIDDEN_BY_RBAC, message)
 }

@@ -69,7 +69,8 @@ impl Leader {
                 tasks.spawn(chart_clusters::maintain(context.clone(), name, config_map));
             }
         }
-        if let Some(nodes) = context.views.node_labels.clone() {
+        if context.views.may_label_nodes {
+            let nodes = context.views.node_labels.clone();
             tasks.spawn(labelling::sweep::run(context.clone(), nodes));
         }
         let interval = config.key_sweep_interval;

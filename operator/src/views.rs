@@ -161,8 +161,9 @@ pub struct Views {
     pub records: Records,
     /// Nodes, as far as they may be read.
     pub nodes: Arc<RwLock<Nodes>>,
-    /// Their labels and taints, if this operator may label nodes.
-    pub node_labels: Option<watch::Receiver<NodeLabels>>,
+    /// Their labels and taints.
+    pub node_labels: watch::Receiver<NodeLabels>,
+    pub may_label_nodes: bool,
     /// Whether the first listing of nodes is there, or has failed.
     are_nodes_settled: watch::Receiver<bool>,
     /// Which nodes answer this operator, if it may take pods out of Services.
@@ -250,8 +251,7 @@ impl Views {
             tasks.spawn(records.clone().follow(stream, changes.clone()));
         }
         let (settled, are_nodes_settled) = watch::channel(!view_config.nodes);
-        let labels = view_config.node_labels.then(watch::Sender::default);
-        let node_labels = labels.as_ref().map(watch::Sender::subscribe);
+        let (labels, node_labels) = watch::channel(NodeLabels::default());
         if view_config.nodes {
             let subject = Subject {
                 is_optional: true,
@@ -288,6 +288,7 @@ impl Views {
             records,
             nodes: nodes.clone(),
             node_labels,
+            may_label_nodes: view_config.node_labels,
             are_nodes_settled,
             changes: changes.clone(),
             refusals: refusals.clone(),

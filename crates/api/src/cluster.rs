@@ -407,6 +407,14 @@ impl GossipCluster {
         agent.is_some_and(|agent| agent.placement == Some(AgentPlacement::BesidePods))
     }
 
+    /// Whether a pod can own slots only beside an agent on its own node: for its leases, or because
+    /// that agent manages its Valkey server.
+    #[must_use]
+    pub fn needs_own_agents(&self) -> bool {
+        let owners = self.spec.owners.as_ref();
+        self.lease_seconds().is_some() || owners.is_some_and(|owners| owners.valkey.is_some())
+    }
+
     /// How agents are replaced when their pod template changes.
     #[must_use]
     pub fn agent_update(&self) -> UpdateSpec {

@@ -7,6 +7,7 @@
 //! | 1 | is *needed*: a selected pod is bound to it, or its member has owners or is a voter | comes at once |
 //! | 2 | is chosen as a *spare* (`spares.rs`) | comes at once |
 //! | 3 | has been neither for [`LABEL_KEPT_FOR`] | goes, unless that is a risk now |
+//! | 4 | is not needed, and a quota refuses the agent of a pod that cannot do without | goes, one agent at a time |
 
 mod spares;
 
@@ -24,6 +25,10 @@ pub const AGENTS_MIN: usize = 5;
 pub const LABEL_KEPT_FOR: Duration = Duration::from_secs(120);
 /// Time for the pod of an agent to start and join.
 pub const AGENT_START_TIMEOUT: Duration = Duration::from_secs(60);
+/// A DaemonSet that is free to create a pod does so within this time.
+const CREATION_TIMEOUT: Duration = Duration::from_secs(5);
+/// Time for an agent to leave, for the quota to count that, and for the DaemonSet to try again.
+const MAKING_ROOM: Duration = Duration::from_secs(20);
 /// The DaemonSet controller watches nodes and DaemonSets apart. This time lies between a change of
 /// the selector and that of the labels, so that it cannot see the two in the wrong order.
 const SWITCH_DELAY: Duration = Duration::from_secs(5);
@@ -58,6 +63,10 @@ pub struct Demand {
     pub pod_nodes: BTreeSet<String>,
     /// A selected pod waits for a node.
     pub has_unbound_pod: bool,
+    /// The nodes for which an agent's pod exists, whether it runs or not.
+    pub agent_pod_nodes: BTreeSet<String>,
+    /// A quota refuses the pods of agents, and selected pods cannot do without theirs.
+    pub is_over_quota: bool,
     /// `None` until the records are read.
     pub members: Option<MemberNodes>,
     pub max_unhealthy_percent: u8,
@@ -105,6 +114,9 @@ pub struct LabelPlan {
     pub may_select: bool,
     /// Nodes whose selected pods no map lists yet, and whose agents still have time to join.
     pub starting: BTreeSet<String>,
+    /// The DaemonSet does not create the agent for a selected pod. The plan then depends on
+    /// [`Demand::is_over_quota`].
+    pub lacks_agent_pod: bool,
     /// When time alone can change the plan.
     pub next_at: Option<Instant>,
 }
@@ -150,6 +162,9 @@ pub struct AgentNodes {
     cluster: Uid,
     without_member: Since,
     unwanted: Since,
+    without_agent_pod: Since,
+    /// When the next agent may have to make room in a quota.
+    makes_room_at: Instant,
     /// Labelled nodes whose last selected pod has never had an agent beside it. If that pod is
     /// gone, the agent may have preempted it.
     unmet: BTreeSet<String>,
@@ -164,6 +179,8 @@ impl AgentNodes {
             cluster,
             without_member: Since::default(),
             unwanted: Since::default(),
+            without_agent_pod: Since::default(),
+            makes_room_at: Instant::ZERO,
             unmet: BTreeSet::new(),
             labelled_at: None,
         }
@@ -237,7 +254,50 @@ impl AgentNodes {
             let may_go = |node: &&str| !demand.has_unbound_pod || !self.unmet.contains(*node);
             plan.remove = over.into_iter().filter(may_go).map(str::to_owned).collect();
         }
+
+        let refused = nodes.iter().filter(|node| {
+            demand.pod_nodes.contains(node.name)
+                && labelled.contains(node.name)
+                && node.fits_agents
+                && !node.is_lost
+                && !demand.agent_pod_nodes.contains(node.name)
+        });
+        let refused = refused.map(|node| node.name);
+        let refused = self
+            .without_agent_pod
+            .lasting(now, refused, CREATION_TIMEOUT, &mut plan);
+        plan.lacks_agent_pod = !refused.is_empty();
+        if plan.lacks_agent_pod && demand.is_over_quota && !members.are_in_doubt {
+            plan.add.retain(|node| is_needed(node));
+            plan.new_spares.clear();
+            let idle = nodes
+                .iter()
+                .filter(|node| !node.is_lost)
+                .map(|node| node.name);
+            let idle = idle.filter(|node| labelled.contains(*node) && !is_needed(node));
+            self.make_room(now, demand, idle, &mut plan);
+        }
         plan
+    }
+
+    /// Takes the label from one idle agent, and from all idle nodes that wait for a pod: they would
+    /// take the room that it leaves.
+    fn make_room<'a>(
+        &mut self,
+        now: Instant,
+        demand: &Demand,
+        idle: impl Iterator<Item = &'a str>,
+        plan: &mut LabelPlan,
+    ) {
+        let (with_pod, mut leaving): (Vec<&str>, Vec<&str>) =
+            idle.partition(|node| demand.agent_pod_nodes.contains(*node));
+        if let Some(node) = with_pod.first()
+            && plan.has_passed(now, self.makes_room_at)
+        {
+            self.makes_room_at = now + MAKING_ROOM;
+            leaving.push(node);
+        }
+        plan.remove = leaving.into_iter().map(str::to_owned).collect();
     }
 
     fn note_unmet(&mut self, demand: &Demand, members: &MemberNodes, labelled: &BTreeSet<String>) {

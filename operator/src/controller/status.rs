@@ -9,7 +9,7 @@ mod gather;
 mod holds;
 mod leases;
 mod owners;
-mod pod_events;
+pub(crate) mod pod_events;
 mod ready;
 mod replicas;
 mod routers;

@@ -8,12 +8,15 @@ use slotmesh_api::GossipCluster;
 use slotmesh_planner::agent_nodes::{Demand, MemberNodes};
 
 use crate::context::Context;
+use crate::controller::status::absent::{is_of, node_of};
 use crate::interface::{CellPhase, CellStatus, ClusterId};
 use crate::inventory::owners::Selection;
 use crate::labelling::fit::{Constraints, selects_label};
 use crate::labelling::{Input, LabelStatus, Labelling, not_permitted};
 
 use super::task::send_if_changed;
+
+const ASK_FOR_PERMISSION: &str = "upgrade the chart with --set rbac.labelNodes=true";
 
 /// Starts or feeds the labelling, and ends it once a cluster has neither the field nor labels.
 pub(super) fn follow(
@@ -26,12 +29,13 @@ pub(super) fn follow(
 ) -> LabelStatus {
     let is_beside_pods = cluster.is_beside_pods();
     let refused = |cause| LabelStatus {
-        error: is_beside_pods.then(|| not_permitted(cause)),
+        error: is_beside_pods.then(|| not_permitted(cause, ASK_FOR_PERMISSION)),
         ..LabelStatus::default()
     };
-    let Some(nodes) = &context.views.node_labels else {
+    if !context.views.may_label_nodes {
         return refused("the operator has no permission to label nodes");
-    };
+    }
+    let nodes = &context.views.node_labels;
     if !nodes.borrow().is_listed {
         return refused("the operator cannot read the nodes");
     }
@@ -44,16 +48,26 @@ pub(super) fn follow(
         return LabelStatus::default();
     }
     let percent = cluster.balancing().max_unhealthy_percent;
+    let agents = context.views.agents(id);
+    let agents = agents.iter().filter(|pod| is_of(id, pod));
     let input = Input {
         demand: Demand {
             is_beside_pods,
             is_label_selected: set.as_deref().is_some_and(may_be_selected_by),
             pod_nodes: (selection.map(|pods| pods.nodes.clone())).unwrap_or_default(),
             has_unbound_pod: selection.is_some_and(|pods| pods.has_unbound_pod),
+            agent_pod_nodes: agents
+                .filter_map(|pod| Some(node_of(pod)?.to_owned()))
+                .collect(),
+            // The labelling finds that out itself, when it matters.
+            is_over_quota: false,
             members: (cells.phase != CellPhase::Starting).then(|| MemberNodes::of(&cells.planner)),
             max_unhealthy_percent: u8::try_from(percent).unwrap_or(100),
         },
         constraints: set.as_deref().and_then(Constraints::of),
+        needed_daemon_set: set
+            .and_then(|set| set.metadata.uid.clone())
+            .filter(|_| cluster.needs_own_agents()),
         is_paused: cluster.is_paused(),
     };
     let labelling = running

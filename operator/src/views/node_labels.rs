@@ -1,5 +1,5 @@
-//! The labels and taints of nodes, for [`crate::labelling`]. They are kept apart from
-//! [`NodeFacts`], because a change of those wakes clusters.
+//! The labels and taints of nodes, which say where agents may run. The labels that
+//! [`crate::labelling`] sets are kept apart, because they change often and wake no other cluster.
 
 use std::collections::{BTreeMap, BTreeSet};
 

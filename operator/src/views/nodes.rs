@@ -20,7 +20,7 @@ use super::NodeLabels;
 pub(super) async fn follow(
     stream: impl Stream<Item = Result<Event<Node>, watcher::Error>>,
     nodes: Arc<RwLock<Nodes>>,
-    labels: Option<watch::Sender<NodeLabels>>,
+    labels: watch::Sender<NodeLabels>,
     settled: watch::Sender<bool>,
     changes: Changes,
 ) {
@@ -28,16 +28,17 @@ pub(super) async fn follow(
     let (mut is_error_logged, mut listed) = (false, Nodes::new());
     let mut listed_labels = NodeLabels::default();
     while let Some(event) = stream.next().await {
-        if let (Some(labels), Ok(event)) = (&labels, &event) {
+        let version = labels.borrow().version;
+        if let Ok(event) = &event {
             labels.send_if_modified(|labels| labels.follow(event, &mut listed_labels));
         }
         match event {
             Ok(Event::Apply(node)) => {
-                let facts = NodeFacts::of(&node);
                 // Most events of a node are heartbeats, which change nothing that matters here.
-                if nodes.write().insert(node.name_any(), facts.clone()) == Some(facts) {
+                if labels.borrow().version == version {
                     continue;
                 }
+                nodes.write().insert(node.name_any(), NodeFacts::of(&node));
             }
             Ok(Event::Delete(node)) => drop(nodes.write().remove(&node.name_any())),
             // A node that is missing counts as deleted, so a listing takes effect only when it is

@@ -125,6 +125,7 @@ async fn a_changed_node_wakes_every_cluster_and_its_heartbeat_wakes_none() {
         .unwrap()
     };
 
+    let labels = watch::Sender::default();
     for (unschedulable, heartbeat, wakes) in [
         (false, "1", true),
         (false, "2", false),
@@ -136,7 +137,7 @@ async fn a_changed_node_wakes_every_cluster_and_its_heartbeat_wakes_none() {
         nodes::follow(
             events,
             known.clone(),
-            None,
+            labels.clone(),
             watch::Sender::default(),
             changes.clone(),
         )

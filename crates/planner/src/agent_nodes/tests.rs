@@ -118,6 +118,37 @@ fn spares_fill_up_to_five_and_even_out_the_zones() {
 }
 
 #[test]
+fn under_a_full_quota_idle_agents_leave_one_at_a_time() {
+    let mut world = World::new(20, 1, &[0]);
+    world.settle();
+    let spares = world.spares();
+    let voter = spares.first().unwrap().clone();
+    world.members().needed.insert(voter.clone());
+    let mut bare = world.names.iter();
+    let bare = bare
+        .find(|node| !world.labelled.contains(*node))
+        .unwrap()
+        .clone();
+    world.demand.agent_pod_nodes = world.labelled.clone();
+    world.demand.pod_nodes.insert(bare.clone());
+    world.broken.insert(bare.clone());
+    world.run(30);
+    assert!(world.plan().lacks_agent_pod);
+    assert_eq!(world.spares(), spares, "no quota, so no agent would come");
+
+    world.demand.is_over_quota = true;
+    for left in [3, 2, 1, 1, 1] {
+        world.run(20);
+        assert_eq!(world.spares().len(), left);
+    }
+    assert_eq!(world.spares(), [voter].into());
+    world.demand.agent_pod_nodes.insert(bare);
+    world.broken.clear();
+    world.settle();
+    assert_eq!(world.labelled.len(), AGENTS_MIN);
+}
+
+#[test]
 fn clusters_choose_different_spares() {
     let spares = (0..40).flat_map(|number| {
         let mut world = World::new(200, 1, &[]);

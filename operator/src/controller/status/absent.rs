@@ -191,7 +191,7 @@ pub fn absent<'a>(
 }
 
 /// Whether the pod belongs to the cluster and is not being deleted.
-fn is_of(id: &ClusterId, pod: &Pod) -> bool {
+pub(crate) fn is_of(id: &ClusterId, pod: &Pod) -> bool {
     let metadata = &pod.metadata;
     metadata.deletion_timestamp.is_none()
         && cluster_uid(metadata) == Some(id.uid)
@@ -200,7 +200,7 @@ fn is_of(id: &ClusterId, pod: &Pod) -> bool {
 }
 
 /// The node of a pod, or the node for which the DaemonSet made it.
-fn node_of(pod: &Pod) -> Option<&str> {
+pub(crate) fn node_of(pod: &Pod) -> Option<&str> {
     let spec = pod.spec.as_ref()?;
     if let Some(node) = &spec.node_name {
         return Some(node);

@@ -10,7 +10,7 @@ use kube::{Api, Client};
 use tokio::sync::watch;
 use tokio_util::task::AbortOnDropHandle;
 
-use crate::call;
+use crate::call::{self, CallError};
 use crate::changes::{Changes, Name};
 use crate::context::Context;
 use crate::controller::status::Events;
@@ -82,9 +82,6 @@ async fn poll(
     subject: Subject,
     found: watch::Sender<Option<Events>>,
 ) {
-    let events: Api<Event> = Api::namespaced(client, &name.0);
-    let selector = format!("regarding.uid={},type=Warning", subject.uid());
-    let parameters = ListParams::default().fields(&selector).limit(EVENTS_MAX);
     let mut pause = match subject {
         Subject::DaemonSet { .. } => CREATION,
         Subject::Pod { .. } => START,
@@ -92,8 +89,8 @@ async fn poll(
     loop {
         tokio::time::sleep(pause).await;
         pause = (pause * 2).min(PAUSE_MAX);
-        let cause = match call::with_timeout(events.list(&parameters)).await {
-            Ok(list) => newest(&list.items, &subject),
+        let cause = match read(&client, &name.0, &subject).await {
+            Ok(cause) => cause,
             Err(error) => {
                 tracing::debug!(%error, "events were not read: a cause may be missing");
                 found
@@ -105,6 +102,19 @@ async fn poll(
         found.send_replace(Some(Events { cause }));
         changes.notify(name.clone());
     }
+}
+
+/// The cause that the events about the subject give, if any does.
+pub(crate) async fn read(
+    client: &Client,
+    namespace: &str,
+    subject: &Subject,
+) -> Result<Option<String>, CallError> {
+    let events: Api<Event> = Api::namespaced(client.clone(), namespace);
+    let selector = format!("regarding.uid={},type=Warning", subject.uid());
+    let parameters = ListParams::default().fields(&selector).limit(EVENTS_MAX);
+    let list = call::with_timeout(events.list(&parameters)).await?;
+    Ok(newest(&list.items, subject))
 }
 
 /// The newest event that gives a cause.
@@ -124,7 +134,16 @@ fn newest(events: &[Event], subject: &Subject) -> Option<String> {
     for prefix in PREFIXES {
         note = note.strip_prefix(prefix).unwrap_or(note);
     }
-    Some(brief(note))
+    Some(brief(without_pod_name(note)))
+}
+
+/// A refusal begins like `pods "web-agent-7xkld" is forbidden: `. That pod has never existed, and
+/// each attempt has another name.
+fn without_pod_name(note: &str) -> &str {
+    let named = ["pods \"", "Pod \""].map(|prefix| note.strip_prefix(prefix));
+    let rest = named.into_iter().flatten().next();
+    let cause = rest.and_then(|rest| rest.split_once("\" is ")?.1.split_once(": "));
+    cause.map_or(note, |(_, cause)| cause)
 }
 
 /// When the event happened last: each generation of recorders writes another field.

@@ -13,8 +13,10 @@ fn event(reason: &str, note: &str, last: Value) -> Event {
 #[test]
 fn the_newest_relevant_event_gives_the_cause() {
     let set = Subject::DaemonSet { uid: "s".into() };
-    let quota = r#"pods "a-" is forbidden: exceeded quota: q"#;
-    let folded = format!("(combined from similar events): Error creating: {quota}");
+    let quota = "exceeded quota: q";
+    let folded = format!(
+        r#"(combined from similar events): Error creating: pods "a-x" is forbidden: {quota}"#
+    );
     let events = [
         event(
             "FailedCreate",
