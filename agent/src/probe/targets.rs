@@ -7,13 +7,9 @@ use std::net::SocketAddr;
 use slotmesh_map::identity::Uid;
 use slotmesh_map::map::{Map, Member, Owner};
 use slotmesh_mesh::member::Health;
-use slotmesh_mesh::owners::indirect_probers;
+use slotmesh_mesh::owners::{INDIRECTLY_PROBED_MAX, indirect_probers};
 
 use crate::snapshot::Snapshot;
-
-/// Most members for which one agent is an indirect prober at once. If more are dead together, no
-/// slot moves anyway.
-const MEMBERS_MAX: usize = 8;
 
 /// An owner to probe.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -68,7 +64,7 @@ pub(super) fn targets(snapshot: &Snapshot) -> Vec<Target> {
     let others = others
         .filter(|member| !member.owners.is_empty())
         .filter(is_mine);
-    let others = others.take(MEMBERS_MAX);
+    let others = others.take(INDIRECTLY_PROBED_MAX);
     own.into_iter()
         .chain(others.flat_map(|member| pods(member, Some(member.uid))))
         .collect()

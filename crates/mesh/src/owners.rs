@@ -41,6 +41,9 @@ const PROVISIONAL_AFTER_BEATS: u32 = 5;
 /// map has a still higher epoch.
 pub const PROVISIONAL_TOKENS: u64 = 15;
 
+/// Most members for which one agent is an indirect prober at once.
+pub const INDIRECTLY_PROBED_MAX: usize = 8;
+
 /// Time after a death in which the operator's next map should have come. With slower heartbeats the
 /// operator waits longer for further deaths.
 #[must_use]

@@ -65,6 +65,8 @@ impl Sizing {
             let cell = &draft.map.cell;
             (is_due || is_too_large(facts, &draft.map))
                 && facts.observations.of(cell).is_quiet()
+                // A cell whose agents are all away is not small.
+                && draft.map.members.is_empty() == draft.map.active().next().is_none()
                 && records
                     .retired()
                     .all(|old| old.delegated_to(cell).is_none())

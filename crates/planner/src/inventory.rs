@@ -56,6 +56,12 @@ pub struct SelectedPods {
     /// Those of `pods` whose agent comes only after them: with the placement `BesidePods`, all on
     /// nodes that work.
     pub before_agents: BTreeSet<Uid>,
+    /// The nodes of `pods` on which the agents' selector or tolerations allow no agent.
+    pub ruled_out_nodes: BTreeSet<String>,
+    /// The nodes of `pods` that are not Ready, or deleted.
+    pub lost_nodes: BTreeSet<String>,
+    /// The zones of the nodes of `pods`, as far as they are known.
+    pub zones: BTreeMap<String, String>,
 }
 
 /// What the API lists about a pod that the spec selects.

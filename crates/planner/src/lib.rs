@@ -5,6 +5,7 @@
 //! Nothing here does I/O, reads a clock or makes randomness: time is a parameter, and `clippy.toml`
 //! refuses the rest.
 
+mod absences;
 pub mod agent_nodes;
 mod batch;
 mod cells;
@@ -37,6 +38,7 @@ pub mod split;
 mod stages;
 mod usage;
 mod voters;
+mod witnesses;
 mod write;
 
 pub use batch::BATCH;

@@ -36,7 +36,7 @@ pub struct MeshObservation {
     /// Members that look dead while too few are left to agree, and for how long each has not
     /// answered the operator.
     pub unproven: Vec<(MemberId, Duration)>,
-    /// The operator is connected to a member, or the cell has none.
+    /// The operator is connected to a member, or the cell has none that has not failed.
     pub reachable: bool,
     /// Members that came from another cell and have not yet said that they have a map of this one.
     pub awaited: usize,
@@ -61,7 +61,7 @@ impl MeshObservation {
             copies: mesh.copy_reports(),
             outdated_tokens: mesh.outdated_tokens(),
             unproven: mesh.unproven(now),
-            reachable: mesh.reach() > 0 || map.members.is_empty(),
+            reachable: mesh.reach() > 0 || map.active().next().is_none(),
             awaited: mesh.awaited_members(),
             voters: mesh.voter_status(),
             loads,
@@ -239,7 +239,8 @@ impl Observations {
             observed.arrived = false;
         }
         // An agent that has just joined is alive, even if the operator is not connected to it yet.
-        if map.members.is_empty() || map.active().any(|member| member.incarnation == map.epoch) {
+        let mut active = map.active().peekable();
+        if active.peek().is_none() || active.any(|member| member.incarnation == map.epoch) {
             observed.disconnected_since = None;
             observed.unreachable = false;
         }

@@ -9,9 +9,11 @@
 //! | Dead | fails; keeps what it has while its member is kept by a freeze |
 //! | Terminating | ends |
 //!
-//! If nobody can take the slots of an owner, it keeps them.
+//! If nobody can take the slots of an owner, it keeps them. Pods with an agent come first: a pod on
+//! a [host](hosts) gets its first slots only if none of them can, or when its agent is overdue.
 
 pub(crate) mod history;
+mod hosts;
 pub(crate) mod listing;
 pub(crate) mod quarantine;
 
@@ -24,7 +26,7 @@ use crate::facts::Facts;
 use crate::members::disposition::{Disposition, Dispositions};
 use crate::members::successors;
 use crate::observation::PROBE_WAIT;
-use crate::{Readiness, SelectedPod};
+use crate::{Readiness, SelectedPod, absences};
 
 use history::History;
 
@@ -55,6 +57,12 @@ pub(crate) struct Judged<'a> {
     pub(crate) probe: Option<ProbeState>,
     pub(crate) health: OwnerHealth,
     pub(crate) role: Role,
+}
+
+impl Judged<'_> {
+    pub(crate) fn takes_slots(&self) -> bool {
+        self.role == Role::Takes && self.owner.capacity > 0
+    }
 }
 
 /// A map with its owners.
@@ -91,7 +99,28 @@ pub(crate) fn judge<'a>(
             owner.role = Role::Keeps;
         }
     }
+    prefer_pods_with_agents(facts, &mut cells);
     cells
+}
+
+/// A pod on a host waits for its first slots while pods with an agent can take them. It also waits
+/// for an answer to its host's probe, because nothing else shows that its node lives.
+fn prefer_pods_with_agents(facts: &Facts<'_>, cells: &mut [JudgedCell<'_>]) {
+    let hosted_pod = |judged: &Judged<'_>| facts.hosted_pod(judged.member, judged.owner.uid);
+    let mut owners = cells.iter().flat_map(|cell| &cell.owners);
+    let has_taker = owners.any(|judged| judged.takes_slots() && hosted_pod(judged).is_none());
+    for JudgedCell { map, owners } in cells {
+        for judged in owners {
+            if judged.role == Role::Takes
+                && !map.is_in_service(judged.owner)
+                && let Some(pod) = hosted_pod(judged)
+                && (has_taker && !absences::is_overdue(facts, &pod.node)
+                    || is_probed(map) && judged.probe != Some(ProbeState::Answers))
+            {
+                judged.role = Role::StandsBy;
+            }
+        }
+    }
 }
 
 fn judge_cell<'a>(
@@ -111,11 +140,15 @@ fn judge_cell<'a>(
         let is_kept = disposition.is_failure()
             || disposition == Disposition::AwaitingReplacement
             || awaits_probes(facts, map, member);
-        let agent_is_gone = member.failed && !has_just_left(facts, map, member);
         for owner in &member.owners {
             let probe = observed.probe(owner.uid);
             let pod = history.pod_lifecycle(facts, map, member, owner, probe);
-            let health = OwnerHealth::of(map, owner, agent_is_gone, probe, pod);
+            let is_in_doubt = is_node_in_doubt(facts, map, member, owner);
+            let health = OwnerHealth::of(map, owner, is_in_doubt, probe, pod);
+            let awaits_agent = || {
+                let manages_without = facts.allows_hosts() && probe == Some(ProbeState::Answers);
+                member.failed && !(manages_without && absences::is_overdue(facts, &member.node))
+            };
             let role = match health {
                 _ if matches!(pod, PodLifecycle::Terminating | PodLifecycle::Gone) => Role::Ends,
                 _ if is_kept && probe != Some(ProbeState::Refuses) => Role::Keeps,
@@ -123,7 +156,7 @@ fn judge_cell<'a>(
                 OwnerHealth::Unready => Role::Unready,
                 OwnerHealth::Starting | OwnerHealth::Terminating => Role::Keeps,
                 OwnerHealth::Healthy
-                    if member.failed
+                    if awaits_agent()
                         || observed.unreachable
                         || observed.silent.contains(&member.id())
                         || successors.contains(&owner.uid)
@@ -156,10 +189,11 @@ fn unready_lifecycle(
     facts: &Facts<'_>,
     map: &Map,
     member: &Member,
+    owner: &Owner,
     pod: &SelectedPod,
 ) -> PodLifecycle {
     // Where no agent's probe vouches for a pod, the loss of readiness may be its death.
-    let is_watched = is_probed(map) && !facts.node_is_lost(member);
+    let is_watched = is_probed(map) && !facts.owners_node_is_lost(member, owner.uid);
     match pod.readiness {
         Readiness::Lost if !is_watched || !is_gated(facts, pod) => PodLifecycle::NotReady,
         _ if is_gated(facts, pod) => PodLifecycle::Withdrawn,
@@ -176,7 +210,7 @@ pub(crate) fn still_serves(facts: &Facts<'_>, map: &Map, judged: &Judged<'_>) ->
     !matches!(judged.probe, Some(ProbeState::Refuses | ProbeState::Silent))
         && (judged.health == OwnerHealth::Terminating || awaits_probes(facts, map, judged.member))
         && (is_probed(map) || pod.readiness != Readiness::Lost)
-        && !facts.node_is_lost(judged.member)
+        && !facts.owners_node_is_lost(judged.member, judged.owner.uid)
 }
 
 /// Whether a listed owner may still work on slots that it has lost, or have their state.
@@ -185,8 +219,8 @@ pub(crate) fn is_alive(facts: &Facts<'_>, map: &Map, member: &Member, owner: &Ow
         return owner.uid == member.uid && !member.failed;
     };
     let probe = facts.observations.of(&map.cell).probe(owner.uid);
-    let agent_is_gone =
-        member.failed && !has_just_left(facts, map, member) && !awaits_probes(facts, map, member);
+    let is_in_doubt =
+        is_node_in_doubt(facts, map, member, owner) && !awaits_probes(facts, map, member);
     let (probe, state) = match pod.readiness {
         // Many servers close their port on SIGTERM, and then finish the requests that they have.
         _ if pod.ending => (
@@ -194,9 +228,11 @@ pub(crate) fn is_alive(facts: &Facts<'_>, map: &Map, member: &Member, owner: &Ow
             PodLifecycle::Terminating,
         ),
         Readiness::Ready => (probe, PodLifecycle::Running),
-        Readiness::Lost | Readiness::NotYet => (probe, unready_lifecycle(facts, map, member, pod)),
+        Readiness::Lost | Readiness::NotYet => {
+            (probe, unready_lifecycle(facts, map, member, owner, pod))
+        }
     };
-    match OwnerHealth::of(map, owner, agent_is_gone, probe, state) {
+    match OwnerHealth::of(map, owner, is_in_doubt, probe, state) {
         OwnerHealth::Dead => false,
         // An unhealthy owner keeps its slots only when the fault is assumed to be elsewhere.
         OwnerHealth::Unhealthy => !owner.slots.is_empty(),
@@ -213,12 +249,36 @@ pub(crate) fn is_probed(map: &Map) -> bool {
     ownership.is_some_and(|ownership| ownership.settings.probe.is_some())
 }
 
-/// An agent that says Leave shows that its node is alive. That counts until other members have
-/// probed its pods; where nobody probes, it counts until Kubernetes finds the pods unready.
-fn has_just_left(facts: &Facts<'_>, map: &Map, member: &Member) -> bool {
-    let since = facts.roster.leaves_since(member);
-    facts.inventory.selected.is_some()
-        && since.is_some_and(|since| !is_probed(map) || !facts.has_passed(since + PROBE_WAIT))
+/// Whether an owner counts as dead unless it answers a probe: Kubernetes has lost the node of a
+/// hosted pod, or the owner's member is gone and others would have reported an answer.
+fn is_node_in_doubt(facts: &Facts<'_>, map: &Map, member: &Member, owner: &Owner) -> bool {
+    let is_hosted = facts.hosted_pod(member, owner.uid).is_some();
+    is_hosted && facts.owners_node_is_lost(member, owner.uid)
+        || member.failed && !is_unwatched(facts, map, member, owner)
+}
+
+/// Whether only Kubernetes knows anything about a pod whose member is gone. That member's silence
+/// is then no reason to take the pod for dead.
+fn is_unwatched(facts: &Facts<'_>, map: &Map, member: &Member, owner: &Owner) -> bool {
+    // In mode Exclusive the pod has no lease, whether it lives or not.
+    if facts.inventory.selected.is_none()
+        || facts.settings.lease_ms.is_some()
+        || facts.owners_node_is_lost(member, owner.uid)
+    {
+        return false;
+    }
+    if !is_probed(map) {
+        // Where nobody probes, a pod dies with its agent unless that agent or its kubelet has been
+        // heard of since.
+        let roster = facts.roster;
+        return facts.hosted_pod(member, owner.uid).is_some()
+            || roster.leaves_since(member).is_some()
+            || roster.away_since(member.uid).is_some()
+            || roster.unready_since(member).is_some();
+    }
+    let verdicts = &facts.observations.of(&map.cell).failed;
+    let due = facts.witnesses.results_due(member);
+    !verdicts.contains_key(&member.id()) && due.is_none_or(|due| !facts.has_passed(due))
 }
 
 /// Whether this operator is still waiting for the first probe results about the pods beside a
@@ -227,19 +287,20 @@ pub(crate) fn awaits_probes(facts: &Facts<'_>, map: &Map, member: &Member) -> bo
     member.failed && !facts.has_passed(facts.observations.of(&map.cell).began + PROBE_WAIT)
 }
 
-/// Whether pods beside an agent that is gone own slots or are replicas, and are alive: then the
-/// member stays listed until another agent runs on its node.
-pub(crate) fn survive_their_agent(facts: &Facts<'_>, map: &Map, member: &Member) -> bool {
-    let observed = facts.observations.of(&map.cell);
-    member.owners.iter().any(|owner| {
-        let pod = facts.inventory.selected_pod(owner.uid);
-        let keeps_slots = |pod: &&SelectedPod| !pod.ending || facts.use_policy().is_some();
-        let is_needed = !owner.slots.is_empty() || map.replica(owner.uid).is_some();
-        let Some(pod) = pod.filter(|pod| is_needed && keeps_slots(pod)) else {
-            return false;
-        };
-        observed.probe(owner.uid) == Some(ProbeState::Answers)
-            || awaits_probes(facts, map, member)
-            || pod.readiness != Readiness::Lost && has_just_left(facts, map, member)
-    })
+/// Whether a pod on a member that is gone owns slots or is a replica, and is alive.
+pub(crate) fn survives_its_agent(
+    facts: &Facts<'_>,
+    map: &Map,
+    member: &Member,
+    owner: &Owner,
+) -> bool {
+    let pod = facts.inventory.selected_pod(owner.uid);
+    let keeps_slots = |pod: &&SelectedPod| !pod.ending || facts.use_policy().is_some();
+    let is_needed = !owner.slots.is_empty() || map.replica(owner.uid).is_some();
+    let Some(pod) = pod.filter(|pod| is_needed && keeps_slots(pod)) else {
+        return false;
+    };
+    facts.observations.of(&map.cell).probe(owner.uid) == Some(ProbeState::Answers)
+        || awaits_probes(facts, map, member)
+        || pod.readiness != Readiness::Lost && is_unwatched(facts, map, member, owner)
 }

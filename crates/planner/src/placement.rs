@@ -46,8 +46,7 @@ impl Pool {
             .map(|pinned| pinned.slots.clone())
             .unwrap_or_default();
         let mut all = cells.iter().flat_map(|cell| &cell.owners);
-        let anybody_takes =
-            all.any(|judged| judged.role == Role::Takes && judged.owner.capacity > 0);
+        let anybody_takes = all.any(Judged::takes_slots);
         let (mut takers, mut slots, mut losers) = (Vec::new(), Vec::new(), Vec::new());
         for (place, cell) in cells.iter().enumerate() {
             let fixed = quarantined

@@ -14,6 +14,7 @@ use slotmesh_mesh::machine::Event;
 use slotmesh_mesh::server_reports::ServerProblem;
 use slotmesh_mesh::time::Instant;
 
+use crate::absences::Absences;
 use crate::batch::{BATCH, Batch};
 use crate::clock::WallClock;
 use crate::deselected::Deselected;
@@ -25,6 +26,7 @@ use crate::roster::Roster;
 use crate::rotation::Rotation;
 use crate::stages::Stages;
 use crate::usage::Usage;
+use crate::witnesses::Witnesses;
 use crate::{
     Candidate, Changes, DeselectedPod, Inheritance, Inventory, Joining, MeshObservation, PlanError,
     PlannerReport, Policy, Record, RotationStep, RotationWait, RouterAnswer, Settings, UsePoll,
@@ -46,6 +48,8 @@ struct Inputs {
     records: Records,
     roster: Roster,
     observations: Observations,
+    witnesses: Witnesses,
+    absences: Absences,
     usage: Usage,
     clock: WallClock,
 }
@@ -61,6 +65,8 @@ impl Inputs {
             records: &self.records,
             roster: &self.roster,
             observations: &self.observations,
+            witnesses: &self.witnesses,
+            absences: &self.absences,
             usage: &self.usage,
             clock: self.clock,
             alarm: Cell::new(None),
@@ -70,6 +76,14 @@ impl Inputs {
     fn refresh(&mut self, now: Instant) {
         self.add_deselected(now);
         self.roster.refresh(now, &self.records, &self.inventory);
+        self.refresh_witnesses(now);
+        self.absences = Absences::of(&self.at(now));
+    }
+
+    /// Returns whether they have changed.
+    fn refresh_witnesses(&mut self, now: Instant) -> bool {
+        let witnesses = Witnesses::of(&self.at(now));
+        std::mem::replace(&mut self.witnesses, witnesses) != self.witnesses
     }
 
     fn add_deselected(&mut self, now: Instant) {
@@ -144,6 +158,8 @@ impl Planner {
                 records: Records::default(),
                 roster: Roster::default(),
                 observations: Observations::default(),
+                witnesses: Witnesses::default(),
+                absences: Absences::default(),
                 usage: Usage::default(),
                 clock: WallClock::default(),
             },
@@ -446,7 +462,8 @@ impl Planner {
             self.stages
                 .election
                 .observe(&self.inputs.at(now), &map, &observation.voters);
-        if changed.verdict || changed.health || voters_change {
+        let witnesses_change = self.inputs.refresh_witnesses(now);
+        if changed.verdict || changed.health || voters_change || witnesses_change {
             self.batch.begin(now);
         }
         if self.batch.ends().is_some() {
@@ -585,6 +602,7 @@ impl Planner {
                     .follow(now, map, has_new_members && !inputs.records.is_empty());
                 inputs.roster.follow(before.as_deref(), map, changes);
                 inputs.records.put(map.clone());
+                inputs.refresh_witnesses(now);
                 self.stages.follow(now, map, changes);
             }
             Write::Delete { cell } => inputs.records.remove(cell),

@@ -26,7 +26,7 @@ pub struct PlannerReport {
     pub waiting: BTreeSet<Uid>,
     /// Why slots do not move, each cause with a message: who, why, and the next command.
     pub frozen: BTreeMap<FrozenCause, String>,
-    /// Names of members that failed and are not back.
+    /// Names of members that failed and are not back, and whose pods still exist.
     pub failed: Vec<String>,
     /// Names of members that look dead while too few others are left to agree on it.
     pub unproven: Vec<String>,

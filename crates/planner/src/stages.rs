@@ -62,7 +62,7 @@ use crate::records::Records;
 use crate::rotation::Rotation;
 use crate::sequence::DeathSequences;
 use crate::voters::Election;
-use crate::{Changes, Inheritance, Inventory, LoadGain, PlanError, Policy, Write};
+use crate::{Changes, Inheritance, Inventory, LoadGain, PlanError, Policy, Write, absences};
 use slotmesh_mesh::plan::{Reach, Reassignment};
 
 /// Time after the first join for which the first map waits for agents that are still missing.
@@ -244,7 +244,11 @@ impl Stages {
         let Some(policy) = facts.policy.balancing.load else {
             return false;
         };
-        if !self.load.collect(facts, cell, reports) {
+        // Agents that are away report nothing, which does not mean that their pods are idle.
+        if reports.is_empty()
+            || absences::is_outage(facts)
+            || !self.load.collect(facts, cell, reports)
+        {
             return false;
         }
         let pool = self.pools(&self.judge(facts), usize::MAX, None).next();
@@ -276,7 +280,7 @@ impl Stages {
         for draft in drafts.iter_mut() {
             admission::set_protocol(facts, draft);
         }
-        listing::list(facts, &self.history, drafts, removed);
+        listing::list(facts, &self.history, &dispositions, drafts, removed);
         dispositions
     }
 
@@ -315,6 +319,7 @@ impl Stages {
         facts.policy.balancing.mode == Automation::Automatic
             && !self.is_frozen()
             && !in_transit
+            && !absences::is_outage(facts)
             && facts.has_passed(self.failover_settles)
     }
 

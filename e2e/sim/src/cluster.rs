@@ -21,6 +21,7 @@ mod labelling;
 pub mod large;
 mod life;
 mod load;
+mod missing_agents;
 mod modelled;
 mod operators;
 mod real;
@@ -52,6 +53,7 @@ pub use invariants::{Rule, Violation};
 use kubernetes::Kubernetes;
 use labelling::{Labelling, Shown};
 pub use life::{Life, live};
+use missing_agents::MissingAgents;
 use operators::{Message, Operators, SlowWrite};
 use records::Records;
 use rotation::Rotation;
@@ -121,6 +123,7 @@ struct Cluster {
     agenda: Agenda<Due>,
     kubernetes: Kubernetes,
     labelling: Labelling,
+    missing_agents: MissingAgents,
     mesh: Box<dyn Gossip>,
     requests: BTreeMap<Uid, Request>,
     operators: Operators,
@@ -152,6 +155,7 @@ impl Cluster {
             agenda,
             kubernetes: Kubernetes::new(&setup),
             labelling: Labelling::new(setup.seed),
+            missing_agents: MissingAgents::new(setup.seed),
             mesh: if setup.real_mesh {
                 Box::new(real::Real::new(&setup))
             } else {
@@ -249,6 +253,7 @@ impl Cluster {
                     self.run_servers()?;
                 }
                 self.check_recovery()?;
+                self.check_owners_without_agents()?;
                 if self.setup.keeps_slots {
                     self.visit()?;
                     self.note_unknown_use();

@@ -106,6 +106,14 @@ pub fn select(
             if works && cluster.is_beside_pods() {
                 selection.selected.before_agents.insert(uid);
             }
+            if let Some(node) = nodes.get(&pod.node) {
+                let zones = &mut selection.selected.zones;
+                zones.insert(pod.node.clone(), node.zone.clone());
+            }
+            // If nodes cannot be read, none is known, and none counts as lost.
+            if !works && !nodes.is_empty() {
+                selection.selected.lost_nodes.insert(pod.node.clone());
+            }
             selection.selected.pods.insert(uid, pod);
         } else {
             selection.selected.pending.insert(pod.name_any());

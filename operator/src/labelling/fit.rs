@@ -1,15 +1,16 @@
 //! Whether the DaemonSet controller would put an agent on a node, if the node had the label.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use k8s_openapi::api::apps::v1::DaemonSet;
 use k8s_openapi::api::core::v1::{
     NodeSelectorRequirement, NodeSelectorTerm, PodSpec, Taint, Toleration,
 };
 use slotmesh_api::names::AGENT_LABEL_PREFIX;
+use slotmesh_planner::Inventory;
 
 use crate::inventory::tolerates;
-use crate::views::NodeTraits;
+use crate::views::{NodeLabels, NodeTraits};
 
 use super::room::Requests;
 
@@ -45,6 +46,43 @@ pub fn selects_label(set: &DaemonSet) -> bool {
     keys.any(|key| key.starts_with(AGENT_LABEL_PREFIX))
 }
 
+/// Whether a DaemonSet would end all agents: no node fits it, and some node fits the `running` one.
+/// False while the nodes are unknown.
+#[must_use]
+pub fn ends_all_agents(next: &DaemonSet, running: &DaemonSet, nodes: &NodeLabels) -> bool {
+    let fits_a_node = |set| {
+        let constraints = Constraints::of(set);
+        constraints.is_none_or(|agents| nodes.nodes.values().any(|node| agents.allow(node)))
+    };
+    !fits_a_node(next) && fits_a_node(running)
+}
+
+/// The nodes of selected pods on which a DaemonSet runs no agent on purpose.
+#[must_use]
+pub fn ruled_out(set: &DaemonSet, nodes: &NodeLabels, inventory: &Inventory) -> BTreeSet<String> {
+    let Some(constraints) = Constraints::of(set) else {
+        return BTreeSet::new();
+    };
+    // If nodes cannot be read, only the DaemonSet tells: it lacks no pod, and has none there.
+    let lacks_no_pod = set.status.as_ref().is_some_and(|status| {
+        status.observed_generation >= set.metadata.generation
+            && status.current_number_scheduled >= status.desired_number_scheduled
+    });
+    let agents = inventory.pods.values().filter(|agent| !agent.deleting);
+    let with_agent: BTreeSet<&str> = agents.map(|agent| agent.node.as_str()).collect();
+    let has_unbound_agent = with_agent.contains("");
+    let is_ruled_out = |name: &&String| match nodes.nodes.get(*name) {
+        Some(node) => !constraints.allow(node),
+        None if nodes.is_listed => false,
+        None => lacks_no_pod && !has_unbound_agent && !with_agent.contains(name.as_str()),
+    };
+    let pods = inventory.selected.iter().flat_map(|all| all.pods.values());
+    pods.map(|pod| &pod.node)
+        .filter(is_ruled_out)
+        .cloned()
+        .collect()
+}
+
 impl Constraints {
     #[must_use]
     pub fn of(set: &DaemonSet) -> Option<Self> {
@@ -60,6 +98,14 @@ impl Constraints {
             tolerations: pod.tolerations.clone().unwrap_or_default(),
             requests: Requests::of(pod),
         })
+    }
+
+    /// The labels that it demands, as kubectl takes them.
+    #[must_use]
+    pub fn selector(&self) -> String {
+        let labels = self.labels.iter();
+        let labels = labels.map(|(key, value)| format!("{key}={value}"));
+        Vec::from_iter(labels).join(",")
     }
 
     #[must_use]
@@ -97,6 +143,8 @@ fn meets(labels: &BTreeMap<String, String>, requirement: &NodeSelectorRequiremen
 #[cfg(test)]
 mod tests {
     use serde_json::{from_value, json};
+    use slotmesh_map::identity::Uid;
+    use slotmesh_planner::{Readiness, SelectedPod, SelectedPods};
 
     use super::*;
     use crate::inventory::NodeFacts;
@@ -132,6 +180,81 @@ mod tests {
                 taints: from_value(taints).unwrap(),
             };
             assert_eq!(constraints.allow(&node), fits, "{node:?}");
+        }
+    }
+
+    /// A DaemonSet for a pool, with so many of the two pods that it wants.
+    fn of_pool(pool: &str, pods: i32) -> DaemonSet {
+        let pod = json!({"containers": [], "nodeSelector": {"pool": pool}});
+        let status = json!({"desiredNumberScheduled": 2, "currentNumberScheduled": pods,
+            "numberMisscheduled": 0, "numberReady": pods});
+        from_value(json!({"spec": {"selector": {}, "template": {"spec": pod}}, "status": status}))
+            .unwrap()
+    }
+
+    /// Each node is a pool of its own.
+    fn nodes(names: &[&str]) -> NodeLabels {
+        let node = |name: &&str| {
+            let traits = NodeTraits {
+                facts: NodeFacts::default(),
+                labels: [("pool".to_owned(), (*name).to_owned())].into(),
+                taints: Vec::new(),
+            };
+            ((*name).to_owned(), traits)
+        };
+        NodeLabels {
+            is_listed: !names.is_empty(),
+            nodes: names.iter().map(node).collect(),
+            ..NodeLabels::default()
+        }
+    }
+
+    #[test]
+    fn only_a_selector_that_leaves_the_last_node_ends_all_agents() {
+        for (next, running, known, ends) in [
+            ("wbe", "web", &["web", "batch"][..], true),
+            ("batch", "web", &["web", "batch"], false),
+            ("wbe", "bew", &["web", "batch"], false),
+            ("wbe", "web", &[], false),
+        ] {
+            let (sets, nodes) = ([next, running].map(|pool| of_pool(pool, 2)), nodes(known));
+            assert_eq!(ends_all_agents(&sets[0], &sets[1], &nodes), ends, "{next}");
+        }
+    }
+
+    #[test]
+    fn a_node_is_ruled_out_by_its_labels_or_because_no_agent_is_missing() {
+        let pod = |number, node: &str| {
+            let pod = SelectedPod {
+                name: node.into(),
+                node: node.into(),
+                address: ([10, 0, 0, number], 80).into(),
+                capacity: 100,
+                readiness: Readiness::Ready,
+                readiness_is_probed: false,
+                ending: false,
+                ending_since: None,
+                ends_at: None,
+                workload: String::new(),
+                revision: String::new(),
+            };
+            (Uid::from_bytes([number; 16]), pod)
+        };
+        let inventory = Inventory {
+            selected: Some(SelectedPods {
+                pods: [pod(1, "web"), pod(2, "batch")].into(),
+                ..SelectedPods::default()
+            }),
+            ..Inventory::default()
+        };
+        for (pods, known, expected) in [
+            (1, &["web", "batch"][..], &["batch"][..]),
+            (2, &["web"], &[]),
+            (1, &[], &[]),
+            (2, &[], &["batch", "web"]),
+        ] {
+            let found = ruled_out(&of_pool("web", pods), &nodes(known), &inventory);
+            assert_eq!(Vec::from_iter(found), expected, "{pods} pods on {known:?}");
         }
     }
 }

@@ -22,6 +22,7 @@ use crate::inventory::owners::{self, Selection};
 use crate::inventory::{
     UnclearCapacity, ended, ending_nodes, inventory, routers, unclear_capacities,
 };
+use crate::labelling::fit::ruled_out;
 use crate::views::SelectedView;
 use crate::wall_clock::WallClock;
 
@@ -106,11 +107,17 @@ impl Sources {
         }
         let agents = views.agents(id);
         let agents = agents.iter().map(AsRef::as_ref);
-        let mut next = inventory(id, agents.clone(), views.daemon_set(id).as_deref(), &nodes);
+        let daemon_set = views.daemon_set(id);
+        let mut next = inventory(id, agents.clone(), daemon_set.as_deref(), &nodes);
         next.selected = self
             .selection
             .as_ref()
             .map(|selection| selection.selected.clone());
+        let ruled_out = daemon_set.map(|set| ruled_out(&set, &views.node_labels.borrow(), &next));
+        let selections = self.selection.as_mut().map(|all| &mut all.selected);
+        for selected in next.selected.iter_mut().chain(selections) {
+            selected.ruled_out_nodes = ruled_out.clone().unwrap_or_default();
+        }
         let owners = cluster.spec.owners.as_ref();
         if owners.is_some_and(|owners| owners.valkey.is_some()) && cluster.lease_seconds().is_none()
         {

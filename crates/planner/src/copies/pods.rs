@@ -9,10 +9,10 @@ use slotmesh_map::map::Map;
 use slotmesh_mesh::owners::{OwnerHealth, ProbeState};
 use slotmesh_mesh::time::Instant;
 
-use crate::FailureDomain;
 use crate::facts::Facts;
 use crate::observation::PROBE_WAIT;
 use crate::owners::{Judged, JudgedCell, Role, awaits_probes, is_probed};
+use crate::{FailureDomain, absences};
 
 /// Time after the arrival of its agent in which a pod becomes Ready, if it has waited for that.
 pub(super) const AGENT_YOUTH: Duration = Duration::from_secs(30);
@@ -98,7 +98,7 @@ impl Pods {
         admitted: &BTreeMap<MemberId, Instant>,
     ) -> Self {
         let owners = cells.iter().flat_map(|cell| &cell.owners);
-        let zones = owners.map(|judged| judged.member.zone.as_str());
+        let zones = owners.map(|judged| zone_of(facts, judged));
         let zones: BTreeSet<&str> = zones.filter(|zone| !zone.is_empty()).collect();
         let selected = facts
             .inventory
@@ -117,9 +117,16 @@ impl Pods {
                 let (member, owner) = (judged.member, judged.owner);
                 let selected = facts.inventory.selected_pod(owner.uid);
                 let is_replaced = selected.is_none() && pods.by_name.contains_key(&owner.name);
-                let has_zone = zones.len() > 1 && !member.zone.is_empty();
+                let hosted = facts.hosted_pod(member, owner.uid);
+                let zone = zone_of(facts, judged);
+                let has_zone = zones.len() > 1 && !zone.is_empty();
                 let admitted_at = admitted.get(&member.id()).copied();
                 let is_new = admitted_at.is_some_and(|at| !facts.has_passed(at + PROBE_WAIT));
+                // A pod gets a host at the latest when its own agent is overdue.
+                let agent_came_at = match hosted {
+                    Some(pod) => absences::overdue_at(facts, &pod.node),
+                    None => admitted_at,
+                };
                 let is_before_agent = (facts.inventory.selected.as_ref())
                     .is_some_and(|selected| selected.before_agents.contains(&owner.uid));
                 let pod = Pod {
@@ -127,8 +134,8 @@ impl Pods {
                     name: owner.name.clone(),
                     address: owner.address,
                     cell: map.cell.clone(),
-                    node: member.node.clone(),
-                    zone: has_zone.then(|| member.zone.clone()),
+                    node: hosted.map_or(&member.node, |pod| &pod.node).clone(),
+                    zone: has_zone.then(|| zone.to_owned()),
                     state: if is_replaced {
                         CopyState::Failed
                     } else {
@@ -147,7 +154,7 @@ impl Pods {
                         && observed.is_connected()
                         && !observed.unproven.contains(&member.id()),
                     has_young_agent: is_before_agent
-                        && !facts.has_passed(admitted_at.unwrap_or(observed.began) + AGENT_YOUTH),
+                        && !facts.has_passed(agent_came_at.unwrap_or(observed.began) + AGENT_YOUTH),
                 };
                 pods.by_uid.insert(owner.uid, pod);
             }
@@ -185,11 +192,21 @@ impl Pods {
     }
 }
 
+/// The zone of an owner's own node; empty if it is unknown.
+fn zone_of<'a>(facts: &'a Facts<'_>, judged: &Judged<'a>) -> &'a str {
+    let Some(pod) = facts.hosted_pod(judged.member, judged.owner.uid) else {
+        return &judged.member.zone;
+    };
+    let selected = facts.inventory.selected.as_ref();
+    let zone = selected.and_then(|selected| selected.zones.get(&pod.node));
+    zone.map_or("", String::as_str)
+}
+
 fn copy_state(facts: &Facts<'_>, map: &Map, judged: &Judged<'_>) -> CopyState {
     if matches!(judged.probe, Some(ProbeState::Refuses | ProbeState::Silent)) {
         return CopyState::Failed;
     }
-    let node_is_lost = facts.node_is_lost(judged.member);
+    let node_is_lost = facts.owners_node_is_lost(judged.member, judged.owner.uid);
     match judged.health {
         OwnerHealth::Healthy => CopyState::Healthy,
         OwnerHealth::Starting => CopyState::Starting,

@@ -18,8 +18,8 @@ use crate::facts::Facts;
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Attempts(BTreeMap<Uid, String>);
 
-/// Lists each candidate in the cell that has a member on its node, from which it will take over, or
-/// else in the smallest cell that works.
+/// Lists each candidate in the cell that has a member or a pod on its node, so that the pods keep
+/// their slots. Any other candidate goes to the smallest cell that works.
 pub(crate) fn admit(facts: &Facts<'_>, attempts: &mut Attempts, drafts: &mut [Draft]) {
     let candidates = &facts.roster.candidates;
     attempts.0.retain(|uid, _| candidates.contains_key(uid));
@@ -32,6 +32,11 @@ pub(crate) fn admit(facts: &Facts<'_>, attempts: &mut Attempts, drafts: &mut [Dr
         for member in &map.members {
             by_pod.insert(member.uid, place);
             by_node.insert(member.node.as_str(), place);
+        }
+        for (member, owner) in map.owners() {
+            if let Some(pod) = facts.hosted_pod(member, owner.uid) {
+                by_node.entry(pod.node.as_str()).or_insert(place);
+            }
         }
     }
     let in_transit = facts.records.in_transit();

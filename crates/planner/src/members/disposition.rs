@@ -7,11 +7,14 @@
 //!               └────────────────────────────────────────────────▶ Removed
 //!   dead, or pod away (gone, or being deleted and silent)
 //!     ├─ another pod on its node is a member or asks to join ────▶ Replaced
-//!     ├─ the node needs no other pod, and this one is away ──────▶ Removed
+//!     ├─ no pod survives it, and the node needs no other pod ────▶ Removed
 //!     ├─ Kubernetes has lost its node ───────────────────────────▶ NodeLost
-//!     ├─ selected pods on its node own slots and answer others ──▶ AgentOnlyDead (Leave too)
+//!     ├─ pods with slots survive it (Leave too)
+//!     │           ┬─ they wait no longer (`absences.rs`) ────────▶ Removed
+//!     │           └──────────────────────────────────────────────▶ AgentOnlyDead
 //!     ├─ pod is there ───────────────────────────────────────────▶ Dead
-//!     └─ pod away ┬─ not for REPLACEMENT_WAIT yet ───────────────▶ AwaitingReplacement
+//!     └─ pod away ┬─ pods can do without it (`owners/hosts.rs`) ─▶ Removed
+//!                 ├─ not for REPLACEMENT_WAIT yet ───────────────▶ AwaitingReplacement
 //!                 └─ longer ── a pod lives on its node ──────────▶ ReplacementOverdue
 //!                            └ none does ────────────────────────▶ PodMissing
 //! ```
@@ -29,7 +32,7 @@ use slotmesh_map::map::{Map, Member};
 
 use crate::facts::Facts;
 use crate::observation::CellObservations;
-use crate::{owners, voters};
+use crate::{absences, owners, voters};
 
 /// For this time a member does not count as failed after its pod has disappeared without notice:
 /// the DaemonSet makes another pod, which takes over on the same node.
@@ -47,7 +50,7 @@ pub(crate) enum Disposition {
     Replaced,
     /// Kubernetes has lost its node.
     NodeLost,
-    /// The agent is gone, and the pods that own slots on its node are healthy.
+    /// The agent is gone, and nothing shows that the pods with slots on its node are.
     AgentOnlyDead,
     /// The agent is dead, and its pod still exists.
     Dead,
@@ -192,8 +195,8 @@ fn decide(facts: &Facts<'_>, nodes: &Nodes<'_>, map: &Map, member: &Member) -> D
         return Disposition::Stays;
     }
     // Without an agent on their node, pods have no lease.
-    let pods_survive =
-        facts.settings.lease_ms.is_none() && owners::survive_their_agent(facts, map, member);
+    let survives = |owner| owners::survives_its_agent(facts, map, member, owner);
+    let pods_survive = facts.settings.lease_ms.is_none() && member.owners.iter().any(survives);
     if leaves && !pods_survive {
         return Disposition::Removed;
     }
@@ -206,28 +209,16 @@ fn decide(facts: &Facts<'_>, nodes: &Nodes<'_>, map: &Map, member: &Member) -> D
     let inventory = facts.inventory;
     let enough =
         inventory.daemon_set_uid.is_some() && nodes.living.len() >= inventory.desired_members;
-    // The DaemonSet may no longer count a lost node, whose pod then seems to fill this one's place.
-    // So healthy pods keep their slots until a new agent has had its time.
-    // Nor does it count a node whose label somebody has removed, and which gets it back at once.
-    let is_beside_pod = (inventory.selected.as_ref()).is_some_and(|selected| {
-        let mut owners = member.owners.iter();
-        owners.any(|owner| selected.before_agents.contains(&owner.uid))
-    });
-    let may_be_replaced = |since| {
-        (is_beside_pod || nodes.living.difference(&nodes.lost).count() < inventory.desired_members)
-            && !facts.has_passed(since + REPLACEMENT_WAIT)
-    };
     match away_since {
-        Some(since)
-            if enough
-                && !nodes.living.contains(node)
-                && !(pods_survive && may_be_replaced(since)) =>
-        {
+        Some(_) if !pods_survive && enough && !nodes.living.contains(node) => Disposition::Removed,
+        _ if nodes.lost.contains(node) => Disposition::NodeLost,
+        Some(_) if pods_survive && absences::is_ruled_out(facts, node) => Disposition::Removed,
+        _ if pods_survive && facts.allows_hosts() && absences::is_deserted(facts, map) => {
             Disposition::Removed
         }
-        _ if nodes.lost.contains(node) => Disposition::NodeLost,
         _ if pods_survive => Disposition::AgentOnlyDead,
         None => Disposition::Dead,
+        Some(_) if facts.allows_hosts() => Disposition::Removed,
         Some(since) if !facts.has_passed(since + REPLACEMENT_WAIT) => {
             Disposition::AwaitingReplacement
         }

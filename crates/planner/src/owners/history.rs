@@ -100,7 +100,9 @@ impl History {
         };
         match pod.readiness {
             _ if pod.ending => PodLifecycle::Terminating,
-            Readiness::Lost | Readiness::NotYet => unready_lifecycle(facts, map, member, pod),
+            Readiness::Lost | Readiness::NotYet => {
+                unready_lifecycle(facts, map, member, owner, pod)
+            }
             Readiness::Ready if !is_probed(map) || is_enough() => PodLifecycle::Ready,
             Readiness::Ready => PodLifecycle::Running,
         }

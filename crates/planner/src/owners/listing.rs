@@ -1,5 +1,5 @@
-//! Lists each owner on the member of its node. A new pod is listed without slots, so that the agent
-//! there probes it.
+//! Lists each owner on the member of its node, or on a [host](super::hosts) if there is none. A new
+//! pod is listed without slots, so that this member probes it.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
@@ -12,16 +12,19 @@ use slotmesh_map::slot::SlotSet;
 
 use crate::draft::Draft;
 use crate::facts::Facts;
+use crate::members::disposition::Dispositions;
 use crate::members::successors;
 use crate::{CAPACITY_DEFAULT, PodFacts, SelectedPod, SelectedPods};
 
 use super::history::History;
+use super::hosts;
 
 /// `removed` has the members that each draft has removed. An owner keeps its slots when it moves to
 /// another member of its cell.
 pub(crate) fn list(
     facts: &Facts<'_>,
     history: &History,
+    dispositions: &Dispositions,
     drafts: &mut [Draft],
     removed: Vec<Vec<Member>>,
 ) {
@@ -32,7 +35,10 @@ pub(crate) fn list(
         }
         return set_capacities(facts, drafts);
     };
-    let pods = pods_by_member(facts, selected, drafts);
+    let mut pods = pods_by_member(facts, selected, drafts);
+    if facts.allows_hosts() {
+        hosts::assign(facts, history, dispositions, drafts, &removed, &mut pods);
+    }
     for (draft, removed) in drafts.iter_mut().zip(removed) {
         list_pods(facts, history, &pods, draft, removed);
     }
@@ -103,7 +109,7 @@ fn set_capacities(facts: &Facts<'_>, drafts: &mut [Draft]) {
     }
 }
 
-type PodsByMember<'a> = BTreeMap<MemberId, Vec<(Uid, &'a SelectedPod)>>;
+pub(super) type PodsByMember<'a> = BTreeMap<MemberId, Vec<(Uid, &'a SelectedPod)>>;
 
 /// The pods of a node belong on the oldest of its members that work.
 fn pods_by_member<'a>(

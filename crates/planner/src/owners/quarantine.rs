@@ -113,7 +113,8 @@ impl Quarantine {
             suspects.survives_since = (judged.health == OwnerHealth::Healthy).then_some(since);
             match suspects.survives_since {
                 // The pod terminates or its node is lost, so no key is to blame.
-                _ if judged.role == Role::Ends || facts.node_is_lost(judged.member) => {}
+                _ if judged.role == Role::Ends
+                    || facts.owners_node_is_lost(judged.member, owner.uid) => {}
                 Some(since) if facts.has_passed(since + SEQUENCE_WINDOW) => {}
                 None if facts.has_passed(suspects.sequence.last_death + pause) => {
                     sequences.resume(facts.now, suspects.sequence);

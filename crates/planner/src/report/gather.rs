@@ -141,7 +141,9 @@ impl PlannerReport {
         let observed = facts.observations.of(&cell.map.cell);
         for member in &cell.map.members {
             if member.failed {
-                self.failed.push(member.name.clone());
+                // Nobody can look at a pod that is gone. The status says why it has no successor.
+                let exists = facts.roster.away_since(member.uid).is_none();
+                self.failed.extend(exists.then(|| member.name.clone()));
             } else if observed.unproven.contains(&member.id()) {
                 self.unproven.push(member.name.clone());
             }

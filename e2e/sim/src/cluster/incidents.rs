@@ -54,6 +54,10 @@ pub(super) enum Incident {
     /// From now on just these pods do not start.
     LateVolumes(Vec<String>),
     LateAgents(Nodes),
+    /// The DaemonSet creates no pod while it has so many.
+    AgentQuota(Option<usize>),
+    /// From now on the agents' node selector fits all nodes but these.
+    RuleOut(Nodes),
     SetBesidePods(bool),
     RotateKeys,
     Routers(RouterIncident),
@@ -167,6 +171,8 @@ impl Cluster {
             Incident::Strangers(exist) => self.servers.has_strangers = exist,
             Incident::LateVolumes(pods) => kubernetes.late_volumes = pods,
             Incident::LateAgents(nodes) => kubernetes.late_agents = nodes,
+            Incident::AgentQuota(pods) => kubernetes.agent_quota = pods,
+            Incident::RuleOut(nodes) => kubernetes.rule_out(&nodes),
             Incident::SetBesidePods(is_set) => kubernetes.is_beside_pods = is_set,
             Incident::RotateKeys => self.rotation.is_requested = true,
             Incident::Routers(incident) => self.sessions.disturb(now, incident),

@@ -74,6 +74,11 @@ pub enum Rule {
     /// While the operator is unhindered: the slots on a dead node move within 5 s after Kubernetes
     /// has lost it.
     RecoversInTime,
+    /// While the operator is unhindered, in mode Affinity and without Valkey: while a pod is Ready
+    /// and any agent lives, no slot is without an owner for more than 5 s.
+    PodsNeedNoAgent,
+    /// In mode Affinity: no slot moves when all agents of a cluster at rest vanish and return.
+    SlotsOutlastAgents,
     /// At rest: while one healthy pod exists, each slot has a live owner that may act.
     AllServed,
     /// At rest: shares are even over the cluster, within one slot or the tolerance of load.

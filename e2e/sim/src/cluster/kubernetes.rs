@@ -30,12 +30,15 @@ pub(super) const ZONES: usize = 3;
 pub(super) const DELETED: &str = "(deleted)";
 
 #[derive(Debug)]
+#[expect(clippy::struct_excessive_bools, reason = "they are independent")]
 pub(super) struct Node {
     pub(super) link: Link,
     pub(super) link_since: Instant,
     pub(super) cordoned: bool,
     /// It has the label by which the DaemonSet selects nodes, if agents run beside pods.
     pub(super) is_labelled: bool,
+    /// The agents' node selector does not fit it.
+    pub(super) is_ruled_out: bool,
     /// Its pods are evicted, and then the machine is destroyed.
     pub(super) draining: bool,
     /// Since when it is NotReady or deleted.
@@ -159,6 +162,8 @@ pub(super) struct Kubernetes {
     /// still being pulled.
     pub(super) late_volumes: Vec<String>,
     pub(super) late_agents: BTreeSet<usize>,
+    /// The DaemonSet creates no pod while it has so many.
+    pub(super) agent_quota: Option<usize>,
     /// The spec has the placement `BesidePods`.
     pub(super) is_beside_pods: bool,
     /// The DaemonSet runs agents only on labelled nodes.
@@ -187,6 +192,7 @@ impl Kubernetes {
             declared_ended: BTreeMap::new(),
             late_volumes: Vec::new(),
             late_agents: BTreeSet::new(),
+            agent_quota: None,
             is_beside_pods: setup.beside_pods == Some(true),
             selects_label: setup.beside_pods == Some(true),
             signals: Vec::new(),
@@ -272,6 +278,7 @@ impl Kubernetes {
                 link_since: Instant::ZERO,
                 cordoned: false,
                 is_labelled: false,
+                is_ruled_out: false,
                 draining: false,
                 lost_since: None,
                 watched_since: None,
@@ -341,7 +348,18 @@ impl Kubernetes {
     }
 
     fn is_for_agents(&self, node: &Node) -> bool {
-        node.is_labelled || !self.selects_label
+        !node.is_ruled_out && (node.is_labelled || !self.selects_label)
+    }
+
+    pub(super) fn rule_out(&mut self, numbers: &BTreeSet<usize>) {
+        for (number, node) in self.nodes.iter_mut().enumerate() {
+            node.is_ruled_out = numbers.contains(&number);
+        }
+    }
+
+    pub(super) fn is_agent_quota_full(&self) -> bool {
+        let agents = self.pods.values().filter(|pod| pod.is_agent && pod.listed);
+        self.agent_quota.is_some_and(|pods| agents.count() >= pods)
     }
 
     /// The nodes that the DaemonSet selects.

@@ -22,6 +22,7 @@ pub(super) struct Shown {
     nodes: Vec<(String, bool, bool)>,
     zones: Vec<String>,
     labelled: BTreeSet<String>,
+    ruled_out: BTreeSet<String>,
     demand: Demand,
 }
 
@@ -65,6 +66,8 @@ impl Shown {
             nodes.filter(|(_, node)| !node.is_deleted())
         };
         let pods = kubernetes.owners().filter(|(_, pod)| pod.listed);
+        let agents = kubernetes.pods.values();
+        let agents = agents.filter(|pod| pod.is_agent && !pod.terminating);
         Self {
             nodes: nodes()
                 .map(|(number, node)| (name(number), node.lost_since.is_some(), node.cordoned))
@@ -76,7 +79,13 @@ impl Shown {
                 .filter(|(_, node)| node.is_labelled)
                 .map(|(number, _)| name(number))
                 .collect(),
+            ruled_out: nodes()
+                .filter(|(_, node)| node.is_ruled_out)
+                .map(|(number, _)| name(number))
+                .collect(),
             demand: Demand {
+                agent_pod_nodes: agents.map(|pod| name(pod.node)).collect(),
+                is_over_quota: kubernetes.is_agent_quota_full(),
                 is_beside_pods: kubernetes.is_beside_pods,
                 is_label_selected: kubernetes.selects_label,
                 pod_nodes: pods.map(|(_, pod)| name(pod.node)).collect(),
@@ -100,6 +109,7 @@ impl Cluster {
         let demand = Demand {
             members: driver.knows_records().then(members),
             max_unhealthy_percent: self.setup.policy().balancing.max_unhealthy_percent,
+            is_over_quota: shown.demand.is_over_quota && self.setup.needs_own_agents(),
             ..shown.demand.clone()
         };
         let nodes = shown.nodes.iter().zip(&shown.zones);
@@ -110,7 +120,7 @@ impl Cluster {
             is_cordoned: *is_cordoned,
             is_full: false,
             is_marked_for_removal: false,
-            fits_agents: true,
+            fits_agents: !shown.ruled_out.contains(name),
         });
         let plan = rule.plan(self.now, &demand, &Vec::from_iter(nodes), &shown.labelled);
         if rng.random_ratio(self.operators.failing_percent, 100) {

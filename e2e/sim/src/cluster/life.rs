@@ -95,6 +95,10 @@ impl Cluster {
                     self.agenda.push(at, Due::Incident(end));
                 }
             }
+            if let Some((at, end)) = self.disturb_agents() {
+                over_at = over_at.max(at);
+                self.agenda.push(at, Due::Incident(end));
+            }
             pause = self.some_time(if self.setup.has_servers() { 16 } else { 15 });
         }
         self.run_for(over_at.saturating_since(self.now) + pause)?;
@@ -102,7 +106,8 @@ impl Cluster {
         if self.kubernetes.wire_version < WIRE_VERSION {
             self.inflict(Incident::RollAgents);
         }
-        self.settle()
+        self.settle()?;
+        self.lose_agents_at_rest()
     }
 
     /// Does what the conditions ask a person to do. Returns whether they ask for anything.

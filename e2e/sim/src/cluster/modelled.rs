@@ -438,7 +438,7 @@ impl Gossip for Modelled {
             owners: watch.owners.clone(),
             confirmed_trust: BTreeSet::new(),
             unproven: unproven.into_iter().collect(),
-            reachable: watch.reachable || watch.map.members.is_empty(),
+            reachable: watch.reachable || watch.map.active().next().is_none(),
             awaited: watch.awaited,
             voters: watch.voters.clone(),
             // These agents name no provisional owners.

@@ -219,6 +219,11 @@ impl Setup {
         self.store.is_some_and(|store| store.is_valkey)
     }
 
+    /// Whether a pod can own slots only beside an agent on its own node.
+    pub(super) fn needs_own_agents(&self) -> bool {
+        self.exclusive || self.has_servers()
+    }
+
     pub(super) fn policy(&self) -> Policy {
         let mut policy = Policy {
             routed: self.routed && self.flaw != Some(Flaw::IgnoresReadiness),

@@ -1,6 +1,7 @@
 mod beside_pods;
 mod copies;
 mod flaws;
+mod missing_agents;
 mod pods;
 mod promises;
 mod rotation;
@@ -77,6 +78,8 @@ fn random_lives_keep_all_rules() {
         all.handovers,
         all.returns,
         all.expiries,
+        all.losses_of_all_agents,
+        all.roll_outs_without_agents,
     ];
     assert!(reached.iter().all(|count| *count >= 20), "{all:?}");
 }

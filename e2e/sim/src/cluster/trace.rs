@@ -66,6 +66,9 @@ pub struct Counts {
     pub placement_switches: u64,
     /// Nodes that were to run an agent no longer.
     pub unneeded_agents: u64,
+    /// Stories of `missing_agents.rs` that were played.
+    pub losses_of_all_agents: u64,
+    pub roll_outs_without_agents: u64,
     /// Acknowledged keys that could be read at the end.
     pub kept_keys: u64,
 }
@@ -99,6 +102,8 @@ impl std::iter::Sum for Counts {
             foreign_copies: a.foreign_copies + b.foreign_copies,
             placement_switches: a.placement_switches + b.placement_switches,
             unneeded_agents: a.unneeded_agents + b.unneeded_agents,
+            losses_of_all_agents: a.losses_of_all_agents + b.losses_of_all_agents,
+            roll_outs_without_agents: a.roll_outs_without_agents + b.roll_outs_without_agents,
             kept_keys: a.kept_keys + b.kept_keys,
         })
     }

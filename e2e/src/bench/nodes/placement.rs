@@ -257,11 +257,7 @@ async fn roll_outs(report: &mut Report, web: Web<'_>, workers: &[String]) -> Res
             format!("{case}: failed requests"),
             format!("{case}: moves a slot"),
         );
-        if target == Target::Late {
-            report.plain(failed, count(served.failed), "");
-        } else {
-            report.exactly(failed, count(served.failed), "", 0.0);
-        }
+        report.exactly(failed, count(served.failed), "", 0.0);
         report.note(served.to_string());
         if min_ready_seconds > 0 && target == Target::Bare {
             report.at_most(moved, moves, "", 1.1);

@@ -182,7 +182,7 @@ impl Cluster {
     }
 
     /// At rest: disks are listed, and the shards are as good as the pods allow.
-    pub(super) fn check_shards(&self) -> Result<(), Violation> {
+    pub(in crate::cluster) fn check_shards(&self) -> Result<(), Violation> {
         let (rule, kubernetes) = (Rule::ShardsAreInOrder, &self.kubernetes);
         let healthy = kubernetes
             .owners()

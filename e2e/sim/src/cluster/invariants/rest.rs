@@ -25,6 +25,22 @@ const POLL: Duration = Duration::from_secs(5);
 impl Cluster {
     /// Runs until the cluster rests in good order.
     pub(in crate::cluster) fn settle(&mut self) -> Result<(), Violation> {
+        self.settle_by(|cluster| {
+            cluster.check_rotation()?;
+            cluster.check_shares()?;
+            cluster.check_shards()?;
+            cluster.check_servers()?;
+            cluster.check_labels()?;
+            cluster.check_cells()?;
+            cluster.check_previous_owners()
+        })
+    }
+
+    /// Runs until the cluster rests, and passes that check.
+    pub(in crate::cluster) fn settle_by(
+        &mut self,
+        check: fn(&mut Self) -> Result<(), Violation>,
+    ) -> Result<(), Violation> {
         let (mut begun, mut busy_at) = (self.now, self.now);
         loop {
             self.run_for(POLL)?;
@@ -41,14 +57,7 @@ impl Cluster {
                     (begun, busy_at) = (self.now, self.now);
                     continue;
                 }
-                outcome = self
-                    .check_rotation()
-                    .and_then(|()| self.check_shares())
-                    .and_then(|()| self.check_shards())
-                    .and_then(|()| self.check_servers())
-                    .and_then(|()| self.check_labels())
-                    .and_then(|()| self.check_cells())
-                    .and_then(|()| self.check_previous_owners());
+                outcome = check(self);
             }
             if outcome.is_ok() || self.now >= begun + self.settling_max() {
                 return outcome;

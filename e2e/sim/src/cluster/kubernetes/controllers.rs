@@ -203,6 +203,9 @@ impl Kubernetes {
     }
 
     fn create_pod(&mut self, now: Instant, node: usize, is_agent: bool) {
+        if is_agent && self.is_agent_quota_full() {
+            return;
+        }
         self.pods_made += 1;
         let (kind, revision) = if is_agent {
             ("agent", self.agent_revision)

@@ -16,6 +16,7 @@ impl Kubernetes {
     pub(in crate::cluster) fn inventory(&self, had_map: bool) -> Inventory {
         let (mut agents, mut apps) = (Vec::new(), Vec::new());
         let (mut pending, mut before_agents) = (BTreeSet::new(), BTreeSet::new());
+        let (mut ruled_out_nodes, mut lost_nodes) = (BTreeSet::new(), BTreeSet::new());
         let mut ended = self.declared_ended.clone();
         ended.extend(self.ended.iter().map(|uid| (*uid, Epoch::MAX)));
         let mut desired: Vec<bool> = self
@@ -38,6 +39,9 @@ impl Kubernetes {
                 apps.push((*uid, self.app_facts(pod)));
                 let is_early = self.is_beside_pods && node.lost_since.is_none();
                 before_agents.extend(is_early.then_some(*uid));
+                let name = || format!("n{}", pod.node);
+                ruled_out_nodes.extend(node.is_ruled_out.then(name));
+                lost_nodes.extend(self.is_reported_lost(node).then(name));
             } else {
                 pending.insert(pod.name.clone());
             }
@@ -47,6 +51,8 @@ impl Kubernetes {
             period_ms: 500,
             failure_threshold: 3,
         };
+        let zones = (0..self.nodes.len())
+            .map(|node| (format!("n{node}"), format!("zone-{}", node % ZONES)));
         Inventory {
             desired_members: desired.into_iter().filter(|is_desired| *is_desired).count(),
             pods: agents.into_iter().collect(),
@@ -56,6 +62,9 @@ impl Kubernetes {
                 pods: apps.into_iter().collect(),
                 pending,
                 before_agents,
+                ruled_out_nodes,
+                lost_nodes,
+                zones: zones.collect(),
             }),
             ended,
             had_map: had_map && self.setup.flaw != Some(Flaw::ForgetsEarlierMaps),
@@ -84,6 +93,10 @@ impl Kubernetes {
         })
     }
 
+    fn is_reported_lost(&self, node: &Node) -> bool {
+        node.lost_since.is_some() && self.setup.flaw != Some(Flaw::IgnoresLostNodes)
+    }
+
     fn agent_facts(&self, uid: Uid, pod: &Pod, node: &Node) -> PodFacts {
         PodFacts {
             name: pod.name.clone(),
@@ -96,7 +109,7 @@ impl Kubernetes {
             deleting: pod.terminating,
             finished: false,
             ready: pod.readiness == Readiness::Ready && node.lost_since.is_none(),
-            node_lost: node.lost_since.is_some() && self.setup.flaw != Some(Flaw::IgnoresLostNodes),
+            node_lost: self.is_reported_lost(node),
             node_draining: node.cordoned,
             capacity: self.capacity(pod),
             weight: node.weight,

@@ -1,0 +1,132 @@
+//! Since when nodes and cells have been without an agent, and how long their pods wait for one.
+//!
+//! | without an agent | after | its pods |
+//! |---|---|---|
+//! | a node | [`AGENT_START_TIMEOUT`] | get their share without one |
+//! | a node that the spec rules out | [`RULED_OUT_WAIT`] | lose their slots to pods with an agent |
+//! | a whole cell | [`AGENT_START_TIMEOUT`] | lose their slots to other cells |
+//!
+//! While no agent at all works, no pod loses slots by this table. Afterwards the agents have
+//! [`AGENT_START_TIMEOUT`] to return, because they never come all at once. Shares are not evened
+//! out until all have, for [`RETURN_WAIT`] at most: loads and shares would be those of a few pods.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use slotmesh_map::map::{Map, Member};
+use slotmesh_mesh::time::Instant;
+
+use crate::agent_nodes::AGENT_START_TIMEOUT;
+use crate::facts::Facts;
+use crate::witnesses::is_witness;
+
+/// Agents that vanish together do so within this time. Until then, the loss of the first ones looks
+/// like a selector that was narrowed on purpose.
+const RULED_OUT_WAIT: Duration = Duration::from_secs(5);
+
+/// Longest time from the return of the first agent in which balancing waits for the others.
+const RETURN_WAIT: Duration = Duration::from_secs(180);
+
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Absences {
+    /// Since when nodes with selected pods have had no agent.
+    nodes: BTreeMap<String, Instant>,
+    /// When the wait ends for those of them that are ruled out.
+    ruled_out: BTreeMap<String, Instant>,
+    /// When the wait ends for cells without an agent.
+    cells: BTreeMap<String, Instant>,
+    /// From the loss of all agents until those with slots are back: when the wait for them ends.
+    outage: Option<Instant>,
+}
+
+impl Absences {
+    /// The absences now. Those in `facts` are the earlier ones.
+    pub(crate) fn of(facts: &Facts<'_>) -> Self {
+        let (now, earlier, mut absences) = (facts.now, facts.absences, Self::default());
+        let Some(selected) = &facts.inventory.selected else {
+            return absences;
+        };
+        let mut maps = facts.records.current();
+        let has_witness = maps.any(|map| map.active().any(|member| is_witness(facts, map, member)));
+        let end = |known: Option<&Instant>, wait: Duration| {
+            if has_witness {
+                known.copied().unwrap_or(now + wait)
+            } else {
+                now + AGENT_START_TIMEOUT
+            }
+        };
+        let is_there = |member: &&Member| {
+            facts.roster.leaves_since(member).is_none() && !facts.roster.is_gone(member.uid)
+        };
+        let mut with_agent = BTreeSet::new();
+        for map in facts.records.current() {
+            let mut members = map.active().filter(is_there).peekable();
+            if members.peek().is_none() {
+                let end = end(earlier.cells.get(&map.cell), AGENT_START_TIMEOUT);
+                absences.cells.insert(map.cell.clone(), end);
+            }
+            with_agent.extend(members.map(|member| &member.node));
+        }
+        let nodes = selected.pods.values().map(|pod| &pod.node);
+        for node in nodes.filter(|node| !with_agent.contains(node)) {
+            let since = earlier.nodes.get(node).copied().unwrap_or(now);
+            absences.nodes.insert(node.clone(), since);
+            if selected.ruled_out_nodes.contains(node) {
+                let end = end(earlier.ruled_out.get(node), RULED_OUT_WAIT);
+                absences.ruled_out.insert(node.clone(), end);
+            }
+        }
+        absences.outage = outage_end(facts);
+        absences
+    }
+}
+
+fn outage_end(facts: &Facts<'_>) -> Option<Instant> {
+    let (mut has_agent, mut lacks_agent) = (false, false);
+    for map in facts.records.current() {
+        let observed = facts.observations.of(&map.cell);
+        for member in &map.members {
+            let is_unheard = observed.unreachable || observed.unproven.contains(&member.id());
+            let is_away = member.failed
+                || facts.roster.leaves_since(member).is_some()
+                || is_unheard && facts.roster.unready_since(member).is_some();
+            has_agent |= !is_away;
+            lacks_agent |= is_away && member.owners.iter().any(|owner| !owner.slots.is_empty());
+        }
+    }
+    let end = if has_agent {
+        facts.absences.outage
+    } else {
+        Some(facts.now + RETURN_WAIT)
+    };
+    end.filter(|_| lacks_agent)
+}
+
+/// Whether all agents were lost, and are not back yet.
+pub(crate) fn is_outage(facts: &Facts<'_>) -> bool {
+    let end = facts.absences.outage;
+    end.is_some_and(|end| !facts.has_passed(end))
+}
+
+/// When the agent that a node should have is overdue; `None` if it has one, or is ruled out.
+pub(crate) fn overdue_at(facts: &Facts<'_>, node: &str) -> Option<Instant> {
+    let absences = facts.absences;
+    let since = absences.nodes.get(node)?;
+    (!absences.ruled_out.contains_key(node)).then(|| *since + AGENT_START_TIMEOUT)
+}
+
+pub(crate) fn is_overdue(facts: &Facts<'_>, node: &str) -> bool {
+    overdue_at(facts, node).is_some_and(|at| facts.has_passed(at))
+}
+
+/// Whether no agent is to come to a node, and its pods have waited for one long enough.
+pub(crate) fn is_ruled_out(facts: &Facts<'_>, node: &str) -> bool {
+    let end = facts.absences.ruled_out.get(node);
+    end.is_some_and(|end| facts.has_passed(*end))
+}
+
+/// Whether a cell has long had no agent that could pass its map on, while other cells have some.
+pub(crate) fn is_deserted(facts: &Facts<'_>, map: &Map) -> bool {
+    let end = facts.absences.cells.get(&map.cell);
+    end.is_some_and(|end| facts.has_passed(*end))
+}

@@ -1,0 +1,235 @@
+//! Finds a *host* for each pod whose node has no member: a member on another node, which lists the
+//! pod and probes it by its address.
+//!
+//! | | a pod without an agent | is listed |
+//! |---|---|---|
+//! | 1 | is on a node that is ruled out, and a pod with an agent can take its slots | no more |
+//! | 2 | is in service | in its cell, unless it has died with its member |
+//! | 3 | is on a node that is lost, or that the mesh has found dead | no |
+//! | 4 | has a host | as before |
+//! | 5 | is Ready, and no pod with an agent can take slots | at once |
+//! | 6 | any other | when its agent is overdue |
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use slotmesh_map::identity::{MemberId, Uid};
+use slotmesh_map::limits::OWNERS_PER_MEMBER_MAX;
+use slotmesh_map::map::{Member, Owner};
+use slotmesh_mesh::owners::OwnerHealth;
+
+use crate::draft::Draft;
+use crate::facts::Facts;
+use crate::members::disposition::Dispositions;
+use crate::witnesses::is_witness;
+use crate::{Readiness, SelectedPod, absences};
+
+use super::history::History;
+use super::listing::PodsByMember;
+use super::{Judged, judge, survives_its_agent};
+
+/// Where a pod is listed so far.
+#[derive(Clone, Copy)]
+struct Listing<'a> {
+    /// The place of the cell's draft.
+    place: usize,
+    member: &'a Member,
+    owner: &'a Owner,
+    is_removed: bool,
+}
+
+/// Adds the pods without an agent to `pods`, which has those with one. `removed` has the members
+/// that each draft has removed.
+pub(super) fn assign<'a>(
+    facts: &Facts<'a>,
+    history: &History,
+    dispositions: &Dispositions,
+    drafts: &[Draft],
+    removed: &[Vec<Member>],
+    pods: &mut PodsByMember<'a>,
+) {
+    let without_agent = without_agent(facts, drafts, pods);
+    if without_agent.is_empty() {
+        return;
+    }
+    let are_needed = !has_taker(facts, history, dispositions, drafts, pods);
+    let dead_nodes = dead_nodes(facts);
+    let listings = listings(drafts, removed);
+    let mut hosts = Hosts::of(facts, drafts, pods);
+    let mut newcomers = Vec::new();
+    for (uid, pod) in without_agent {
+        if !are_needed && absences::is_ruled_out(facts, &pod.node) {
+            continue; // Row 1.
+        }
+        let listing = listings.get(&uid).copied();
+        let listing = listing.and_then(|listing| Some((listing, drafts.get(listing.place)?)));
+        let host = match listing {
+            Some((listing, draft)) if draft.map.is_in_service(listing.owner) => {
+                let has_died = listing.member.failed
+                    && !survives_its_agent(facts, &draft.before, listing.member, listing.owner);
+                let host = (!has_died).then(|| hosts.in_place_of(listing)).flatten();
+                host.or((!listing.is_removed).then(|| listing.member.id())) // Row 2.
+            }
+            _ if dead_nodes.contains(pod.node.as_str()) => None, // Row 3.
+            Some((listing, _)) if listing.member.node != pod.node => {
+                hosts.in_place_of(listing).or_else(|| hosts.take(None)) // Row 4.
+            }
+            _ => {
+                newcomers.push((uid, pod));
+                None
+            }
+        };
+        if let Some(host) = host {
+            pods.entry(host).or_default().push((uid, pod));
+        }
+    }
+    // They come last, so that they take no room from pods that are listed already.
+    for (uid, pod) in newcomers {
+        let is_due = are_needed && pod.readiness == Readiness::Ready // Row 5.
+            || absences::is_overdue(facts, &pod.node); // Row 6.
+        if is_due
+            && !pod.ending
+            && let Some(host) = hosts.take(None)
+        {
+            pods.entry(host).or_default().push((uid, pod));
+        }
+    }
+}
+
+/// The selected pods that no member takes. Cells that get no map in this round keep their pods, and
+/// those of their nodes.
+fn without_agent<'a>(
+    facts: &Facts<'a>,
+    drafts: &[Draft],
+    pods: &PodsByMember<'a>,
+) -> Vec<(Uid, &'a SelectedPod)> {
+    let selected = facts.inventory.selected.as_ref();
+    let taken: usize = pods.values().map(Vec::len).sum();
+    let Some(selected) = selected.filter(|selected| selected.pods.len() > taken) else {
+        return Vec::new();
+    };
+    let mut taken: BTreeSet<Uid> = pods.values().flatten().map(|(uid, _)| *uid).collect();
+    let mut nodes = BTreeSet::new();
+    for map in facts.records.current() {
+        if drafts.iter().all(|draft| draft.map.cell != map.cell) {
+            nodes.extend(map.members.iter().map(|member| &member.node));
+            taken.extend(map.owners().map(|(_, owner)| owner.uid));
+        }
+    }
+    if facts.records.have_unknown_members() {
+        // A record that cannot be read may list any pod that these cells do not.
+        let owners = drafts.iter().flat_map(|draft| draft.before.owners());
+        let listed: BTreeSet<Uid> = owners.map(|(_, owner)| owner.uid).collect();
+        taken.extend(selected.pods.keys().filter(|uid| !listed.contains(uid)));
+    }
+    let left = selected.pods.iter();
+    let left = left.filter(|(uid, pod)| !taken.contains(uid) && !nodes.contains(&pod.node));
+    left.map(|(uid, pod)| (*uid, pod)).collect()
+}
+
+/// Whether a pod with an agent takes slots, or will as soon as that agent has probed it.
+fn has_taker(
+    facts: &Facts<'_>,
+    history: &History,
+    dispositions: &Dispositions,
+    drafts: &[Draft],
+    pods: &PodsByMember<'_>,
+) -> bool {
+    let maps = drafts.iter().map(|draft| &draft.map);
+    let cells = judge(facts, history, dispositions, maps);
+    let judged = cells.iter().flat_map(|cell| &cell.owners);
+    let judged: BTreeMap<Uid, &Judged<'_>> =
+        judged.map(|judged| (judged.owner.uid, judged)).collect();
+    let members = drafts.iter().flat_map(|draft| draft.map.active());
+    let mut with_agent = members
+        .filter_map(|member| pods.get(&member.id()))
+        .flatten();
+    with_agent.any(|(uid, pod)| match judged.get(uid) {
+        Some(judged) if judged.health != OwnerHealth::Starting || judged.probe.is_some() => {
+            judged.takes_slots()
+        }
+        _ => pod.readiness == Readiness::Ready && !pod.ending && pod.capacity > 0,
+    })
+}
+
+/// An agent that is Ready and no member has been found dead, and its kubelet has not said otherwise
+/// since. So its whole node is silent.
+fn dead_nodes<'a>(facts: &Facts<'a>) -> BTreeSet<&'a str> {
+    let agents = facts.inventory.pods.values();
+    let dead = agents.filter(|agent| agent.node_lost || agent.ready && agent.lives());
+    let selected = facts.inventory.selected.iter();
+    let lost = selected.flat_map(|selected| &selected.lost_nodes);
+    let nodes = dead.map(|agent| &agent.node).chain(lost);
+    nodes.map(String::as_str).collect()
+}
+
+fn listings<'a>(drafts: &'a [Draft], removed: &'a [Vec<Member>]) -> BTreeMap<Uid, Listing<'a>> {
+    let mut listings = BTreeMap::new();
+    for (place, (draft, removed)) in drafts.iter().zip(removed).enumerate() {
+        for (members, is_removed) in [(&draft.map.members, false), (removed, true)] {
+            let owners = members
+                .iter()
+                .flat_map(|member| member.owners.iter().map(move |owner| (member, owner)));
+            for (member, owner) in owners {
+                // Two operators at once can have listed a pod in two cells.
+                if !listings.contains_key(&owner.uid) || !owner.slots.is_empty() {
+                    let listing = Listing {
+                        place,
+                        member,
+                        owner,
+                        is_removed,
+                    };
+                    listings.insert(owner.uid, listing);
+                }
+            }
+        }
+    }
+    listings
+}
+
+/// A member that has not failed.
+struct Host {
+    place: usize,
+    pods: usize,
+    is_witness: bool,
+}
+
+struct Hosts(BTreeMap<MemberId, Host>);
+
+impl Hosts {
+    fn of(facts: &Facts<'_>, drafts: &[Draft], pods: &PodsByMember<'_>) -> Self {
+        let mut hosts = BTreeMap::new();
+        for (place, draft) in drafts.iter().enumerate() {
+            for member in draft.map.active() {
+                let host = Host {
+                    place,
+                    pods: pods.get(&member.id()).map_or(0, Vec::len),
+                    is_witness: is_witness(facts, &draft.map, member),
+                };
+                hosts.insert(member.id(), host);
+            }
+        }
+        Self(hosts)
+    }
+
+    /// The host so far while it has not failed and has room, or else another one in its cell.
+    fn in_place_of(&mut self, listing: Listing<'_>) -> Option<MemberId> {
+        let id = listing.member.id();
+        match self.0.get_mut(&id) {
+            Some(host) if host.pods < OWNERS_PER_MEMBER_MAX => {
+                host.pods += 1;
+                Some(id)
+            }
+            _ => self.take(Some(listing.place)),
+        }
+    }
+
+    /// The best host with room, in the cell at that place or in any.
+    fn take(&mut self, place: Option<usize>) -> Option<MemberId> {
+        let hosts = self.0.iter_mut().filter(|(_, host)| {
+            host.pods < OWNERS_PER_MEMBER_MAX && place.is_none_or(|place| host.place == place)
+        });
+        let (id, host) = hosts.min_by_key(|(_, host)| (!host.is_witness, host.pods))?;
+        host.pods += 1;
+        Some(*id)
+    }
+}
