@@ -38,9 +38,20 @@ pub async fn run(test_cluster: &mut TestCluster) -> Result<()> {
 }
 
 async fn to_zero_and_back(test_cluster: &TestCluster) -> Result<()> {
-    let nowhere = json!({"agent": {"nodeSelector": {"slotmesh.dev/nowhere": "true"}}});
+    // The operator would hold back a selector that fits no node, so the nodes leave the selector.
+    let label = async |change| {
+        let words = ["label", "nodes", "--all", change];
+        test_cluster.plane.kubectl(&words).await
+    };
+    label("pool=sized").await?;
+    let in_pool = json!({"agent": {"nodeSelector": {"pool": "sized"}}});
+    test_cluster.apply_cluster(CLUSTER, &in_pool).await?;
+    let set = format!("daemonset/{CLUSTER}-agent");
+    let selects = "--for=jsonpath={.spec.template.spec.nodeSelector.pool}";
+    let words = ["wait", &set, selects, "--timeout=120s"];
+    test_cluster.plane.kubectl(&words).await?;
     let begun = Instant::now();
-    test_cluster.apply_cluster(CLUSTER, &nowhere).await?;
+    label("pool-").await?;
     let message = expect::condition(test_cluster, CLUSTER, "Ready", "NoOwners").await?;
     println!(
         "  no node is left: {:.1} s later: {message}",

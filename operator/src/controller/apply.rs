@@ -19,7 +19,7 @@ use crate::interface::{ClusterId, ClusterKeys};
 use crate::labelling::fit::selects_label;
 use crate::runtime::TaskReport;
 
-use super::validate::{classify, invalid_overrides};
+use super::validate::{classify, fitting_a_node, invalid_overrides};
 use drift::{Judgement, Memory};
 use object::{ApplyError, Target};
 
@@ -117,8 +117,10 @@ async fn apply_agents(
         join_address: &context.join_addresses(),
     };
     let mut desired = children::before_agents(parent, &trust);
-    // Wrong overrides affect only the DaemonSet: the other children are applied anyway.
+    // These mistakes affect only the DaemonSet: the other children are applied anyway.
     let built = children::agents(parent)
+        .map_err(|error| invalid_overrides(id, "agent", &error))
+        .and_then(|agents| fitting_a_node(context, id, agents))
         .map(|agents| desired.extend(Some(agents).filter(|_| !awaits_labels)));
     // The first release named the Service like the cluster, but an application often has a Service
     // of that name. So a cluster with selected pods gets that Service only if it has it already. It
@@ -132,7 +134,7 @@ async fn apply_agents(
     let applied = apply_all(context, cluster, id, &desired, overrides, memory).await;
     match built {
         Ok(()) => applied,
-        Err(error) => applied.and(Applied::failed(invalid_overrides(id, "agent", &error))),
+        Err(error) => applied.and(Applied::failed(error)),
     }
 }
 

@@ -1,13 +1,18 @@
 //! Finds the mistakes of a spec that the schema cannot refuse. They show only when children are
 //! built from the spec, or when the API server refuses a child.
 
+use k8s_openapi::api::apps::v1::DaemonSet;
+use serde::Deserialize;
 use serde_json::Value;
 use slotmesh_api::conditions::reasons;
 
 use crate::call::CallError;
 use crate::children::{Child, PodOverridesError};
+use crate::context::Context;
 use crate::error::Error;
 use crate::interface::ClusterId;
+use crate::inventory::cluster_uid;
+use crate::labelling::fit::{Constraints, ends_all_agents};
 
 use super::apply::object::ApplyError;
 
@@ -15,6 +20,32 @@ use super::apply::object::ApplyError;
 pub(super) fn invalid_overrides(id: &ClusterId, part: &str, error: &PodOverridesError) -> Error {
     let mistake = format!("spec.{part}.{error}; the {part}s go on as they are");
     Error::in_spec(reasons::INVALID_POD_OVERRIDES, id, &mistake)
+}
+
+/// Refuses a DaemonSet that would end all running agents, because no node fits it.
+pub(super) fn fitting_a_node(
+    context: &Context,
+    id: &ClusterId,
+    agents: Child,
+) -> Result<Child, Error> {
+    let running = context.views.daemon_set(id);
+    let running = running.filter(|set| cluster_uid(&set.metadata) == Some(id.uid));
+    // The API server says what is wrong with a DaemonSet that cannot be read.
+    let (Some(running), Ok(next)) = (running, DaemonSet::deserialize(&agents.object)) else {
+        return Ok(agents);
+    };
+    if !ends_all_agents(&next, &running, &context.views.node_labels.borrow()) {
+        return Ok(agents);
+    }
+    let demands = match Constraints::of(&next).map(|agents| agents.selector()) {
+        Some(labels) if !labels.is_empty() => format!("spec.agent.nodeSelector ({labels})"),
+        _ => "spec.agent.nodeSelector".to_owned(),
+    };
+    let mistake = format!(
+        "no node fits {demands}, spec.agent.tolerations and the affinity in \
+         spec.agent.podOverrides, so the agents go on as they are until one does"
+    );
+    Err(Error::in_spec(reasons::INVALID_SPEC, id, &mistake))
 }
 
 /// Decides whether a person has to act because a child was not applied, and what they must change.
