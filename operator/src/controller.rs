@@ -8,6 +8,7 @@
 //! any of these steps.
 
 pub(crate) mod apply;
+mod back_off;
 mod notices;
 pub(crate) mod status;
 mod validate;
@@ -62,6 +63,7 @@ struct Memory {
     children: apply::drift::Memory,
     notices: notices::Memory,
     status: status::Memory,
+    retry: back_off::Retry,
     /// The cluster's series in `/metrics`.
     series: Series,
 }
@@ -135,6 +137,7 @@ async fn reconcile(
         children: Default::default(),
         notices: Default::default(),
         status: Default::default(),
+        retry: Default::default(),
         series: reconciler.context.shared.metrics.clusters.add(&id),
     });
     let result = {
@@ -212,6 +215,8 @@ async fn run_steps(
     let outdated = rollout.agents.as_ref().map_or(0, |agents| agents.outdated);
     memory.series.show(&next, outdated);
     let write_after = status::write(context, &cached, id, next, &mut memory.status).await;
+    let lacks_pods = memory.status.lacks_agent_pods() && !cluster.is_paused();
+    let create_after = memory.retry.follow(context, id, lacks_pods).await;
 
     let metrics = &context.shared.metrics;
     metrics
@@ -227,7 +232,12 @@ async fn run_steps(
         // A status that waits to be written does not wait for the pause after a failure too.
         (Some(error), None) => Err(error),
         _ => {
-            let waits = [applied.retry_after, recheck_after, write_after];
+            let waits = [
+                applied.retry_after,
+                recheck_after,
+                write_after,
+                create_after,
+            ];
             let earliest = waits.into_iter().flatten().min();
             Ok(Action::requeue(earliest.unwrap_or(RESYNC_INTERVAL)))
         }

@@ -31,6 +31,13 @@ pub(in crate::controller) struct Memory {
     pub(super) written: Option<super::write::Written>,
 }
 
+impl Memory {
+    /// Whether the DaemonSet had pods to create when the last status was made.
+    pub(in crate::controller) fn lacks_agent_pods(&self) -> bool {
+        self.pod_events.is_about_daemon_set()
+    }
+}
+
 impl Rollout {
     pub(in crate::controller) fn new(
         context: &Context,

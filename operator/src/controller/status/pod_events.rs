@@ -73,6 +73,12 @@ impl Poller {
         };
         self.0.insert(polling).found.borrow().clone()
     }
+
+    /// Whether the last subject was the DaemonSet, which it is while that has pods to create.
+    pub(super) fn is_about_daemon_set(&self) -> bool {
+        let subject = self.0.as_ref().map(|polling| &polling.subject);
+        matches!(subject, Some(Subject::DaemonSet { .. }))
+    }
 }
 
 async fn poll(

@@ -1,0 +1,63 @@
+//! Ends the back-off of the DaemonSet controller. After it has failed to create pods, it waits
+//! twice as long each time, up to 17 minutes. It does not notice when a quota has room again, or a
+//! PriorityClass is back. But it tries again at once when the DaemonSet changes.
+
+use std::time::{Duration, Instant};
+
+use k8s_openapi::api::apps::v1::DaemonSet;
+use kube::Api;
+use kube::api::{Patch, PatchParams};
+use serde_json::json;
+use slotmesh_api::names;
+
+use crate::call;
+use crate::context::Context;
+use crate::interface::ClusterId;
+
+/// Time between two retries.
+const INTERVAL: Duration = Duration::from_secs(15);
+/// On the DaemonSet and not in its template, so that no agent is replaced.
+const ANNOTATION: &str = "slotmesh.dev/retried-at";
+/// Apart from the manager of the children, which would remove the annotation with its next apply.
+const FIELD_MANAGER: &str = "slotmesh-retry";
+
+/// When the DaemonSet of one cluster is changed next.
+#[derive(Debug, Default)]
+pub(super) struct Retry(Option<Instant>);
+
+impl Retry {
+    /// Changes the DaemonSet if that is due. Returns the time after which to call this again.
+    pub(super) async fn follow(
+        &mut self,
+        context: &Context,
+        id: &ClusterId,
+        lacks_pods: bool,
+    ) -> Option<Duration> {
+        if !lacks_pods {
+            self.0 = None;
+            return None;
+        }
+        let now = Instant::now();
+        let due = self.0.get_or_insert(now + INTERVAL);
+        if now >= *due {
+            *due = now + INTERVAL;
+            annotate(context, id).await;
+        }
+        Some(due.saturating_duration_since(Instant::now()))
+    }
+}
+
+async fn annotate(context: &Context, id: &ClusterId) {
+    let sets: Api<DaemonSet> = Api::namespaced(context.client.clone(), &id.namespace);
+    let time = format!("{:.0}", jiff::Timestamp::now());
+    let patch = Patch::Merge(json!({"metadata": {"annotations": {ANNOTATION: time}}}));
+    let parameters = PatchParams {
+        field_manager: Some(FIELD_MANAGER.to_owned()),
+        ..PatchParams::default()
+    };
+    let name = names::agent(&id.name);
+    let call = sets.patch_metadata(&name, &parameters, &patch);
+    if let Err(error) = call::write(&context.tenure, call).await {
+        tracing::warn!(cluster = %id, %error, "the DaemonSet was not asked to create its pods again");
+    }
+}
