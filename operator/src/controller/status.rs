@@ -341,7 +341,7 @@ fn reconciling(cluster: &GossipCluster, known: &Known<'_>) -> ConditionState {
             ))
         ),
         _ if !known.starting_nodes.is_empty() => format!(
-            "the pods on {} get no slots until their agents have joined; {}",
+            "the pods on {} wait for their agents to join; {}",
             some(&Vec::from_iter(known.starting_nodes)),
             causes::explain_missing_agents(cluster, known.missing)
                 .unwrap_or_else(|| causes::see_pods(cluster))

@@ -52,8 +52,21 @@ pub(super) fn explain_stuck_rollout(cluster: &GossipCluster, missing: &Missing) 
     ))
 }
 
-/// How many agents are missing, without those that are on their way.
-pub(super) fn count(missing: &Missing, now: jiff::Timestamp) -> usize {
+/// The message, followed by why agents are missing unless it says so itself. Most problems of a
+/// cluster can follow from that.
+pub(super) fn with_missing_agents(
+    message: String,
+    cluster: &GossipCluster,
+    missing: &Missing,
+) -> String {
+    match explain_missing_agents(cluster, missing) {
+        Some(why) if !message.contains(&why) => format!("{message}; agents are missing: {why}"),
+        _ => message,
+    }
+}
+
+/// How many agents are missing, without those that are on their way or are reported as `failed`.
+pub(super) fn count(missing: &Missing, failed: &[String], now: jiff::Timestamp) -> usize {
     let is_late = |pod: &&AbsentPod| {
         let age = pod.created.map(|created| now.duration_since(created));
         let age = age.and_then(|age| Duration::try_from(age).ok());
@@ -61,7 +74,9 @@ pub(super) fn count(missing: &Missing, now: jiff::Timestamp) -> usize {
             || age.is_some_and(|age| age >= AGENT_START_TIMEOUT)
             || missing.unable_to_join.contains(&pod.name)
     };
-    let late = missing.absent.pods.iter().filter(is_late).count();
+    let has_failed = |name| failed.contains(name) || missing.failed_before.contains(name);
+    let late = missing.absent.pods.iter().filter(is_late);
+    let late = late.filter(|pod| !has_failed(&pod.name)).count();
     let uncreated = match missing.events {
         Some(_) => missing.absent.uncreated,
         // The operator has not read their events yet, and the DaemonSet may be creating them.

@@ -21,12 +21,14 @@ pub(super) fn degraded(
         let before = ConditionState::as_before(cluster, types::DEGRADED);
         return before.unwrap_or_else(|| agents_outdated(cluster, known).into());
     };
+    let of_missing = missing(cluster, known, cell, now);
+    let are_agents_missing = of_missing.is_some();
     let problems = [
         unrecorded(cell),
         leases::voters_lost(cluster, cell),
         of_cell(cluster, known, cell),
         failed_before(cluster, known, cell),
-        missing(cluster, known, cell, now),
+        of_missing,
         known
             .routers
             .as_ref()
@@ -62,6 +64,9 @@ pub(super) fn degraded(
     let Some((reason, mut message)) = problems.next() else {
         return None.into();
     };
+    if are_agents_missing || reason == reasons::MESH_UNREACHABLE {
+        message = causes::with_missing_agents(message, cluster, known.missing);
+    }
     let mut others: Vec<&str> = problems.map(|(reason, _)| reason).collect();
     others.retain(|other| *other != reason);
     if !others.is_empty() {
@@ -134,21 +139,29 @@ fn members_failed(
     (reasons::MEMBERS_FAILED, message)
 }
 
-/// Agents that never joined, as far as this operator knows.
+/// Agents that have no pod, or whose pod never joined as far as this operator knows.
 fn missing(
     cluster: &GossipCluster,
     known: &Known<'_>,
     cell: &CellStatus,
     now: Timestamp,
 ) -> Option<Problem> {
-    if cell.phase != CellPhase::Serving {
+    // Until the first map no agent is a member, and the condition Ready says why.
+    if matches!(
+        cell.phase,
+        CellPhase::Bootstrapping { .. } | CellPhase::WaitingForOldPods { .. }
+    ) {
         return None;
     }
     let missing = known.missing;
-    let failed = cell.planner.failed.len().max(missing.failed_before.len());
-    let count = causes::count(missing, now).saturating_sub(failed);
+    let count = causes::count(missing, &cell.planner.failed, now);
     if count == 0 {
-        return None;
+        let why = missing
+            .absent
+            .nowhere
+            .as_ref()
+            .and(causes::explain_missing_agents(cluster, missing));
+        return why.map(|why| (reasons::MEMBERS_MISSING, why));
     }
     let why = causes::explain_missing_agents(cluster, missing).unwrap_or_else(|| {
         let pod = Absent::first(&missing.absent.pods);

@@ -5,13 +5,14 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use k8s_openapi::api::apps::v1::DaemonSet;
+use slotmesh_api::pods::diagnose;
 use slotmesh_api::{GossipCluster, GossipClusterStatus, UpdateType};
 
 use crate::children::{DAEMON_SET, DEPLOYMENT};
 use crate::context::Context;
 use crate::controller::apply::{Applied, drift};
 use crate::error::{Error, Stalled};
-use crate::interface::{CellPhase, CellStatus, ClusterId};
+use crate::interface::{CellPhase, CellStatus, ClusterId, Degraded};
 use crate::runtime::TaskReport;
 
 use super::absent::{Absent, absent};
@@ -159,8 +160,16 @@ fn missing(
     let daemon_set = context.views.daemon_set(id).filter(|_| is_observed);
     let pods = context.views.agents(id);
     let pods = pods.iter().map(AsRef::as_ref);
-    let members = cell.map_or(&[][..], |cell| &cell.members);
-    let absent = absent(id, pods, members, daemon_set.as_deref());
+    let mut members = cell.map(|cell| cell.members.clone()).unwrap_or_default();
+    if cell.is_some_and(|cell| matches!(cell.degraded, Some(Degraded::MeshUnreachable { .. }))) {
+        // When all agents crash, none is left to report it. Then only their kubelets know.
+        let crashed = pods.clone().filter(|pod| diagnose(pod).cause.is_some());
+        let crashed: BTreeSet<_> = crashed
+            .filter_map(|pod| pod.metadata.name.as_ref())
+            .collect();
+        members.retain(|member| !crashed.contains(&member.name));
+    }
+    let absent = absent(id, pods, &members, daemon_set.as_deref());
     if cell.is_some_and(|cell| cell.phase != CellPhase::Starting) {
         let known = memory.failed_before.take();
         memory.failed_before = Some(still_failed(known, cluster.status.as_ref(), &absent));

@@ -30,7 +30,7 @@ pub(super) fn problems(
     if selection.matching == 0 {
         let message = format!(
             "owners.selector matches no pod of the namespace {namespace}, so nobody can own slots; \
-             compare the labels: kubectl -n {namespace} get pods --show-labels"
+             unless the workload is scaled to zero, compare the labels: kubectl -n {namespace} get pods --show-labels"
         );
         problems.push((reasons::NO_PODS_SELECTED, message));
     }
@@ -56,10 +56,7 @@ pub(super) fn problems(
         );
         problems.push((reasons::OWNERS_WITHOUT_PORT, message));
     }
-    // Beside pods, only spares may have members.
-    if cell.phase == CellPhase::Serving
-        || cell.phase == CellPhase::NoOwners && cluster.is_beside_pods()
-    {
+    if matches!(cell.phase, CellPhase::Serving | CellPhase::NoOwners) {
         problems.extend(without_agent(cluster, selection, cell, starting_nodes));
     }
     problems.extend(crowded(selection));
@@ -106,8 +103,15 @@ fn without_agent(
     let without: Vec<_> = without.collect();
     let first = without.first()?;
     let names: Vec<&str> = without.iter().map(|pod| pod.name.as_str()).collect();
+    let effect = if cluster.needs_own_agents() {
+        "cannot own slots there"
+    } else if selection.selected.ruled_out_nodes.contains(&first.node) {
+        "own slots only while no pod with an agent can"
+    } else {
+        "own slots by the probes of other agents, which notice a dead node later"
+    };
     let message = format!(
-        "{} run on nodes without a member, such as {}, and cannot own slots there; see why it has \
+        "{} run on nodes without a member, such as {}, and {effect}; see why it has \
          no agent: kubectl -n {} get pods -o wide --field-selector spec.nodeName={} \
          (agent.nodeSelector and agent.tolerations say where agents run)",
         some(&names),

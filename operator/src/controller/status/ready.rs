@@ -20,6 +20,10 @@ pub(super) fn ready(
     status: &GossipClusterStatus,
 ) -> ConditionState {
     let mut slots = slots_served(cluster, known, status);
+    // Without a cell the message is the previous one, which has the cause already.
+    if !slots.status && known.cell_at_work().is_some() {
+        slots.message = causes::with_missing_agents(slots.message, cluster, known.missing);
+    }
     let Some(routers) = known.routers.as_ref().filter(|_| slots.status) else {
         return slots;
     };
@@ -43,6 +47,17 @@ fn slots_served(
         return ConditionState::no(reason, message);
     }
     let why = || stuck(known).or_else(|| causes::explain_missing_agents(cluster, known.missing));
+    let is_absent = |name: &String| {
+        known
+            .missing
+            .absent
+            .pods
+            .iter()
+            .any(|pod| pod.name == *name)
+    };
+    let mut members = cell.members.iter();
+    let has_agents = known.missing.absent.nowhere.is_none()
+        && members.any(|member| !member.failed && !is_absent(&member.name));
     match &cell.phase {
         CellPhase::WaitingForOldPods { pods } => ConditionState::no(
             reasons::WAITING_FOR_OLD_PODS,
@@ -66,8 +81,6 @@ fn slots_served(
         ),
         CellPhase::NoOwners => {
             // Without agents, nothing about the pods is the cause.
-            let has_agents = known.missing.absent.nowhere.is_none()
-                && cell.members.iter().any(|member| !member.failed);
             if has_agents && let Some(why) = owners_missing(cluster, known, cell) {
                 return ConditionState::no(reasons::NO_OWNERS, format!("no pod owns slots; {why}"));
             }
@@ -82,6 +95,14 @@ fn slots_served(
             let unserved = unserved(cell.planner.served_slots(), &cell.planner.dead_owners);
             let unserved =
                 unserved.map(|what| format!("{what}; {}", why_not(cluster, known, cell)));
+            if unserved.is_none() && !has_agents && known.selection.is_some() {
+                let why = why().unwrap_or_else(|| causes::see_pods(cluster));
+                let message = format!(
+                    "no agent is a member, so nobody answers look-ups or notices a death; the slots \
+                     stay with their pods, and running routers go on by their last map; {why}"
+                );
+                return ConditionState::no(reasons::NO_OWNERS, message);
+            }
             served(cluster, unserved, members)
         }
     }

@@ -119,6 +119,60 @@ fn a_cluster_that_does_not_start_names_the_cause_and_the_next_command() {
 }
 
 #[test]
+fn a_quota_is_named_whatever_else_is_wrong() {
+    type Change = fn(&mut CellStatus);
+    let (selection, rollout) = (Default::default(), Rollout::default());
+    let refused = Missing {
+        absent: Absent {
+            uncreated: 1,
+            ..Absent::default()
+        },
+        events: Some(Events {
+            cause: Some("exceeded quota: q".into()),
+        }),
+        ..Missing::default()
+    };
+    let changes: [(Change, &str, &str); 4] = [
+        (|_| {}, "True/AllSlotsServed", "MembersMissing"),
+        (
+            |cell| cell.phase = CellPhase::NoOwners,
+            "False/NoOwners",
+            "MembersMissing",
+        ),
+        (
+            |cell| cell.members[0].failed = true,
+            "False/NoOwners",
+            "MembersMissing",
+        ),
+        (
+            |cell| {
+                cell.planner.failed = vec!["b".into()];
+                let names = cell.planner.failed.clone();
+                cell.degraded = Some(Degraded::MembersFailed { names });
+            },
+            "True/AllSlotsServed",
+            "MembersFailed",
+        ),
+    ];
+    for (change, ready, degraded) in changes {
+        let mut cell = cell();
+        change(&mut cell);
+        let known = Known {
+            missing: &refused,
+            selection: Some(&selection),
+            ..known(Some(&cell), None, &rollout)
+        };
+        let said = shown(types::READY, &known, 600);
+        assert!(said.starts_with(ready), "{said}");
+        let named = said.matches("exceeded quota").count();
+        assert_eq!(named, usize::from(ready.starts_with("False")), "{said}");
+        let said = shown(types::DEGRADED, &known, 600);
+        assert!(said.starts_with(&format!("True/{degraded}")), "{said}");
+        assert_eq!(said.matches("exceeded quota").count(), 1, "{said}");
+    }
+}
+
+#[test]
 fn one_node_without_an_agent_does_not_prevent_ready() {
     let (mut cell, rollout) = (cell(), Rollout::default());
     cell.desired = 2;
