@@ -9,7 +9,7 @@ global:
 crds:
   # Install the CustomResourceDefinitions, and upgrade them with the release.
   enabled: true
-  # Leave them, and with them every GossipCluster, in place when the release is uninstalled.
+  # Leave them, and with them every GossipCluster and the PriorityClasses of its agents, in place when the release is uninstalled.
   keep: true
 
 recordPolicy:
@@ -113,7 +113,7 @@ rbac:
   aggregate: true
   # Let the operator read Nodes: for the zones of agents whose pod carries none, and so that drained and cordoned nodes hand their slots over.
   readNodes: true
-  # Let the operator label Nodes, for GossipClusters with `spec.agent.placement: BesidePods`. Grants `patch` on Nodes, with an admission policy that limits it to labels below `agents.slotmesh.dev/`, and brings the PriorityClass of those agents. Needs `rbac.readNodes`.
+  # Let the operator label Nodes, for GossipClusters with `spec.agent.placement: BesidePods`. Grants `patch` on Nodes, with an admission policy that limits it to labels below `agents.slotmesh.dev/`, and brings the PriorityClasses of those agents. Needs `rbac.readNodes`.
   labelNodes: false
   # Let the operator take the pods of a dead node out of their Services: the agents, and those that `spec.serviceFailover` selects. Grants `patch` on `pods/status`, with an admission policy that limits it to setting Ready to False.
   serviceFailover: false

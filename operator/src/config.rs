@@ -77,9 +77,18 @@ pub struct Config {
     pub label_nodes: bool,
 
     /// PriorityClass of the agents of such a cluster, unless its spec names one. An agent comes
-    /// after the pods of its node, and may have to preempt one.
+    /// after the pods of its node, and may have to preempt one if they cannot do without it.
     #[arg(long, env = "SLOTMESH_OPERATOR_AGENT_PRIORITY_CLASS", value_parser = non_empty)]
     pub agent_priority_class: Option<String>,
+
+    /// The class to use instead where pods can own slots without their own agent: in mode Affinity,
+    /// unless they are Valkey servers. It should have `preemptionPolicy: Never`.
+    #[arg(
+        long,
+        env = "SLOTMESH_OPERATOR_AGENT_NONPREEMPTING_PRIORITY_CLASS",
+        value_parser = non_empty
+    )]
+    pub agent_nonpreempting_priority_class: Option<String>,
 
     /// A ConfigMap in the operator's namespace, whose key `spec` holds the spec of a GossipCluster
     /// as JSON. The operator creates that cluster as `service-failover`, and it goes with the

@@ -21,6 +21,7 @@ pub struct Context {
     pub(crate) scope: Scope,
     pub(crate) agent_image: String,
     pub(crate) agent_priority_class: Option<String>,
+    pub(crate) agent_nonpreempting_priority_class: Option<String>,
     pub(crate) api: Arc<ApiServer>,
     pub(crate) shared: cells::Shared,
     pub(crate) recorder: Recorder,

@@ -48,6 +48,7 @@ impl Leader {
             scope: config.watch_namespaces.clone(),
             agent_image: config.agent_image.clone(),
             agent_priority_class: config.agent_priority_class.clone(),
+            agent_nonpreempting_priority_class: config.agent_nonpreempting_priority_class.clone(),
             api: api.clone(),
             shared: cells::Shared {
                 local: config.pod_ip,

@@ -75,6 +75,8 @@ spec:
               value: "true"
             - name: SLOTMESH_OPERATOR_AGENT_PRIORITY_CLASS
               value: {{ include "slotmesh.fullname" . }}-agent
+            - name: SLOTMESH_OPERATOR_AGENT_NONPREEMPTING_PRIORITY_CLASS
+              value: {{ include "slotmesh.fullname" . }}-agent-nonpreempting
             {{- end }}
             {{- if (.Values.serviceFailover).enabled }}
             - name: SLOTMESH_OPERATOR_FAILOVER_CONFIG_MAP

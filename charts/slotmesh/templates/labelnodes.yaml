@@ -34,10 +34,20 @@ metadata: {{- include "slotmesh.metadata" $place | nindent 2 }}
 spec:
   policyName: {{ $place.name }}
   validationActions: [Deny]
+{{- /* Without its class a DaemonSet can create no pod, and the DaemonSets stay as long as the GossipClusters. */}}
+{{- $staysWithClusters := or .Values.crds.keep (not .Values.crds.enabled) }}
+{{- $class := dict "root" . "component" "agent" "annotations" (ternary (dict "helm.sh/resource-policy" "keep") (dict) $staysWithClusters) }}
 ---
 apiVersion: scheduling.k8s.io/v1
 kind: PriorityClass
-metadata: {{- include "slotmesh.metadata" (dict "root" . "name" (printf "%s-agent" (include "slotmesh.fullname" .)) "component" "agent") | nindent 2 }}
+metadata: {{- include "slotmesh.metadata" (set $class "name" (printf "%s-agent" (include "slotmesh.fullname" .))) | nindent 2 }}
 value: 1000
-description: SlotMesh agents that run beside pods. Such an agent comes after its pod, and preempts a pod if the node is full.
+description: SlotMesh agents that run beside pods which cannot do without them. Such an agent preempts a pod if the node is full.
+---
+apiVersion: scheduling.k8s.io/v1
+kind: PriorityClass
+metadata: {{- include "slotmesh.metadata" (set $class "name" (printf "%s-agent-nonpreempting" (include "slotmesh.fullname" .))) | nindent 2 }}
+value: 1000
+preemptionPolicy: Never
+description: SlotMesh agents that run beside pods. Such an agent waits if the node is full.
 {{- end }}

@@ -70,6 +70,7 @@ pub(super) async fn children(
     let owners = spec.owners.as_ref();
     let verify_source_address =
         owners.is_some_and(|owners| owners.verify_source_address == Some(true));
+    let nonpreempting = context.agent_nonpreempting_priority_class.as_deref();
     let parent = Parent {
         namespace: &id.namespace,
         name: &id.name,
@@ -77,7 +78,9 @@ pub(super) async fn children(
         owner: cluster.controller_owner_ref(&()).unwrap_or_default(),
         agent_image: cluster.agent_image().unwrap_or(&context.agent_image),
         agent: &agent,
-        agent_priority_class: context.agent_priority_class.as_deref(),
+        agent_priority_class: nonpreempting
+            .filter(|_| !cluster.needs_own_agents())
+            .or(context.agent_priority_class.as_deref()),
         valkey: owners.and_then(|owners| owners.valkey.as_ref()),
         lease_seconds: cluster.lease_seconds(),
         verify_source_address,

@@ -20,8 +20,7 @@ pub struct AgentSpec {
     /// Which nodes run an agent. With AllNodes, or unset, every node does. With BesidePods, the
     /// nodes of the pods that `spec.owners` selects do, and spare nodes that fill up to five
     /// agents. The operator labels those nodes, which needs the chart's value `rbac.labelNodes`. A
-    /// new pod then waits some seconds for its agent, so give the workload `minReadySeconds: 10`.
-    /// A change replaces the agents, node by node.
+    /// new pod then waits some seconds for its agent. A change replaces the agents, node by node.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub placement: Option<AgentPlacement>,
 
@@ -57,8 +56,9 @@ pub struct AgentSpec {
     #[x_kube(merge_strategy = ListMerge::Atomic)]
     pub tolerations: Vec<Toleration>,
 
-    /// PriorityClass of the agents' pods. Unset is none, or with placement BesidePods the class
-    /// that the chart brings, by which an agent preempts a pod of a full node.
+    /// PriorityClass of the agents' pods. Unset is none, or with placement BesidePods a class that
+    /// the chart brings. By that class an agent preempts a pod of a full node only in mode
+    /// Exclusive and beside Valkey servers.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(min = 1, max = 253))]
     pub priority_class_name: Option<String>,
