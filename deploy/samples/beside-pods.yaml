@@ -1,5 +1,5 @@
 # Runs agents only on the nodes of the application's pods, and on spares that fill up to five (docs/placement.md). It needs
-# the chart's value rbac.labelNodes=true. Put your own container in place of this web server, and keep minReadySeconds.
+# the chart's value rbac.labelNodes=true. Put your own container in place of this web server.
 apiVersion: slotmesh.dev/v1alpha1
 kind: GossipCluster
 metadata:
@@ -20,8 +20,6 @@ metadata:
   name: web
 spec:
   replicas: 3
-  # A new pod may be Ready before the agent of its node has joined. The roll-out must not end an old pod until then.
-  minReadySeconds: 10
   selector:
     matchLabels: {app: web}
   template:

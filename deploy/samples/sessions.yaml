@@ -23,7 +23,6 @@ metadata:
   name: visits
 spec:
   replicas: 2
-  minReadySeconds: 10 # for agent.placement: BesidePods, whose agents come after their pods
   selector:
     matchLabels: {app: visits}
   template:

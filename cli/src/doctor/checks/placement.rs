@@ -1,4 +1,4 @@
-//! The placement `BesidePods`: whether a roll-out waits for agents that come only after their pods,
+//! The placement `BesidePods`: whether a roll-out waits for agents that its pods cannot do without,
 //! and whether labels have stayed behind.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -32,7 +32,7 @@ pub(super) fn placement(facts: &Facts) -> Option<Check> {
         Ok(clusters) => findings.extend(clusters.iter().filter_map(hasty_roll_out)),
         Err(failure) => findings.push(failure.into()),
     }
-    let summary = "roll-outs wait for the agents of new nodes";
+    let summary = "no roll-out can leave keys without an owner";
     Some(Check::new("placement", findings, summary))
 }
 
@@ -67,7 +67,8 @@ fn leftover_labels(facts: &Facts) -> Vec<Finding> {
 }
 
 fn hasty_roll_out(found: &BesidePods) -> Option<Finding> {
-    let mut pods = found.owners.iter().filter(|pod| !waits_for_agent(pod));
+    let is_hasty = |pod: &&Pod| found.cluster.needs_own_agents() && !waits_for_agent(pod);
+    let mut pods = found.owners.iter().filter(is_hasty);
     let (pod, controller) = pods.find_map(|pod| {
         let mut controllers = pod.owner_references().iter();
         let controller = controllers.find(|owner| owner.controller == Some(true))?;
@@ -110,13 +111,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_roll_out_must_wait_by_time_or_by_probe() {
+    fn a_roll_out_of_pods_that_need_their_agents_must_wait_by_time_or_by_probe() {
         let asks_agent = json!({"exec": {"command": ["sh", "-c", "wget $URL/v1/self?owner=$UID"]}});
-        for (seconds, probe, is_hasty) in [
-            (0, Value::Null, true),
-            (5, json!({"tcpSocket": {"port": 80}}), true),
-            (10, Value::Null, false),
-            (0, asks_agent, false),
+        for (mode, seconds, probe, is_hasty) in [
+            ("Affinity", 0, Value::Null, false),
+            ("Exclusive", 0, Value::Null, true),
+            ("Exclusive", 5, json!({"tcpSocket": {"port": 80}}), true),
+            ("Exclusive", 10, Value::Null, false),
+            ("Exclusive", 0, asks_agent, false),
         ] {
             let controller = json!({"apiVersion": "apps/v1", "kind": "ReplicaSet", "name": "web-5d",
                 "uid": "set", "controller": true});
@@ -126,7 +128,10 @@ mod tests {
                 "spec": {"containers": [{"name": "web", "startupProbe": probe}]},
             });
             let found = BesidePods {
-                cluster: slotmesh_api::GossipCluster::new("web", Default::default()),
+                cluster: slotmesh_api::GossipCluster::new(
+                    "web",
+                    from_value(json!({"ownership": {"mode": mode}})).unwrap(),
+                ),
                 owners: vec![from_value(pod).unwrap()],
                 min_ready_seconds: [("set".to_owned(), seconds)].into(),
             };
