@@ -1,5 +1,5 @@
 //! `placement: BesidePods` is switched on under requests, first without the permission. Pods go to
-//! nodes without agents, one of them full. Then no label stays behind.
+//! nodes without agents, also under a full quota and to a full node. Then no label stays behind.
 
 use std::collections::BTreeSet;
 
@@ -10,6 +10,7 @@ use slotmesh_e2e::cluster::test_cluster::{NAMESPACE, TestCluster};
 use slotmesh_e2e::wait;
 use slotmesh_e2e::workloads::web::{Pods, Web};
 
+use crate::agents_missing::{five_agents, on, quota_is_named, with_quota};
 use crate::{DEADLINE, expect, fixture, kubectl_plugin};
 
 const NAME: &str = "beside";
@@ -36,8 +37,8 @@ pub async fn run(test_cluster: &mut TestCluster) -> Result<()> {
     ensure!(moves == 0.0, "slots have moved");
     only_labels_may_change(web, &all[0]).await?;
     let kubeconfig = test_cluster.plane.kubeconfig();
-    let screen = kubectl_plugin::plugin(test_cluster, kubeconfig, &["doctor"], 1).await?;
-    ensure!(screen.contains("minReadySeconds"), "{screen}");
+    let screen = kubectl_plugin::plugin(test_cluster, kubeconfig, &["doctor"], 0).await?;
+    ensure!(!screen.contains("minReadySeconds"), "{screen}");
 
     let bare = web.bare_nodes(all).await?;
     let (served, moves) = web.under_requests(web.deploy(pods(&bare[..1], 10))).await?;
@@ -45,10 +46,15 @@ pub async fn run(test_cluster: &mut TestCluster) -> Result<()> {
     served.ensure_all()?;
     let node = web.serving(1).await?.remove(0).node;
     ensure!(node == bare[0] && moves <= 1.1, "the pod is on {node}");
-    kubectl_plugin::plugin(test_cluster, kubeconfig, &["doctor"], 0).await?;
-    spares_avoid_full_nodes(web, all, &node).await?;
     let bare = web.bare_nodes(all).await?;
-    agent_preempts(web, &bare[0]).await?;
+    let roll_out = agent_is_refused(web, &bare[..1]);
+    let quota = five_agents("slotmesh-agent-nonpreempting");
+    with_quota(web, quota, roll_out).await?;
+    web.agents_on_labelled_nodes(6).await?;
+    web.bare_nodes(all).await?;
+    spares_avoid_full_nodes(web, all, &bare[0]).await?;
+    let bare = web.bare_nodes(all).await?;
+    agent_preempts_only_if_asked_to(web, &bare[0]).await?;
 
     let label = web.label().await?;
     place(web, Value::Null).await?;
@@ -66,7 +72,11 @@ pub async fn run(test_cluster: &mut TestCluster) -> Result<()> {
     nodes.remove().await;
     test_cluster
         .release(&["upgrade", "--reset-values"], CHART)
-        .await
+        .await?;
+    // Helm leaves them, as at an uninstall: a DaemonSet can create no pod without its class.
+    let classes = ["slotmesh-agent", "slotmesh-agent-nonpreempting"];
+    let delete = [&["delete", "priorityclass"], &classes[..]].concat();
+    web.kubectl(&delete).await.map(drop)
 }
 
 async fn place(web: Web<'_>, placement: Value) -> Result<()> {
@@ -110,6 +120,15 @@ async fn only_labels_may_change(web: Web<'_>, node: &str) -> Result<()> {
     Ok(())
 }
 
+/// The only pod rolls to a node whose agent a quota refuses, and does not wait for that agent.
+async fn agent_is_refused(web: Web<'_>, node: &[String]) -> Result<()> {
+    let (served, moves) = web.under_requests(web.deploy(on(node))).await?;
+    println!("  roll-out under a full quota: {served}; {moves} moves a slot");
+    served.ensure_all()?;
+    ensure!(moves <= 1.1, "slots have moved twice");
+    quota_is_named(web, "Degraded", "MembersMissing").await
+}
+
 /// All nodes without an agent are full but one, and a spare is cordoned.
 async fn spares_avoid_full_nodes(web: Web<'_>, all: &[String], owner: &str) -> Result<()> {
     let mut full = web.bare_nodes(all).await?;
@@ -143,11 +162,21 @@ fn whole_node(web: Web<'_>, node: &str) -> Value {
     pod
 }
 
-/// A selected pod takes all of a node, and the agent that follows it takes its place.
-async fn agent_preempts(web: Web<'_>, node: &str) -> Result<()> {
+/// A selected pod takes all of a node. The agent that follows it waits, until the spec names the
+/// class that preempts.
+async fn agent_preempts_only_if_asked_to(web: Web<'_>, node: &str) -> Result<()> {
     web.apply(&whole_node(web, node)).await?;
-    let message = expect::condition(web.test_cluster, NAME, "Degraded", "MembersMissing").await?;
+    let message = wait::until("the scheduler to spare the pod", DEADLINE, async || {
+        let message =
+            expect::condition(web.test_cluster, NAME, "Degraded", "MembersMissing").await?;
+        ensure!(message.contains("preemptionPolicy=Never"), "{message}");
+        Ok(Some(message))
+    })
+    .await?;
     println!("  {message}");
+    let class = json!({"spec": {"agent": {"priorityClassName": "slotmesh-agent"}}}).to_string();
+    web.kubectl(&["patch", "gossip", NAME, "--type=merge", "-p", &class])
+        .await?;
     wait::slowly_until("the agent to preempt the pod", DEADLINE, async || {
         let agents = web.test_cluster.agents(NAME).await?;
         let nodes = BTreeSet::from_iter(agents.iter().map(|agent| agent.node.as_str()));

@@ -11,6 +11,7 @@
 
 mod across_cells;
 mod agents_fail;
+mod agents_missing;
 mod all_pods_deleted;
 mod api;
 mod api_down;
@@ -187,7 +188,9 @@ const QUIET: &[Scenario] = &[
     ("changes_cells", "make test-changes: pods behind routers, in two cells", |s| Box::pin(changes::run(s, Workload::Routed))),
     ("changes_library", "make test-changes: pods that use the library", |s| Box::pin(changes::run(s, Workload::Library))),
     ("changes_beside_pods", "make test-changes: pods behind routers, with agents only beside them", |s| Box::pin(changes::run(s, Workload::Beside))),
-    ("beside_pods", "agents only beside the pods: switched on and off, a roll-out, a full node, the policy for labels", |s| Box::pin(beside_pods::run(s))),
+    ("beside_pods", "agents only beside the pods: switched on and off, roll-outs, a full quota, a full node, the policy for labels", |s| Box::pin(beside_pods::run(s))),
+    ("agents_missing", "a typo in the selector, and all agents end under a quota: no request fails, no slot moves", |s| Box::pin(agents_missing::all(s))),
+    ("spare_makes_room", "mode Exclusive beside the pods: a spare leaves a full quota to the agent of a new pod", |s| Box::pin(agents_missing::spare_makes_room(s))),
     ("sampled_rows", "three rows of make test-changes, on a kind of cluster that SEED chooses", |s| Box::pin(changes::sample(s))),
     ("leaders", "the lead is handed over during a join; certificates expire while no operator leads", |s| Box::pin(leaders::run(s))),
     ("valkey_late_agent", "agents beside the pods: a disk returns on a node whose agent comes after the hold time", |s| Box::pin(valkey::store::late::agent(s))),
@@ -251,6 +254,7 @@ const ONLY_BY_NAME: &[&str] = &[
     "router_grpc",
     "router_load",
     "sessions_cells",
+    "spare_makes_room",
     "split_killed",
     "store_restored",
     "valkey_cells",
