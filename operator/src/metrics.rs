@@ -180,8 +180,8 @@ impl Metrics {
             convergence_seconds,
             maps_not_applied: counter(
                 "slotmesh_operator_maps_not_applied_total",
-                "Maps that some members had not said to have applied after 15 s, though no other \
-                 map followed.",
+                "Maps that some members lacked after 15 s, by their own word, though no other map \
+                 followed.",
             )?,
             verdicts: counter(
                 "slotmesh_operator_verdicts_total",

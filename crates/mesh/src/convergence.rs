@@ -13,14 +13,18 @@
 //! buckets can simply be added. If a packet takes longer than half of that exchange, the difference
 //! is not measured; in a data centre's network it is under a millisecond.
 //!
+//! Counts get lost with a connection, or at a member that got the map by joining. So a missing
+//! count proves nothing, and the operator then asks each member which map it has.
+//!
 //! A member that lies can only falsify this measurement, because no decision depends on it. Each
 //! hop refuses counts that exceed the size of the cell.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 use slotmesh_map::identity::{Epoch, MemberId};
-use slotmesh_map::map::Map;
+use slotmesh_map::map::{Map, Member};
 
 use crate::time::Instant;
 
@@ -81,7 +85,7 @@ impl Counts {
 }
 
 /// How far one map has spread, as the operator sees it.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Convergence {
     /// Epoch of the map.
     pub epoch: Epoch,
@@ -92,27 +96,39 @@ pub struct Convergence {
     pub published: Instant,
     /// The members that have reported so far that they applied it.
     pub counts: Counts,
+    /// Members that had the map when the operator asked them. It asks only if counts are missing.
+    pub confirmed: usize,
+    /// Members that said then that they had an older map.
+    pub behind: Vec<MemberId>,
 }
 
 impl Convergence {
     /// Starts the measurement for a map that was just published.
     #[must_use]
     pub fn of(before: &Map, map: &Map, now: Instant) -> Self {
-        let listed: std::collections::BTreeSet<MemberId> =
-            before.active().map(slotmesh_map::map::Member::id).collect();
-        let stayed = map.active().filter(|member| listed.contains(&member.id()));
         Self {
             epoch: map.epoch,
-            members: stayed.count() + map.merged_in(before).len(),
+            members: Self::expected(before, map).len(),
             published: now,
             counts: Counts::default(),
+            confirmed: 0,
+            behind: Vec::new(),
         }
+    }
+
+    /// Those that [`Self::members`] counts.
+    pub(crate) fn expected(before: &Map, map: &Map) -> Vec<MemberId> {
+        let listed: BTreeSet<MemberId> = before.active().map(Member::id).collect();
+        let stayed = map.active().map(Member::id);
+        let stayed = stayed.filter(|id| listed.contains(id));
+        stayed.chain(map.merged_in(before)).collect()
     }
 
     /// Members that have reported applying the map, capped at [`Self::members`].
     #[must_use]
     pub fn applied(&self) -> usize {
-        self.counts.total().min(self.members)
+        let others = self.members.saturating_sub(self.behind.len());
+        self.counts.total().max(self.confirmed).min(others)
     }
 
     /// Whether all members have applied it.

@@ -225,8 +225,7 @@ pub const CROSS_ZONE_DELAY: Duration = Duration::from_millis(30);
 pub const CROSS_ZONE_JITTER: Duration = Duration::from_millis(100);
 /// Time for which counts of members that applied a map are collected before they are sent.
 pub const CONVERGENCE_PAUSE: Duration = Duration::from_millis(100);
-/// After this time the operator reports how far a map has spread, even if not all members have
-/// reported that they applied it.
+/// If not all members are counted after this time, the operator asks each which map it has.
 pub const CONVERGENCE_WAIT: Duration = Duration::from_secs(15);
 /// Number of older maps that are kept, so that differences to them can be made.
 pub const OLDER_MAPS_MAX: usize = 4;

@@ -312,7 +312,7 @@ pub enum Event {
         epoch: Epoch,
     },
     /// The final convergence of a published map: all members applied it, or it is the newest map
-    /// and [`crate::limits::CONVERGENCE_WAIT`] has passed.
+    /// and the operator has asked them after [`crate::limits::CONVERGENCE_WAIT`].
     Converged(Convergence),
     /// The operator announced the address at which it answers joins.
     JoinAddress {

@@ -12,6 +12,7 @@ mod join_address;
 mod loads;
 mod probing;
 mod publishing;
+mod roll_call;
 mod rotation;
 mod rounds;
 mod unproven;
@@ -24,6 +25,7 @@ use awaited::Awaited;
 use claims::Claim;
 use join_address::Announcement;
 use publishing::Publications;
+use roll_call::RollCall;
 use slotmesh_map::identity::{Epoch, Keypair, MemberId, PublicKey, Uid};
 use slotmesh_map::limits::MEMBERS_MAX;
 use slotmesh_map::map::{Map, Member};
@@ -409,6 +411,12 @@ impl OperatorMachine {
         let asked = self.awaited.next(|uid| self.dials.is_backing_off(now, uid));
         let asked = asked.into_iter().chain(self.loads.rounds.awaited());
         let asked = asked.chain(self.rotation.rounds.awaited());
+        let asked = asked.chain(
+            self.publications
+                .roll_call
+                .iter()
+                .flat_map(RollCall::awaited),
+        );
         let asked = asked.chain(self.voters().map(|voter| voter.uid));
         let asked = asked.chain(self.unproven.asked(now).map(|(id, _)| id.uid));
         for uid in self.unproven.members().chain(asked) {
@@ -591,7 +599,7 @@ impl Machine for OperatorMachine {
             | Input::LeasesStopped { .. } => {}
         }
         self.run_timers(now);
-        self.emit_convergence(now);
+        self.emit_convergence();
     }
 
     fn handshake_timeout(&self) -> Duration {

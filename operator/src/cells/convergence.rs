@@ -17,8 +17,9 @@ pub(super) fn summary(convergence: &Convergence) -> MapConvergence {
 }
 
 /// Adds the time in which each share of the members applied a map to its histogram, if that share
-/// was reached, and counts the map if some members did not apply it.
-pub(super) fn observe(metrics: &Metrics, spread: &MapConvergence) {
+/// was reached, and counts the map if some members are behind.
+pub(super) fn observe(metrics: &Metrics, convergence: &Convergence) {
+    let spread = summary(convergence);
     let shares = [spread.half, spread.ninety_nine_percent, spread.all];
     for (share, time) in Metrics::SHARES.iter().zip(shares) {
         if let Some(time) = time {
@@ -26,7 +27,7 @@ pub(super) fn observe(metrics: &Metrics, spread: &MapConvergence) {
             histogram.observe(time.as_secs_f64());
         }
     }
-    if spread.applied < spread.members {
+    if !convergence.behind.is_empty() {
         metrics.maps_not_applied.inc();
     }
 }

@@ -175,13 +175,15 @@ impl Reporter {
         }
     }
 
-    pub(super) fn converged(&mut self, cell: &str, found: &Convergence) {
+    /// `behind` has the names of [`Convergence::behind`].
+    pub(super) fn converged(&mut self, cell: &str, found: &Convergence, behind: &[String]) {
         let reported = convergence::summary(found);
-        convergence::observe(&self.metrics, &reported);
+        convergence::observe(&self.metrics, found);
         self.convergence.insert(cell.to_owned(), reported);
         let is_unreported = self.unreported.get(cell) == Some(&reported.epoch);
-        if !is_unreported || reported.applied < reported.members {
-            self.event(events::cells::map_converged(&reported));
+        let event = events::cells::map_converged(&reported, behind);
+        if let Some(event) = event.filter(|_| !is_unreported || !behind.is_empty()) {
+            self.event(event);
         }
     }
 

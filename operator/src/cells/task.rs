@@ -309,7 +309,10 @@ impl<K: Kubernetes> DriverTask<K> {
             Event::Leaving { member } => {
                 tracing::info!(%cluster, member = name(member), "member leaves");
             }
-            Event::Converged(convergence) => self.reporter.converged(cell, convergence),
+            Event::Converged(convergence) => {
+                let behind: Vec<String> = convergence.behind.iter().map(name).collect();
+                self.reporter.converged(cell, convergence, &behind);
+            }
             other => tracing::debug!(%cluster, event = ?other, "mesh"),
         }
     }

@@ -73,7 +73,9 @@ pub(crate) fn slots_in_use(status: &CellStatus) -> Event {
     )
 }
 
-pub(crate) fn map_converged(convergence: &MapConvergence) -> Event {
+/// `None` if nobody is known to be behind, and some members have not answered. If those are dead,
+/// another event says so.
+pub(crate) fn map_converged(convergence: &MapConvergence, behind: &[String]) -> Option<Event> {
     let MapConvergence {
         epoch,
         members,
@@ -90,17 +92,20 @@ pub(crate) fn map_converged(convergence: &MapConvergence) -> Event {
         within("99 %", convergence.ninety_nine_percent),
         within("all", convergence.all)
     );
-    let mut event = if applied < members {
-        let note = format!(
-            "{note}; the others did not say so within 15 s; next: kubectl get gossip -o wide, and \
-             the agents' metric slotmesh_agent_map_epoch"
-        );
-        warning(events::MAP_NOT_APPLIED, "Publish", note)
-    } else {
-        normal(events::MAP_APPLIED, "Publish", note)
+    let mut event = match behind.first() {
+        Some(first) => {
+            let note = format!(
+                "{} still had an older map after 15 s, and were sent the new one; {note}; \
+                 if that recurs, allow 7400/UDP between nodes; next: kubectl logs {first}",
+                some(behind)
+            );
+            warning(events::MAP_NOT_APPLIED, "Publish", note).naming(behind)
+        }
+        None if applied < members => return None,
+        None => normal(events::MAP_APPLIED, "Publish", note),
     };
     event.details.epoch = Some(*epoch);
     let milliseconds = convergence.all.map(|time| time.as_millis());
     event.details.applied_milliseconds = milliseconds.and_then(|all| all.try_into().ok());
-    event
+    Some(event)
 }

@@ -83,3 +83,24 @@ fn a_reported_loss_says_where_when_and_why_under_a_name_of_its_own() {
         assert!(ids.insert(id.unwrap()), "{note}");
     }
 }
+
+#[test]
+fn a_map_is_not_applied_only_where_a_member_is_behind() {
+    let of = |applied| crate::interface::MapConvergence {
+        epoch: 7,
+        members: 5,
+        applied,
+        half: None,
+        ninety_nine_percent: None,
+        all: None,
+    };
+    let applied = cells::map_converged(&of(5), &[]).unwrap();
+    assert_eq!(applied.reason, "MapApplied");
+    assert_eq!(cells::map_converged(&of(4), &[]), None);
+    let behind = ["agent-b".to_owned()];
+    let event = cells::map_converged(&of(4), &behind).unwrap();
+    assert_eq!((event.type_, &*event.reason), ("Warning", "MapNotApplied"));
+    assert!(event.note.starts_with("agent-b still had"), "{event:?}");
+    assert_eq!(event.details.pods, behind);
+    assert_eq!(event.details.epoch, Some(7));
+}

@@ -55,6 +55,7 @@ impl OperatorMachine {
             (true, Claim::Asked(_)) => {}
         }
         self.awaited.hear(uid, version);
+        self.answer_roll_call(uid);
         self.note_resigned(uid, version);
         if order == Ordering::Less {
             self.send_map(now, uid);

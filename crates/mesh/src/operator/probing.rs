@@ -72,13 +72,17 @@ impl OperatorMachine {
         self.polled_at = now;
         self.run_load_rounds(now);
         self.run_trust_rounds(now);
+        self.run_roll_call(now);
         self.dial(now);
     }
 
     /// A poll of all members asks a few in each turn. With slow heartbeats it takes turns between
     /// the ticks too, or its round would be over before most members were asked.
     pub(super) fn polls_at(&self) -> Option<Instant> {
-        let is_polling = self.loads.is_on() || self.rotation.is_on() || self.awaited.missing() > 0;
+        let is_polling = self.loads.is_on()
+            || self.rotation.is_on()
+            || self.awaited.missing() > 0
+            || self.publications.roll_call.is_some();
         let is_slow = self.interval() > limits::USUAL_INTERVAL;
         (is_polling && is_slow).then(|| self.polled_at + limits::USUAL_INTERVAL)
     }
@@ -123,6 +127,7 @@ impl OperatorMachine {
             }
             Err(error) => return self.refuse(error.category()),
         };
+        self.answer_roll_call(uid);
         // All probes of one tick have the same number, so that answers count like beats.
         let action = self.edges.change(uid, |edge| {
             edge.on_answer(now);

@@ -7,6 +7,7 @@ use std::time::Duration;
 use slotmesh_map::identity::{Epoch, Uid};
 
 use super::OperatorMachine;
+use super::roll_call::RollCall;
 use crate::convergence::{Convergence, Counts};
 use crate::limits;
 use crate::machine::Event;
@@ -14,7 +15,7 @@ use crate::time::Instant;
 use crate::wire::Frame;
 
 /// One published map.
-#[derive(Clone, Copy, Debug)]
+#[derive(Debug)]
 struct Publication {
     era: u32,
     /// Members that the map lists.
@@ -24,10 +25,15 @@ struct Publication {
     emitted: bool,
 }
 
-/// The maps published last, newest first. When there are too many, the oldest is forgotten, whether
-/// its result was reported or not.
 #[derive(Debug, Default)]
-pub(super) struct Publications(VecDeque<Publication>);
+pub(super) struct Publications {
+    /// The maps published last, newest first. When there are too many, the oldest is forgotten,
+    /// whether its result was reported or not.
+    maps: VecDeque<Publication>,
+    /// About the newest map. An older one may never be complete: a member that gets the newer map
+    /// first does not need it.
+    pub(super) roll_call: Option<RollCall>,
+}
 
 impl Publications {
     pub(super) fn begin(&mut self, era: u32, listed: usize, convergence: Convergence) {
@@ -38,42 +44,56 @@ impl Publications {
             convergence,
             emitted,
         };
-        self.0.push_front(publication);
-        self.0.truncate(limits::OLDER_MAPS_MAX);
+        self.maps.push_front(publication);
+        self.maps.truncate(limits::OLDER_MAPS_MAX);
+        self.roll_call = None;
     }
 
-    /// Whether this is the newest map, and its result is still open.
+    /// Whether this is the newest map, and its counts are still awaited.
     pub(super) fn is_counting(&self, version: (u32, Epoch)) -> bool {
-        self.0.front().is_some_and(|publication| {
+        let newest = self.maps.front().filter(|_| self.roll_call.is_none());
+        newest.is_some_and(|publication| {
             !publication.emitted && (publication.era, publication.convergence.epoch) == version
         })
     }
 
     fn newest(&self) -> Option<&Convergence> {
-        self.0.front().map(|publication| &publication.convergence)
+        self.maps
+            .front()
+            .map(|publication| &publication.convergence)
     }
 
     fn find(&mut self, (era, epoch): (u32, Epoch)) -> Option<&mut Publication> {
-        let mut publications = self.0.iter_mut();
+        let mut publications = self.maps.iter_mut();
         publications
             .find(|publication| (publication.era, publication.convergence.epoch) == (era, epoch))
     }
 
-    /// A map that all members applied, or the newest one when the waiting time is over. An older
-    /// map may never be complete: a member that gets the newer map first does not need it.
-    fn take_due(&mut self, now: Instant) -> Option<Convergence> {
-        let late = |convergence: &Convergence| {
-            now.saturating_since(convergence.published) >= limits::CONVERGENCE_WAIT
+    /// Whether the counts of the newest map are still incomplete when the waiting time is over.
+    fn is_overdue(&self, now: Instant) -> bool {
+        self.maps.front().is_some_and(|newest| {
+            !newest.emitted && now >= newest.convergence.published + limits::CONVERGENCE_WAIT
+        })
+    }
+
+    /// A map that all members applied, or the newest one when its roll call is over.
+    fn take_due(&mut self) -> Option<Convergence> {
+        let newest = self.maps.front_mut()?;
+        if newest.convergence.is_complete() {
+            self.roll_call = None;
+        }
+        let due = match self.roll_call.take_if(|roll_call| roll_call.is_over()) {
+            Some(roll_call) => {
+                roll_call.conclude(&mut newest.convergence);
+                newest
+            }
+            None => self
+                .maps
+                .iter_mut()
+                .find(|map| !map.emitted && map.convergence.is_complete())?,
         };
-        let mut publications = (0..)
-            .zip(&mut self.0)
-            .filter(|(_, publication)| !publication.emitted);
-        let due = publications.find(|(index, publication)| {
-            publication.convergence.is_complete() || (*index == 0 && late(&publication.convergence))
-        });
-        let (_, publication) = due?;
-        publication.emitted = true;
-        Some(publication.convergence)
+        due.emitted = true;
+        Some(due.convergence.clone())
     }
 }
 
@@ -84,9 +104,31 @@ impl OperatorMachine {
         self.publications.newest()
     }
 
-    pub(super) fn emit_convergence(&mut self, now: Instant) {
-        while let Some(convergence) = self.publications.take_due(now) {
+    pub(super) fn emit_convergence(&mut self) {
+        while let Some(convergence) = self.publications.take_due() {
             self.event(Event::Converged(convergence));
+        }
+    }
+
+    pub(super) fn run_roll_call(&mut self, now: Instant) {
+        let overdue = self.publications.is_overdue(now);
+        let Some(before) = self.older.front().filter(|_| overdue) else {
+            return;
+        };
+        let map = self.signed.map();
+        let begin = || RollCall::new(map.version(), &Convergence::expected(before.map(), map));
+        let roll_call = self.publications.roll_call.get_or_insert_with(begin);
+        for uid in roll_call.advance(now) {
+            self.probe(uid);
+        }
+    }
+
+    /// The member has just shown that it lives. It says Hello after each map, so the last holds.
+    pub(super) fn answer_roll_call(&mut self, uid: Uid) {
+        if let Some(roll_call) = &mut self.publications.roll_call
+            && let Some(version) = self.peers.get(&uid).and_then(|peer| peer.applied)
+        {
+            roll_call.hear(uid, version);
         }
     }
 

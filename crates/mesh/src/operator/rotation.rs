@@ -2,7 +2,6 @@
 //! the present step. Kubelets deliver those a minute or more apart, so no fixed time would do.
 
 use std::collections::BTreeSet;
-use std::time::Duration;
 
 use slotmesh_map::identity::{MemberId, PublicKey, Uid};
 use slotmesh_map::trust::TrustDigest;
@@ -12,10 +11,6 @@ use super::rounds::Rounds;
 use crate::statement::{Statement, VerifyContext};
 use crate::time::Instant;
 use crate::wire::Frame;
-
-/// A round takes this time for each member of the cell, and at least [`ROUND_MIN`].
-const ROUND_PER_MEMBER: Duration = Duration::from_millis(25);
-const ROUND_MIN: Duration = Duration::from_secs(1);
 
 #[derive(Debug, Default)]
 pub(super) struct Rotation {
@@ -57,8 +52,7 @@ impl OperatorMachine {
             return;
         }
         rotation.confirmed.retain(|id| self.graph.lists(map, *id));
-        let members = u32::try_from(map.members.len()).unwrap_or(u32::MAX);
-        let every = ROUND_MIN.max(ROUND_PER_MEMBER * members);
+        let every = Rounds::duration(map.members.len());
         let unconfirmed = || {
             let members = map.active();
             let members = members.filter(|member| !rotation.confirmed.contains(&member.id()));

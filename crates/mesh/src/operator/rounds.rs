@@ -12,6 +12,10 @@ use slotmesh_map::identity::Uid;
 use crate::limits;
 use crate::time::Instant;
 
+/// A round that should end soon takes this time for each member, and at least [`ROUND_MIN`].
+const ROUND_PER_MEMBER: Duration = Duration::from_millis(25);
+const ROUND_MIN: Duration = Duration::from_secs(1);
+
 #[derive(Debug, Default)]
 pub(super) struct Rounds {
     begun: Option<Instant>,
@@ -30,6 +34,11 @@ pub(super) struct Turn {
 }
 
 impl Rounds {
+    /// The time in which so many members can be asked.
+    pub(super) fn duration(members: usize) -> Duration {
+        ROUND_MIN.max(ROUND_PER_MEMBER * u32::try_from(members).unwrap_or(u32::MAX))
+    }
+
     /// Starts a round with `members` if the last one began `every` ago, and takes the next turn.
     pub(super) fn advance(
         &mut self,

@@ -1,5 +1,6 @@
 use std::time::Duration;
 
+use slotmesh_map::identity::MemberId;
 use slotmesh_mesh::convergence::Counts;
 use slotmesh_mesh::time::Instant;
 
@@ -15,11 +16,13 @@ fn actual(members: usize, ages_ms: &[u64]) -> Convergence {
         members,
         published: Instant::ZERO,
         counts,
+        confirmed: 0,
+        behind: Vec::new(),
     }
 }
 
 #[test]
-fn each_reached_share_has_a_time_and_incomplete_maps_are_counted() {
+fn each_reached_share_has_a_time_and_only_a_member_that_is_behind_counts() {
     let metrics = Metrics::new().unwrap();
     let ms = |ms| Some(Duration::from_millis(ms));
     let whole = summary(&actual(4, &[1, 1, 4, 30]));
@@ -27,15 +30,19 @@ fn each_reached_share_has_a_time_and_incomplete_maps_are_counted() {
         (whole.half, whole.ninety_nine_percent, whole.all),
         (ms(1), ms(50), ms(50))
     );
-    observe(&metrics, &whole);
+    observe(&metrics, &actual(4, &[1, 1, 4, 30]));
     assert_eq!(metrics.maps_not_applied.get(), 0);
-    let part = summary(&actual(4, &[1, 1, 4]));
+    let mut incomplete = actual(4, &[1, 1, 4]);
+    let part = summary(&incomplete);
     assert_eq!((part.applied, part.half, part.all), (3, ms(1), None));
-    observe(&metrics, &part);
+    observe(&metrics, &incomplete);
+    assert_eq!(metrics.maps_not_applied.get(), 0);
+    incomplete.behind.push(MemberId::OPERATOR);
+    observe(&metrics, &incomplete);
     assert_eq!(metrics.maps_not_applied.get(), 1);
     let count = |share: &str| {
         let histogram = metrics.convergence_seconds.with_label_values(&[share]);
         histogram.get_sample_count()
     };
-    assert_eq!(Metrics::SHARES.map(count), [2, 1, 1]);
+    assert_eq!(Metrics::SHARES.map(count), [3, 1, 1]);
 }

@@ -3,8 +3,8 @@
 //!
 //! The member collects counts for a moment, so that many become one message. It remembers the last
 //! few maps; when there are more, it sends the counts of the oldest one early. If the connection to
-//! the receiver is gone, the counts are lost. The member counts this loss, and the operator's
-//! figure stays incomplete until the next map.
+//! the receiver is gone, the counts are lost. The member counts this loss, and the operator
+//! asks the members instead.
 
 use std::collections::VecDeque;
 use std::time::Duration;

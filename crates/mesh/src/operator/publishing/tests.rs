@@ -5,6 +5,7 @@ use super::*;
 use crate::machine::{CloseReason, ConnectionId, Input, Machine, Output, PeerIdentity};
 use crate::operator::OperatorConfig;
 use crate::statement::Statement;
+use crate::wire::Datagram;
 
 /// A machine for a cell of 24 members, distributed over so many zones.
 fn machine(zones: usize) -> OperatorMachine {
@@ -176,6 +177,8 @@ fn of(epoch: Epoch, members: usize) -> Convergence {
         members,
         published: at(0),
         counts: Counts::default(),
+        confirmed: 0,
+        behind: Vec::new(),
     }
 }
 
@@ -193,45 +196,119 @@ fn the_result_of_a_map_is_reported_once_when_all_have_applied_it() {
     let mut publications = Publications::default();
     publications.begin(0, 9, of(7, 2));
     apply(&mut publications, 7);
-    assert_eq!(publications.take_due(at(5)), None);
+    assert_eq!(publications.take_due(), None);
     apply(&mut publications, 7);
-    assert_eq!(
-        publications.take_due(at(5)).map(|due| due.applied()),
-        Some(2)
-    );
-    assert_eq!(publications.take_due(at(20_000)), None);
+    assert_eq!(publications.take_due().map(|due| due.applied()), Some(2));
+    assert_eq!(publications.take_due(), None);
 }
 
 #[test]
-fn only_the_newest_map_is_reported_before_it_is_complete() {
+fn only_the_newest_map_becomes_overdue() {
     let mut publications = Publications::default();
     publications.begin(0, 9, of(7, 2));
     publications.begin(0, 9, of(8, 2));
-    assert_eq!(publications.take_due(at(14_999)), None);
-    assert_eq!(
-        publications.take_due(at(15_000)).map(|due| due.epoch),
-        Some(8)
-    );
-    assert_eq!(publications.take_due(at(15_000)), None);
+    assert!(!publications.is_overdue(at(14_999)));
+    assert!(publications.is_overdue(at(15_000)));
+    (0..2).for_each(|_| apply(&mut publications, 8));
+    assert_eq!(publications.take_due().map(|due| due.epoch), Some(8));
+    assert!(!publications.is_overdue(at(15_000)));
     (0..2).for_each(|_| apply(&mut publications, 7));
-    assert_eq!(
-        publications.take_due(at(16_000)).map(|due| due.epoch),
-        Some(7)
-    );
+    assert_eq!(publications.take_due().map(|due| due.epoch), Some(7));
+}
+
+/// Publishes a map in a cell from which no count comes, and returns what the operator concludes.
+/// `lag` says by how many epochs a member is behind, or that it is silent.
+fn without_counts(members: u16, beat_ms: u64, lag: impl Fn(u16) -> Option<u64>) -> Convergence {
+    let mut map = map(members);
+    map.protocol.heartbeat_interval_ms = beat_ms.try_into().unwrap();
+    let config = OperatorConfig {
+        keypair: keypair(5000),
+        first_sequence: 1,
+        await_members: false,
+    };
+    let first = SignedMap::sign(map.clone(), &keypair(5000)).unwrap();
+    let mut machine = OperatorMachine::new(config, first, at(0));
+    map.epoch += 1;
+    let signed = SignedMap::sign(map.clone(), &keypair(5000)).unwrap();
+    let sha256 = *signed.sha256().first_chunk().unwrap();
+    machine.publish(at(0), signed);
+    let (mut now, mut results) = (at(0), Vec::new());
+    while now < at(60_000) {
+        while let Some(output) = machine.poll_output() {
+            match output {
+                Output::Dial { uid: whom, key, .. } => {
+                    let number = (0..members).find(|number| uid(*number) == whom).unwrap();
+                    let Some(lag) = lag(number) else { continue };
+                    let connection = ConnectionId(number.into());
+                    let connected = Input::Connected {
+                        connection,
+                        peer: PeerIdentity::Agent { uid: whom, key },
+                        remote: "127.0.0.1:1".parse().unwrap(),
+                        dialed: true,
+                    };
+                    machine.handle(now, connected);
+                    let (era, epoch) = (map.era, map.epoch - lag);
+                    let bytes = Frame::Hello { era, epoch, sha256 }.encode();
+                    machine.handle(now, Input::Frame { connection, bytes });
+                }
+                Output::Datagram { connection, bytes } => {
+                    if let Ok(Datagram::Probe { nonce }) = Datagram::decode(&bytes) {
+                        let bytes = Datagram::Answer { nonce }.encode();
+                        machine.handle(now, Input::Datagram { connection, bytes });
+                    }
+                }
+                Output::Event(Event::Converged(convergence)) => results.push(convergence),
+                _ => {}
+            }
+        }
+        assert!(machine.reach() <= limits::CONTACTS_MAX + 2 * limits::POLL_DIALS_MAX);
+        now = machine
+            .next_deadline()
+            .unwrap()
+            .max(now + Duration::from_millis(1));
+        machine.handle(now, Input::Timer);
+    }
+    assert!(machine.reach() <= limits::CONTACTS, "connections stay");
+    assert_eq!(results.len(), 1, "{results:?}");
+    results.remove(0)
+}
+
+#[test]
+fn members_whose_counts_are_lost_are_asked() {
+    for (members, beat_ms) in [(3, 200), (24, 200), (24, 2000), (300, 200), (300, 2000)] {
+        let found = without_counts(members, beat_ms, |_| Some(0));
+        assert!(found.is_complete() && found.behind.is_empty(), "{found:?}");
+        assert_eq!(found.reached(50), None, "no time was measured");
+    }
+}
+
+#[test]
+fn only_a_member_that_says_so_is_behind() {
+    for members in [3, 24] {
+        let found = without_counts(members, 200, |number| match number {
+            1 => None,
+            2 => Some(1),
+            _ => Some(0),
+        });
+        let behind = Vec::from_iter(found.behind.iter().map(|id| id.uid));
+        assert_eq!(behind, [uid(2)]);
+        assert_eq!(found.applied(), usize::from(members) - 2);
+    }
 }
 
 #[test]
 fn a_map_that_no_member_has_to_apply_is_not_reported() {
     let mut publications = Publications::default();
     publications.begin(0, 9, of(7, 0));
-    assert_eq!(publications.take_due(at(20_000)), None);
+    assert!(!publications.is_overdue(at(20_000)));
+    assert_eq!(publications.take_due(), None);
 }
 
 #[test]
 fn few_maps_are_remembered() {
     let mut publications = Publications::default();
     (1..100).for_each(|epoch| publications.begin(0, 9, of(epoch, 1)));
-    assert_eq!(publications.0.len(), limits::OLDER_MAPS_MAX);
+    assert_eq!(publications.maps.len(), limits::OLDER_MAPS_MAX);
     assert!(publications.find((0, 1)).is_none() && publications.find((0, 99)).is_some());
 }
 

@@ -1,0 +1,79 @@
+//! Asks the members which map they have, when the counts of the newest map stay incomplete.
+//!
+//! Counts get lost, and name nobody. So only a member's own Hello shows that it is behind, and
+//! nothing is known about one that does not answer.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use slotmesh_map::identity::{Epoch, MemberId, Uid};
+
+use super::rounds::Rounds;
+use crate::convergence::Convergence;
+use crate::limits;
+use crate::time::Instant;
+
+/// One round over the members that have to apply a map.
+#[derive(Debug)]
+pub(super) struct RollCall {
+    version: (u32, Epoch),
+    duration: Duration,
+    rounds: Rounds,
+    unanswered: BTreeMap<Uid, MemberId>,
+    confirmed: usize,
+    behind: Vec<MemberId>,
+    has_ended: bool,
+}
+
+impl RollCall {
+    pub(super) fn new(version: (u32, Epoch), members: &[MemberId]) -> Self {
+        Self {
+            version,
+            // The last member that is asked has the whole time-out to answer.
+            duration: Rounds::duration(members.len()) + limits::LOAD_TIMEOUT,
+            rounds: Rounds::default(),
+            unanswered: members.iter().map(|id| (id.uid, *id)).collect(),
+            confirmed: 0,
+            behind: Vec::new(),
+            has_ended: false,
+        }
+    }
+
+    /// Returns the members whose turn has come.
+    pub(super) fn advance(&mut self, now: Instant) -> Vec<Uid> {
+        let members = || self.unanswered.keys().copied().collect();
+        let mut turn = self.rounds.advance(now, self.duration, members);
+        self.has_ended |= turn.round_has_ended;
+        // Those that have answered before their turn must not hold up the others.
+        let is_needless = |uid: &mut Uid| self.has_ended || !self.unanswered.contains_key(uid);
+        for uid in turn.asked.extract_if(.., is_needless) {
+            self.rounds.take_answer(uid);
+        }
+        turn.asked
+    }
+
+    /// Members to be connected to. Each says Hello on a new connection.
+    pub(super) fn awaited(&self) -> impl Iterator<Item = Uid> {
+        self.rounds.awaited()
+    }
+
+    /// A member has this map. Only its first answer counts, because the operator then sends it the
+    /// newest.
+    pub(super) fn hear(&mut self, uid: Uid, version: (u32, Epoch)) {
+        self.rounds.take_answer(uid);
+        match self.unanswered.remove(&uid) {
+            Some(id) if version < self.version => self.behind.push(id),
+            Some(_) => self.confirmed += 1,
+            None => {}
+        }
+    }
+
+    pub(super) fn is_over(&self) -> bool {
+        self.has_ended || self.unanswered.is_empty()
+    }
+
+    pub(super) fn conclude(self, convergence: &mut Convergence) {
+        convergence.confirmed = self.confirmed;
+        convergence.behind = self.behind;
+    }
+}
