@@ -3,12 +3,14 @@
 pub(crate) mod cells;
 mod keys;
 pub(crate) mod maps;
+pub(crate) mod routine;
 
 use k8s_openapi::api::core::v1::ObjectReference;
-use k8s_openapi::api::events::v1::Event as ApiEvent;
+use k8s_openapi::api::events::v1::{Event as ApiEvent, EventSeries};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{MicroTime, ObjectMeta};
-use kube::api::PostParams;
-use kube::{Api, Client};
+use kube::api::{Patch, PatchParams, PostParams};
+use kube::{Api, Client, ResourceExt};
+use serde_json::json;
 use slotmesh_api::EventDetails;
 use slotmesh_api::conditions::{events, reasons};
 use slotmesh_map::identity::Epoch;
@@ -33,6 +35,8 @@ pub struct Event {
     /// The end of the object's name, for an event that the next operator may write too. The API
     /// server then refuses the second.
     id: Option<String>,
+    /// How many events it stands for. Above 1, the object of that `id` is brought up to date.
+    count: i32,
     details: EventDetails,
 }
 
@@ -53,8 +57,8 @@ impl Event {
     }
 }
 
-/// Writes events. (kube's own recorder folds events of one reason into a series and keeps the first
-/// note, but each of ours names another epoch.)
+/// Writes events. (kube's own recorder folds all events of one reason into a series and keeps the
+/// first note, but each of ours names another epoch.)
 #[derive(Clone)]
 pub struct Recorder {
     client: Client,
@@ -105,16 +109,35 @@ impl Recorder {
             action: Some(event.action.to_owned()),
             note: Some(event.note.clone()),
             regarding: Some(about.clone()),
+            series: (event.count > 1).then_some(EventSeries {
+                count: event.count,
+                last_observed_time: MicroTime(now),
+            }),
             ..ApiEvent::default()
         };
         let events: Api<ApiEvent> = Api::namespaced(self.client.clone(), namespace);
-        let parameters = PostParams::default();
-        match call::write(&self.tenure, events.create(&parameters, &object)).await {
+        match self.write(&events, &object).await {
             Ok(_) | Err(CallError::NotLeader) => {}
             Err(error) if error.is_namespace_terminating() => {}
             Err(error) if event.id.is_some() && error.code() == Some(409) => {}
             Err(error) => tracing::warn!(%error, reason = event.reason, "an event was not written"),
         }
+    }
+
+    async fn write(&self, events: &Api<ApiEvent>, event: &ApiEvent) -> Result<ApiEvent, CallError> {
+        if let Some(series) = &event.series {
+            let mut annotations = event.annotations().clone();
+            annotations.insert("$patch".to_owned(), "replace".to_owned());
+            let patch = json!({"metadata": {"annotations": annotations}, "series": series});
+            let (name, patch) = (event.name_any(), Patch::Strategic(patch));
+            let parameters = PatchParams::default();
+            match call::write(&self.tenure, events.patch(&name, &parameters, &patch)).await {
+                // The first event of the series was not written, or was deleted.
+                Err(error) if error.code() == Some(404) => {}
+                result => return result,
+            }
+        }
+        call::write(&self.tenure, events.create(&PostParams::default(), event)).await
     }
 }
 
@@ -149,6 +172,7 @@ fn event(type_: &'static str, reason: &str, action: &'static str, note: String) 
         action,
         note: cut(note),
         id: None,
+        count: 1,
         details: EventDetails::default(),
     }
 }

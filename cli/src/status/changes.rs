@@ -63,10 +63,12 @@ pub fn changes(events: &[Event]) -> Vec<Change> {
     changes
 }
 
-/// When an event happened.
+/// When an event happened last.
 #[must_use]
 pub fn time_of(event: &Event) -> Option<Timestamp> {
-    let precise = event.event_time.as_ref().map(|time| time.0);
+    let series = event.series.as_ref();
+    let again = series.and_then(|series| series.last_observed_time.as_ref());
+    let precise = again.or(event.event_time.as_ref()).map(|time| time.0);
     let last = event.last_timestamp.as_ref().map(|time| time.0);
     let created = event.metadata.creation_timestamp.as_ref();
     precise.or(last).or(created.map(|time| time.0))

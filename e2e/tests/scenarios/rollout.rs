@@ -5,6 +5,9 @@
 use std::time::Instant;
 
 use anyhow::{Result, ensure};
+use k8s_openapi::api::core::v1::Event;
+use kube::api::ListParams;
+use kube::{Api, ResourceExt};
 use serde_json::json;
 use slotmesh_e2e::cluster::test_cluster::{NAMESPACE, TestCluster};
 use slotmesh_e2e::observe::lookups::LookUps;
@@ -74,7 +77,37 @@ pub async fn run(test_cluster: &mut TestCluster) -> Result<()> {
         handed_over == 16384,
         "the events report {handed_over} slots"
     );
+    routine_is_combined(test_cluster, fixture.name, after.epoch.to_string()).await?;
     expect::ensure_never_frozen(test_cluster, fixture.name).await?;
     fixture.agents = agents;
     fixture.delete(test_cluster).await
+}
+
+/// However many maps a roll-out takes, `kubectl describe` has at most four lines about their
+/// spread. One is about the newest map, also if counts got lost among the new agents.
+async fn routine_is_combined(test_cluster: &TestCluster, name: &str, epoch: String) -> Result<()> {
+    let api: Api<Event> = Api::namespaced(test_cluster.plane.client(), NAMESPACE);
+    let about = ListParams::default().fields(&format!("involvedObject.name={name}"));
+    wait::until("one event for the later maps", DEADLINE, async || {
+        let events = api.list(&about).await?.items;
+        let of = |reason| {
+            let events = events.iter();
+            Vec::from_iter(events.filter(|event| event.reason.as_deref() == Some(reason)))
+        };
+        ensure!(of("MapNotApplied").is_empty(), "{:?}", of("MapNotApplied"));
+        let applied = of("MapApplied");
+        ensure!(applied.len() <= 4, "{} events MapApplied", applied.len());
+        let is_newest = applied
+            .iter()
+            .any(|event| event.annotations().get("slotmesh.dev/epoch") >= Some(&epoch));
+        ensure!(is_newest, "none is about epoch {epoch}: {applied:?}");
+        let series = applied.iter().find_map(|event| event.series.as_ref());
+        let combined = series.and_then(|series| series.count).unwrap_or(0);
+        println!(
+            "  {} events MapApplied; one stands for {combined}",
+            applied.len()
+        );
+        Ok(Some(()))
+    })
+    .await
 }

@@ -3,7 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use slotmesh_map::identity::{Epoch, Uid};
+use slotmesh_map::identity::Uid;
 use slotmesh_map::map::{Map, Member};
 use slotmesh_mesh::convergence::Convergence;
 use slotmesh_mesh::load::LoadReport;
@@ -18,6 +18,7 @@ use slotmesh_transport::clock;
 use tokio::sync::{mpsc, watch};
 
 use crate::events::maps::Trickle;
+use crate::events::routine::Routine;
 use crate::events::{self, Event};
 use crate::interface::{
     CellPhase, CellStatus, ClusterId, Degraded, MapConvergence, MemberStatus, RecordFailure,
@@ -64,8 +65,7 @@ pub(super) struct Reporter {
     pub(super) unreachable_routers: BTreeMap<String, String>,
     clock: WallClock,
     trickle: Trickle,
-    /// For each cell, the epoch of its last map that got no events.
-    unreported: BTreeMap<String, Epoch>,
+    routine: Routine,
 }
 
 impl Reporter {
@@ -97,7 +97,7 @@ impl Reporter {
             unreachable_routers: BTreeMap::new(),
             clock: WallClock::default(),
             trickle: Trickle::default(),
-            unreported: BTreeMap::new(),
+            routine: Routine::default(),
         }
     }
 
@@ -180,14 +180,13 @@ impl Reporter {
         let reported = convergence::summary(found);
         convergence::observe(&self.metrics, found);
         self.convergence.insert(cell.to_owned(), reported);
-        let is_unreported = self.unreported.get(cell) == Some(&reported.epoch);
-        let event = events::cells::map_converged(&reported, behind);
-        if let Some(event) = event.filter(|_| !is_unreported || !behind.is_empty()) {
+        if let Some(event) = events::cells::map_converged(&reported, behind) {
             self.event(event);
         }
     }
 
-    fn event(&self, event: Event) {
+    fn event(&mut self, event: Event) {
+        let event = self.routine.combine(jiff::Timestamp::now(), event);
         if self.events.try_send(event).is_err() {
             tracing::warn!("an event was lost: the API server takes them too slowly");
         }
@@ -269,7 +268,6 @@ impl Reporter {
         self.slot_totals.changed_node += u64::from(changes.changed_node);
         let slots_wait = !self.status.borrow().planner.waiting_slots.is_empty();
         if slots_wait && self.trickle.is_left_out(clock::now(), changes) {
-            self.unreported.insert(map.cell.clone(), map.epoch);
             return;
         }
         for event in events::maps::of(changes, map.epoch) {
@@ -289,7 +287,6 @@ impl Reporter {
         );
         self.convergence.remove(cell);
         self.server_problems.remove(cell);
-        self.unreported.remove(cell);
         if let [(into, members)] = parts {
             self.metrics.cell_merges.inc();
             self.event(events::cells::merged(last, into, *members));
@@ -365,7 +362,7 @@ impl Reporter {
 
     /// An event tells when slots begin to wait for their users, and when a further pod that
     /// terminates or is drained has some.
-    fn report_waiting_slots(&self, status: &CellStatus) {
+    fn report_waiting_slots(&mut self, status: &CellStatus) {
         let before = self.status.borrow().planner.waiting_slots.clone();
         let is_new = |wait: &WaitingSlots| match wait.cause {
             WaitCause::Rebalance => before.is_empty(),

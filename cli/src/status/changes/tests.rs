@@ -1,3 +1,6 @@
+use k8s_openapi::api::core::v1::EventSeries;
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::MicroTime;
+
 use super::*;
 use crate::fixture;
 
@@ -38,5 +41,17 @@ fn reworded_notes_give_the_same_changes() {
     for event in &mut events {
         event.message = Some("other words, epoch 3, all within 1 ms".to_owned());
     }
+    assert_eq!(changes(&events), before);
+}
+
+#[test]
+fn a_combined_event_belongs_to_the_map_that_it_was_last_about() {
+    let mut events = fixture::stored().events;
+    let before = changes(&events);
+    let applied = events.last_mut().unwrap();
+    applied.series = Some(EventSeries {
+        count: Some(9),
+        last_observed_time: applied.event_time.replace(MicroTime(Timestamp::UNIX_EPOCH)),
+    });
     assert_eq!(changes(&events), before);
 }

@@ -1,0 +1,89 @@
+//! Keeps routine events from burying the others in `kubectl describe`. As in client-go, the first
+//! few of a reason stand alone, and further ones only count up a combined event.
+
+use std::collections::BTreeMap;
+
+use jiff::{SignedDuration, Timestamp};
+use slotmesh_api::conditions::events::{MAP_APPLIED, MEMBERS_JOINED, MEMBERS_LEFT};
+
+use super::Event;
+
+/// None of these says that a slot has moved, or that something has failed.
+const REASONS: [&str; 3] = [MAP_APPLIED, MEMBERS_JOINED, MEMBERS_LEFT];
+/// Events of one reason that stand alone.
+const ALONE_MAX: i32 = 3;
+/// After this time without an event of a reason, the next ones stand alone again.
+const QUIET: SignedDuration = SignedDuration::from_mins(10);
+/// The API server lets nobody change a note, so only the annotations follow the newest event.
+const NOTE: &str = "(combined from similar events) kubectl slotmesh status shows the last changes";
+
+/// The routine events of one cluster, by reason.
+#[derive(Debug, Default)]
+pub(crate) struct Routine(BTreeMap<String, Burst>);
+
+#[derive(Debug)]
+struct Burst {
+    first: Timestamp,
+    last: Timestamp,
+    events: i32,
+}
+
+impl Routine {
+    /// The event itself, or the combined event that stands for it.
+    pub(crate) fn combine(&mut self, now: Timestamp, event: Event) -> Event {
+        if !REASONS.contains(&event.reason.as_str()) {
+            return event;
+        }
+        self.0
+            .retain(|_, burst| now.duration_since(burst.last) < QUIET);
+        let burst = self.0.entry(event.reason.clone()).or_insert(Burst {
+            first: now,
+            last: now,
+            events: 0,
+        });
+        burst.last = now;
+        burst.events = burst.events.saturating_add(1);
+        if burst.events <= ALONE_MAX {
+            return event;
+        }
+        let (first, reason) = (burst.first.as_nanosecond(), event.reason.to_lowercase());
+        Event {
+            note: NOTE.to_owned(),
+            id: Some(format!("{first:x}-{reason}")),
+            count: burst.events - ALONE_MAX,
+            ..event
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeSet;
+
+    use slotmesh_api::conditions::events::REPLICA_PROMOTED;
+
+    use super::*;
+    use crate::events::normal;
+
+    #[test]
+    fn routine_events_are_combined_until_it_is_quiet_and_others_never() {
+        let mut routine = Routine::default();
+        let at = |minute| Timestamp::UNIX_EPOCH + SignedDuration::from_mins(minute);
+        let of = |reason, epoch| normal(reason, "Test", "so it is".to_owned()).in_map(epoch, "");
+        let mut ids = BTreeSet::new();
+        for (minute, epoch) in (0..60).zip(1..) {
+            let promoted = of(REPLICA_PROMOTED, epoch);
+            assert_eq!(routine.combine(at(minute), promoted.clone()), promoted);
+            for event in REASONS.map(|reason| of(reason, epoch)) {
+                let written = routine.combine(at(minute), event.clone());
+                assert_eq!(written == event, minute < 3, "{written:?}");
+                assert_eq!(written.details, event.details);
+                assert_eq!(i64::from(written.count), (minute - 2).max(1));
+                ids.extend(written.id);
+            }
+        }
+        assert_eq!(ids.len(), REASONS.len());
+        let joined = of(MEMBERS_JOINED, 99);
+        assert_eq!(routine.combine(at(69), joined.clone()), joined);
+    }
+}
