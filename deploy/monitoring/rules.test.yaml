@@ -476,3 +476,62 @@ tests:
               summary: The network loses packets.
               description: About 2% of the packets that node w1 should receive get lost. That slows all pods there.
               runbook_url: docs/runbooks.md#slotmeshpacketloss
+
+  - name: workloads are scaled to zero for half an hour, and need 5 minutes to start; one has disks, one loses its voters
+    interval: 30s
+    input_series:
+      - {series: 'slotmesh_operator_leader{namespace="slotmesh-system", pod="a"}', values: '1+0x120'}
+      - {series: 'slotmesh_cluster_ready{namespace="web", gossipcluster="rooms"}', values: &asleep '1+0x9 0+0x69 1+0x40'}
+      - {series: 'slotmesh_cluster_no_pods_selected{namespace="web", gossipcluster="rooms"}', values: &no_pods '0+0x9 1+0x59 0+0x50'}
+      - {series: 'slotmesh_router_requests_total{namespace="web", gossipcluster="rooms"}', values: '0+100x120'}
+      - {series: 'slotmesh_router_errors_total{namespace="web", gossipcluster="rooms", reason="NoOwner"}', values: '0+0x9 0+100x69 6900+0x40'}
+      - {series: 'slotmesh_cluster_ready{namespace="web", gossipcluster="store"}', values: *asleep}
+      - {series: 'slotmesh_cluster_no_pods_selected{namespace="web", gossipcluster="store"}', values: *no_pods}
+      - {series: 'slotmesh_cluster_held_slots{namespace="web", gossipcluster="store"}', values: '0+0x9 16384+0x69 0+0x40'}
+      - {series: 'slotmesh_cluster_ready{namespace="web", gossipcluster="jobs"}', values: *asleep}
+      - {series: 'slotmesh_cluster_no_pods_selected{namespace="web", gossipcluster="jobs"}', values: *no_pods}
+      - {series: 'slotmesh_cluster_voters_lost{namespace="web", gossipcluster="jobs"}', values: '0+0x19 1+0x59 0+0x40'}
+    promql_expr_test:
+      - eval_time: 60m
+        expr: count by (alertname, severity) (max_over_time(ALERTS{alertstate="firing"}[60m]))
+        exp_samples: [{labels: '{alertname="SlotMeshNoPodsSelected", severity="warning"}', value: 3}]
+
+  - name: a new cluster selects no pod
+    interval: 30s
+    input_series:
+      - {series: 'slotmesh_operator_leader{namespace="slotmesh-system", pod="a"}', values: '1+0x120'}
+      - {series: 'slotmesh_cluster_ready{namespace="web", gossipcluster="rooms"}', values: '0+0x120'}
+      - {series: 'slotmesh_cluster_no_pods_selected{namespace="web", gossipcluster="rooms"}', values: '1+0x120'}
+    alert_rule_test:
+      - {eval_time: 14m, alertname: SlotMeshNoPodsSelected}
+      - eval_time: 15m
+        alertname: SlotMeshNoPodsSelected
+        exp_alerts:
+          - exp_labels: {severity: warning, namespace: web, gossipcluster: rooms}
+            exp_annotations:
+              summary: A cluster selects no pod.
+              description: >-
+                web/rooms has had no pod for 15 minutes, so no key has an owner. Its workload is scaled to zero or
+                cannot create pods, or owners.selector does not match them.
+              runbook_url: docs/runbooks.md#slotmeshnopodsselected
+    promql_expr_test:
+      - {<<: *fired, exp_samples: [{labels: '{alertname="SlotMeshNoPodsSelected"}', value: 1}]}
+
+  - name: the pods do not start after half an hour at zero
+    interval: 30s
+    input_series:
+      - {series: 'slotmesh_operator_leader{namespace="slotmesh-system", pod="a"}', values: '1+0x120'}
+      - {series: 'slotmesh_cluster_ready{namespace="web", gossipcluster="rooms"}', values: '1+0x9 0+0x110'}
+      - {series: 'slotmesh_cluster_no_pods_selected{namespace="web", gossipcluster="rooms"}', values: *no_pods}
+    alert_rule_test:
+      - {eval_time: 45m, alertname: SlotMeshSlotsUnserved}
+      - {eval_time: 48m, alertname: SlotMeshSlotsUnserved, exp_alerts: *unserved}
+
+  - name: a roll-out ends all pods, and half a minute later makes some that do not start
+    interval: 30s
+    input_series:
+      - {series: 'slotmesh_operator_leader{namespace="slotmesh-system", pod="a"}', values: '1+0x120'}
+      - {series: 'slotmesh_cluster_ready{namespace="web", gossipcluster="rooms"}', values: '1+0x39 0+0x80'}
+      - {series: 'slotmesh_cluster_no_pods_selected{namespace="web", gossipcluster="rooms"}', values: '0+0x39 1 0+0x79'}
+    alert_rule_test:
+      - {eval_time: 23m, alertname: SlotMeshSlotsUnserved, exp_alerts: *unserved}

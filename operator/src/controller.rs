@@ -213,7 +213,9 @@ async fn run_steps(
     )
     .await;
     let outdated = rollout.agents.as_ref().map_or(0, |agents| agents.outdated);
-    memory.series.show(&next, outdated);
+    memory
+        .series
+        .show(&next, outdated, report.selection.as_ref());
     let write_after = status::write(context, &cached, id, next, &mut memory.status).await;
     let lacks_pods = memory.status.lacks_agent_pods() && !cluster.is_paused();
     let create_after = memory.retry.follow(context, id, lacks_pods).await;

@@ -1,10 +1,10 @@
 # Alerts for Prometheus. `critical` wakes people: keys have no owner, or soon may have none, and nothing mends that by
 # itself. `warning` can wait for the morning. docs/runbooks.md has an entry for each alert.
 #
-# One cause raises one alert: whatever keeps a cluster from being ready is told by SlotMeshVotersLost, SlotMeshNoRouter,
-# SlotMeshSlotsHeld, SlotMeshSlotsUnserved or SlotMeshClusterNotReady alone, a map conflict goes before Frozen, Frozen
-# before failed members, and these before a stuck roll-out. Missing replicas are shown with failed members: it is the
-# only alert that says that data is at risk.
+# One cause raises one alert: whatever keeps a cluster from being ready is told by SlotMeshNoPodsSelected,
+# SlotMeshVotersLost, SlotMeshNoRouter, SlotMeshSlotsHeld, SlotMeshSlotsUnserved or SlotMeshClusterNotReady alone, a map
+# conflict goes before Frozen, Frozen before failed members, and these before a stuck roll-out. Missing replicas are
+# shown with failed members: it is the only alert that says that data is at risk.
 #
 # Each `by` and `on` begins with `cluster`, the Kubernetes cluster in a store that holds several (Thanos, Mimir): a
 # healthy namesake elsewhere must hide nothing. The chart puts metrics.clusterLabel in its place.
@@ -29,11 +29,33 @@ groups:
         expr: max by (cluster, namespace, gossipcluster) (last_over_time(slotmesh_cluster_held_slots[3m]))
       - record: gossipcluster:slotmesh_cluster_slots_without_replica:max
         expr: max by (cluster, namespace, gossipcluster) (last_over_time(slotmesh_cluster_slots_without_replica[3m]))
+      - record: gossipcluster:slotmesh_cluster_no_pods_selected:max
+        expr: max by (cluster, namespace, gossipcluster) (last_over_time(slotmesh_cluster_no_pods_selected[3m]))
+      # A workload that was scaled to zero for longer than 5 minutes then has up to 10 to start: its nodes may be gone.
+      - record: gossipcluster:slotmesh_cluster_no_pods_selected:recent
+        expr: |
+          gossipcluster:slotmesh_cluster_no_pods_selected:max == 1
+          or avg_over_time(gossipcluster:slotmesh_cluster_no_pods_selected:max[15m]) > 1 / 3
+
+      - alert: SlotMeshNoPodsSelected
+        expr: |
+          gossipcluster:slotmesh_cluster_no_pods_selected:max == 1
+          and gossipcluster:slotmesh_cluster_ready:max == 0
+        for: 15m
+        labels:
+          severity: warning
+        annotations:
+          summary: A cluster selects no pod.
+          description: >-
+            {{ $labels.namespace }}/{{ $labels.gossipcluster }} has had no pod for 15 minutes, so no key has an owner.
+            Its workload is scaled to zero or cannot create pods, or owners.selector does not match them.
+          runbook_url: docs/runbooks.md#slotmeshnopodsselected
 
       - alert: SlotMeshVotersLost
         expr: |
           gossipcluster:slotmesh_cluster_voters_lost:max == 1
           and gossipcluster:slotmesh_cluster_ready:max == 0
+          unless gossipcluster:slotmesh_cluster_no_pods_selected:recent
         for: 1m
         labels:
           severity: critical
@@ -49,6 +71,7 @@ groups:
           gossipcluster:slotmesh_cluster_held_slots:max > 0
           and gossipcluster:slotmesh_cluster_ready:max == 0
           unless gossipcluster:slotmesh_cluster_voters_lost:max == 1
+          unless gossipcluster:slotmesh_cluster_no_pods_selected:recent
         for: 2m
         labels:
           severity: critical
@@ -67,6 +90,7 @@ groups:
           unless gossipcluster:slotmesh_cluster_voters_lost:max == 1
           unless gossipcluster:slotmesh_cluster_no_router:max == 1
           unless gossipcluster:slotmesh_cluster_held_slots:max > 0
+          unless gossipcluster:slotmesh_cluster_no_pods_selected:recent
         for: 2m
         labels:
           severity: critical
@@ -83,6 +107,7 @@ groups:
           unless max_over_time(gossipcluster:slotmesh_cluster_ready:max[1d]) == 1
           unless gossipcluster:slotmesh_cluster_voters_lost:max == 1
           unless gossipcluster:slotmesh_cluster_held_slots:max > 0
+          unless gossipcluster:slotmesh_cluster_no_pods_selected:max == 1
         for: 15m
         labels:
           severity: warning

@@ -59,7 +59,7 @@ pub async fn run(test_cluster: &mut TestCluster) -> Result<()> {
     test_cluster.apply_cluster(NOWHERE, &spec).await?;
     scale(test_cluster, 0).await?;
     let mut expected = vec![
-        "SlotMeshSlotsUnserved",
+        "SlotMeshNoPodsSelected",
         "SlotMeshClusterNotReady",
         no_records,
     ];

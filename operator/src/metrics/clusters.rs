@@ -6,6 +6,7 @@ use slotmesh_api::conditions::{reasons, types};
 use slotmesh_api::{GossipClusterStatus, KeyRotationStep, PacketLoss, ReplicationStatus};
 
 use crate::interface::ClusterId;
+use crate::inventory::owners::Selection;
 
 /// Not `cluster`: many installations of Prometheus use that label for the Kubernetes cluster.
 const LABELS: [&str; 2] = ["namespace", "gossipcluster"];
@@ -30,6 +31,7 @@ type Gauge = (&'static str, &'static str, fn(&Shown<'_>) -> i64);
 struct Shown<'a> {
     status: &'a GossipClusterStatus,
     outdated_agents: i32,
+    selection: Option<&'a Selection>,
 }
 
 impl Shown<'_> {
@@ -52,7 +54,7 @@ impl Shown<'_> {
     }
 }
 
-const GAUGES: [Gauge; 19] = [
+const GAUGES: [Gauge; 20] = [
     (
         "slotmesh_cluster_ready",
         "1 while every slot has a live owner and, with spec.router, a router is available \
@@ -83,6 +85,17 @@ const GAUGES: [Gauge; 19] = [
         "slotmesh_cluster_no_router",
         "1 while the cluster is not ready only because no router is available (reason NoRouter).",
         |cluster| cluster.has_reason(reasons::NO_ROUTER),
+    ),
+    (
+        "slotmesh_cluster_no_pods_selected",
+        "1 while owners.selector matches no pod, as when the workload is scaled to zero.",
+        // A graver problem hides the reason NoPodsSelected.
+        |cluster| {
+            cluster
+                .selection
+                .is_some_and(|pods| pods.matching == 0)
+                .into()
+        },
     ),
     (
         "slotmesh_cluster_desired_members",
@@ -273,11 +286,17 @@ pub(crate) struct Series {
 }
 
 impl Series {
-    /// Sets the gauges from a status.
-    pub(crate) fn show(&mut self, status: &GossipClusterStatus, outdated_agents: i32) {
+    /// Sets the gauges from a status. `selection` is `None` where the agents own the slots.
+    pub(crate) fn show(
+        &mut self,
+        status: &GossipClusterStatus,
+        outdated_agents: i32,
+        selection: Option<&Selection>,
+    ) {
         let shown = Shown {
             status,
             outdated_agents,
+            selection,
         };
         for ((_, _, value), gauge) in GAUGES.iter().zip(&self.all.gauges) {
             gauge.with_label_values(&self.labels()).set(value(&shown));

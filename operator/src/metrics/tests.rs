@@ -9,6 +9,7 @@ use slotmesh_map::identity::Uid;
 
 use super::Metrics;
 use crate::interface::ClusterId;
+use crate::inventory::owners::Selection;
 
 const PAGE: &str = include_str!("../../../docs/metrics.md");
 
@@ -27,7 +28,7 @@ fn families() -> Vec<MetricFamily> {
         packet_loss: vec![Default::default()],
         ..Default::default()
     };
-    series.show(&status, 0);
+    series.show(&status, 0, None);
     let families = metrics.registry().gather();
     let ours = |family: &MetricFamily| !family.name().starts_with("process_");
     families.into_iter().filter(ours).collect()
@@ -132,7 +133,7 @@ fn a_cluster_shows_while_it_is_led() {
         ],
     }))
     .unwrap();
-    series.show(&status, 2);
+    series.show(&status, 2, None);
     metrics.clusters.moved(&cluster(), "OwnersFailed", 5, 3);
     let labels = "{gossipcluster=\"sessions\",namespace=\"shop\"}";
     let cause =
@@ -140,6 +141,7 @@ fn a_cluster_shows_while_it_is_led() {
     for line in [
         format!("slotmesh_cluster_ready{labels} 1"),
         format!("slotmesh_cluster_frozen{labels} 0"),
+        format!("slotmesh_cluster_no_pods_selected{labels} 0"),
         format!("slotmesh_cluster_members{labels} 3"),
         format!("slotmesh_cluster_served_slots{labels} 16384"),
         format!("slotmesh_cluster_held_slots{labels} 9"),
@@ -157,9 +159,14 @@ fn a_cluster_shows_while_it_is_led() {
         assert!(text().contains(&line), "{line}\n{}", text());
     }
     assert!(text().contains("to_node=\"worker-1\",to_zone=\"\"} 0.02"));
-    series.show(&GossipClusterStatus::default(), 0);
+    series.show(
+        &GossipClusterStatus::default(),
+        0,
+        Some(&Selection::default()),
+    );
+    assert!(text().contains(&format!("no_pods_selected{labels} 1")));
     assert!(!text().contains("worker-1"), "{}", text());
-    series.show(&status, 2);
+    series.show(&status, 2, None);
     drop(series);
     assert!(!text().contains("sessions"), "{}", text());
 }
