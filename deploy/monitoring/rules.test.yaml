@@ -210,8 +210,9 @@ tests:
             exp_annotations: &leaderless
               summary: No operator leads.
               description: >-
-                No operator of SlotMesh has led for 5 minutes. Agents still answer and agree on deaths, but
-                no agent can join and pods that start get no slots. Other alerts about clusters are silent meanwhile.
+                No operator of SlotMesh has led for 5 minutes, or Prometheus does not reach the one that leads. Without
+                one, agents still answer and agree on deaths, but no agent can join and pods that start get no slots.
+                Other alerts about clusters are silent meanwhile.
               runbook_url: docs/runbooks.md#slotmeshnooperatorleads
     promql_expr_test:
       - {<<: *fired, exp_samples: [{labels: '{alertname="SlotMeshNoOperatorLeads"}', value: 1}]}
@@ -535,3 +536,27 @@ tests:
       - {series: 'slotmesh_cluster_no_pods_selected{namespace="web", gossipcluster="rooms"}', values: '0+0x39 1 0+0x79'}
     alert_rule_test:
       - {eval_time: 23m, alertname: SlotMeshSlotsUnserved, exp_alerts: *unserved}
+
+  - name: clusters are deleted, and were not ready at the last look
+    interval: 30s
+    input_series:
+      - {series: 'slotmesh_operator_leader{namespace="slotmesh-system", pod="a"}', values: '1+0x120'}
+      - {series: 'slotmesh_cluster_ready{namespace="web", gossipcluster="rooms"}', values: &deleted '1+0x9 0 stale'}
+      - {series: 'slotmesh_cluster_ready{namespace="web", gossipcluster="routed"}', values: *deleted}
+      - {series: 'slotmesh_cluster_no_router{namespace="web", gossipcluster="routed"}', values: '0+0x9 1 stale'}
+      - {series: 'slotmesh_cluster_ready{namespace="web", gossipcluster="store"}', values: *deleted}
+      - {series: 'slotmesh_cluster_held_slots{namespace="web", gossipcluster="store"}', values: '0+0x9 9 stale'}
+      - {series: 'slotmesh_cluster_ready{namespace="web", gossipcluster="jobs"}', values: *deleted}
+      - {series: 'slotmesh_cluster_voters_lost{namespace="web", gossipcluster="jobs"}', values: '0+0x9 1 stale'}
+    promql_expr_test:
+      - {<<: *fired, exp_samples: []}
+
+  - name: slots have no owner, and no leader is scraped for two minutes
+    interval: 30s
+    input_series:
+      - {series: 'slotmesh_operator_leader{namespace="slotmesh-system", pod="a"}', values: '1+0x120'}
+      - {series: 'slotmesh_cluster_ready{namespace="web", gossipcluster="rooms", pod="a"}', values: '1+0x9 0+0x10 stale'}
+      - {series: 'slotmesh_cluster_ready{namespace="web", gossipcluster="rooms", pod="b"}', values: '_x25 0+0x90'}
+    alert_rule_test:
+      - {eval_time: 12m, alertname: SlotMeshSlotsUnserved, exp_alerts: *unserved}
+      - {eval_time: 13m, alertname: SlotMeshSlotsUnserved, exp_alerts: *unserved}

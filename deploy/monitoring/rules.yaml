@@ -32,6 +32,14 @@ groups:
         expr: max by (cluster, namespace, gossipcluster) (last_over_time(slotmesh_cluster_slots_without_replica[3m]))
       - record: gossipcluster:slotmesh_cluster_no_pods_selected:max
         expr: max by (cluster, namespace, gossipcluster) (last_over_time(slotmesh_cluster_no_pods_selected[3m]))
+      # Those 3 minutes are longer than the `for` of critical alerts. They may keep one firing, but must not raise one,
+      # as for a cluster that was deleted in a bad moment.
+      - record: gossipcluster:slotmesh_cluster_ready:missing
+        expr: |
+          gossipcluster:slotmesh_cluster_ready:max
+          unless on (cluster, namespace, gossipcluster) slotmesh_cluster_ready
+          unless on (cluster, namespace, gossipcluster) last_over_time(slotmesh_cluster_ready[50s])
+          unless on (cluster, namespace, gossipcluster) ALERTS{alertname=~"SlotMesh.+", severity="critical", alertstate="firing"}
       # A workload that was scaled to zero for longer than 5 minutes then has up to 10 to start: its nodes may be gone.
       - record: gossipcluster:slotmesh_cluster_no_pods_selected:recent
         expr: |
@@ -57,6 +65,7 @@ groups:
           gossipcluster:slotmesh_cluster_voters_lost:max == 1
           and gossipcluster:slotmesh_cluster_ready:max == 0
           unless gossipcluster:slotmesh_cluster_no_pods_selected:recent
+          unless gossipcluster:slotmesh_cluster_ready:missing
         for: 1m
         labels:
           severity: critical
@@ -73,6 +82,7 @@ groups:
           and gossipcluster:slotmesh_cluster_ready:max == 0
           unless gossipcluster:slotmesh_cluster_voters_lost:max == 1
           unless gossipcluster:slotmesh_cluster_no_pods_selected:recent
+          unless gossipcluster:slotmesh_cluster_ready:missing
         for: 2m
         labels:
           severity: critical
@@ -92,6 +102,7 @@ groups:
           unless gossipcluster:slotmesh_cluster_no_router:max == 1
           unless gossipcluster:slotmesh_cluster_held_slots:max > 0
           unless gossipcluster:slotmesh_cluster_no_pods_selected:recent
+          unless gossipcluster:slotmesh_cluster_ready:missing
         for: 2m
         labels:
           severity: critical
@@ -124,6 +135,7 @@ groups:
           gossipcluster:slotmesh_cluster_no_router:max == 1
           and gossipcluster:slotmesh_cluster_ready:max == 0
           and max_over_time(gossipcluster:slotmesh_cluster_ready:max[1d]) == 1
+          unless gossipcluster:slotmesh_cluster_ready:missing
         for: 2m
         labels:
           severity: critical
@@ -294,8 +306,9 @@ groups:
         annotations:
           summary: No operator leads.
           description: >-
-            No operator of SlotMesh has led for 5 minutes. Agents still answer and agree on deaths, but no
-            agent can join and pods that start get no slots. Other alerts about clusters are silent meanwhile.
+            No operator of SlotMesh has led for 5 minutes, or Prometheus does not reach the one that leads. Without one,
+            agents still answer and agree on deaths, but no agent can join and pods that start get no slots. Other
+            alerts about clusters are silent meanwhile.
           runbook_url: docs/runbooks.md#slotmeshnooperatorleads
 
       - alert: SlotMeshNeedlessTakeovers
