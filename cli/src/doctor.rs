@@ -4,8 +4,8 @@
 //! run, or lacks permissions.
 
 mod checks;
-mod facts;
-mod gather;
+pub mod facts;
+pub mod gather;
 mod pods;
 mod rbac;
 mod report;

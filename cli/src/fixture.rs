@@ -7,6 +7,7 @@ use slotmesh_api::{CellOwner, CellReplica, CellReplicas, GossipCell, GossipClust
 
 use crate::ownership::{self, Cell};
 use crate::status::gather::Gathered;
+use crate::status::operators::Presence;
 
 #[derive(Deserialize)]
 struct Stored {
@@ -26,6 +27,7 @@ pub fn stored() -> Gathered {
         agents: Some(stored.agents),
         selected: Some(stored.selected),
         events: stored.events,
+        operator: Presence::Leads,
         unread: Vec::new(),
     }
 }

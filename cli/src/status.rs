@@ -6,6 +6,7 @@ mod draw;
 pub mod gather;
 mod leases;
 mod missing;
+pub mod operators;
 mod problems;
 mod report;
 mod watch;
@@ -22,6 +23,7 @@ use crate::screen::Screen;
 use crate::{CommandResult, Output};
 
 use gather::Gathered;
+use operators::Presence;
 use report::StatusReport;
 
 /// Pause before a transient problem is read again. An operator writes a status within 2 s, and
@@ -46,7 +48,7 @@ pub struct Arguments {
 }
 
 /// Shows the state of clusters. The outcome is [`CommandResult::Unhealthy`] if one of them is not
-/// Ready.
+/// Ready, or has no operator.
 ///
 /// # Errors
 /// If the clusters cannot be read.
@@ -115,7 +117,14 @@ async fn read_once(
         }
         gather::gather(connection, cluster).await
     });
-    let gathered = clusters::each(gathered).await?;
+    let (gathered, operators) = tokio::join!(clusters::each(gathered), operators::read(connection));
+    let mut gathered = gathered?;
+    for cluster in &mut gathered {
+        cluster.operator = match &operators {
+            Ok(operators) => operators.presence(clusters::place(&cluster.cluster).0),
+            Err(failure) => Presence::Unknown(failure.what.clone()),
+        };
+    }
     let now = Timestamp::now();
     let reports = gathered.iter().map(|cluster| build::report(cluster, now));
     Ok(StatusReport {

@@ -91,7 +91,10 @@ pub async fn gather(connection: &Connection) -> Read<Facts> {
 }
 
 /// The API server's time and version.
-async fn time_and_version(connection: &Connection) -> Read<(Timestamp, (u32, u32))> {
+///
+/// # Errors
+/// If it does not answer.
+pub async fn time_and_version(connection: &Connection) -> Read<(Timestamp, (u32, u32))> {
     let client = &connection.client;
     let what = format!("reach the API server {}", connection.server);
     let call = client.apiserver_version();
@@ -173,34 +176,57 @@ async fn clusters(connection: &Connection) -> (Read<Vec<GossipCluster>>, Option<
     }
 }
 
-async fn releases(connection: &Connection) -> Read<Vec<Release>> {
+/// The Deployments of the operators. With a failure, these are only those of [`HOME`].
+pub async fn deployments(connection: &Connection) -> (Vec<Deployment>, Read<()>) {
     let parameters = ListParams::default().labels(OPERATORS);
-    let deployments: Vec<Deployment> = match list_all(connection, &parameters, Some).await {
-        Ok(deployments) => deployments,
+    match list_all(connection, &parameters, Some).await {
+        Ok(deployments) => (deployments, Ok(())),
         Err(failure) => {
             let home = list_within(connection, HOME, &parameters, Some).await;
-            let home = home
-                .ok()
-                .filter(|found: &Vec<Deployment>| !found.is_empty());
-            home.ok_or(failure)?
+            (home.unwrap_or_default(), Err(failure))
         }
-    };
+    }
+}
+
+async fn releases(connection: &Connection) -> Read<Vec<Release>> {
+    let (deployments, is_complete) = deployments(connection).await;
     let releases = deployments
         .into_iter()
         .map(|deployment| release(connection, deployment));
     let mut releases: Vec<Release> = futures::stream::iter(releases).buffered(4).collect().await;
     // If none serves the namespace, the others are needed to say how one could.
     let serves = |release: &Release| release.serves(&connection.namespace);
-    if connection.is_namespace_named && releases.iter().any(serves) {
+    if !releases.iter().any(serves) {
+        // One that the user may not see could serve it.
+        is_complete?;
+    } else if connection.is_namespace_named {
         releases.retain(serves);
     }
     Ok(releases)
 }
 
-async fn release(connection: &Connection, deployment: Deployment) -> Release {
-    let client = &connection.client;
+fn lease_name(deployment: &Deployment) -> &str {
+    setting(deployment, "leader-elect-lease-name").unwrap_or("slotmesh-operator")
+}
+
+/// An operator with its Lease. Its pods and permissions are left empty.
+pub async fn with_lease(connection: &Connection, deployment: Deployment) -> Release {
     let namespace = deployment.namespace().unwrap_or_default();
-    let lease = setting(&deployment, "leader-elect-lease-name").unwrap_or("slotmesh-operator");
+    let name = lease_name(&deployment);
+    let leases: Api<Lease> = Api::namespaced(connection.client.clone(), &namespace);
+    let what = format!("read the Lease {namespace}/{name}, which names the operator that leads");
+    let can_i = format!("get leases.coordination.k8s.io -n {namespace}");
+    let lease = connection.call(&what, &can_i, leases.get_opt(name)).await;
+    Release {
+        deployment,
+        pods: Ok(Vec::new()),
+        lease,
+        lacks: Ok(Vec::new()),
+    }
+}
+
+async fn release(connection: &Connection, deployment: Deployment) -> Release {
+    let namespace = deployment.namespace().unwrap_or_default();
     let selector = deployment.spec.as_ref().map(|spec| &spec.selector);
     let labels = selector.and_then(|selector| selector.match_labels.clone());
     let labels: Vec<String> = labels
@@ -209,19 +235,15 @@ async fn release(connection: &Connection, deployment: Deployment) -> Release {
         .map(|(key, value)| format!("{key}={value}"))
         .collect();
     let pods = ListParams::default().labels(&labels.join(","));
-    let leases: Api<Lease> = Api::namespaced(client.clone(), &namespace);
-    let what = format!("read the Lease {namespace}/{lease}, which names the operator that leads");
-    let can_i = format!("get leases.coordination.k8s.io -n {namespace}");
-    let (pods, found, lacks) = tokio::join!(
+    let (pods, release, lacks) = tokio::join!(
         list_within(connection, &namespace, &pods, Some),
-        connection.call(&what, &can_i, leases.get_opt(lease)),
-        lacks(connection, &deployment, lease),
+        with_lease(connection, deployment.clone()),
+        lacks(connection, &deployment, lease_name(&deployment)),
     );
     Release {
         pods,
-        lease: found,
         lacks,
-        deployment,
+        ..release
     }
 }
 

@@ -17,6 +17,7 @@ use super::changes::changes;
 use super::gather::Gathered;
 use super::leases;
 use super::missing::{missing, stays};
+use super::operators::Presence;
 use super::problems;
 use super::report::{ClusterReport, Members, Missing, Owner, Problem, ReplicaOf, Slots, Zone};
 
@@ -50,15 +51,23 @@ pub fn report(gathered: &Gathered, now: Timestamp) -> Result<ClusterReport, Fail
     problems.extend(leases::waiting(&Vec::from_iter(&gathered.records), now));
     let owners = owners(gathered, &cells);
     problems.extend(drained(gathered, &owners));
+    let mut unread = gathered.unread.clone();
+    match &gathered.operator {
+        Presence::Leads => {}
+        Presence::Absent(why) => problems.insert(0, problems::no_operator(why)),
+        Presence::Unknown(what) => unread.push(format!("whether an operator runs: {what}")),
+    }
+    let stale = matches!(gathered.operator, Presence::Absent(_));
     problems.sort_by_key(|problem| problem.urgency);
     let count = |number: Option<i32>| usize::try_from(number.unwrap_or(0)).unwrap_or(0);
     Ok(ClusterReport {
         namespace: namespace.to_owned(),
         name: name.to_owned(),
-        ready,
+        ready: ready && !stale,
+        stale,
         reason: ready_condition.map_or_else(String::new, |condition| condition.reason.clone()),
         since: ready_condition
-            .filter(|condition| (condition.status == "True") == ready)
+            .filter(|condition| !stale && (condition.status == "True") == ready)
             .map(|condition| condition.last_transition_time.0),
         paused: cluster.spec.paused,
         epoch: cells.iter().map(|cell| cell.epoch).max(),
@@ -88,7 +97,7 @@ pub fn report(gathered: &Gathered, now: Timestamp) -> Result<ClusterReport, Fail
         missing,
         owners,
         changes: changes(&gathered.events),
-        unread: gathered.unread.clone(),
+        unread,
     })
 }
 

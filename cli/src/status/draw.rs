@@ -112,6 +112,7 @@ fn one(cluster: &ClusterReport, now: Timestamp, height: usize) -> Vec<Line> {
 
 fn verdict(cluster: &ClusterReport) -> (&'static str, Style) {
     match (cluster.ready, worst(cluster)) {
+        _ if cluster.stale => ("Unknown", Style::Act),
         (true, _) => ("Ready", Style::Good),
         (false, Style::Act) => ("Not ready", Style::Act),
         (false, _) => ("Not ready", Style::Wait),

@@ -1,4 +1,4 @@
-//! Reads what `status` needs. This is the only part of it that calls the API server.
+//! Reads what `status` needs about one cluster.
 
 use futures::future::join;
 use k8s_openapi::api::core::v1::{Event, Pod};
@@ -12,6 +12,8 @@ use crate::clusters::{self, place};
 use crate::connection::{Connection, Namespaced};
 use crate::failure::Failure;
 
+use super::operators::Presence;
+
 /// What the API server knows about a cluster.
 #[derive(Clone, Debug)]
 pub struct Gathered {
@@ -22,6 +24,8 @@ pub struct Gathered {
     /// Pods that the cluster selects to own its slots; `None` if agents own them.
     pub selected: Option<Vec<Pod>>,
     pub events: Vec<Event>,
+    /// The caller finds that out, once for all clusters.
+    pub operator: Presence,
     /// What could not be read, and why. The rest is shown all the same.
     pub unread: Vec<String>,
 }
@@ -36,6 +40,7 @@ impl Gathered {
             agents: None,
             selected: None,
             events: Vec::new(),
+            operator: Presence::Leads,
             unread: Vec::new(),
         }
     }
@@ -92,6 +97,7 @@ pub async fn gather(connection: &Connection, cluster: GossipCluster) -> Result<G
         agents,
         selected,
         events,
+        operator: Presence::Leads,
         unread,
     })
 }

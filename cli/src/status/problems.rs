@@ -18,8 +18,9 @@ const START_GRACE: SignedDuration = SignedDuration::from_mins(2);
 /// The grace period for a roll-out.
 const ROLLOUT_GRACE: SignedDuration = SignedDuration::from_mins(10);
 const DOCTOR: &str = "kubectl slotmesh doctor";
-/// Problems that a running operator resolves within a second or two.
-const TRANSIENT: [&str; 2] = [SPEC_NOT_SEEN, OWNERS_GONE];
+/// Problems that a running operator resolves within a second or two, or the next one that leads.
+const TRANSIENT: [&str; 3] = [SPEC_NOT_SEEN, OWNERS_GONE, NO_OPERATOR];
+const NO_OPERATOR: &str = "NoOperator";
 const SPEC_NOT_SEEN: &str = "SpecNotSeen";
 const OWNERS_GONE: &str = "OwnersGone";
 
@@ -100,6 +101,21 @@ pub fn owners_gone(slots: u32, pods: &[&str]) -> Problem {
             "{slots} slots belong to pods that are gone or no longer selected ({}), and no \
              operator has reported that",
             some(pods)
+        ),
+        next: Some(DOCTOR.to_owned()),
+        since: None,
+    }
+}
+
+/// No operator runs; `why` says what shows that.
+#[must_use]
+pub fn no_operator(why: &str) -> Problem {
+    Problem {
+        urgency: Urgency::Act,
+        reason: NO_OPERATOR.to_owned(),
+        message: format!(
+            "no operator runs ({why}), so what follows may be out of date; agents and routers go \
+             on, but new pods get no slots"
         ),
         next: Some(DOCTOR.to_owned()),
         since: None,

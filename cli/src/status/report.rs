@@ -19,8 +19,10 @@ pub struct ClusterReport {
     pub namespace: String,
     pub name: String,
     /// Every slot has a live owner: the condition Ready is True, and no slot belongs to a pod that
-    /// is gone.
+    /// is gone. False while that is `stale`.
     pub ready: bool,
+    /// No operator runs, so nobody has checked that the conditions and counts still hold.
+    pub stale: bool,
     /// Reason of the condition Ready, and since when it has its status.
     pub reason: String,
     pub since: Option<Timestamp>,

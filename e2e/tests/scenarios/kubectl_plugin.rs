@@ -75,6 +75,7 @@ pub async fn run(test_cluster: &mut TestCluster) -> Result<()> {
     delete_cluster(test_cluster, NOWHERE).await?;
 
     without_a_server(test_cluster).await?;
+    without_an_operator(test_cluster).await?;
     fixture.delete(test_cluster).await
 }
 
@@ -89,6 +90,29 @@ async fn locate_agrees(fixture: &Fixture, answers: &str) -> Result<()> {
         ensure!(answer["node"] == owner.node.as_str(), "{owner:?}: {line}");
     }
     Ok(())
+}
+
+/// The condition Ready stays True, because nobody is left to change it.
+async fn without_an_operator(test_cluster: &TestCluster) -> Result<()> {
+    let kubeconfig = test_cluster.plane.kubeconfig();
+    let status = async |code| {
+        wait::until("status to follow the operators", DEADLINE, async || {
+            let screen = plugin(test_cluster, kubeconfig, &["status"], code).await?;
+            Ok(Some(screen))
+        })
+        .await
+    };
+    let operators = test_cluster.operator_pods().await?;
+    test_cluster.keep_operators_down(&operators).await?;
+    let screen = status(1).await;
+    test_cluster.return_operators(&operators)?;
+    let screen = screen?;
+    ensure!(
+        screen.contains("default): Unknown") && screen.contains("no operator runs"),
+        "{screen}"
+    );
+    println!("  {}", screen.lines().nth(1).unwrap_or_default());
+    status(0).await.map(drop)
 }
 
 /// Runs the plugin with a kubeconfig at whose address no server listens.

@@ -2,6 +2,7 @@ use super::*;
 use crate::fixture;
 use crate::screen::Screen;
 use crate::status::build;
+use crate::status::operators::Presence;
 use crate::status::report::Zone;
 
 const PIPE: Screen = Screen {
@@ -120,4 +121,29 @@ fn a_wait_without_an_end_says_why_it_has_none() {
         let found = drawn(vec![build::report(&stored, fixture::now()).unwrap()]);
         assert!(found.contains(expected), "\n{found}");
     }
+}
+
+#[test]
+fn an_old_ready_is_not_shown_while_no_operator_runs() {
+    let with = |operator| {
+        let mut gathered = fixture::stored();
+        gathered.operator = operator;
+        build::report(&gathered, fixture::now()).unwrap()
+    };
+    let alone = with(Presence::Absent("none leads".to_owned()));
+    assert!(alone.stale && !alone.ready);
+    let text = drawn(vec![alone.clone()]);
+    let lines = Vec::from_iter(text.lines());
+    assert_eq!(lines[0], "rooms (namespace chat): Unknown");
+    assert!(lines[1].contains("no operator runs (none leads)"), "{text}");
+    let text = drawn(vec![alone.clone(), alone]);
+    assert!(
+        text.contains("Unknown") && !text.contains("Ready"),
+        "{text}"
+    );
+
+    let text = drawn(vec![with(Presence::Unknown("you may not".to_owned()))]);
+    assert!(text.starts_with("rooms (namespace chat): Ready"), "{text}");
+    let unread = "not shown: whether an operator runs: you may not";
+    assert!(text.contains(unread), "{text}");
 }
