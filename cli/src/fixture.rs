@@ -27,6 +27,7 @@ pub fn stored() -> Gathered {
         agents: Some(stored.agents),
         selected: Some(stored.selected),
         events: stored.events,
+        scaled_to_zero: None,
         operator: Presence::Leads,
         unread: Vec::new(),
     }

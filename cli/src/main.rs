@@ -16,6 +16,7 @@ mod rotate_keys;
 mod screen;
 mod status;
 mod waiting;
+mod workloads;
 
 use std::path::Path;
 use std::process::ExitCode;

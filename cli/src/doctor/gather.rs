@@ -25,6 +25,7 @@ use super::facts::{Agent, BesidePods, Facts, NodeFacts, Read, Release, Routed, s
 use super::rbac::{self, Permission};
 use crate::connection::{Connection, Namespaced};
 use crate::failure::Failure;
+use crate::workloads;
 
 /// Objects in one answer.
 const PAGE: u32 = 500;
@@ -75,6 +76,7 @@ pub async fn gather(connection: &Connection) -> Read<Facts> {
         routed: routed(connection, clusters.as_deref().unwrap_or_default()).await,
         stateful: stateful(connection, clusters.as_deref().unwrap_or_default()).await,
         beside_pods: beside_pods(connection, clusters.as_deref().unwrap_or_default()).await,
+        scaled_to_zero: scaled_to_zero(connection, clusters.as_deref().unwrap_or_default()).await,
         now,
         kubernetes,
         kinds,
@@ -355,6 +357,20 @@ async fn beside_pods(connection: &Connection, clusters: &[GossipCluster]) -> Rea
     Ok(found)
 }
 
+async fn scaled_to_zero(
+    connection: &Connection,
+    clusters: &[GossipCluster],
+) -> BTreeMap<(String, String), String> {
+    let mut found = BTreeMap::new();
+    for cluster in clusters {
+        if let Some(what) = workloads::scaled_to_zero(connection, cluster).await {
+            let namespace = cluster.namespace().unwrap_or_default();
+            found.insert((namespace, cluster.name_any()), what);
+        }
+    }
+    found
+}
+
 /// The pods that a cluster selects. `None` if its selector is invalid, which the condition Stalled
 /// reports.
 async fn owners(connection: &Connection, cluster: &GossipCluster) -> Read<Option<Vec<Pod>>> {
@@ -405,7 +421,11 @@ async fn list_all<K: Namespaced, T>(
     pages(connection, &api, parameters, " -A", keep).await
 }
 
-async fn list_within<K: Namespaced, T>(
+/// What `keep` makes of the objects of one namespace.
+///
+/// # Errors
+/// If they cannot be listed.
+pub async fn list_within<K: Namespaced, T>(
     connection: &Connection,
     namespace: &str,
     parameters: &ListParams,

@@ -36,6 +36,9 @@ pub fn report(gathered: &Gathered, now: Timestamp) -> Result<ClusterReport, Fail
         .find(|condition| condition.type_ == types::READY);
     let missing = missing(gathered);
     let mut problems = problems::problems(cluster, now);
+    if let Some(what) = &gathered.scaled_to_zero {
+        problems::blame_scaling(&mut problems, what);
+    }
     let mut ready = ready_condition.is_some_and(|condition| condition.status == "True");
     let mut served = u32::try_from(status.served_slots.unwrap_or(0)).unwrap_or(0);
     let (orphans, gone) = orphans(gathered, &cells);

@@ -11,6 +11,7 @@ use slotmesh_api::{GossipCell, GossipCluster};
 use crate::clusters::{self, place};
 use crate::connection::{Connection, Namespaced};
 use crate::failure::Failure;
+use crate::workloads;
 
 use super::operators::Presence;
 
@@ -24,6 +25,8 @@ pub struct Gathered {
     /// Pods that the cluster selects to own its slots; `None` if agents own them.
     pub selected: Option<Vec<Pod>>,
     pub events: Vec<Event>,
+    /// Says what is scaled to zero, if the cluster has no pods for that reason.
+    pub scaled_to_zero: Option<String>,
     /// The caller finds that out, once for all clusters.
     pub operator: Presence,
     /// What could not be read, and why. The rest is shown all the same.
@@ -40,6 +43,7 @@ impl Gathered {
             agents: None,
             selected: None,
             events: Vec::new(),
+            scaled_to_zero: None,
             operator: Presence::Leads,
             unread: Vec::new(),
         }
@@ -92,6 +96,7 @@ pub async fn gather(connection: &Connection, cluster: GossipCluster) -> Result<G
     });
     unread.dedup();
     Ok(Gathered {
+        scaled_to_zero: workloads::scaled_to_zero(connection, &cluster).await,
         cluster,
         records,
         agents,

@@ -8,6 +8,7 @@ use slotmesh_planner::some;
 
 use crate::clusters::place;
 use crate::rotate_keys;
+use crate::workloads::follows_from_no_pods;
 
 use super::report::{Problem, Urgency};
 
@@ -104,6 +105,17 @@ pub fn owners_gone(slots: u32, pods: &[&str]) -> Problem {
         ),
         next: Some(DOCTOR.to_owned()),
         since: None,
+    }
+}
+
+/// Gives the cause of the problems that follow from a scale to zero. They need nobody.
+pub fn blame_scaling(problems: &mut [Problem], what: &str) {
+    for problem in problems {
+        let reason = problem.reason.split_once('/').unwrap_or_default().1;
+        if follows_from_no_pods(reason) {
+            what.clone_into(&mut problem.message);
+            (problem.urgency, problem.next) = (Urgency::Look, None);
+        }
     }
 }
 

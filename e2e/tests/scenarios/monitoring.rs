@@ -17,7 +17,7 @@ use slotmesh_e2e::workloads::rooms::{self, NAME};
 use slotmesh_e2e::{http, wait};
 
 use crate::router_objects::set_router;
-use crate::{DEADLINE, fixture};
+use crate::{DEADLINE, fixture, kubectl_plugin};
 
 const NODES: u8 = 6;
 /// A cluster that no node has agents for.
@@ -64,6 +64,17 @@ pub async fn run(test_cluster: &mut TestCluster) -> Result<()> {
         no_records,
     ];
     alerts_are_active(&prometheus, &expected).await?;
+    let kubeconfig = test_cluster.plane.kubeconfig();
+    wait::until("the plugin to name the scaling", DEADLINE, async || {
+        for command in [&["status", NAME][..], &["doctor"]] {
+            // The doctor finds fault with the cluster that has no agents.
+            let screen = kubectl_plugin::plugin(test_cluster, kubeconfig, command, 1).await?;
+            let is_named = screen.contains("deployment/rooms is scaled to zero");
+            ensure!(is_named && !screen.contains("owners.selector"), "{screen}");
+        }
+        Ok(Some(()))
+    })
+    .await?;
     data_in_every_panel(&prometheus, begun).await?;
 
     let operators = test_cluster.operator_pods().await?;

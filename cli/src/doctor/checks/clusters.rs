@@ -2,6 +2,7 @@
 
 use kube::ResourceExt;
 use slotmesh_api::GossipCluster;
+use slotmesh_planner::some;
 
 use super::agents;
 use super::conditions::{Subject, findings_of_conditions, place};
@@ -10,6 +11,7 @@ use crate::doctor::pods::START_SECONDS;
 use crate::doctor::report::{Check, Finding};
 use crate::rotate_keys;
 use crate::screen::count;
+use crate::workloads::follows_from_no_pods;
 
 const NAMES: [&str; 7] = [
     "clusters",
@@ -68,8 +70,9 @@ pub(super) fn all(facts: &Facts) -> Vec<Check> {
             return Check::left_out(name, "only an operator that works can tell");
         }
         let current = found.iter().filter(|cluster| works(facts, cluster));
+        let current = current.map(|cluster| apart_from_scaling(facts, cluster));
         let findings =
-            current.flat_map(|cluster| findings_of_conditions(cluster, about, facts.now));
+            current.flat_map(|cluster| findings_of_conditions(&cluster, about, facts.now));
         Check::new(name, findings.collect(), summary)
     };
     let mut checks = vec![
@@ -114,8 +117,31 @@ pub(super) fn all(facts: &Facts) -> Vec<Check> {
         Subject::Records,
         "the operator trusts its records",
     ));
-    checks.push(says(slots, Subject::Slots, "each slot has a live owner"));
+    checks.push(says(slots, Subject::Slots, &slots_summary(facts)));
     checks
+}
+
+fn slots_summary(facts: &Facts) -> String {
+    let clusters = facts.scaled_to_zero.iter();
+    let clusters = clusters.map(|((namespace, name), what)| format!("{namespace}/{name} ({what})"));
+    let clusters: Vec<String> = clusters.collect();
+    if clusters.is_empty() {
+        return "each slot has a live owner".to_owned();
+    }
+    format!("no pod is meant to own the slots of {}", some(&clusters))
+}
+
+/// The cluster without the conditions that only follow from a scale to zero.
+fn apart_from_scaling(facts: &Facts, cluster: &GossipCluster) -> GossipCluster {
+    let key = (cluster.namespace().unwrap_or_default(), cluster.name_any());
+    let mut cluster = cluster.clone();
+    if let Some(status) = &mut cluster.status
+        && facts.scaled_to_zero.contains_key(&key)
+    {
+        let conditions = &mut status.conditions;
+        conditions.retain(|condition| !follows_from_no_pods(&condition.reason));
+    }
+    cluster
 }
 
 fn unless_unread<T>(

@@ -307,6 +307,24 @@ fn each_condition_is_shown_where_it_belongs() {
 }
 
 #[test]
+fn a_workload_that_is_scaled_to_zero_is_not_wrong() {
+    let mut facts = facts();
+    let mut cluster = cluster_with("Degraded", "NoPodsSelected", "no pod matches");
+    let ready = &mut cluster.status.as_mut().unwrap().conditions[0];
+    (ready.status, ready.reason) = ("False".to_owned(), "NoOwners".to_owned());
+    facts.clusters = Ok(vec![cluster]);
+    assert_eq!(sum(&examine(&facts)), (1, 0));
+    let place = ("default".to_owned(), "sessions".to_owned());
+    facts.scaled_to_zero = [(place, "web is scaled to zero".to_owned())].into();
+    assert_eq!(sum(&examine(&facts)), (0, 0));
+    let summary = "no pod is meant to own the slots of default/sessions (web is scaled to zero)";
+    let expected = CheckResult::Healthy(summary.to_owned());
+    assert_eq!(result(&facts, "slots"), expected);
+    facts.clusters = Ok(vec![cluster_with("Degraded", "VotersLost", "it is so")]);
+    assert_eq!(sum(&examine(&facts)), (1, 0));
+}
+
+#[test]
 fn the_next_step_is_a_command_to_copy() {
     let mut facts = facts();
     let message = "it was edited; to undo that: kubectl delete it (a policy may refuse that)";

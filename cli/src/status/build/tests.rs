@@ -1,5 +1,6 @@
 use super::*;
 use crate::fixture;
+use crate::status::report::Urgency;
 
 #[test]
 fn a_report_counts_members_and_slots_by_zone() {
@@ -84,6 +85,13 @@ fn without_pods_it_repeats_the_conditions_and_adds_nothing() {
         .map(|problem| &problem.message)
         .collect();
     assert_eq!(messages, ["no pod matches"]);
+    assert_eq!(found.problems[0].urgency, Urgency::Act);
+
+    gathered.scaled_to_zero = Some("rooms is scaled to zero".to_owned());
+    let problem = &report(&gathered, fixture::now()).unwrap().problems[0];
+    assert_eq!(problem.reason, "Degraded/NoPodsSelected");
+    assert_eq!(problem.message, "rooms is scaled to zero");
+    assert_eq!(problem.urgency, Urgency::Look);
 }
 
 #[test]

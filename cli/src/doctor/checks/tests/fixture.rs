@@ -82,6 +82,7 @@ pub fn facts() -> Facts {
         }]),
         refusals: Ok(Vec::new()),
         policies: Ok(Vec::new()),
+        scaled_to_zero: [].into(),
         routed: Ok(Vec::new()),
         stateful: Ok(Vec::new()),
         beside_pods: Ok(Vec::new()),

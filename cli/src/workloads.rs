@@ -1,0 +1,93 @@
+//! Tells a workload that is scaled to zero from a wrong selector. The operator cannot, because it
+//! sees only pods.
+
+use k8s_openapi::api::apps::v1::{Deployment, StatefulSet};
+use k8s_openapi::api::core::v1::PodTemplateSpec;
+use kube::ResourceExt;
+use kube::api::ListParams;
+use kube::core::{Selector, SelectorExt};
+use slotmesh_api::GossipCluster;
+use slotmesh_api::conditions::{reasons, types};
+use slotmesh_api::names::is_agent_or_router;
+use slotmesh_planner::some;
+
+use crate::clusters::place;
+use crate::connection::Connection;
+use crate::doctor::gather::list_within;
+
+/// Kind and name, `replicas`, and the template of its pods.
+type Workload = (String, Option<i32>, PodTemplateSpec);
+
+/// Whether a cluster without pods has a condition of this reason as a matter of course.
+#[must_use]
+pub fn follows_from_no_pods(reason: &str) -> bool {
+    [
+        reasons::NO_PODS_SELECTED,
+        reasons::NO_OWNERS,
+        reasons::SLOTS_UNSERVED,
+        reasons::SLOTS_HELD,
+        reasons::REPLICA_MISSING,
+    ]
+    .contains(&reason)
+}
+
+/// A sentence about the workloads of a cluster that has no pods, if all of them are scaled to zero.
+/// `None` also if they cannot be read.
+pub async fn scaled_to_zero(connection: &Connection, cluster: &GossipCluster) -> Option<String> {
+    let mut conditions = cluster.status.as_ref()?.conditions.iter();
+    conditions.find(|condition| {
+        condition.type_ == types::DEGRADED
+            && (condition.reason == reasons::NO_PODS_SELECTED
+                // A graver problem only names it.
+                || condition.message.contains(reasons::NO_PODS_SELECTED))
+    })?;
+    let selector = Selector::try_from(cluster.spec.owners.as_ref()?.selector.clone()).ok()?;
+    let (namespace, everything) = (place(cluster).0, ListParams::default());
+    let of_deployment = |deployment: Deployment| {
+        let name = format!("deployment/{}", deployment.name_any());
+        deployment
+            .spec
+            .map(|spec| (name, spec.replicas, spec.template))
+    };
+    let of_stateful_set = |set: StatefulSet| {
+        let name = format!("statefulset/{}", set.name_any());
+        set.spec.map(|spec| (name, spec.replicas, spec.template))
+    };
+    let (deployments, sets) = tokio::join!(
+        list_within(connection, namespace, &everything, of_deployment),
+        list_within(connection, namespace, &everything, of_stateful_set),
+    );
+    describe(&selector, &[deployments.ok()?, sets.ok()?].concat())
+}
+
+fn describe(selector: &Selector, workloads: &[Workload]) -> Option<String> {
+    let selected = workloads.iter().filter(|(_, _, template)| {
+        let metadata = template.metadata.as_ref();
+        let labels = metadata.and_then(|metadata| metadata.labels.as_ref());
+        labels.is_some_and(|labels| selector.matches(labels) && !is_agent_or_router(labels))
+    });
+    let names = selected.map(|(name, replicas, _)| (*replicas == Some(0)).then_some(name));
+    let names: Vec<&String> = names.collect::<Option<_>>()?;
+    let are = if names.len() == 1 { "is" } else { "are" };
+    (!names.is_empty()).then(|| format!("{} {are} scaled to zero", some(&names)))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn all_selected_workloads_must_be_at_zero() {
+        let selector = Selector::from_iter([("app", "web")]);
+        let of = |app: &str, replicas| {
+            let template = format!("metadata: {{labels: {{app: {app}}}}}");
+            let template = serde_saphyr::from_str(&template).unwrap();
+            (format!("deployment/{app}"), Some(replicas), template)
+        };
+        let found = describe(&selector, &[of("web", 0), of("db", 3)]);
+        assert_eq!(found.unwrap(), "deployment/web is scaled to zero");
+        // A wrong selector, and pods that cannot be created.
+        assert_eq!(describe(&selector, &[of("wep", 0)]), None);
+        assert_eq!(describe(&selector, &[of("web", 0), of("web", 3)]), None);
+    }
+}
