@@ -46,6 +46,8 @@ pub struct Facts {
     pub nodes: Read<Vec<NodeFacts>>,
     /// Events about agents that may not join.
     pub refusals: Read<Vec<Event>>,
+    /// Events about members that lacked a map.
+    pub late_maps: Read<Vec<Event>>,
     /// The NetworkPolicies.
     pub policies: Read<Vec<NetworkPolicy>>,
     /// What is scaled to zero, by namespace and name of the cluster that therefore has no pods.

@@ -47,6 +47,7 @@ pub async fn gather(connection: &Connection) -> Read<Facts> {
     let agents =
         ListParams::default().labels(&format!("app.kubernetes.io/name={}", names::APP_NAME));
     let refusals = ListParams::default().fields(&format!("reason={}", events::JOIN_REFUSED));
+    let late_maps = ListParams::default().fields(&format!("reason={}", events::MAP_NOT_APPLIED));
     let everything = ListParams::default();
     let all_nodes = Api::<Node>::all(connection.client.clone());
     let (
@@ -58,6 +59,7 @@ pub async fn gather(connection: &Connection) -> Read<Facts> {
         agents,
         nodes,
         refusals,
+        late_maps,
         policies,
     ) = tokio::join!(
         kinds(connection),
@@ -70,6 +72,7 @@ pub async fn gather(connection: &Connection) -> Read<Facts> {
             NodeFacts::from(node)
         )),
         list::<Event, _>(connection, &refusals, Some),
+        list::<Event, _>(connection, &late_maps, Some),
         list::<NetworkPolicy, _>(connection, &everything, Some),
     );
     Ok(Facts {
@@ -88,6 +91,7 @@ pub async fn gather(connection: &Connection) -> Read<Facts> {
         agents,
         nodes,
         refusals,
+        late_maps,
         policies,
     })
 }

@@ -1,7 +1,7 @@
 //! The clusters: whether an operator serves them, and what it says about them.
 
 use kube::ResourceExt;
-use slotmesh_api::GossipCluster;
+use slotmesh_api::{EventDetails, GossipCluster};
 use slotmesh_planner::some;
 
 use super::agents;
@@ -233,7 +233,8 @@ fn stalled_rotation(facts: &Facts, cluster: &GossipCluster) -> Option<Finding> {
     Some(Finding::wrong(what, next))
 }
 
-/// Members that did not apply the newest map, though the operator sent it.
+/// Members that did not confirm the newest map. Only the operator's event proves that some lacked
+/// it, because their answers may be what is missing.
 fn unheard(facts: &Facts, cluster: &GossipCluster) -> Option<Finding> {
     if !works(facts, cluster) {
         return None;
@@ -252,6 +253,21 @@ fn unheard(facts: &Facts, cluster: &GossipCluster) -> Option<Finding> {
         cell.name,
         convergence.epoch
     );
+    let mut events = facts.late_maps.iter().flatten();
+    let behind = events.find_map(|event| {
+        let details = EventDetails::from_annotations(event.annotations());
+        let is_about_it = event.involved_object.uid == cluster.metadata.uid
+            && details.epoch == u64::try_from(convergence.epoch).ok();
+        Some(details.pods).filter(|pods| is_about_it && !pods.is_empty())
+    });
+    let Some(behind) = behind else {
+        return Some(Finding {
+            is_wrong: false,
+            what: format!("{what}; whether the others have it is not known"),
+            next: Some("compare the agents' metric slotmesh_agent_map_epoch".to_owned()),
+        });
+    };
+    let what = format!("{what}; {} had an older one after 15 s", some(&behind));
     let next = format!(
         "let the nodes reach each other on port {}/UDP: firewalls, security groups, \
          NetworkPolicies",

@@ -529,7 +529,19 @@ fn members_do_not_get_the_newest_map() {
         "[{name: sessions-bcdfg, epoch: 9, members: 3, slots: 16384, convergence: {epoch: 9, \
          members: 3, appliedMembers: 2}}]",
     );
+    let about = |epoch: u64| {
+        let mut event = event("");
+        let details = format!("{{slotmesh.dev/epoch: '{epoch}', slotmesh.dev/pods: agent-b}}");
+        event.metadata.annotations = from_yaml(&details);
+        event
+    };
+    // Neither a missing count proves it, nor what was said about another map.
+    facts.late_maps = Ok(vec![about(8)]);
+    assert_eq!(sum(&examine(&facts)), (0, 1));
+    facts.late_maps = Ok(vec![about(8), about(9)]);
+    assert_eq!(sum(&examine(&facts)), (1, 0));
     let (what, next) = finding(&facts, "mesh");
+    assert!(what.contains("agent-b had an older one"), "{what}");
     assert!(
         what.contains("2 of 3 members of sessions-bcdfg applied"),
         "{what}"

@@ -81,6 +81,7 @@ pub fn facts() -> Facts {
             taints: Vec::new(),
         }]),
         refusals: Ok(Vec::new()),
+        late_maps: Ok(Vec::new()),
         policies: Ok(Vec::new()),
         scaled_to_zero: [].into(),
         routed: Ok(Vec::new()),
