@@ -34,7 +34,7 @@ impl Certificates {
 
     /// Names of members that got no certificate for three quarters of a certificate's life. If this
     /// operator never issued one to a member, another operator may have issued one with a longer
-    /// life.
+    /// life. A failed member is left out: it is absent, which says nothing about renewals.
     pub(super) fn overdue<'a>(
         &mut self,
         members: impl IntoIterator<Item = &'a Member>,
@@ -55,7 +55,9 @@ impl Certificates {
             let (at, life) = issued.unwrap_or(unknown);
             now.saturating_duration_since(at) > life / 4 * 3
         };
-        let members = listed.values().filter(|member| late(&member.uid));
+        let members = listed
+            .values()
+            .filter(|member| !member.failed && late(&member.uid));
         members.map(|member| member.name.clone()).collect()
     }
 }

@@ -86,3 +86,12 @@ fn a_new_pod_is_not_late() {
     certificates.overdue(&map(&[4]).members, long_after);
     assert!(certificates.issued.is_empty(), "it was never listed again");
 }
+
+#[test]
+fn a_failed_member_is_not_late() {
+    let mut certificates = Certificates::new(LIFE);
+    let mut members = map(&[2, 3]).members;
+    members[0].failed = true;
+    let late = certificates.since + CERTIFICATE_LIFETIME;
+    assert_eq!(certificates.overdue(&members, late), ["m3"]);
+}
