@@ -1,6 +1,8 @@
 //! The CustomResourceDefinitions, generated from the types. `crds/` in the repository contains them
 //! as YAML, and a test checks that these files are up to date.
 
+use std::collections::BTreeMap;
+
 use k8s_openapi::apiextensions_apiserver::pkg::apis::apiextensions::v1::{
     CustomResourceDefinition, JSON, JSONSchemaProps, JSONSchemaPropsOrArray, JSONSchemaPropsOrBool,
 };
@@ -45,6 +47,9 @@ fn with_unobserved_status(mut definition: CustomResourceDefinition) -> CustomRes
 
 /// When a server-side apply removes the last field of an object, the API server makes the object
 /// null, although the manifest says `{}`. An atomic object is replaced as a whole instead.
+///
+/// It is also compared as a whole, and before defaults are filled in. With a default in it, what is
+/// stored would never equal the manifest. So its defaults are only in the types.
 fn with_atomic_objects(mut definition: CustomResourceDefinition) -> CustomResourceDefinition {
     for schema in schemas(&mut definition) {
         for [parent, name] in MEANINGFUL_IF_EMPTY {
@@ -54,6 +59,9 @@ fn with_atomic_objects(mut definition: CustomResourceDefinition) -> CustomResour
             });
             if let Some(object) = object {
                 object.x_kubernetes_map_type = Some("atomic".into());
+                for field in object.properties.iter_mut().flat_map(BTreeMap::values_mut) {
+                    field.default = None;
+                }
             }
         }
     }

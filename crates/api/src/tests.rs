@@ -1,6 +1,6 @@
 use std::path::Path;
 
-use crate::{GossipCluster, GossipClusterSpec, crds, names};
+use crate::{GossipCluster, GossipClusterSpec, KeepSlotsInUseSpec, crds, names};
 
 /// kubectl stores the last applied object in an annotation, which has a limit of 256 KiB.
 const CRD_BYTES_MAX: usize = 200 * 1024;
@@ -64,6 +64,45 @@ fn assert_documented(file: &str, path: &str, schema: &serde_json::Value) {
         assert_documented(file, &path, property);
         assert_documented(file, &path, &property["items"]);
     }
+}
+
+/// A server-side apply compares an atomic object or list as a whole, and before defaults are filled
+/// in. With a default in it, Helm would meet conflicts, and Argo CD a difference that never ends.
+#[test]
+fn nothing_atomic_has_a_default_in_it() {
+    for (file, crd) in crds::all() {
+        let schema = serde_json::to_value(&crd.spec.versions[0].schema).unwrap();
+        assert_no_atomic_default(file, &schema["openAPIV3Schema"], false);
+    }
+}
+
+fn assert_no_atomic_default(path: &str, schema: &serde_json::Value, is_in_atomic: bool) {
+    assert!(
+        !is_in_atomic || schema.get("default").is_none(),
+        "{path} has a default, and is part of something atomic: keep the default in the code"
+    );
+    let list_type = schema["x-kubernetes-list-type"].as_str();
+    let is_atomic = is_in_atomic
+        || schema["x-kubernetes-map-type"] == "atomic"
+        || schema["type"] == "array" && list_type != Some("map");
+    for (name, field) in schema["properties"].as_object().into_iter().flatten() {
+        assert_no_atomic_default(&format!("{path}.{name}"), field, is_atomic);
+    }
+    for keyword in ["items", "additionalProperties"] {
+        if let Some(item) = schema.get(keyword) {
+            assert_no_atomic_default(&format!("{path}[]"), item, is_atomic);
+        }
+    }
+}
+
+/// Up to 0.5.0 the API server stored these values.
+#[test]
+fn slots_in_use_have_the_defaults_that_the_schema_had() {
+    let parse = |fields| serde_json::from_value::<KeepSlotsInUseSpec>(fields).unwrap();
+    assert_eq!(
+        parse(serde_json::json!({})),
+        parse(serde_json::json!({"idleSeconds": 60, "maxWaitSeconds": 3600}))
+    );
 }
 
 #[test]

@@ -3,11 +3,11 @@
 //! difference for ever.
 
 use anyhow::{Context, Result, ensure};
-use serde_json::Value;
+use serde_json::{Value, json};
 use slotmesh_e2e::cluster::chart::{OPERATOR_NAMESPACE, RELEASE};
-use slotmesh_e2e::cluster::test_cluster::TestCluster;
+use slotmesh_e2e::cluster::test_cluster::{NAMESPACE, TestCluster};
 
-use crate::chart;
+use crate::{chart, fixture};
 
 pub async fn run(test_cluster: &mut TestCluster) -> Result<()> {
     let get = ["get", "manifest", RELEASE, "-n", OPERATOR_NAMESPACE];
@@ -24,7 +24,31 @@ pub async fn run(test_cluster: &mut TestCluster) -> Result<()> {
         "  {} objects are stored as the chart has them",
         objects.len()
     );
-    Ok(())
+    two_managers_agree(test_cluster).await
+}
+
+/// An atomic object conflicts with its own manifest if the API server has added a default to it.
+async fn two_managers_agree(test_cluster: &TestCluster) -> Result<()> {
+    let kept = json!({"idleSeconds": 600});
+    let cluster = json!({
+        "apiVersion": "slotmesh.dev/v1alpha1", "kind": "GossipCluster",
+        "metadata": {"name": "managed", "namespace": NAMESPACE},
+        "spec": {
+            "paused": true,
+            "owners": {"selector": {"matchLabels": {"app": "managed"}}, "port": 80},
+            "router": {"key": {"path": true}},
+            "balancing": {"keepSlotsInUse": kept},
+        },
+    })
+    .to_string();
+    for manager in ["--field-manager=first", "--field-manager=second"] {
+        let apply = ["apply", "--server-side", manager, "-o", "json", "-f", "-"];
+        let stored = test_cluster.plane.kubectl_with_input(&apply, &cluster);
+        let stored: Value = serde_json::from_str(&stored.await?)?;
+        let stored = &stored["spec"]["balancing"]["keepSlotsInUse"];
+        ensure!(*stored == kept, "written {kept}, stored {stored}");
+    }
+    fixture::delete_cluster(test_cluster, "managed").await
 }
 
 async fn stored(test_cluster: &TestCluster, object: &Value) -> Result<Value> {

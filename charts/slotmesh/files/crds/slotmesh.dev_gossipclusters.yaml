@@ -285,19 +285,18 @@ spec:
                     nullable: true
                     properties:
                       idleSeconds:
-                        default: 60
                         description: |-
                           A slot is in use while it has a running request or stream, and for so many seconds after the
-                          last one (1 to 86400). Choose more than the longest pause within a session.
+                          last one (1 to 86400); 60 if unset. Choose more than the longest pause within a session.
                         format: int32
                         maximum: 86400.0
                         minimum: 1.0
                         type: integer
                       maxWaitSeconds:
-                        default: 3600
                         description: |-
                           Longest time for which a terminating or drained pod keeps slots that are in use, in seconds
-                          (1 to 86400). A terminating pod also gives them up shortly before its grace period ends.
+                          (1 to 86400); 3600 if unset. A terminating pod also gives them up shortly before its grace
+                          period ends.
                         format: int32
                         maximum: 86400.0
                         minimum: 1.0

@@ -12,13 +12,14 @@ pub const WAITING_PODS_MAX: usize = 32;
 #[serde(rename_all = "camelCase")]
 pub struct KeepSlotsInUseSpec {
     /// A slot is in use while it has a running request or stream, and for so many seconds after the
-    /// last one (1 to 86400). Choose more than the longest pause within a session.
+    /// last one (1 to 86400); 60 if unset. Choose more than the longest pause within a session.
     #[serde(default = "idle_seconds_default")]
     #[schemars(range(min = 1, max = 86400))]
     pub idle_seconds: i32,
 
     /// Longest time for which a terminating or drained pod keeps slots that are in use, in seconds
-    /// (1 to 86400). A terminating pod also gives them up shortly before its grace period ends.
+    /// (1 to 86400); 3600 if unset. A terminating pod also gives them up shortly before its grace
+    /// period ends.
     #[serde(default = "max_wait_seconds_default")]
     #[schemars(range(min = 1, max = 86400))]
     pub max_wait_seconds: i32,
