@@ -134,6 +134,14 @@ impl Child {
     pub fn is_daemon_set(&self) -> bool {
         self.plural == DAEMON_SET.2
     }
+
+    /// Whether a cluster takes this child over from a deleted cluster of its name. Clients depend
+    /// on the addresses of Services and on running routers. Agents and what admits them belong to
+    /// one cluster's keys, so they are replaced.
+    #[must_use]
+    pub fn is_adoptable(&self) -> bool {
+        [SERVICE.2, DEPLOYMENT.2, DISRUPTION_BUDGET.2].contains(&self.plural)
+    }
 }
 
 /// The agents' Service under the name that the first release gave it.

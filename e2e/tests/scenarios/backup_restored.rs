@@ -1,7 +1,7 @@
 //! A namespace with a cluster is backed up, deleted and restored as Velero does it: every object
-//! without its owner reference, and the cluster with another UID. The remains of the old cluster
-//! disappear by themselves, and the new one becomes Ready with keys, a record and agents of its
-//! own.
+//! without its owner reference, and the cluster with another UID. The new cluster adopts the
+//! Services, and becomes Ready with keys, a record and agents of its own. The other remains of the
+//! old cluster disappear by themselves.
 
 use std::time::Instant;
 
@@ -47,6 +47,8 @@ pub async fn run(test_cluster: &mut TestCluster) -> Result<()> {
     create(test_cluster, &cluster, None).await?;
     ready(test_cluster).await?;
 
+    let annotate = ["annotate", "services", "--all", "team=ours", "-n", TENANT];
+    test_cluster.plane.kubectl(&annotate).await?;
     let backup = back_up(test_cluster).await?;
     let before = uid(test_cluster).await?;
     let namespace = ["delete", "namespace", TENANT, "--timeout=90s"];
@@ -76,6 +78,7 @@ pub async fn run(test_cluster: &mut TestCluster) -> Result<()> {
         begun.elapsed().as_secs_f64()
     );
     nothing_is_left_of(test_cluster, &before).await?;
+    services_are_adopted(test_cluster).await?;
     let events = ["get", "events", "-n", TENANT, "-o", "name"];
     let conflict = [&events[..], &["--field-selector", "reason=NameConflict"]].concat();
     let conflicts = test_cluster.plane.kubectl(&conflict).await?;
@@ -163,4 +166,19 @@ async fn nothing_is_left_of(test_cluster: &TestCluster, uid: &str) -> Result<()>
         Ok(Some(()))
     })
     .await
+}
+
+/// They keep what a user has added. The tool manages none of the operator's fields, which would
+/// then outlast their removal from the spec.
+async fn services_are_adopted(test_cluster: &TestCluster) -> Result<()> {
+    let path = "jsonpath={.metadata.annotations.team} {.metadata.managedFields[*].manager}";
+    for name in [names::service(CLUSTER), names::first_service(CLUSTER)] {
+        let get = ["get", "service", &name, "-n", TENANT, "-o", path];
+        let said = test_cluster.plane.kubectl(&get).await?;
+        ensure!(
+            said == format!("ours {}", names::FIELD_MANAGER),
+            "{name}: {said}"
+        );
+    }
+    Ok(())
 }

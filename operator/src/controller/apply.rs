@@ -166,7 +166,7 @@ async fn apply_routers(
 }
 
 /// Deletes only what the cache shows, so a cluster that never had routers costs no call and needs
-/// no permission.
+/// no permission. Routers that a deleted cluster of this name has left go too.
 async fn remove_routers(
     context: &Context,
     cluster: &GossipCluster,
@@ -178,7 +178,8 @@ async fn remove_routers(
     for child in &router::obsolete(parent) {
         memory.forget(child);
         let Some(found) = context.views.child(&id.namespace, child).filter(|found| {
-            found.is_controlled_by(parent.uid) && found.metadata().deletion_timestamp.is_none()
+            (found.is_controlled_by(parent.uid) || found.is_orphan_of(parent.name))
+                && found.metadata().deletion_timestamp.is_none()
         }) else {
             continue;
         };

@@ -10,6 +10,7 @@ use serde_json::Value;
 use slotmesh_api::GossipCluster;
 
 use crate::changes::Name;
+use crate::children::labels;
 use crate::inventory;
 
 /// A child in the cache.
@@ -50,6 +51,14 @@ impl Cached {
         owners.any(|owner| owner.controller == Some(true) && owner.uid == uid)
     }
 
+    /// Whether it has no owner, and was the child of a cluster of that name.
+    pub fn is_orphan_of(&self, cluster: &str) -> bool {
+        let metadata = self.metadata();
+        let of_labels = |found| labels::cluster_uid(found, cluster);
+        metadata.owner_references.as_ref().is_none_or(Vec::is_empty)
+            && metadata.labels.as_ref().and_then(of_labels).is_some()
+    }
+
     /// The whole object.
     pub fn object(&self) -> Value {
         let object = match self {
@@ -68,5 +77,32 @@ pub(super) fn cluster_of(metadata: &ObjectMeta) -> Option<Name> {
     match controllers.find(|owner| owner.kind == GossipCluster::kind(&())) {
         Some(owner) => Some((metadata.namespace.clone()?, owner.name.clone())),
         None => inventory::cluster_of(metadata),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn an_orphan_has_the_labels_of_a_child_and_no_owner() {
+        let ours = json!(labels::of_child("docs", "old", "router"));
+        let owner = json!({"apiVersion": "v1", "kind": "ConfigMap", "name": "a", "uid": "u"});
+        for (labels, owners, expected) in [
+            (ours.clone(), json!(null), true),
+            (ours, json!([owner]), false),
+            (
+                json!(labels::of_child("docs-router", "old", "api")),
+                json!(null),
+                false,
+            ),
+            (json!({"slotmesh.dev/cluster": "docs"}), json!(null), false),
+        ] {
+            let object = json!({"metadata": {"labels": labels, "ownerReferences": owners}});
+            let cached = Cached::Other(Arc::new(serde_json::from_value(object).unwrap()));
+            assert_eq!(cached.is_orphan_of("docs"), expected, "{labels} {owners}");
+        }
     }
 }

@@ -5,7 +5,7 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::ManagedFieldsEntry;
 use kube::api::{DeleteParams, DynamicObject, Patch, PatchParams, Preconditions};
 use kube::{Api, Client, ResourceExt};
 use serde_json::{Value, json};
-use slotmesh_api::names::FIELD_MANAGER;
+use slotmesh_api::names::{FIELD_MANAGER, LABEL_CLUSTER_UID};
 
 use crate::call::{self, CallError};
 use crate::children::{Child, labels, resource_of, router};
@@ -73,13 +73,19 @@ impl<'a> Target<'a> {
     ) -> Result<Value, ApplyError> {
         let child = self.child;
         if let Some(found) = &live {
-            if standing(self.cluster, child, found)? == Standing::Orphaned {
-                self.delete_orphan(found).await?;
-                live = None;
-            } else if let Some(ours) = ours {
+            let preparation = match standing(self.cluster, child, found)? {
                 // Server-side apply never removes what another manager has added to a list, and a
                 // port whose number was changed is such an addition.
-                live = Some(self.patch(Patch::Merge(ours), Run::Real).await?);
+                Standing::Ours => ours.cloned(),
+                Standing::Adoptable => without_restorer(child, found),
+                Standing::Orphaned => {
+                    self.delete_orphan(found).await?;
+                    live = None;
+                    None
+                }
+            };
+            if let Some(patch) = preparation {
+                live = Some(self.patch(Patch::Merge(&patch), Run::Real).await?);
             }
         }
         let mut stored = self.offer(live.as_ref(), Run::Real).await?;
@@ -212,18 +218,37 @@ fn without_update(stored: &DynamicObject) -> Option<Value> {
     })
 }
 
+/// For an object that the operator has never applied: a patch that takes its fields from the backup
+/// tool that has restored it. Otherwise they would stay when the operator no longer applies them.
+/// One entry has to remain, or the API server would give all fields to a manager of its own.
+fn without_restorer(child: &Child, found: &DynamicObject) -> Option<Value> {
+    let mut entries = found.managed_fields().iter();
+    let was_applied = entries.any(|entry| entry.manager.as_deref() == Some(FIELD_MANAGER));
+    (!was_applied).then(|| {
+        json!({"metadata": {"managedFields": [{
+            "manager": FIELD_MANAGER,
+            "operation": "Apply",
+            "apiVersion": child.api_version,
+            "fieldsType": "FieldsV1",
+            "fieldsV1": {"f:metadata": {"f:labels": {format!("f:{LABEL_CLUSTER_UID}"): {}}}},
+        }]}})
+    })
+}
+
 /// How an object with the name of a child is related to the cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Standing {
     /// It is the cluster's child.
     Ours,
-    /// It was the child of a deleted cluster of this name, and nothing else removes it.
+    /// It was the child of a deleted cluster of this name, and an apply makes it this cluster's.
+    Adoptable,
+    /// It was the child of a deleted cluster of this name, and has to be replaced.
     Orphaned,
 }
 
 /// The operator touches only objects that this cluster controls, and objects that have no owner any
-/// more: a backup tool restores objects without their owners, and the cluster with another UID.
-/// Then the labels say which cluster an object belonged to.
+/// more: `kubectl delete --cascade=orphan` leaves such objects, and a backup tool restores them
+/// beside a cluster with another UID. Then the labels say which cluster an object belonged to.
 fn standing(
     cluster: &ClusterId,
     child: &Child,
@@ -233,6 +258,7 @@ fn standing(
     let owners = found.owner_references();
     let controller = owners.iter().find(|owner| owner.controller == Some(true));
     let of_labels = labels::cluster_uid(found.labels(), &cluster.name);
+    let stays = found.metadata.deletion_timestamp.is_none();
     match (controller, of_labels) {
         (Some(owner), _) if owner.uid == uid => Ok(Standing::Ours),
         // The garbage collector is about to delete the object.
@@ -244,6 +270,9 @@ fn standing(
         // with it, but only once its controller has adopted them.
         (None, Some(_)) if owners.is_empty() && child.is_daemon_set() && !is_observed(found) => {
             Err(ApplyError::Leftover)
+        }
+        (None, Some(_)) if owners.is_empty() && child.is_adoptable() && stays => {
+            Ok(Standing::Adoptable)
         }
         (None, Some(_)) if owners.is_empty() => Ok(Standing::Orphaned),
         _ => Err(ApplyError::Conflict),

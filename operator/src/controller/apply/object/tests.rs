@@ -4,7 +4,7 @@ use std::sync::{Arc, Mutex};
 use axum::Json;
 use axum::http::StatusCode;
 use axum::routing::get;
-use k8s_openapi::apimachinery::pkg::apis::meta::v1::OwnerReference;
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::{OwnerReference, Time};
 use slotmesh_map::identity::Uid;
 
 use crate::children::ForOlder;
@@ -91,7 +91,7 @@ fn the_labels_identify_the_cluster_of_an_object_without_an_owner() {
     of_somebody.insert("app.kubernetes.io/managed-by".into(), "Helm".into());
     for (labels, expected) in [
         (labelled("sessions", 1), Some(Standing::Ours)),
-        (labelled("sessions", 9), Some(Standing::Orphaned)),
+        (labelled("sessions", 9), Some(Standing::Adoptable)),
         (labelled("other", 9), None),
         (of_somebody, None),
         (BTreeMap::new(), None),
@@ -105,6 +105,41 @@ fn the_labels_identify_the_cluster_of_an_object_without_an_owner() {
             ),
         }
     }
+}
+
+#[test]
+fn services_and_routers_are_adopted_and_agents_and_trust_are_replaced() {
+    let mut left = found(vec![], labelled("sessions", 9));
+    for (plural, expected) in [
+        ("services", Standing::Adoptable),
+        ("deployments", Standing::Adoptable),
+        ("poddisruptionbudgets", Standing::Adoptable),
+        ("daemonsets", Standing::Orphaned),
+        ("serviceaccounts", Standing::Orphaned),
+        ("configmaps", Standing::Orphaned),
+        ("networkpolicies", Standing::Orphaned),
+    ] {
+        let found = standing(&cluster(), &child(plural), &left);
+        assert_eq!(found.unwrap(), expected, "{plural}");
+    }
+    left.metadata.deletion_timestamp = Some(Time(jiff::Timestamp::UNIX_EPOCH));
+    let deleted = standing(&cluster(), &child("services"), &left);
+    assert_eq!(deleted.unwrap(), Standing::Orphaned);
+}
+
+#[test]
+fn other_managers_keep_their_fields_unless_the_object_was_restored() {
+    let patch = |managers: &[&str]| {
+        let entry = |manager: &&str| ManagedFieldsEntry {
+            manager: Some((*manager).into()),
+            ..ManagedFieldsEntry::default()
+        };
+        let mut left = found(vec![], labelled("sessions", 9));
+        left.metadata.managed_fields = Some(managers.iter().map(entry).collect());
+        without_restorer(&child("services"), &left)
+    };
+    assert_eq!(patch(&["kubectl-patch", FIELD_MANAGER]), None);
+    assert!(patch(&["velero"]).is_some() && patch(&[]).is_some());
 }
 
 #[test]
