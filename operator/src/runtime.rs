@@ -10,6 +10,7 @@ mod failover;
 mod inheritance;
 mod inputs;
 mod labelling;
+mod old_leases;
 mod reachability;
 mod rotation;
 mod secrets;

@@ -113,6 +113,8 @@ pub struct Inventory {
     /// Pods with this cluster's name and another cluster UID. The operator makes the first map only
     /// when they are gone.
     pub old_pods: usize,
+    /// Leases that such pods have granted can last until then, so the first map waits for that too.
+    pub old_leases_end: Option<Instant>,
     pub daemon_set_uid: Option<Uid>,
     /// The pods that own the slots; `None` where the agents do.
     pub selected: Option<SelectedPods>,
@@ -134,6 +136,7 @@ impl Inventory {
             (
                 inventory.desired_members,
                 inventory.old_pods,
+                inventory.old_leases_end,
                 inventory.daemon_set_uid,
                 inventory.had_map,
             )

@@ -526,6 +526,10 @@ fn first_draft(facts: &Facts<'_>) -> Option<Draft> {
     let candidates = facts.roster.candidates.len();
     let waited = facts.has_passed(facts.roster.first_join? + FIRST_MAP_WAIT);
     let is_due = candidates > 0 && (waited || candidates >= inventory.desired_members);
+    let is_due = is_due
+        && inventory
+            .old_leases_end
+            .is_none_or(|end| facts.has_passed(end));
     (is_due && inventory.old_pods == 0 && !inventory.had_map).then(|| {
         Draft::of(&Arc::new(Map {
             cluster: settings.cluster,

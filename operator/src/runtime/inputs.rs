@@ -12,6 +12,7 @@ use slotmesh_api::{
 use slotmesh_map::identity::{Epoch, MemberId, Uid};
 use slotmesh_map::slot::SLOT_COUNT;
 use slotmesh_planner::{Balancing, Inventory, LoadPolicy, Policy, Splitting, UsePolicy};
+use slotmesh_transport::clock;
 
 use crate::children::labels;
 use crate::children::router::Release;
@@ -27,6 +28,7 @@ use crate::views::SelectedView;
 use crate::wall_clock::WallClock;
 
 use super::epochs::Epochs;
+use super::old_leases::OldLeases;
 
 /// What the inventory of one cluster is made from, beside the views that all clusters share.
 #[derive(Debug, Default)]
@@ -35,6 +37,7 @@ pub(super) struct Sources {
     routers: Option<SelectedView>,
     clock: WallClock,
     places: ended::Places,
+    old_leases: OldLeases,
     /// Found while the last inventory was made, and kept for the status.
     pub(super) selection: Option<Selection>,
     pub(super) unclear_capacities: BTreeMap<String, UnclearCapacity>,
@@ -129,7 +132,8 @@ impl Sources {
             });
         }
         let name = id.namespaced_name();
-        if cluster.lease_seconds().is_some() {
+        if let Some(lease) = cluster.lease_seconds().map(seconds) {
+            next.old_leases_end = self.old_leases.end(clock::now(), id.uid, lease, agents);
             let mut proven = self.places.ended(cluster, &next.pods, voters, &nodes);
             proven.extend(views.ended.of(&name));
             next.ended = ended::declared(cluster);

@@ -39,6 +39,8 @@ fn trim_spec(spec: PodSpec) -> PodSpec {
         // The node that the pod is meant for.
         affinity: spec.affinity.filter(|_| !is_bound),
         node_name: spec.node_name,
+        // It tells how long the leases of a deleted cluster were.
+        termination_grace_period_seconds: spec.termination_grace_period_seconds,
         tolerations: spec.tolerations.map(|mut all| {
             all.retain(concerns_eviction);
             all

@@ -46,3 +46,16 @@ fn there_is_no_deadline_while_the_first_map_waits_for_old_pods() {
     planner.set_inventory(at(12_000), &inventory(3, &[]));
     assert_eq!(step(&mut planner, 12_300).joined, ["agent-002"]);
 }
+
+#[test]
+fn the_first_map_waits_for_the_leases_of_old_pods() {
+    let mut planner = waiting_for_the_third(1);
+    let without_old_pods = Inventory {
+        old_leases_end: Some(at(15_000)),
+        ..inventory(3, &[])
+    };
+    planner.set_inventory(at(12_000), &without_old_pods);
+    assert_eq!(planner.propose(at(14_999)), Ok(None));
+    assert_eq!(planner.next_deadline(), Some(at(15_000)));
+    assert_eq!(step(&mut planner, 15_000).joined.len(), 2);
+}

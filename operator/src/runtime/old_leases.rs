@@ -1,0 +1,105 @@
+//! When the leases of a deleted cluster of the same name are over.
+//!
+//! An agent that terminates stays until nobody acts under its leases. But the pod of one that was
+//! killed is gone at once, and the voters of the next cluster know nothing of its leases. So a
+//! cluster in mode Exclusive waits for one lease after the last such pod. It also waits if this
+//! operator has seen none, because the pod may have gone just before the operator began to look.
+
+use std::time::Duration;
+
+use k8s_openapi::api::core::v1::Pod;
+use slotmesh_map::identity::Uid;
+use slotmesh_map::limits::{LEASE_MS_MAX, LEASE_VOTERS_MAX};
+use slotmesh_mesh::lease::Terms;
+use slotmesh_mesh::time::Instant;
+
+use crate::inventory::cluster_uid;
+
+/// The schema allows no longer lease, whatever grace period `podOverrides` have set.
+const LEASE_MAX: Duration = Duration::from_millis(LEASE_MS_MAX as u64);
+
+#[derive(Debug, Default)]
+pub(super) struct OldLeases {
+    /// No lease of the old agents that were seen is longer.
+    longest: Duration,
+    agents_gone_at: Option<Instant>,
+}
+
+impl OldLeases {
+    /// `agents` are those of all clusters of this name, and `lease` is that of the new `cluster`.
+    /// Returns `None` while an old agent exists.
+    pub(super) fn end<'a>(
+        &mut self,
+        now: Instant,
+        cluster: Uid,
+        lease: Duration,
+        agents: impl Iterator<Item = &'a Pod>,
+    ) -> Option<Instant> {
+        let old = agents.filter(|agent| cluster_uid(&agent.metadata) != Some(cluster));
+        if let Some(longest) = old.map(longest_lease).max() {
+            (self.longest, self.agents_gone_at) = (self.longest.max(longest), None);
+            return None;
+        }
+        let wait = self.longest.max(Terms::grant_duration(lease));
+        Some(*self.agents_gone_at.get_or_insert(now) + wait)
+    }
+}
+
+/// The old cluster's spec is gone, and its leases may have been longer than the new one's. But the
+/// grace period of its agents has room for [`Terms::time_to_replace_all`], which is two leases for
+/// each voter.
+fn longest_lease(agent: &Pod) -> Duration {
+    let grace = agent
+        .spec
+        .as_ref()
+        .and_then(|spec| spec.termination_grace_period_seconds);
+    let grace = Duration::from_secs(grace.unwrap_or(0).unsigned_abs());
+    (grace / (2 * LEASE_VOTERS_MAX as u32)).min(Terms::grant_duration(LEASE_MAX))
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    const NEW: Uid = Uid::from_bytes([1; 16]);
+    const OLD: Uid = Uid::from_bytes([9; 16]);
+
+    fn agent(cluster: Uid, grace: Duration) -> Pod {
+        let pod = json!({
+            "metadata": {"labels": {"slotmesh.dev/cluster-uid": cluster.to_string()}},
+            "spec": {"containers": [], "terminationGracePeriodSeconds": grace.as_secs()},
+        });
+        serde_json::from_value(pod).unwrap()
+    }
+
+    #[test]
+    fn the_wait_is_one_lease_from_when_no_old_agent_is_seen() {
+        let at = |seconds| Instant::ZERO + Duration::from_secs(seconds);
+        let mut leases = OldLeases::default();
+        let mut end = |second, clusters: &[Uid]| {
+            let agents = Vec::from_iter(clusters.iter().map(|uid| agent(*uid, Duration::ZERO)));
+            leases.end(at(second), NEW, Duration::from_secs(3), agents.iter())
+        };
+        let after = |second| Some(at(second) + Duration::from_millis(3030));
+        assert_eq!(end(1, &[]), after(1));
+        assert_eq!(end(2, &[NEW, OLD]), None);
+        assert_eq!(end(7, &[NEW]), after(7));
+        assert_eq!(end(9, &[NEW]), after(7));
+    }
+
+    #[test]
+    fn longer_leases_of_the_old_cluster_are_waited_for() {
+        let (now, short) = (Instant::ZERO, Duration::from_secs(2));
+        for long in [3, 10, 60].map(Duration::from_secs) {
+            let old = agent(OLD, Terms::time_to_replace_all(long));
+            let mut leases = OldLeases::default();
+            leases.end(now, NEW, short, [&old].into_iter());
+            let end = leases.end(now, NEW, short, [].into_iter()).unwrap();
+            assert!(end >= now + Terms::grant_duration(long), "{long:?}");
+        }
+        let patient = agent(OLD, Duration::from_secs(86400));
+        assert_eq!(longest_lease(&patient), Terms::grant_duration(LEASE_MAX));
+    }
+}
