@@ -15,6 +15,7 @@ mod agents_missing;
 mod all_pods_deleted;
 mod api;
 mod api_down;
+mod applied_again;
 mod backup_restored;
 mod baseline;
 mod beside_pods;
@@ -215,6 +216,8 @@ const QUIET: &[Scenario] = &[
     ("valkey_redis_disks", "Redis servers, which cannot migrate keys, keep their slots and disks through a roll-out", |s| Box::pin(valkey::store::redis_disks(s))),
     ("pre_stop_hook", "a pod waits in its preStop hook while its room is used, also when its agent is replaced", |s| Box::pin(pods_wait::until_drained(s))),
     ("pace", "the heartbeat of a running cluster is made slower, and fast again: no agent is reported as failed", |s| Box::pin(pace::run(s))),
+    ("applied_again", "a cluster is deleted with --cascade=orphan and applied again: its routers serve on", |s| Box::pin(applied_again::routers(s))),
+    ("old_leases", "a cluster in mode Exclusive is applied again: no lease begins before the old ones end", |s| Box::pin(applied_again::leases(s))),
     ("router_readiness", "behind a router, a pod whose port is open gets no requests before it is Ready", |s| Box::pin(router_readiness::run(s))),
     ("agents_pair", "one of two agents is killed: the operator is the second witness", |s| Box::pin(agents_fail::run(s, agents_fail::PAIR))),
     ("no_majority", "two of three agents are killed: no majority is left, the operator probes them itself", |s| Box::pin(agents_fail::too_many::no_majority(s))),
@@ -435,7 +438,8 @@ fn missing<'a>(name: &str, form: &'a Form) -> Option<&'a str> {
         (
             "across_cells" | "nodes_lost" | "monitoring" | "rooms" | "router_objects" | "exclusive"
             | "slow_api" | "hung_webhook" | "router_readiness" | "router_sessions"
-            | "sessions_cells" | "groups" | "key_rotation" | "from_routers",
+            | "sessions_cells" | "groups" | "key_rotation" | "from_routers" | "applied_again"
+            | "old_leases",
             _,
         ) if programs::python().is_none() => Some("its pods run Python, and python3 is missing"),
         (name, _) if FROM_NPM.contains(&name) && routed::images().len() < 2 => {
