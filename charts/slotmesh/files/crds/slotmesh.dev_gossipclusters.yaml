@@ -151,8 +151,9 @@ spec:
                     x-kubernetes-preserve-unknown-fields: true
                   priorityClassName:
                     description: |-
-                      PriorityClass of the agents' pods. Unset is none, or with placement BesidePods the class
-                      that the chart brings, by which an agent preempts a pod of a full node.
+                      PriorityClass of the agents' pods. Unset is none, or with placement BesidePods a class that
+                      the chart brings. By that class an agent preempts a pod of a full node only in mode
+                      Exclusive and beside Valkey servers.
                     maxLength: 253
                     minLength: 1
                     nullable: true
