@@ -68,7 +68,10 @@ fn slots_served(
         CellPhase::Bootstrapping { joined, desired } => {
             let why = why().unwrap_or_else(|| {
                 format!(
-                    "the first map is made when all have, or 10 s after the first; {}",
+                    "the first map is made when all have, or 10 s after the first{}; {}",
+                    cluster
+                        .lease_seconds()
+                        .map_or("", |_| ", and in mode Exclusive after one lease"),
                     causes::see_pods(cluster)
                 )
             });
