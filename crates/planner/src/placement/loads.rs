@@ -43,6 +43,8 @@ pub(crate) struct LoadBalance {
     /// Owners that have load and do not report it, and for how many rounds. They neither give nor
     /// take.
     unreported: BTreeMap<Uid, u8>,
+    /// Owners whose agents did not answer in the last round, so nobody knows what they reported.
+    unheard: BTreeSet<Uid>,
     /// Slots that moved because of their load.
     moved: Vec<(Instant, SlotSet)>,
     /// Busy slots that the last of those moves left where they were.
@@ -70,6 +72,10 @@ impl LoadBalance {
                 .all(|map| self.reports.contains_key(&map.cell));
         if is_complete {
             let reports = std::mem::take(&mut self.reports);
+            let heard: BTreeSet<&Uid> = reports.values().flat_map(BTreeMap::keys).collect();
+            let owners = facts.records.current().flat_map(|map| map.owners());
+            let unheard = owners.filter(|(member, _)| !heard.contains(&member.uid));
+            self.unheard = unheard.map(|(_, owner)| owner.uid).collect();
             let maps = facts.records.current().map(AsRef::as_ref);
             self.loads = Loads::reported(maps, reports.values().flat_map(BTreeMap::values));
         }
@@ -146,12 +152,12 @@ impl LoadBalance {
         owners
     }
 
-    /// Owners that have reported no load for a while.
+    /// Owners that have reported no load for a while, although their agents answer.
     pub(crate) fn unreported(&self) -> BTreeSet<Uid> {
         let owners = self
             .unreported
             .iter()
-            .filter(|(_, rounds)| **rounds > ROUNDS);
+            .filter(|(uid, rounds)| **rounds > ROUNDS && !self.unheard.contains(uid));
         owners.map(|(uid, _)| *uid).collect()
     }
 

@@ -208,6 +208,22 @@ fn an_owner_that_reports_no_load_is_named_and_gets_no_more() {
     }
     assert_eq!(planner.propose(at(6 * ROUND)), Ok(None));
     assert_eq!(planner.state().owners.without_load, ["agent-001"]);
+
+    let of_others = [(
+        uid(2),
+        slotmesh_mesh::load::LoadReport {
+            slots: SlotSet::full()
+                .iter()
+                .map(|slot| (slot.number(), loads.of(slot)))
+                .collect(),
+            ..Default::default()
+        },
+    )];
+    planner.show(at(7 * ROUND), |observed| {
+        observed.loads = Some(of_others.into())
+    });
+    let named = planner.state().owners.without_load;
+    assert!(named.is_empty(), "its agent has not answered: {named:?}");
 }
 
 #[test]
