@@ -46,8 +46,7 @@ pub async fn gather(connection: &Connection) -> Read<Facts> {
     let (now, kubernetes) = time_and_version(connection).await?;
     let agents =
         ListParams::default().labels(&format!("app.kubernetes.io/name={}", names::APP_NAME));
-    let refusals = ListParams::default().fields(&format!("reason={}", events::JOIN_REFUSED));
-    let late_maps = ListParams::default().fields(&format!("reason={}", events::MAP_NOT_APPLIED));
+    let warnings = ListParams::default().fields("involvedObject.kind=GossipCluster,type=Warning");
     let everything = ListParams::default();
     let all_nodes = Api::<Node>::all(connection.client.clone());
     let (
@@ -58,8 +57,7 @@ pub async fn gather(connection: &Connection) -> Read<Facts> {
         daemon_sets,
         agents,
         nodes,
-        refusals,
-        late_maps,
+        warnings,
         policies,
     ) = tokio::join!(
         kinds(connection),
@@ -71,10 +69,14 @@ pub async fn gather(connection: &Connection) -> Read<Facts> {
         pages(connection, &all_nodes, &everything, "", |node| Some(
             NodeFacts::from(node)
         )),
-        list::<Event, _>(connection, &refusals, Some),
-        list::<Event, _>(connection, &late_maps, Some),
+        list::<Event, _>(connection, &warnings, Some),
         list::<NetworkPolicy, _>(connection, &everything, Some),
     );
+    let with_reason = |reason: &str| {
+        let mut found = warnings.clone()?;
+        found.retain(|event| event.reason.as_deref() == Some(reason));
+        Ok(found)
+    };
     Ok(Facts {
         routed: routed(connection, clusters.as_deref().unwrap_or_default()).await,
         stateful: stateful(connection, clusters.as_deref().unwrap_or_default()).await,
@@ -90,8 +92,8 @@ pub async fn gather(connection: &Connection) -> Read<Facts> {
         daemon_sets,
         agents,
         nodes,
-        refusals,
-        late_maps,
+        refusals: with_reason(events::JOIN_REFUSED),
+        late_maps: with_reason(events::MAP_NOT_APPLIED),
         policies,
     })
 }
