@@ -93,8 +93,9 @@ pub enum Rule {
     NothingIsForgotten,
     /// At rest: each key rotation is done.
     RotationsEnd,
-    /// With the placement `BesidePods`, always: no agent with slots or a vote loses its node. At
-    /// rest: five nodes have agents, and at most five that no pod or voter needs.
+    /// With the placement `BesidePods`, always: no agent loses its node while it has a vote, or a
+    /// pod on that node has slots. At rest: five nodes have agents, and at most five that no pod or
+    /// voter needs.
     AgentsFollowPods,
     /// At rest: `Ready` is true exactly if all slots are served.
     ReadyIsTruthful,

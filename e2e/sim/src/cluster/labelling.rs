@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 
 use rand::{RngExt, SeedableRng};
 use rand_pcg::Pcg64Mcg;
+use slotmesh_map::map::Owner;
 use slotmesh_planner::agent_nodes::{AGENTS_MIN, AgentNodes, Demand, MemberNodes, NodeState};
 
 use super::gossip::OperatorId;
@@ -161,8 +162,14 @@ impl Cluster {
         for map in self.records.maps.values() {
             for member in map.active().filter(|member| left.contains(&member.node)) {
                 let mut voters = map.leases.iter().flat_map(|leases| &leases.voters);
-                let is_needed =
-                    !member.slots().is_empty() || voters.any(|voter| *voter == member.id());
+                // A pod on another node merely gets another host (docs/balancing.md).
+                let is_hosted = |owner: &Owner| {
+                    let pod = self.kubernetes.pods.get(&owner.uid);
+                    pod.is_some_and(|pod| name(pod.node) != member.node)
+                };
+                let mut owners = member.owners.iter();
+                let is_needed = owners.any(|owner| !owner.slots.is_empty() && !is_hosted(owner))
+                    || voters.any(|voter| *voter == member.id());
                 Rule::AgentsFollowPods.demands(!is_needed, || {
                     format!("{} has slots or votes, and loses its node", member.name)
                 })?;
