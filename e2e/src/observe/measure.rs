@@ -21,7 +21,8 @@ use crate::{http, wait};
 const DEADLINE: Duration = Duration::from_secs(60);
 const VERDICT: &str = "slotmesh_agent_last_verdict_timestamp_seconds";
 const APPLIED: &str = "slotmesh_agent_map_applied_timestamp_seconds";
-const OPENING_EDGES: &str = "slotmesh_agent_opening_edges";
+/// The gauge of the members that an agent watches and has not heard yet.
+pub const OPENING_EDGES: &str = "slotmesh_agent_opening_edges";
 
 /// How an agent fails.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

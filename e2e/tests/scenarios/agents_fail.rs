@@ -8,8 +8,8 @@ use anyhow::{Context, Result, ensure};
 use serde_json::json;
 use slotmesh_e2e::cluster::test_cluster::{Agent, TestCluster};
 use slotmesh_e2e::host::network::OPERATORS;
-use slotmesh_e2e::observe::measure::{self, Failure, Measured};
-use slotmesh_e2e::observe::record::{EPOCH, Record};
+use slotmesh_e2e::observe::measure::{self, Failure, Measured, OPENING_EDGES};
+use slotmesh_e2e::observe::record::Record;
 use slotmesh_e2e::wait;
 
 use crate::fixture::unhurried;
@@ -58,6 +58,12 @@ pub async fn run(test_cluster: &mut TestCluster, case: Case) -> Result<()> {
     let fixture = Fixture::create_on(test_cluster, name, nodes, &spec).await?;
     let (victims, survivors) = fixture.agents.split_at(victims);
     let before = Record::in_force(test_cluster, name, &fixture.agents).await?;
+    // A death on an edge that is still opening is found seconds after the others.
+    wait::until("all edges to be open", DEADLINE, async || {
+        let opening = fixture.metrics(&fixture.agents, OPENING_EDGES).await?;
+        Ok((opening.iter().sum::<f64>() == 0.0).then_some(()))
+    })
+    .await?;
     let incarnations = survivors[0].incarnations().await?;
     let verdicts = fixture.metrics(&fixture.agents, VERDICTS).await?;
     let (victims_verdicts, survivors_verdicts) = verdicts.split_at(victims.len());
@@ -79,13 +85,9 @@ pub async fn run(test_cluster: &mut TestCluster, case: Case) -> Result<()> {
         .wait_ready(name, survivors.len().try_into()?)
         .await?;
     if pace == Pace::Unhurried {
-        let one_change = f64::from(i32::try_from(before.epoch + 1)?);
-        let epochs = fixture.metrics(survivors, EPOCH).await?;
-        ensure!(
-            epochs == vec![one_change; epochs.len()],
-            "epochs {epochs:?} after {}",
-            before.epoch
-        );
+        let after = Record::in_force(test_cluster, name, survivors).await?;
+        let changes = after.changes_since(before.epoch);
+        ensure!(changes == 1, "{changes} maps after epoch {}", before.epoch);
     }
     if is_partition {
         let now = fixture.metrics(victims, VERDICTS).await?;
