@@ -120,6 +120,8 @@ pub struct Edge {
     port_probed: bool,
     /// Whether the pods on the subject's node have missed a probe since the last sign of life.
     owners_silent: bool,
+    /// Whether the subject has given any sign of life since the edge began.
+    was_heard: bool,
     /// Sequence of the last beat.
     last_sequence: Option<u32>,
     /// Beats heard, and beats lost, since the edge failed.
@@ -150,6 +152,7 @@ impl Edge {
             deaf_beats: 0,
             port_probed: false,
             owners_silent: false,
+            was_heard: false,
             last_sequence: None,
             heard: 0,
             lost: 0,
@@ -206,14 +209,10 @@ impl Edge {
         self.owners_silent
     }
 
-    /// Whether the observer's next statement must report the subject. A new edge has no result yet,
-    /// so it repeats `said`: whether the last statement reported the subject.
+    /// Whether the observer's next statement must report the subject. `said` is whether the last
+    /// statement did. A report from before this edge stands until the subject is heard.
     pub(crate) fn is_to_report(&self, said: bool) -> bool {
-        match self.state {
-            State::Failed => true,
-            State::Opening { .. } => said,
-            State::Armed | State::Probing { .. } => false,
-        }
+        self.state == State::Failed || said && !self.was_heard
     }
 
     /// When the subject was last heard.
@@ -247,6 +246,7 @@ impl Edge {
         if self.state == State::Armed && missed == 0 && self.last_sequence.is_some() {
             self.measure(now.saturating_since(self.last_beat));
         }
+        self.was_heard = true;
         self.last_sequence = Some(sequence);
         self.last_beat = now;
         self.window.heard(missed);
@@ -269,6 +269,7 @@ impl Edge {
 
     /// The subject answered a probe. This does not help a failed edge to clear: only beats do.
     pub fn on_answer(&mut self, now: Instant) {
+        self.was_heard = true;
         if self.state != State::Failed {
             self.arm(now);
         }

@@ -183,6 +183,9 @@ pub const STATEMENTS_BURST: u32 = 4 * OBSERVERS_MAX as u32;
 pub const STATEMENTS_REFILL_BEATS: u32 = CLEAR_BEATS;
 /// After this many beats of silence a subject no longer counts as alive where a majority is needed.
 pub const UNHEARD_BEATS: u32 = 2;
+/// A member that has heard too few subjects for this many beats takes itself for cut off, and
+/// withdraws its verdict. By then subjects that have died are found failed, and count no more.
+pub const CUT_OFF_BEATS: u32 = 10;
 /// After an edge failed, this many beats must arrive, with at most one lost among them, before it
 /// is clear again.
 pub const CLEAR_BEATS: u32 = 10;

@@ -20,6 +20,7 @@ mod rotation;
 #[cfg(test)]
 mod settled;
 mod spread;
+mod verdict;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -54,6 +55,7 @@ use peers::Peers;
 use spread::neighbours::Neighbours;
 use spread::pull::Pull;
 use spread::reports::Reports;
+use verdict::Standing;
 
 /// The state of a member, as this member sees it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -106,7 +108,7 @@ pub struct MemberHealth {
 /// | connections | peers, dials, and the rate limits of each peer | `peers` |
 /// | failure detection | beats, edges, and local health | `health`, `local_health`, `deafness` |
 /// | statements | the newest statement of each signer | `own_statement`, `spread` |
-/// | verdict | the conclusion from the statements | `health` |
+/// | verdict | the conclusion from the statements | `verdict` |
 /// | packet loss | lost beats, and the places that explain them | `packet_loss` |
 /// | owners | leases, and the load of slots | `leases` |
 ///
@@ -177,9 +179,10 @@ pub struct MemberMachine {
     /// The verdict that this member acts on: `cached_verdict`, unless that is withheld.
     verdict: Verdict,
     cached_verdict: CachedVerdict,
-    /// For the last verdict: whether `caution` withheld it, and whether this member heard enough
-    /// subjects to announce it.
-    last_gates: Option<(bool, bool)>,
+    /// How much of `cached_verdict` is in `verdict`.
+    last_standing: Option<Standing>,
+    /// When this member last heard enough subjects to find a death.
+    heard_enough_at: Instant,
     caution: Caution,
     announced: Announced,
 
@@ -229,7 +232,8 @@ impl MemberMachine {
             last_statement_at: now,
             verdict: Verdict::default(),
             cached_verdict: CachedVerdict::default(),
-            last_gates: None,
+            last_standing: None,
+            heard_enough_at: now,
             caution: Caution::default(),
             announced: Announced::default(),
             next_beat: now,

@@ -34,7 +34,13 @@ pub struct Verdict {
 impl Verdict {
     /// Moves all failed members to `unclaimed`.
     pub fn withhold(&mut self) {
-        self.unclaimed = std::mem::take(&mut self.failed);
+        self.unclaimed.append(&mut self.failed);
+    }
+
+    /// Moves the failed members to `unclaimed`, but for those that are known already.
+    pub fn withhold_news(&mut self, known: &BTreeSet<MemberId>) {
+        self.unclaimed.extend(self.failed.difference(known));
+        self.failed.retain(|id| known.contains(id));
     }
 }
 

@@ -1,6 +1,5 @@
-//! Beats, the timers of edges, and the verdict.
+//! Beats, and the timers of edges.
 
-use std::collections::BTreeSet;
 use std::time::Duration;
 
 use rand::RngExt;
@@ -282,93 +281,6 @@ impl MemberMachine {
             (self.interval() * limits::OPERATOR_HEARD_BEATS).max(limits::OPERATOR_HEARD_MIN);
         self.heard_operator
             .is_some_and(|heard| now.saturating_since(heard) <= recent)
-    }
-
-    /// Whether this member may announce that these members failed: it must hear three quarters of
-    /// its other subjects.
-    ///
-    /// When several members fall silent together, observers report them one after the other, within
-    /// a beat or two. In between, the members not reported yet would still count as alive, and a
-    /// zone that is cut off would find the real majority failed.
-    fn may_announce(&self, now: Instant, failed: &BTreeSet<MemberId>) -> bool {
-        let is_found = |uid| {
-            let member = self.listed(uid);
-            member.is_some_and(|member| failed.contains(&member.id()))
-        };
-        let others = self.edges.iter().filter(|(uid, _)| !is_found(*uid));
-        let (heard, unheard): (Vec<_>, Vec<_>) =
-            others.partition(|(_, edge)| edge.seems_alive(now));
-        heard.len() >= 3 * unheard.len()
-    }
-
-    /// Reaches the verdict, and announces it if it changed.
-    pub(super) fn judge(&mut self, now: Instant) {
-        let is_cooling_down = self.cached_verdict.is_cooling_down(now);
-        if self.evicted {
-            return;
-        }
-        let operator = self.graph.operator_may_observe() && self.hears_operator(now);
-        let map = self.signed.map();
-        let is_calm = self.verdict.failed.is_empty()
-            && self.verdict.unclaimed.is_empty()
-            && self.announced.is_empty();
-        if is_calm
-            && !self
-                .cached_verdict
-                .is_outdated(map, &self.statements, operator)
-        {
-            return;
-        }
-        if is_cooling_down {
-            return;
-        }
-        let is_new = self
-            .cached_verdict
-            .update(now, map, &self.graph, &self.statements, operator);
-        let computed = self.cached_verdict.verdict();
-        let is_withheld = self.caution.withholds(now, map, computed);
-        let nobody = BTreeSet::new();
-        let claimed = if is_withheld {
-            &nobody
-        } else {
-            &computed.failed
-        };
-        let may_announce = self.may_announce(now, claimed);
-        // While many members have failed, an input rarely changes `is_withheld` or `may_announce`,
-        // and comparing the sets of failed members would cost more than everything else here.
-        let was = self.last_gates.replace((is_withheld, may_announce));
-        if !is_new && was == self.last_gates {
-            return;
-        }
-        self.verdict.clone_from(computed);
-        if is_withheld {
-            self.verdict.withhold();
-        }
-        if !may_announce {
-            self.verdict.withhold();
-        }
-        // A member never announces a verdict on itself. It learns of it from the next map.
-        if self.verdict.failed.contains(&self.me) {
-            return;
-        }
-        let epoch = self.map().epoch;
-        if let Some(mut event) = self.announced.update(epoch, &self.verdict.failed) {
-            if let Event::Verdict { silent_for, .. } = &mut event {
-                self.counters.verdicts += 1;
-                *silent_for = self.silence_of_the_failed(now);
-            }
-            self.event(event);
-        }
-    }
-}
-
-impl MemberMachine {
-    /// The shortest time for which this member has not heard one of its failed subjects.
-    fn silence_of_the_failed(&self, now: Instant) -> Option<Duration> {
-        let failed = self.verdict.failed.iter();
-        let edges = failed.filter_map(|failed| self.edges.get(failed.uid));
-        let silences = edges.map(|edge| now.saturating_since(edge.last_arrival()));
-        silences.min()
     }
 }
 

@@ -17,8 +17,7 @@
 //! An observer that reports one subject, and sees no sign of other failures, says so
 //! ([`ProbeResult::OnlyFailure`]). The operator then need not wait for further deaths.
 //!
-//! A report of a subject stands until its edge gives a new result. When a map brings the subject
-//! back, its edge is new and has no result yet.
+//! A report of a subject stands until that subject is heard, also if a map makes its edge new.
 
 use slotmesh_map::identity::{MemberId, Uid};
 use slotmesh_map::map::{Map, Member};

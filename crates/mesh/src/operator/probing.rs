@@ -161,7 +161,7 @@ impl OperatorMachine {
 
     /// Signs a new statement when the operator's observations have changed, or its key has.
     ///
-    /// An earlier report about a member stands until this operator's edge has a result, even if an
+    /// An earlier report about a member stands until this operator hears it, even if an
     /// earlier operator made the report. That operator's clock may have been ahead: then its
     /// statement has the larger sequence number, and this operator continues with a still larger
     /// one. It waits for the next tick to do so, because the other operator may still be running,

@@ -102,14 +102,19 @@ impl<'a> Suspects<'a> {
     fn share_of(&self, index: usize) -> Share {
         let entry = self.tally.at(index);
         let mut share = Share {
-            reporting: usize::from(self.operator && entry.by_operator),
-            observing: usize::from(self.operator),
+            reporting: 0,
+            observing: 0,
         };
         for (number, observer) in (0..).zip(self.graph.observers_at(index)) {
             if self.is(*observer, Mark::Outside) {
                 share.observing += 1;
                 share.reporting += usize::from(entry.reporters & bit(number) != 0);
             }
+        }
+        // A new leader has no opinion yet, which must not overrule members that need no third.
+        if self.operator && (entry.by_operator || share.reporting < limits::WITNESSES) {
+            share.observing += 1;
+            share.reporting += usize::from(entry.by_operator);
         }
         share
     }

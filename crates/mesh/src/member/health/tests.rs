@@ -135,6 +135,23 @@ fn a_silent_member_not_reported_yet_does_not_count_for_the_majority() {
     }
 }
 
+/// A new interval makes all edges new, and the dead are not heard on them either.
+#[test]
+fn a_new_interval_withdraws_no_report() {
+    let mut subject = Subject::settled();
+    let later = SETTLED_MS + 10 * BEAT_MS;
+    for ms in (SETTLED_MS..later).step_by(20) {
+        subject.pass(ms, |other| other != 2);
+    }
+    assert!(subject.accuses());
+    take_interval(&mut subject, later, 101, BEAT_MS + 10);
+    for ms in (later..later + 20 * BEAT_MS).step_by(20) {
+        subject.pass(ms, |other| other != 2);
+    }
+    let is_cleared = |said: &Output| matches!(said, Output::Event(Event::Cleared { .. }));
+    assert!(!subject.said.iter().any(is_cleared));
+}
+
 /// A beat carries each flag, and how late its sender's timers were since the beat before.
 #[test]
 fn a_beat_describes_the_state_of_its_sender() {

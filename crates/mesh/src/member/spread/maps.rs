@@ -164,7 +164,7 @@ impl MemberMachine {
         self.budget.retain_for(self.signed.map(), &self.graph);
         self.old_observers = (old_observers, now + limits::OLD_EDGE_LINGER);
         self.announced.clear();
-        self.last_gates = None;
+        self.last_standing = None;
         self.adapt_leases(now);
     }
 

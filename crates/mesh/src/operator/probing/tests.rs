@@ -164,3 +164,18 @@ fn a_poll_reaches_all_members_although_heartbeats_are_slow() {
     }
     assert_eq!(asked.len(), map.members.len());
 }
+
+/// The report does not lapse between the end of the new edge's grace and the edge's failure.
+#[test]
+fn an_earlier_operators_report_stands_while_the_member_is_probed() {
+    let (map, operator) = (map(3), keypair(500));
+    let id = map.members[1].id();
+    let mut machine = watch_over(&map);
+    let said = Statement::sign(&map, MemberId::OPERATOR, &[id], false, 7, &operator);
+    machine.on_statements(at(0), vec![said]);
+    for ms in (0..3000).step_by(20) {
+        machine.handle(at(ms), Input::Timer);
+        let reported = machine.statements.reported_by(MemberId::OPERATOR);
+        assert!(reported.contains(&id), "after {ms} ms");
+    }
+}

@@ -31,7 +31,11 @@ impl Reference<'_> {
         let mut outside = self.observers(subject);
         outside.retain(|observer| !self.suspected.contains(observer));
         let reporting = outside.iter().filter(|o| self.reports(**o, subject));
-        (reporting.count() as u64, outside.len() as u64)
+        let reporting = reporting.count() as u64;
+        if reporting >= 2 && !self.reports(Uid::NIL, subject) {
+            outside.retain(|observer| *observer != Uid::NIL);
+        }
+        (reporting, outside.len() as u64)
     }
 
     fn least(&self, subject: Uid) -> u64 {

@@ -1,0 +1,113 @@
+//! The verdict that a member acts on. It is the one that follows from the statements, unless this
+//! member may be on the smaller side of a cut.
+//!
+//! | the member | new deaths | deaths that it has found |
+//! |---|---|---|
+//! | hears enough of its subjects | are found | stand |
+//! | has done so within [`limits::CUT_OFF_BEATS`] | wait | stand |
+//! | has not, or the statements have shown no majority lately | wait | are withdrawn |
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use slotmesh_map::identity::MemberId;
+
+use super::MemberMachine;
+use crate::edge::State;
+use crate::limits;
+use crate::machine::Event;
+use crate::time::Instant;
+
+/// How much of the computed verdict a member acts on: the rows of the table above.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Standing {
+    All,
+    Known,
+    Nothing,
+}
+
+impl MemberMachine {
+    /// Whether this member hears three quarters of its subjects, not counting the failed ones.
+    ///
+    /// When several members fall silent together, observers report them one after the other, within
+    /// a beat or two. In between, the members not reported yet would still count as alive, and a
+    /// zone that is cut off would find the real majority failed. One link that has long been
+    /// broken is no sign of that: all other observers of its subject have had time to report.
+    fn hears_enough(&self, now: Instant, failed: &BTreeSet<MemberId>) -> bool {
+        let is_found = |uid| {
+            let member = self.listed(uid);
+            member.is_some_and(|member| failed.contains(&member.id()))
+        };
+        let others = self.edges.iter().filter(|(uid, _)| !is_found(*uid));
+        let (heard, unheard): (Vec<_>, Vec<_>) =
+            others.partition(|(_, edge)| edge.seems_alive(now));
+        let long = self.interval() * limits::CUT_OFF_BEATS;
+        let is_one_link = matches!(*unheard, [(_, edge)]
+            if edge.state() == State::Failed && now >= edge.last_arrival() + long);
+        // A member that hears nobody lets no edge fail, and so its subjects seem alive again.
+        !self.local_health.alone
+            && (heard.len() >= 3 * unheard.len() || is_one_link && !heard.is_empty())
+    }
+
+    fn standing(&mut self, now: Instant) -> Standing {
+        let computed = self.cached_verdict.verdict();
+        if self.caution.withholds(now, self.signed.map(), computed) {
+            Standing::Nothing
+        } else if self.hears_enough(now, &computed.failed) {
+            self.heard_enough_at = now;
+            Standing::All
+        } else if now < self.heard_enough_at + self.interval() * limits::CUT_OFF_BEATS {
+            Standing::Known
+        } else {
+            Standing::Nothing
+        }
+    }
+
+    /// Reaches the verdict, and announces it if it changed.
+    pub(super) fn judge(&mut self, now: Instant) {
+        let is_cooling_down = self.cached_verdict.is_cooling_down(now);
+        if self.evicted || is_cooling_down {
+            return;
+        }
+        let operator = self.graph.operator_may_observe() && self.hears_operator(now);
+        let map = self.signed.map();
+        let is_new = self
+            .cached_verdict
+            .update(now, map, &self.graph, &self.statements, operator);
+        if !is_new && self.verdict.failed.is_empty() && self.verdict.unclaimed.is_empty() {
+            return;
+        }
+        // While many members have failed, an input rarely changes the standing, and comparing the
+        // sets of failed members would cost more than everything else here.
+        let standing = self.standing(now);
+        if self.last_standing.replace(standing) == Some(standing) && !is_new {
+            return;
+        }
+        let before = std::mem::replace(&mut self.verdict, self.cached_verdict.verdict().clone());
+        match standing {
+            Standing::All => {}
+            Standing::Known => self.verdict.withhold_news(&before.failed),
+            Standing::Nothing => self.verdict.withhold(),
+        }
+        // A member never announces a verdict on itself. It learns of it from the next map.
+        if self.verdict.failed.contains(&self.me) {
+            return;
+        }
+        let epoch = self.map().epoch;
+        if let Some(mut event) = self.announced.update(epoch, &self.verdict.failed) {
+            if let Event::Verdict { silent_for, .. } = &mut event {
+                self.counters.verdicts += 1;
+                *silent_for = self.silence_of_the_failed(now);
+            }
+            self.event(event);
+        }
+    }
+
+    /// The shortest time for which this member has not heard one of its failed subjects.
+    fn silence_of_the_failed(&self, now: Instant) -> Option<Duration> {
+        let failed = self.verdict.failed.iter();
+        let edges = failed.filter_map(|failed| self.edges.get(failed.uid));
+        let silences = edges.map(|edge| now.saturating_since(edge.last_arrival()));
+        silences.min()
+    }
+}
