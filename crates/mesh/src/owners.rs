@@ -33,8 +33,9 @@ pub use first_successors::{
 };
 pub use health::{OwnerHealth, PodLifecycle};
 
-/// A dead owner's slots get provisional owners if no map has replaced it after this time, or after
-/// this many heartbeats if that is longer. A single death need not wait ([`is_single_death`]).
+/// A dead owner's slots get provisional owners if no map has replaced it after this time. Where a
+/// verdict has found the death, they wait for this many heartbeats if that is longer. A single
+/// death need not wait ([`is_single_death`]).
 const PROVISIONAL_AFTER: Duration = Duration::from_secs(1);
 const PROVISIONAL_AFTER_BEATS: u32 = 5;
 /// Provisional owners get tokens up to this much above the epoch of the map. The operator's next
@@ -45,9 +46,12 @@ pub const PROVISIONAL_TOKENS: u64 = 15;
 pub const INDIRECTLY_PROBED_MAX: usize = 8;
 
 /// Time after a death in which the operator's next map should have come. With slower heartbeats the
-/// operator waits longer for further deaths.
+/// operator waits longer for further verdicts. A refused port has nothing to do with heartbeats.
 #[must_use]
-pub fn provisional_after(map: &Map) -> Duration {
+pub fn provisional_after(map: &Map, probe: Option<ProbeState>) -> Duration {
+    if probe == Some(ProbeState::Refuses) {
+        return PROVISIONAL_AFTER;
+    }
     let beat = Duration::from_millis(map.protocol.heartbeat_interval_ms.into());
     PROVISIONAL_AFTER.max(beat * PROVISIONAL_AFTER_BEATS)
 }

@@ -164,15 +164,15 @@ impl Observations {
     }
 
     /// When a member failed or a pod in service began to refuse connections, if nothing in any cell
-    /// hints at another failure.
+    /// hints at another failure. A broken link or a silent cell can be the beginning of a larger
+    /// verdict, but says nothing about a process that has ended on a living node.
     pub(crate) fn only_death(&self, now: Instant, records: &Records) -> Option<Instant> {
-        let mut deaths = Vec::new();
+        let (mut deaths, mut is_clear) = (Vec::new(), true);
         for map in records.current() {
             let observed = self.of(&map.cell);
-            let is_clear = observed.verdict_is_complete && observed.unproven.is_empty();
-            if !is_clear || !observed.is_connected() {
-                return None;
-            }
+            is_clear &= observed.verdict_is_complete
+                && observed.unproven.is_empty()
+                && observed.is_connected();
             deaths.extend(observed.failed.values());
             if observed.owners.is_empty() {
                 continue;
@@ -192,7 +192,7 @@ impl Observations {
                 }
             }
         }
-        deaths.pop().filter(|_| deaths.is_empty())
+        (deaths.pop()).filter(|_| deaths.is_empty() && (is_clear || !self.any_failed()))
     }
 
     pub(crate) fn observe(

@@ -118,7 +118,7 @@ impl ProvisionalOwners {
         let due = if !dead.is_empty() && findings.are_conclusive(map, &dead) {
             now
         } else {
-            now + provisional_after(map)
+            now + provisional_after(map, findings.states.get(&uid).copied())
         };
         for uid in dead {
             let at = self.replaced_at.entry(uid).or_insert(due);

@@ -25,7 +25,7 @@ pub(crate) struct Replacements {
 /// An operator that has just begun to lead cannot know when earlier deaths happened, and assumes
 /// that those owners were replaced.
 pub(crate) fn replacements(facts: &Facts<'_>, map: &Map) -> Replacements {
-    let (observed, after) = (facts.observations.of(&map.cell), provisional_after(map));
+    let observed = facts.observations.of(&map.cell);
     if map.leases.is_some() || observed.failed.is_empty() && observed.owners.is_empty() {
         return Replacements::default();
     }
@@ -38,18 +38,21 @@ pub(crate) fn replacements(facts: &Facts<'_>, map: &Map) -> Replacements {
             died_at.extend(verdict.or(probed).map(|since| (owner.uid, since)));
         }
     }
-    let died = |when: &dyn Fn(Instant) -> bool| -> BTreeSet<Uid> {
-        let dead = died_at.iter().filter(|(_, since)| when(**since));
+    let died = |when: &dyn Fn(Uid, Instant) -> bool| -> BTreeSet<Uid> {
+        let dead = died_at.iter().filter(|(uid, since)| when(**uid, **since));
         dead.map(|(uid, _)| *uid).collect()
     };
-    let mut replaced = died(&|_| true);
+    let mut replaced = died(&|_, _| true);
     // Without a verdict on their node, its pods have died one by one.
     let is_one_cause = replaced.len() == 1 || !observed.failed.is_empty();
     if !(is_one_cause && is_single_death(map, &replaced)) {
-        replaced = died(&|since| facts.now >= since + after || since < observed.began + after);
+        replaced = died(&|uid, since| {
+            let after = provisional_after(map, observed.probe(uid));
+            facts.now >= since + after || since < observed.began + after
+        });
     }
     // Agents have taken the first of several deaths for a single one.
-    let first = died(&|since| died_at.values().all(|other| since <= *other));
+    let first = died(&|_, since| died_at.values().all(|other| since <= *other));
     let is_first_named =
         replaced.is_empty() && !map.delays_successors && is_single_death(map, &first);
     let named = if is_first_named { &first } else { &replaced };

@@ -697,12 +697,16 @@ fn a_crashed_pod_waits_for_others_only_if_there_is_a_sign_of_them() {
         };
         assert_eq!(wait_after_a_crash(long_ago), 20);
     }
-    let missed_beats = |cell: &mut Cell| {
+}
+
+#[test]
+fn a_crashed_pod_does_not_wait_for_a_broken_link() {
+    let broken_link = |cell: &mut Cell| {
         cell.planner.show(at(cell.now), |observed| {
             observed.verdict_is_complete = false
         });
     };
-    assert_eq!(wait_after_a_crash(missed_beats), 300);
+    assert_eq!(wait_after_a_crash(broken_link), 20);
 }
 
 #[test]
