@@ -2,7 +2,7 @@
 
 mod telemetry;
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -17,7 +17,7 @@ use slotmesh_mesh::load::LoadReport;
 use slotmesh_mesh::machine::{Event, Input};
 use slotmesh_mesh::member::{Health, MemberConfig, MemberHealth, MemberMachine};
 use slotmesh_mesh::owners::provisional::{Findings, ProvisionalOwners, ShownMap};
-use slotmesh_mesh::owners::{OwnerHealth, PodLifecycle, ProbeState};
+use slotmesh_mesh::owners::{OwnerHealth, PodLifecycle};
 use slotmesh_mesh::packet_loss::LossyPlace;
 use slotmesh_transport::clock;
 use slotmesh_transport::driver::{Driver, DriverConfig};
@@ -92,9 +92,7 @@ struct View {
     me: MemberId,
     evicted: bool,
     health: Vec<MemberHealth>,
-    failed: BTreeSet<MemberId>,
-    verdict_may_grow: bool,
-    owners: BTreeMap<Uid, ProbeState>,
+    findings: Findings,
     degraded: Degraded,
     counters: Counters,
     connections: usize,
@@ -110,8 +108,8 @@ impl View {
     fn lost_owners(&self) -> BTreeSet<Uid> {
         let map = self.signed.map();
         let lost = map.owners().filter(|(member, owner)| {
-            let is_gone = member.failed || self.failed.contains(&member.id());
-            let probe = self.owners.get(&owner.uid).copied();
+            let is_gone = member.failed || self.findings.failed.contains(&member.id());
+            let probe = self.findings.states.get(&owner.uid).copied();
             OwnerHealth::of(map, owner, is_gone, probe, PodLifecycle::Running).has_failed()
         });
         lost.map(|(_, owner)| owner.uid).collect()
@@ -406,9 +404,7 @@ impl Member {
             me: mesh.id(),
             evicted: mesh.is_evicted(),
             health: mesh.members(),
-            failed: mesh.failed().clone(),
-            verdict_may_grow: mesh.verdict_may_grow(),
-            owners: mesh.probe_states(),
+            findings: mesh.findings(),
             degraded: Degraded::of(mesh.degraded_links()),
             counters: mesh.counters().clone(),
             connections: mesh.connections(),
@@ -419,23 +415,27 @@ impl Member {
             permits: mesh.permits(clock::now()),
         });
         let view = view.await.ok()?;
-        let findings = Findings {
-            failed: &view.failed,
-            states: &view.owners,
-            verdict_may_grow: view.verdict_may_grow,
-        };
         let shown = self
             .provisional_owners
-            .update(clock::now(), view.signed.map(), &findings);
+            .update(clock::now(), view.signed.map(), &view.findings);
         self.telemetry
             .on_shared_tokens(self.provisional_owners.take_shared_tokens());
         let snapshot = Arc::new(self.snapshot(&view, shown));
         self.prober.set_snapshot(&snapshot);
         self.shared.publish(snapshot);
+        self.report_tokens().await;
         self.pass_on_leases(&view).await;
         self.departures.retain_for(view.signed.map());
         self.telemetry.on_view(&view, self.alone, &self.driver);
         Some(view)
+    }
+
+    async fn report_tokens(&mut self) {
+        if let Some(reports) = self.provisional_owners.reports() {
+            // If the driver has ended, the next `publish` notices.
+            let _ = self.driver.handle().input(Input::Tokens(reports)).await;
+            self.provisional_owners.mark_reported();
+        }
     }
 
     /// Passes this member's leases on to local pods, and releases the ending leases that no pod
@@ -492,7 +492,6 @@ impl Member {
             degraded: view.degraded.clone(),
             lossy_places: self.lossy_places.clone(),
             lost_owners: view.lost_owners(),
-            returned_owners: self.provisional_owners.returned(),
             departed: VecDeque::new(),
         };
         if let Some(previous) = previous {

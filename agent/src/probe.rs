@@ -21,7 +21,6 @@ use slotmesh_map::map::OwnerProbe;
 use slotmesh_mesh::limits;
 use slotmesh_mesh::machine::Input;
 use slotmesh_mesh::member::MemberMachine;
-use slotmesh_mesh::owners::provisional::outdated_tokens;
 use slotmesh_mesh::owners::{ProbeResult, probed_owners};
 use slotmesh_transport::clock;
 use slotmesh_transport::driver::Handle;
@@ -169,13 +168,6 @@ async fn run(
             next_round
         };
         let mut results = records.results(&all);
-        if snapshot.is_provisional() {
-            results.extend(outdated_tokens(
-                snapshot.signed.map(),
-                &snapshot.map,
-                &snapshot.returned_owners,
-            ));
-        }
         results.extend(shared.servers.findings(snapshot.signed.map()));
         if results != reported {
             reported.clone_from(&results);

@@ -36,8 +36,6 @@ pub(crate) struct Snapshot {
     pub(crate) lossy_places: Vec<LossyPlace>,
     /// Owners that do not answer, or whose node is gone.
     pub(crate) lost_owners: BTreeSet<Uid>,
-    /// Owners that live again, and get their slots back only with the next map.
-    pub(crate) returned_owners: BTreeSet<Uid>,
     pub(crate) departed: VecDeque<Departed>,
 }
 
@@ -116,7 +114,6 @@ impl Snapshot {
             degraded: Degraded::default(),
             lossy_places: Vec::new(),
             lost_owners: BTreeSet::new(),
-            returned_owners: BTreeSet::new(),
             departed: VecDeque::new(),
         }
     }

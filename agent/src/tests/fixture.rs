@@ -104,7 +104,6 @@ pub(crate) fn at_epoch(epoch: u64) -> Snapshot {
             lost_per_mille: 20,
         }],
         lost_owners: BTreeSet::new(),
-        returned_owners: BTreeSet::new(),
         departed: VecDeque::from([departed]),
     }
 }

@@ -187,7 +187,6 @@ fn degraded(server: &Server, other: &Server) -> Snapshot {
     map.moves = moves.collect();
     map.members[1].owners[0].capacity = 0;
     Snapshot {
-        returned_owners: [].into(),
         lost_owners: [map.members[0].owners[0].uid].into(),
         lossy_places: [
             Place::FromNode("a".into()),

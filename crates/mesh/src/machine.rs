@@ -18,6 +18,7 @@ use slotmesh_map::slot::SlotSet;
 use crate::convergence::Convergence;
 use crate::load::LoadReport;
 use crate::owners::ProbeResult;
+use crate::owners::provisional::TokenReports;
 use crate::time::Instant;
 
 /// The ID of a connection. The driver assigns it, and never reuses it.
@@ -168,6 +169,8 @@ pub enum Input {
     },
     /// All of this agent's current probe results about owners, the most important first.
     Owners(Vec<ProbeResult>),
+    /// All that this agent has to report about the tokens of provisional owners.
+    Tokens(TokenReports),
     /// This agent has probed the pods beside a late subject ([`Event::BeatLate`]), and none has
     /// answered.
     OwnersSilent {
@@ -332,7 +335,7 @@ pub enum Event {
     },
     /// The permits of the owners on this member changed: in their expiry, or in their slots.
     LeasesChanged,
-    /// A member's probe results about owners changed.
+    /// A member's probe results about owners changed, or its reports of tokens did.
     OwnersJudged {
         /// The member.
         by: MemberId,

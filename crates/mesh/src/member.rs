@@ -40,7 +40,8 @@ use crate::edges::Edges;
 use crate::graph::Graph;
 use crate::load::LoadReport;
 use crate::machine::{Event, Input, Machine, Output};
-use crate::owners::{ProbeState, probe_states};
+use crate::owners::provisional::{Findings, HeardTokens};
+use crate::owners::{may_grow, probe_states};
 use crate::statement::{Budget, Edge as Link, StatementStore};
 use crate::time::Instant;
 use crate::verdict::{Announced, CachedVerdict, Caution, Verdict};
@@ -91,7 +92,7 @@ pub struct MemberHealth {
 ///    [`Machine::poll_output`] until it returns `None`, and set a timer for
 ///    [`Machine::next_deadline`].
 /// 2. **Queries about the cell**, which change nothing: [`Self::signed_map`], [`Self::members`],
-///    [`Self::failed`], [`Self::probe_states`], [`Self::degraded_links`], [`Self::permits`].
+///    [`Self::failed`], [`Self::findings`], [`Self::degraded_links`], [`Self::permits`].
 /// 3. **This process's own membership.** The agent joins again when [`Self::is_evicted`]. It asks
 ///    the operator when [`Self::needs_check_in`], and passes the answer to [`Self::checked_in`].
 /// 4. **Diagnostics** for metrics and tests, such as [`Self::counters`], [`Self::queue_sizes`]
@@ -382,16 +383,16 @@ impl MemberMachine {
         &self.verdict.failed
     }
 
-    /// Whether the statements leave room for more deaths than [`Self::failed`] has.
+    /// What this member knows of deaths, from which its agent names provisional owners.
     #[must_use]
-    pub fn verdict_may_grow(&self) -> bool {
-        crate::owners::may_grow(&self.statements, &self.verdict.failed)
-    }
-
-    /// The state of each owner, according to the probe results in the statements.
-    #[must_use]
-    pub fn probe_states(&self) -> BTreeMap<Uid, ProbeState> {
-        probe_states(self.map(), &self.statements, &self.verdict.failed)
+    pub fn findings(&self) -> Findings {
+        let (map, failed) = (self.map(), &self.verdict.failed);
+        Findings {
+            failed: failed.clone(),
+            states: probe_states(map, &self.statements, failed),
+            verdict_may_grow: may_grow(&self.statements, failed),
+            tokens: HeardTokens::of(map, &self.statements),
+        }
     }
 
     /// Links (observer, subject) that do not work, although neither end was found failed or leaves.
@@ -491,6 +492,7 @@ impl Machine for MemberMachine {
             Input::Timer => {}
             Input::Leave => self.leave(),
             Input::Owners(probe_results) => self.own_statement.set_probe_results(probe_results),
+            Input::Tokens(reports) => self.own_statement.set_token_reports(reports),
             Input::OwnersSilent { uid } => self.on_owners_silent(uid),
             Input::Load(report) => self.load = report,
             Input::LeasesStopped { token, slots } => self.release(now, token, &slots),

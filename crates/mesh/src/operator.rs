@@ -594,6 +594,7 @@ impl Machine for OperatorMachine {
             | Input::Leave
             | Input::PortRefused { .. }
             | Input::Owners(_)
+            | Input::Tokens(_)
             | Input::OwnersSilent { .. }
             | Input::Load(_)
             | Input::LeasesStopped { .. } => {}

@@ -42,15 +42,39 @@ pub type Edge = (MemberId, MemberId);
 /// A subject in a statement: a hash of its UID and incarnation, which distinguishes it from the
 /// signer's other subjects. Two of sixteen subjects have the same tag in one map of 36 million;
 /// then one of ten observers reports both.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct Tag([u8; 4]);
 
 impl Tag {
+    /// The largest number that a tag can carry beside its hash.
+    pub(crate) const NUMBER_MAX: u8 = 0x0f;
+
     /// The tag of a member.
     #[must_use]
     pub fn of(id: MemberId) -> Self {
         let [a, b, c, d, ..] = hash(id);
         Self([a, b, c, d])
+    }
+
+    /// The tag of anything else.
+    pub(crate) fn of_bytes(parts: &[&[u8]]) -> Self {
+        let mut hasher = hasher();
+        parts.iter().for_each(|part| hasher.write(part));
+        let [a, b, c, d, ..] = hasher.finish().to_be_bytes();
+        Self([a, b, c, d])
+    }
+
+    /// This tag with a number in place of its last four bits.
+    pub(crate) fn with_number(self, number: u8) -> Self {
+        let [a, b, c, last] = self.0;
+        let last = last & !Self::NUMBER_MAX | number.min(Self::NUMBER_MAX);
+        Self([a, b, c, last])
+    }
+
+    /// The number that [`Self::with_number`] has set.
+    pub(crate) fn number(self) -> u8 {
+        let [.., last] = self.0;
+        last & Self::NUMBER_MAX
     }
 
     /// The tag that says how many beats of this tag's member were lost. Members of earlier releases

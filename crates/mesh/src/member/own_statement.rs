@@ -11,8 +11,8 @@
 //! ```
 //!
 //! The statement also carries this agent's probe results about owners ([`crate::owners`]), in the
-//! room that the reports of members leave. What is left then takes the counts of lost beats
-//! ([`crate::packet_loss`]).
+//! room that the reports of members leave. What is left then takes the reports of provisional
+//! tokens, and last the counts of lost beats ([`crate::packet_loss`]).
 //!
 //! An observer that reports one subject, and sees no sign of other failures, says so
 //! ([`ProbeResult::OnlyFailure`]). The operator then need not wait for further deaths.
@@ -25,6 +25,7 @@ use slotmesh_map::map::{Map, Member};
 use super::MemberMachine;
 use crate::limits;
 use crate::owners::ProbeResult;
+use crate::owners::provisional::TokenReports;
 use crate::statement::{Statement, Tag};
 use crate::time::Instant;
 
@@ -37,10 +38,9 @@ pub(super) struct OwnStatement {
     stale: bool,
     /// The agent's probe results about owners, the most important first.
     probe_results: Vec<ProbeResult>,
-    /// The probe results in the last signed statement.
-    signed_results: Vec<ProbeResult>,
-    /// The counts of lost beats in the last signed statement.
-    signed_loss: Vec<Tag>,
+    token_reports: TokenReports,
+    /// The tags of probe results, tokens and lost beats in the last signed statement.
+    signed_details: Vec<Tag>,
     /// The subject that is reported alone, if all others were on time when it failed. Later beats
     /// do not change this, or a lossy network would cause a statement with each of them.
     only_failure: Option<Uid>,
@@ -60,30 +60,35 @@ impl OwnStatement {
         self.stale = true;
     }
 
+    pub(super) fn set_token_reports(&mut self, token_reports: TokenReports) {
+        self.token_reports = token_reports;
+        self.stale = true;
+    }
+
     /// Makes the next statement repeat probe results and lost beats, because the last one was
     /// signed for another cell.
     pub(super) fn repeat_probe_results(&mut self) {
-        self.signed_results.clear();
-        self.signed_loss.clear();
+        self.signed_details.clear();
         self.stale = true;
     }
 
     /// The probe results that fit into the statement; none under a map of wire version 1.
-    fn probe_results(&self, map: &Map, reported: usize) -> Vec<ProbeResult> {
-        let room = limits::TAGS_MAX.saturating_sub(reported);
+    fn probe_tags(&self, map: &Map, room: usize) -> Vec<Tag> {
         let probe_results = self
             .probe_results
             .iter()
             .filter(|_| map.ownership.is_some());
-        probe_results.take(room).copied().collect()
+        let tags = probe_results.map(|result| Tag::of(result.id()));
+        tags.take(room).collect()
     }
 }
 
 impl MemberMachine {
     /// Runs at each beat, because a new edge to a reported subject may have become armed, which
-    /// ends the report.
+    /// ends the report. And other members may have begun or ceased to report the same tokens.
     pub(super) fn recheck_statement(&mut self) {
-        self.own_statement.stale |= !self.statements.reported_by(self.me).is_empty();
+        self.own_statement.stale |= !self.statements.reported_by(self.me).is_empty()
+            || !self.own_statement.token_reports.is_empty();
     }
 
     /// Signs a new statement if its content has changed, and sends it to the others.
@@ -108,22 +113,18 @@ impl MemberMachine {
         });
         let only_failure = only_failure.map(ProbeResult::OnlyFailure);
         let tags = reported.len() + usize::from(only_failure.is_some());
-        let probe_results = self.own_statement.probe_results(self.signed.map(), tags);
-        let loss = self.loss_tags(limits::TAGS_MAX.saturating_sub(tags + probe_results.len()));
+        let details = self.details(limits::TAGS_MAX.saturating_sub(tags));
         let has_changed = has_new_reports
-            || loss != self.own_statement.signed_loss
+            || details != self.own_statement.signed_details
             || only_failure.is_some() && !self.own_statement.said_only_failure
-            || self.leaving != said_to_leave
-            || probe_results != self.own_statement.signed_results;
+            || self.leaving != said_to_leave;
         if !self.evicted && has_changed {
             self.own_statement.sequence += 1;
             self.own_statement.said_only_failure = only_failure.is_some();
-            let about_owners = only_failure.iter().chain(&probe_results);
-            let about_owners = about_owners.map(|result| result.id());
-            let about = reported.into_iter().chain(about_owners).map(Tag::of);
-            let tags = about.chain(loss.iter().copied()).collect();
-            self.own_statement.signed_loss = loss;
-            self.own_statement.signed_results = probe_results;
+            let about = reported.into_iter();
+            let about = about.chain(only_failure.map(ProbeResult::id)).map(Tag::of);
+            let tags = about.chain(details.iter().copied()).collect();
+            self.own_statement.signed_details = details;
             self.sign_statement(now, tags);
         }
     }
@@ -142,6 +143,16 @@ impl MemberMachine {
             }
         });
         (is_only && self.map().ownership.is_some()).then_some(failed)
+    }
+
+    /// What fits into the room that the reports of members leave.
+    fn details(&self, room: usize) -> Vec<Tag> {
+        let own = &self.own_statement;
+        let mut tags = own.probe_tags(self.map(), room);
+        let left = room - tags.len();
+        tags.extend(own.token_reports.tags(self.me, &self.statements, left));
+        tags.extend(self.loss_tags(room - tags.len()));
+        tags
     }
 
     fn loss_tags(&self, room: usize) -> Vec<Tag> {

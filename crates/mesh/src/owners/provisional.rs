@@ -13,12 +13,16 @@
 //!
 //! Each change of owners uses up one of the few tokens below the next epoch. When they run low, an
 //! owner that returns no longer gets its slots back, so that the rest is left for further deaths.
+//!
+//! Agents that have seen different changes come to the same tokens by the rules of `agreement`.
+
+mod agreement;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use slotmesh_map::identity::{Epoch, MemberId, Uid};
-use slotmesh_map::map::{Map, Move, MoveReason, Tokens};
+use slotmesh_map::map::{Map, Move, MoveReason, Ownership, Tokens};
 use slotmesh_map::slot::SlotSet;
 
 use super::{
@@ -26,23 +30,30 @@ use super::{
     Succession, first_successors, has_first_successors, is_single_death, provisional_after,
     provisional_owners, replace_dead_owners,
 };
+use crate::limits;
 use crate::time::Instant;
+pub use agreement::{HeardTokens, TokenReports};
 
 /// A returning owner gets its slots back only while more tokens than these are left.
 const TOKENS_FOR_DEATHS: u64 = 6;
+/// So many tokens are asked for at once. While no operator renews them, the rest of a statement is
+/// needed for the agents to agree.
+const OUTDATED_TOKENS_MAX: usize = limits::TAGS_MAX / 2;
 
 /// What a member knows of deaths.
-#[derive(Clone, Copy, Debug)]
-pub struct Findings<'a> {
+#[derive(Clone, Debug, Default)]
+pub struct Findings {
     /// The members that its verdict finds failed.
-    pub failed: &'a BTreeSet<MemberId>,
+    pub failed: BTreeSet<MemberId>,
     /// How owners answer probes.
-    pub states: &'a BTreeMap<Uid, ProbeState>,
+    pub states: BTreeMap<Uid, ProbeState>,
     /// See [`super::may_grow`].
     pub verdict_may_grow: bool,
+    /// What members report about provisional tokens.
+    pub tokens: HeardTokens,
 }
 
-impl Findings<'_> {
+impl Findings {
     /// Whether these dead owners get successors without waiting: one pod refuses connections, or
     /// one node is dead and nothing hints at more.
     fn are_conclusive(&self, map: &Map, dead: &BTreeSet<Uid>) -> bool {
@@ -58,8 +69,8 @@ impl Findings<'_> {
 pub struct ShownMap {
     /// The map with its provisional owners.
     pub map: Arc<Map>,
-    /// Grows with each change of provisional owners. It is 0 for the map as the operator recorded
-    /// it.
+    /// Grows with each change of provisional owners or their tokens. It is 0 for the map as the
+    /// operator recorded it.
     pub revision: u32,
 }
 
@@ -88,8 +99,21 @@ pub struct ProvisionalOwners {
     version: (u32, Epoch),
     /// When each dead owner is replaced, unless a newer map has come.
     replaced_at: BTreeMap<Uid, Instant>,
+    /// The dead owners that have waited long enough for a map.
+    late: BTreeSet<Uid>,
     /// The owners that readers see without their slots.
     replaced: BTreeSet<Uid>,
+    /// The owners that have returned too often to get their slots back under this map.
+    kept_out: BTreeSet<Uid>,
+    /// How often the provisional owners have changed under this map.
+    changes: u32,
+    /// Whether the tokens depend on earlier changes, so that a new agent could show others.
+    has_history: bool,
+    /// The reports with which the shown tokens were last compared.
+    heard: HeardTokens,
+    reports: TokenReports,
+    /// The reports that the mesh has.
+    reported: TokenReports,
     /// Changes of owners for which no higher token was left.
     shared_tokens: u64,
     shown: Option<ShownMap>,
@@ -106,57 +130,72 @@ impl ProvisionalOwners {
     }
 
     /// Takes the newest state of the mesh; returns the map with its provisional owners.
-    pub fn update(&mut self, now: Instant, map: &Arc<Map>, findings: &Findings<'_>) -> ShownMap {
-        let Findings { failed, states, .. } = *findings;
+    pub fn update(&mut self, now: Instant, map: &Arc<Map>, findings: &Findings) -> ShownMap {
         let is_new = self.version != map.version();
         if is_new {
             self.version = map.version();
             self.shown.take_if(|shown| !shown.outlasts(map));
+            self.kept_out.clear();
+            (self.changes, self.has_history) = (0, false);
         }
-        let dead = dead_owners(map, failed, states);
-        self.replaced_at.retain(|uid, _| dead.contains(uid));
-        let due = if !dead.is_empty() && findings.are_conclusive(map, &dead) {
-            now
-        } else {
-            now + provisional_after(map, findings.states.get(&uid).copied())
-        };
-        for uid in dead {
-            let at = self.replaced_at.entry(uid).or_insert(due);
-            *at = due.min(*at);
+        let (returned, kept_out) = (self.returned(), self.kept_out.len());
+        let late = self.late_owners(now, map, findings);
+        let is_short_of_tokens =
+            !is_new && (self.shown.as_ref()).is_some_and(ShownMap::has_few_tokens_left);
+        if is_short_of_tokens {
+            self.kept_out.extend(self.replaced.difference(&late));
         }
-        let late = self.replaced_at.iter().filter(|(_, at)| now >= **at);
-        let mut late: BTreeSet<Uid> = late.map(|(uid, _)| *uid).collect();
-        if !is_new
-            && self
-                .shown
-                .as_ref()
-                .is_some_and(ShownMap::has_few_tokens_left)
-        {
-            let with_returned = &late | &self.replaced;
-            if replaces_as_many(map, &with_returned, &late) {
-                late = with_returned;
-            }
+        if !findings.tokens.is_empty() {
+            self.kept_out.extend(findings.tokens.kept_out(map));
         }
-        let shown = match self.shown.take() {
-            Some(last) if !is_new && late == self.replaced => last,
-            None if late.is_empty() => ShownMap {
+        let mut has_changed = is_new;
+        if is_new || late != self.late || self.kept_out.len() != kept_out {
+            let replaced = with_kept_out(map, &late, &self.kept_out);
+            has_changed |= replaced != self.replaced;
+            (self.late, self.replaced) = (late, replaced);
+        }
+        let mut shown = match self.shown.take() {
+            Some(last) if !has_changed => last,
+            None if self.replaced.is_empty() => ShownMap {
                 map: map.clone(),
                 revision: 0,
             },
-            last => self.next_shown(map, last.as_ref(), &late, failed),
+            last => self.next_shown(map, last.as_ref(), &findings.failed),
         };
-        self.replaced = late;
+        let has_news = findings.tokens != self.heard
+            || self.kept_out.len() != kept_out
+            || self.returned() != returned;
+        if has_changed || has_news {
+            self.heard.clone_from(&findings.tokens);
+            self.agree(map, &mut shown);
+        }
         self.shown = Some(shown.clone());
         shown
     }
 
-    /// The map in which `dead` are replaced. `last` is what readers saw until now, and may stem
-    /// from an earlier recorded map.
+    fn late_owners(&mut self, now: Instant, map: &Map, findings: &Findings) -> BTreeSet<Uid> {
+        let dead = dead_owners(map, &findings.failed, &findings.states);
+        self.replaced_at.retain(|uid, _| dead.contains(uid));
+        let is_conclusive = !dead.is_empty() && findings.are_conclusive(map, &dead);
+        for uid in dead {
+            let due = if is_conclusive {
+                now
+            } else {
+                now + provisional_after(map, findings.states.get(&uid).copied())
+            };
+            let at = self.replaced_at.entry(uid).or_insert(due);
+            *at = due.min(*at);
+        }
+        let late = self.replaced_at.iter().filter(|(_, at)| now >= **at);
+        late.map(|(uid, _)| *uid).collect()
+    }
+
+    /// The map without the replaced owners. `last` is what readers saw until now, and may stem from
+    /// an earlier recorded map.
     fn next_shown(
         &mut self,
         recorded: &Map,
         last: Option<&ShownMap>,
-        dead: &BTreeSet<Uid>,
         failed: &BTreeSet<MemberId>,
     ) -> ShownMap {
         // Revisions and moves begin anew with each recorded map, but tokens never do.
@@ -164,13 +203,51 @@ impl ProvisionalOwners {
         let revision = last_of_epoch.map_or(0, |last| last.revision) + 1;
         let moved_from = last_of_epoch.map_or(recorded, |last| &last.map);
         let seen = last.map_or(recorded, |last| &last.map);
-        let mut next = with_provisional_owners(recorded, seen, dead, revision);
+        self.changes += 1;
+        self.has_history |= last.is_some_and(|last| last.revision > 0);
+        let next = replace_dead_owners(recorded, &self.replaced);
+        let mut next = with_provisional_tokens(recorded, seen, next, &self.replaced, self.changes);
         self.shared_tokens += u64::from(shares_a_token(moved_from, &next));
-        next.moves = moves(moved_from, &next, dead, failed);
+        next.moves = moves(moved_from, &next, &self.replaced, failed);
         ShownMap {
             map: Arc::new(next),
             revision,
         }
+    }
+
+    /// Raises the shown tokens to those that others report, and makes this agent's own reports.
+    fn agree(&mut self, recorded: &Map, shown: &mut ShownMap) {
+        if !self.has_history && self.heard.is_empty() {
+            self.reports = TokenReports::default();
+            return;
+        }
+        let fresh = Map::clone(&shown.map);
+        let fresh = with_provisional_tokens(recorded, recorded, fresh, &self.replaced, 1);
+        let lowest = token_of_change(recorded, 1);
+        let compared = agreement::compare(recorded, &shown.map, &fresh, lowest, &self.heard);
+        if !compared.raised.is_empty() {
+            let ownership = &mut Arc::make_mut(&mut shown.map).ownership;
+            if let Some(Ownership { tokens, .. }) = ownership {
+                for (token, slots) in &compared.raised {
+                    tokens.set(*token, slots);
+                }
+            }
+            shown.revision += 1;
+            self.has_history = true;
+        }
+        let outdated = outdated_tokens(recorded, &shown.map, &self.returned());
+        self.reports = TokenReports::new(recorded, &outdated, &self.kept_out, compared.reports);
+    }
+
+    /// The reports for the mesh, if they have changed since [`Self::mark_reported`].
+    #[must_use]
+    pub fn reports(&self) -> Option<TokenReports> {
+        (self.reports != self.reported).then(|| self.reports.clone())
+    }
+
+    /// Notes that the mesh has the reports.
+    pub fn mark_reported(&mut self) {
+        self.reported.clone_from(&self.reports);
     }
 
     /// How often slots have changed their owner without a higher token, since the last call.
@@ -179,8 +256,7 @@ impl ProvisionalOwners {
     }
 
     /// The owners that live again, and have not got their slots back for lack of tokens.
-    #[must_use]
-    pub fn returned(&self) -> BTreeSet<Uid> {
+    fn returned(&self) -> BTreeSet<Uid> {
         let replaced = self.replaced.iter().copied();
         replaced
             .filter(|uid| !self.replaced_at.contains_key(uid))
@@ -196,14 +272,27 @@ impl ProvisionalOwners {
     }
 }
 
-/// Whether the slots of the dead get provisional owners even if more owners are left out.
-fn replaces_as_many(map: &Map, left_out: &BTreeSet<Uid>, dead: &BTreeSet<Uid>) -> bool {
-    let replaced = |owners| {
-        provisional_owners(map, owners)
-            .values()
-            .collect::<SlotSet>()
+/// The dead, and as many owners of `kept_out` as leave the slots of the dead their provisional
+/// owners. These are the first by UID, so that all agents choose the same.
+fn with_kept_out(map: &Map, dead: &BTreeSet<Uid>, kept_out: &BTreeSet<Uid>) -> BTreeSet<Uid> {
+    let living: Vec<Uid> = kept_out.difference(dead).copied().collect();
+    if living.is_empty() {
+        return dead.clone();
+    }
+    let replaced =
+        |owners: &BTreeSet<Uid>| -> SlotSet { provisional_owners(map, owners).values().collect() };
+    let with_first = |count| -> BTreeSet<Uid> {
+        dead.iter()
+            .chain(living.iter().take(count))
+            .copied()
+            .collect()
     };
-    replaced(dead).difference(&replaced(left_out)).is_empty()
+    let needed = replaced(dead);
+    let counts: Vec<usize> = (1..=living.len()).collect();
+    with_first(counts.partition_point(|count| {
+        let slots = replaced(&with_first(*count));
+        !slots.is_empty() && needed.difference(&slots).is_empty()
+    }))
 }
 
 /// Whether a slot has another owner and no higher token. Both maps list the same owners.
@@ -220,8 +309,7 @@ fn shares_a_token(before: &Map, next: &Map) -> bool {
 
 /// Asks for a new token for each recorded owner that readers see with a higher one than the record
 /// has. The next map also gives the owners in `returned` their slots back.
-#[must_use]
-pub fn outdated_tokens(recorded: &Map, shown: &Map, returned: &BTreeSet<Uid>) -> Vec<ProbeResult> {
+fn outdated_tokens(recorded: &Map, shown: &Map, returned: &BTreeSet<Uid>) -> Vec<ProbeResult> {
     let known = tokens(recorded);
     let outdated = higher(&tokens(shown), &known).difference(&recorded.outgoing());
     let outdated = known.within(&outdated);
@@ -238,6 +326,7 @@ pub fn outdated_tokens(recorded: &Map, shown: &Map, returned: &BTreeSet<Uid>) ->
                 .map(|(token, _)| ProbeResult::OutdatedToken(owner.uid, token)),
         );
     }
+    results.truncate(OUTDATED_TOKENS_MAX);
     results
 }
 
@@ -261,38 +350,44 @@ fn higher(first: &Tokens, second: &Tokens) -> SlotSet {
     higher
 }
 
+/// The lowest token for the slots that move with this change of provisional owners. The first
+/// change under a map is number 1.
+fn token_of_change(recorded: &Map, change: u32) -> Epoch {
+    let reserved = if has_first_successors(recorded) {
+        FIRST_TOKENS
+    } else {
+        0
+    };
+    recorded.epoch + reserved + u64::from(change)
+}
+
 /// The tokens for the owners of `next`, after readers have `seen` another map. Each slot is
 /// compared with the map that has its higher token. It keeps that token if it has the same owner
 /// there.
 ///
 /// | slots | which | compared with | a new owner gets |
 /// |---|---|---|---|
-/// | outranked | higher token on record, or no owner seen | `recorded` | the revision's token |
-/// | staying | the others that stay in the cell | `seen` | the revision's token |
+/// | outranked | higher token on record, or no owner seen | `recorded` | the token of the change |
+/// | staying | the others that stay in the cell | `seen` | the token of the change |
 /// | outgoing | the others that leave the cell | `seen` | the lowest token above all seen |
 ///
 /// For example, the record has epoch 100 and gives a slot to A with token 40. A dies, and its first
-/// successor B gets token 101. When B dies too, revision 2 gives the slot to C with token 104: the
-/// epoch, two tokens that are kept for first successors, and the revision. If A turns out to be
-/// alive, revision 3 gives it the slot with 105, because stores refuse 40 by now.
-fn tokens_after(seen: &Map, recorded: &Map, next: &Map, revision: u32) -> Tokens {
+/// successor B gets token 101. When B dies too, change 2 gives the slot to C with token 104: the
+/// epoch, two tokens that are kept for first successors, and the change. If A turns out to be
+/// alive, change 3 gives it the slot with 105, because stores refuse 40 by now.
+fn tokens_after(seen: &Map, recorded: &Map, next: &Map, change: u32) -> Tokens {
     let seen_tokens = tokens(seen);
     let above_seen = seen_tokens.iter().map(|(token, _)| token + 1).max();
     let above_seen = above_seen.unwrap_or(0);
-    let reserved = if has_first_successors(recorded) {
-        FIRST_TOKENS
-    } else {
-        0
-    };
-    let of_revision = above_seen.max(recorded.epoch + reserved + u64::from(revision));
+    let of_change = above_seen.max(token_of_change(recorded, change));
 
     let as_seen = (seen.owned()).difference(&higher(&tokens(recorded), &seen_tokens));
     let outranked = recorded.slots.difference(&as_seen);
     let outgoing = as_seen.intersection(&recorded.outgoing());
     let staying = as_seen.difference(&outgoing);
     let rows = [
-        (outranked, recorded, of_revision),
-        (staying, seen, of_revision),
+        (outranked, recorded, of_change),
+        (staying, seen, of_change),
         // The giver's epoch may have passed the token that the taker has given these.
         (outgoing, seen, above_seen),
     ];
@@ -333,12 +428,17 @@ fn dead_owners(
     owners.map(|(_, owner)| owner.uid).collect()
 }
 
-/// The map in which provisional owners have the slots of the dead. Each owner that gets a slot,
-/// even a recorded owner that turns out to be alive, gets a higher token than the slot had. The
-/// operator leaves room for these tokens below its next epoch.
-fn with_provisional_owners(map: &Map, seen: &Map, dead: &BTreeSet<Uid>, revision: u32) -> Map {
-    let mut next = replace_dead_owners(map, dead);
-    let mut tokens = tokens_after(seen, map, &next, revision);
+/// Gives tokens to the owners of `next`. Each owner that gets a slot, even a recorded owner that
+/// turns out to be alive, gets a higher token than the slot had. The operator leaves room for these
+/// tokens below its next epoch.
+fn with_provisional_tokens(
+    map: &Map,
+    seen: &Map,
+    mut next: Map,
+    dead: &BTreeSet<Uid>,
+    change: u32,
+) -> Map {
+    let mut tokens = tokens_after(seen, map, &next, change);
     let shown = self::tokens(seen);
     for Succession { slots, token, .. } in first_successors(map, dead) {
         // A slot that has had another owner since the death needs a higher token than that one's.

@@ -1,7 +1,7 @@
 //! The real planner and the agents' real provisional owners, with a Deployment whose pods come, go
 //! and crash. All agents are well.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
@@ -367,9 +367,8 @@ impl Cluster {
             return false;
         };
         let findings = Findings {
-            failed: &BTreeSet::new(),
-            states: &self.probes(recorded),
-            verdict_may_grow: false,
+            states: self.probes(recorded),
+            ..Findings::default()
         };
         let shown = self
             .provisional

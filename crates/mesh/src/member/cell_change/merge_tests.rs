@@ -62,7 +62,7 @@ fn members_that_change_cells_alarm_no_operator_and_repeat_their_probe_results() 
     network.hand(0, &merged);
     assert_merged_quietly(&mut network, &merged);
     assert_eq!(
-        network.members[&0].probe_states(),
+        network.members[&0].findings().states,
         [(uid(4), ProbeState::Refuses)].into()
     );
 }

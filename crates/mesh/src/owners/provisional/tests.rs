@@ -31,9 +31,9 @@ impl ProvisionalOwners {
             now,
             map,
             &Findings {
-                failed,
-                states,
-                verdict_may_grow: false,
+                failed: failed.clone(),
+                states: states.clone(),
+                ..Findings::default()
             },
         )
     }
@@ -80,6 +80,14 @@ fn a_provisional_owner_takes_over_after_a_second_and_until_the_next_map() {
     let shown = provisional_owners.follow(at(1600), &next, &BTreeSet::new(), &nobody());
     assert!(Arc::ptr_eq(&shown.map, &next));
     assert_eq!(shown.revision, 0);
+}
+
+#[test]
+fn slow_heartbeats_delay_the_replacement_of_a_node_but_not_of_a_process() {
+    let mut map = Map::clone(&map(7));
+    map.protocol.heartbeat_interval_ms = 5000;
+    let after = |probe| provisional_after(&map, probe).as_secs();
+    assert_eq!((after(None), after(Some(ProbeState::Refuses))), (25, 1));
 }
 
 #[test]
@@ -171,7 +179,8 @@ fn slots_in_transfer_keep_their_dead_owner_and_their_token() {
         owner: Uid::from_bytes([9; 16]),
         slots: slots.clone(),
     }];
-    let next = with_provisional_owners(&map, &map, &[map.members[1].owners[0].uid].into(), 1);
+    let dead = [map.members[1].owners[0].uid].into();
+    let next = with_provisional_tokens(&map, &map, replace_dead_owners(&map, &dead), &dead, 1);
     assert_eq!(next.members[1].slots(), slots);
     assert_eq!(next.members[0].slots().len(), 15_900);
     assert_eq!(
@@ -273,9 +282,10 @@ fn only_a_single_certain_death_has_successors_at_once() {
         ("a node and a pod", node(), refusing(&[2]), false, 100),
     ] {
         let findings = Findings {
-            failed: &failed,
-            states: &states,
+            failed,
+            states,
             verdict_may_grow,
+            ..Findings::default()
         };
         let shown = ProvisionalOwners::default().update(Instant::ZERO, &with_pods(), &findings);
         assert_eq!(tokens_of_first_pod(&shown), [token], "{case}");

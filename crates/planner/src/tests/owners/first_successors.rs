@@ -8,9 +8,9 @@ impl Cell {
     /// The map that an agent shows at once; `None` if it waits.
     fn shown_at_once(&self, failed: &BTreeSet<MemberId>) -> Option<Arc<Map>> {
         let findings = Findings {
-            failed,
-            states: &self.states,
-            verdict_may_grow: false,
+            failed: failed.clone(),
+            states: self.states.clone(),
+            ..Findings::default()
         };
         let map = self.planner.maps().next().unwrap();
         let shown = ProvisionalOwners::default().update(at(self.now), map, &findings);

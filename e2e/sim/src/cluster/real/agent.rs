@@ -11,7 +11,7 @@ use slotmesh_mesh::lease::owner::Permit;
 use slotmesh_mesh::limits;
 use slotmesh_mesh::machine::{Event, Input};
 use slotmesh_mesh::member::{Health, MemberMachine};
-use slotmesh_mesh::owners::provisional::{Findings, ProvisionalOwners};
+use slotmesh_mesh::owners::provisional::ProvisionalOwners;
 use slotmesh_mesh::owners::{ProbeResult, ProbeState, indirect_probers, probed_owners};
 use slotmesh_mesh::time::Instant;
 
@@ -60,11 +60,7 @@ impl Agent {
 
     /// The map that it shows now, if that is new and has provisional owners.
     fn name_provisional_owners(&mut self, now: Instant) -> Option<Notice> {
-        let findings = Findings {
-            failed: self.machine.failed(),
-            states: &self.machine.probe_states(),
-            verdict_may_grow: self.machine.verdict_may_grow(),
-        };
+        let findings = self.machine.findings();
         let shown = self
             .provisional_owners
             .update(now, self.machine.signed_map().map(), &findings);
@@ -161,9 +157,14 @@ impl Real {
             agent.name_provisional_owners(now),
             agent.provisional_owners.due(),
         );
+        let reports = agent.provisional_owners.reports();
+        agent.provisional_owners.mark_reported();
         self.notices.extend(notice);
         if let Some(due) = due {
             self.agenda.push(due, Due::NameProvisionalOwners(id));
+        }
+        if let Some(reports) = reports {
+            self.give(now, id, Input::Tokens(reports));
         }
     }
 

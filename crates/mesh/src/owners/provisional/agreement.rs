@@ -1,0 +1,269 @@
+//! Makes agents agree on provisional tokens.
+//!
+//! No rule can compute these tokens from the map and the dead alone: when an owner dies and
+//! returns, the facts are as before, and its token has to be higher. So each agent counts the
+//! changes that it sees, and one that has missed some counts lower. Agents therefore report their
+//! tokens in their statements, and compare them for the slots of each recorded owner.
+//!
+//! | | for the slots of one recorded owner | an agent |
+//! |---|---|---|
+//! | 1 | another reports other provisional owners | ignores that, because their verdicts will meet |
+//! | 2 | another reports the same owners with other tokens | gives all these slots the highest token of the two |
+//! | 3 | a new agent would show other tokens, or another reports the same owners | reports its own tokens |
+//!
+//! Row 2 uses up no token, so the order in which agents hear each other does not matter. Agents
+//! that have seen the same changes never get there, and show what agents of 0.5.0 show.
+//!
+//! Slots in transfer are left out. A higher token could outrank that of their next owner.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use slotmesh_map::identity::{Epoch, MemberId, Uid};
+use slotmesh_map::map::Map;
+use slotmesh_map::slot::{SLOT_COUNT, SlotSet};
+
+use super::super::{PROVISIONAL_TOKENS, ProbeResult, rank};
+use crate::statement::{StatementStore, Tag};
+
+const _: () = assert!(PROVISIONAL_TOKENS <= Tag::NUMBER_MAX as u64);
+
+/// What a tag about tokens says. `wire-format.md` has the bytes.
+#[derive(Clone, Copy)]
+enum Kind {
+    /// The statement reports tokens under this map. No other statement has to be searched.
+    Heading = 0,
+    /// Who has the slots of a recorded owner. The tag carries their highest token.
+    Owners = 1,
+    /// The token of each of these slots. It goes with `Owners`.
+    Tokens = 2,
+    /// An owner that has returned gets no slots back under this map.
+    KeptOut = 3,
+    /// Stands for `Owners` and `Tokens` if all these slots have the provisional token that it
+    /// carries.
+    OneToken = 4,
+}
+
+impl Kind {
+    fn tag(self, map: &Map, content: &[u8]) -> Tag {
+        let (era, epoch) = map.version();
+        Tag::of_bytes(&[
+            &[self as u8],
+            &era.to_be_bytes(),
+            &epoch.to_be_bytes(),
+            content,
+        ])
+    }
+}
+
+/// What members report about tokens under one map: the tags of each statement that does.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct HeardTokens(Vec<Vec<Tag>>);
+
+impl HeardTokens {
+    pub(crate) fn of(map: &Map, statements: &StatementStore) -> Self {
+        let reporters = reporters(statements, Kind::Heading.tag(map, &[]));
+        Self(reporters.map(|(_, tags)| tags.to_vec()).collect())
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    /// The owners that some member keeps from their slots.
+    pub(super) fn kept_out(&self, map: &Map) -> BTreeSet<Uid> {
+        let tags: BTreeSet<&Tag> = self.0.iter().flatten().collect();
+        let owners = map.owners().map(|(_, owner)| owner.uid);
+        owners
+            .filter(|uid| tags.contains(&Kind::KeptOut.tag(map, uid.as_bytes())))
+            .collect()
+    }
+}
+
+fn reporters(statements: &StatementStore, heading: Tag) -> impl Iterator<Item = (Uid, &[Tag])> {
+    let reporting = statements.iter();
+    let reporting = reporting.filter(move |statement| statement.reported.contains(&heading));
+    reporting.map(|statement| (statement.signer.uid, statement.reported.as_slice()))
+}
+
+/// What this agent has to report about tokens, the most important first.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
+pub struct TokenReports {
+    heading: Option<Tag>,
+    /// The tags of each report belong into one statement.
+    reports: Vec<Vec<Tag>>,
+}
+
+impl TokenReports {
+    pub(super) fn new(
+        map: &Map,
+        outdated: &[ProbeResult],
+        kept_out: &BTreeSet<Uid>,
+        compared: Vec<Vec<Tag>>,
+    ) -> Self {
+        let outdated = outdated.iter().map(|result| Tag::of(result.id()));
+        let kept_out = kept_out.iter();
+        let kept_out = kept_out.map(|uid| Kind::KeptOut.tag(map, uid.as_bytes()));
+        let single = outdated.chain(kept_out).map(|tag| vec![tag]);
+        let reports: Vec<_> = single.chain(compared).collect();
+        Self {
+            heading: (!reports.is_empty()).then(|| Kind::Heading.tag(map, &[])),
+            reports,
+        }
+    }
+
+    pub(crate) fn is_empty(&self) -> bool {
+        self.reports.is_empty()
+    }
+
+    /// The tags for the statement of `me`, at most `room`.
+    ///
+    /// One statement cannot hold all reports. So each report is left to the member that ranks
+    /// highest for it among those that make it, which spreads the reports over the cell.
+    pub(crate) fn tags(&self, me: MemberId, statements: &StatementStore, room: usize) -> Vec<Tag> {
+        let Some(heading) = self.heading else {
+            return Vec::new();
+        };
+        let others: Vec<_> = reporters(statements, heading).collect();
+        let is_left_to_another = |report: &[Tag]| {
+            let rank = |uid| report.first().map(|tag| (rank(tag.as_bytes(), uid), uid));
+            others.iter().any(|(uid, tags)| {
+                report.iter().all(|tag| tags.contains(tag)) && rank(*uid) > rank(me.uid)
+            })
+        };
+        let mut tags = vec![heading];
+        for report in self.reports.iter().filter(|tags| !is_left_to_another(tags)) {
+            if tags.len() + report.len() > room {
+                break;
+            }
+            tags.extend(report);
+        }
+        if tags.len() == 1 {
+            tags.clear();
+        }
+        tags
+    }
+}
+
+/// The owner and the token of each slot, by its number.
+struct Holders(Vec<(Uid, Epoch)>);
+
+impl Holders {
+    fn of(map: &Map) -> Self {
+        let mut holders = vec![(Uid::NIL, 0); usize::from(SLOT_COUNT)];
+        let mut set = |slots: &SlotSet, change: &dyn Fn(&mut (Uid, Epoch))| {
+            for (first, last) in slots.ranges() {
+                let run = holders.get_mut(usize::from(first)..=usize::from(last));
+                run.into_iter().flatten().for_each(change);
+            }
+        };
+        for (_, owner) in map.owners() {
+            set(&owner.slots, &|holder| holder.0 = owner.uid);
+        }
+        for (token, slots) in map.ownership.iter().flat_map(|owners| owners.tokens.iter()) {
+            set(slots, &|holder| holder.1 = token);
+        }
+        Self(holders)
+    }
+
+    fn within(&self, slots: &SlotSet) -> Vec<(Uid, Epoch)> {
+        let numbers = slots.iter().map(|slot| usize::from(slot.number()));
+        numbers.filter_map(|at| self.0.get(at).copied()).collect()
+    }
+}
+
+/// The slots of one recorded owner, as this agent shows them.
+struct Share {
+    owner: Uid,
+    slots: SlotSet,
+    holders: Vec<(Uid, Epoch)>,
+}
+
+impl Share {
+    fn highest_token(&self) -> Epoch {
+        let tokens = self.holders.iter().map(|(_, token)| *token);
+        tokens.max().unwrap_or(0)
+    }
+
+    fn has_only(&self, token: Epoch) -> bool {
+        self.holders.iter().all(|(_, held)| *held == token)
+    }
+
+    fn owners_tag(&self, kind: Kind, map: &Map) -> Tag {
+        let owners = self.holders.iter().map(|(uid, _)| uid);
+        let owners = std::iter::once(&self.owner).chain(owners);
+        let content: Vec<u8> = owners.flat_map(|uid| *uid.as_bytes()).collect();
+        kind.tag(map, &content).with_number(0)
+    }
+
+    fn tokens_tag(&self, map: &Map) -> Tag {
+        let mut content = self.owners_tag(Kind::Owners, map).as_bytes().to_vec();
+        content.extend(self.holders.iter().flat_map(|(_, held)| held.to_be_bytes()));
+        Kind::Tokens.tag(map, &content)
+    }
+}
+
+/// The outcome of [`compare`].
+#[derive(Default)]
+pub(super) struct Comparison {
+    /// Slots that get a higher token.
+    pub(super) raised: Vec<(Epoch, SlotSet)>,
+    /// The reports about the tokens after that.
+    pub(super) reports: Vec<Vec<Tag>>,
+}
+
+/// Compares the tokens that this agent shows with those that it has heard. `fresh` is what a new
+/// agent would show, and `lowest` the lowest token that any provisional owner may get.
+pub(super) fn compare(
+    recorded: &Map,
+    shown: &Map,
+    fresh: &Map,
+    lowest: Epoch,
+    heard: &HeardTokens,
+) -> Comparison {
+    let mut by_owners: BTreeMap<Tag, Vec<(Epoch, &[Tag])>> = BTreeMap::new();
+    for tags in &heard.0 {
+        for tag in tags {
+            let highest = recorded.epoch + u64::from(tag.number());
+            let reports = by_owners.entry(tag.with_number(0)).or_default();
+            reports.push((highest, tags));
+        }
+    }
+    let (shown, fresh, outgoing) = (Holders::of(shown), Holders::of(fresh), recorded.outgoing());
+    let mut comparison = Comparison::default();
+    for (_, owner) in recorded.owners() {
+        let slots = owner.slots.difference(&outgoing);
+        let mut share = Share {
+            owner: owner.uid,
+            holders: shown.within(&slots),
+            slots,
+        };
+        let [owners_tag, one_token_tag] =
+            [Kind::Owners, Kind::OneToken].map(|kind| share.owners_tag(kind, recorded));
+        let reported = [owners_tag, one_token_tag].map(|tag| by_owners.get(&tag)); // Row 1.
+        let reported: Vec<_> = reported.into_iter().flatten().flatten().collect();
+        if reported.is_empty() && share.holders == fresh.within(&share.slots) {
+            continue;
+        }
+        let tokens_tag = share.tokens_tag(recorded);
+        let differing = reported
+            .iter()
+            .filter(|(_, tags)| !tags.contains(&tokens_tag));
+        if let Some(theirs) = differing.map(|(highest, _)| *highest).max() {
+            let token = theirs.max(share.highest_token()).max(lowest); // Row 2.
+            if !share.has_only(token) {
+                share.holders.iter_mut().for_each(|held| held.1 = token);
+                comparison.raised.push((token, share.slots.clone()));
+            }
+        }
+        let highest = share.highest_token(); // Row 3.
+        let above_epoch = u8::try_from(highest.saturating_sub(recorded.epoch));
+        let number = above_epoch.unwrap_or(Tag::NUMBER_MAX);
+        let report = if highest >= lowest && share.has_only(highest) {
+            vec![one_token_tag.with_number(number)]
+        } else {
+            vec![owners_tag.with_number(number), tokens_tag]
+        };
+        comparison.reports.push(report);
+    }
+    comparison
+}
