@@ -271,7 +271,7 @@ soak: ## arbitrary inputs (CASES=20000 to member and watch, PROPERTIES=5000 of e
 	PROPTEST_CASES=$(or $(PROPERTIES),5000) $(CARGO) test --release --locked -p slotmesh-map -p slotmesh-mesh --all-features && \
 	$(CARGO) test --release --locked -p slotmesh-agent -p slotmesh-operator -p slotmesh-planner -p slotmesh-router --all-features
 	SLOTMESH_VISITOR_SEEDS=0..$(or $(LIVES),10000) $(CARGO) test --release --locked -p slotmesh-router --bin slotmesh-router simulation
-	SLOTMESH_SIM_SEEDS=$(or $(FAULTS),300) $(CARGO) test --release --locked -p slotmesh-sim --lib mesh::tests::random
+	SLOTMESH_SIM_SEEDS=$(or $(FAULTS),300) $(CARGO) test --release --locked -p slotmesh-sim --lib -- mesh::tests::random members_that_saw
 	$(CARGO) run --release --locked -q -p slotmesh-sim -- lives --seeds $(or $(LIVES),10000)
 	$(CARGO) run --release --locked -q -p slotmesh-sim -- lives --valkey --first 1000000 --seeds $(or $(LIVES),10000)
 	$(CARGO) run --release --locked -q -p slotmesh-sim -- lives --beside-pods --seeds $(or $(LIVES),10000)

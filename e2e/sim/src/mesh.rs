@@ -25,6 +25,7 @@ pub mod invariants;
 mod network;
 mod node;
 mod operator;
+mod owners;
 pub mod packet_loss;
 mod port_probe;
 pub mod processor;
@@ -188,6 +189,7 @@ enum Scheduled {
         map: Box<SignedMap>,
     },
     AgentTick(ProcessId),
+    NameOwners(ProcessId),
     LeaveTimeout(ProcessId),
     /// The time until which the operator's driver waits has come.
     DriverWakes,

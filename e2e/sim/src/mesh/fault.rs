@@ -68,6 +68,7 @@ impl Simulation {
             _ => {}
         }
         self.invariants.views.disturb();
+        self.invariants.owners.stir(self.now);
         match fault {
             Fault::Crash(node) => self.crash(*node),
             Fault::Return(node) => self.start(*node),

@@ -3,13 +3,17 @@
 mod epochs_never_decrease;
 mod no_healthy_removed;
 mod no_map_conflict;
+mod owners_agree;
 mod queues_within_limits;
+mod verdicts_stand;
 mod views_converge;
 
 pub use epochs_never_decrease::EpochsNeverDecrease;
 pub use no_healthy_removed::NoHealthyRemoved;
 pub use no_map_conflict::NoMapConflict;
+pub use owners_agree::OwnersAgree;
 pub use queues_within_limits::QueuesWithinLimits;
+pub use verdicts_stand::VerdictsStand;
 pub use views_converge::{View, ViewsConverge};
 
 use slotmesh_mesh::time::Instant;
@@ -32,6 +36,10 @@ pub struct Invariants {
     pub epochs: EpochsNeverDecrease,
     /// No healthy member is found failed or removed.
     pub healthy: NoHealthyRemoved,
+    /// No verdict on an ended process is withdrawn.
+    pub verdicts: VerdictsStand,
+    /// At rest all show the same owners and tokens.
+    pub owners: OwnersAgree,
     /// No queue exceeds its limit.
     pub queues: QueuesWithinLimits,
     /// All views become equal after the faults have ended.

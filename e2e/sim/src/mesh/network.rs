@@ -202,6 +202,12 @@ impl Network {
         !self.has_no_cuts() && (self.cuts.contains(&(from, to)) || self.sides_differ(from, to))
     }
 
+    /// Whether no fault has hit just the link between these two, in either direction.
+    pub(super) fn has_link(&self, one: NodeId, other: NodeId) -> bool {
+        let mut ways = [(one, other), (other, one)].into_iter();
+        ways.all(|way| !self.cuts.contains(&way) && !self.silenced.contains(&way))
+    }
+
     fn sides_differ(&self, from: NodeId, to: NodeId) -> bool {
         let inside = |node| self.line(node).map(|line| line.inside);
         inside(from) != inside(to)

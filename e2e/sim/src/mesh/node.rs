@@ -10,6 +10,7 @@ use super::clock::Clock;
 use super::connection::FROZEN_INPUTS_MAX;
 use super::handshake::HANDSHAKE_PAUSE;
 use super::hostile::Hostility;
+use super::owners::Owners;
 use super::processor::Processor;
 use super::scenario::State;
 use super::{NodeId, OPERATOR, ProcessId, Scheduled, Simulation};
@@ -40,6 +41,8 @@ pub(super) struct Node {
     pub(super) joining: Option<Keypair>,
     keys_made: u32,
     pub(super) frozen: bool,
+    pub(super) frozen_at: Instant,
+    pub(super) owners: Owners,
     inbox: VecDeque<Scheduled>,
     /// When its timer is due.
     pub(super) wake: Option<Instant>,
@@ -83,6 +86,8 @@ impl Node {
             joining: None,
             keys_made: 0,
             frozen: false,
+            frozen_at: Instant::ZERO,
+            owners: Owners::default(),
             inbox: VecDeque::new(),
             wake: None,
             leaving: false,
@@ -116,6 +121,7 @@ impl Node {
     fn end_machine(&mut self) {
         self.generation += 1;
         self.mesh = None;
+        self.owners = Owners::default();
         self.key = None;
         self.keypair = None;
         self.hostility = None;
@@ -291,6 +297,7 @@ impl Simulation {
         self.close_all(process);
         if let Some(id) = self.member_id(node) {
             self.invariants.healthy.disturb(id);
+            self.invariants.verdicts.end(self.now, node, id);
         }
         self.remember_states(node);
         self.connections.stale = true;
@@ -302,7 +309,16 @@ impl Simulation {
     /// Reacts to an event of a member's machine, as the agent's driver does.
     pub(super) fn on_agent_event(&mut self, node: NodeId, event: &Event) {
         match event {
-            Event::Verdict { failed, .. } => self.check_verdict(node, failed),
+            Event::Verdict { failed, .. } => {
+                self.check_verdict(node, failed);
+                self.follow_findings(node);
+            }
+            Event::VerdictWithdrawn { .. } => {
+                // The majority may have been lost since the last regular check.
+                self.check_owners();
+                self.follow_findings(node);
+            }
+            Event::MapApplied { .. } | Event::OwnersJudged { .. } => self.follow_findings(node),
             Event::Evicted { .. } => {
                 if let Some(place) = self.node_mut(node) {
                     place.evicted = true;
@@ -333,6 +349,7 @@ impl Simulation {
         self.schedule
             .push(self.now + AGENT_TICK, Scheduled::AgentTick(process));
         let (now, node) = (self.clock_at(process.node), process.node);
+        self.follow_findings(node);
         let Some(place) = self.node_mut(node).filter(|place| !place.frozen) else {
             return;
         };
@@ -390,6 +407,9 @@ impl Simulation {
     }
 
     pub(super) fn crash(&mut self, node: NodeId) {
+        if let Some(id) = self.member_id(node) {
+            self.invariants.verdicts.end(self.now, node, id);
+        }
         self.remember_states(node);
         self.connections.stale = true;
         if let Some(place) = self.node_mut(node) {
@@ -411,8 +431,10 @@ impl Simulation {
     }
 
     pub(super) fn pause(&mut self, node: NodeId) {
-        if let Some(place) = self.node_mut(node).filter(|place| place.running) {
-            place.frozen = true;
+        let now = self.now;
+        let place = self.node_mut(node);
+        if let Some(place) = place.filter(|place| place.running && !place.frozen) {
+            (place.frozen, place.frozen_at) = (true, now);
         }
     }
 

@@ -308,6 +308,9 @@ impl Simulation {
             removed: removed.filter_map(node).collect(),
             slots_moved,
         };
+        if !change.admitted.is_empty() || !change.removed.is_empty() {
+            self.invariants.verdicts.change_observers(self.now);
+        }
         if self.operator.changes.len() < CHANGES_MAX {
             self.operator.changes.push(change);
         }

@@ -44,6 +44,7 @@ impl Simulation {
             Scheduled::JoinRequest { node, key } => self.on_join_request(node, key),
             Scheduled::JoinAnswer { node, key, map } => self.on_join_answer(node, key, map),
             Scheduled::AgentTick(process) => self.agent_tick(process),
+            Scheduled::NameOwners(process) => self.name_owners(process),
             Scheduled::LeaveTimeout(process) => self.leave_timeout(process),
             Scheduled::DriverWakes => self.wake_driver(),
             Scheduled::DriverTick(process) => self.tick_driver(process),
@@ -146,6 +147,12 @@ impl Simulation {
         let map = mesh.flatten().map(|mesh| mesh.signed_map().map().clone());
         for state in scenario::of_event(event, map.as_deref()) {
             self.passed_states.insert(state);
+        }
+        if matches!(
+            event,
+            Event::Suspected { .. } | Event::Cleared { .. } | Event::MapApplied { .. }
+        ) {
+            self.invariants.owners.stir(self.now);
         }
         let found = NoMapConflict::observe(node, event);
         self.invariants.keep(self.now, "NoMapConflict", found);
@@ -253,6 +260,7 @@ impl Simulation {
         self.schedule
             .push(now + CHECK_INTERVAL, Scheduled::CheckViews);
         self.forget_connections();
+        self.check_owners();
         let reported = |node: &NodeId| self.mesh(*node).is_some_and(MemberMachine::has_reports);
         let reported: Vec<NodeId> = self.node_ids().filter(reported).collect();
         reported

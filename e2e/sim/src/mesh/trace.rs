@@ -77,6 +77,10 @@ impl Trace {
                 self.hasher.write_u8(11);
                 results.hash(&mut self.hasher);
             }
+            Input::Tokens(reports) => {
+                self.hasher.write_u8(15);
+                reports.hash(&mut self.hasher);
+            }
             Input::Load(report) => {
                 self.hasher.write_u8(12);
                 report.hash(&mut self.hasher);

@@ -6,6 +6,7 @@ use super::*;
 use crate::mesh::{Fault, NodeId, Settings, Simulation};
 use slotmesh_map::fixture::map;
 use slotmesh_map::identity::MemberId;
+use slotmesh_map::map::{OwnerSettings, Ownership, Tokens};
 use slotmesh_mesh::limits;
 use slotmesh_mesh::machine::Event;
 use slotmesh_mesh::member::QueueSizes;
@@ -51,6 +52,47 @@ fn a_healthy_member_found_failed_or_dropped_is_seen() {
     assert!(rule.observe_map(&map).is_err());
     map.members.remove(1);
     assert!(rule.observe_map(&map).is_err());
+}
+
+#[test]
+fn a_withdrawn_verdict_on_an_ended_process_is_seen() {
+    let (map, node) = (map(3), NodeId(1));
+    let second = |number| Instant::ZERO + Duration::from_secs(number);
+    let dead = map.members[2].id();
+    let withdraws = |before: &dyn Fn(&mut VerdictsStand)| {
+        let mut rule = VerdictsStand::default();
+        before(&mut rule);
+        rule.observe(second(5), node, &map, &[dead].into()).unwrap();
+        rule.observe(second(6), node, &map, &[].into()).is_err()
+    };
+    let end = |rule: &mut VerdictsStand| rule.end(second(1), NodeId(3), dead);
+    assert!(withdraws(&end));
+    assert!(!withdraws(&|_| {}), "the process lives");
+    assert!(!withdraws(&|rule| {
+        end(rule);
+        rule.lose_majority(second(5), node);
+    }));
+    assert!(!withdraws(&|rule| {
+        end(rule);
+        rule.change_observers(second(5));
+    }));
+}
+
+#[test]
+fn another_owner_or_token_is_seen() {
+    let mut shown = map(3);
+    shown.ownership = Some(Ownership {
+        settings: OwnerSettings::default(),
+        tokens: Tokens::following(&shown, &shown),
+    });
+    OwnersAgree::compare(&shown, &shown).unwrap();
+    let mut other = shown.clone();
+    let tokens = &mut other.ownership.as_mut().unwrap().tokens;
+    tokens.set(shown.epoch + 1, &"0".parse().unwrap());
+    assert!(OwnersAgree::compare(&shown, &other).is_err());
+    let mut other = shown.clone();
+    other.members[0].owners.clear();
+    assert!(OwnersAgree::compare(&shown, &other).is_err());
 }
 
 #[test]

@@ -107,8 +107,9 @@ fn a_minority_reaches_no_verdict_while_reports_accumulate() {
     }
 }
 
-/// Counts the members that maps remove because of a cut and because of its end, and the maps. The
-/// cut divides the cell nearly in half, with the operator in the smaller part.
+/// Counts the members that maps remove because of a cut and because of its end, and the maps that
+/// do more than renew tokens. The cut divides the cell nearly in half, with the operator in the
+/// smaller part.
 fn dropped_by_a_cut(settings: Settings, minority: u16) -> (usize, usize, usize) {
     let beats = |count| Duration::from_millis(settings.heartbeat_interval_ms.into()) * count;
     let mut simulation = Simulation::new(settings).unwrap();
@@ -124,11 +125,13 @@ fn dropped_by_a_cut(settings: Settings, minority: u16) -> (usize, usize, usize) 
     simulation.inflict(&Fault::HealLinks);
     simulation.run_for(beats(40));
     let by_its_end = dropped(&simulation.map_changes()[before..]);
-    (by_the_cut, by_its_end, simulation.map_changes().len())
+    let changes = simulation.map_changes().iter();
+    let changes = changes.filter(|change| !change.admitted.is_empty() || change.slots_moved > 0);
+    (by_the_cut, by_its_end, changes.count())
 }
 
 /// No map removes a member, neither while reports arrive nor while they are cleared, however slow
-/// the beats are. At the usual interval there is no new map at all. At a longer one a member may
+/// the beats are. At the usual interval no member or slot changes. At a longer one a member may
 /// join again, because the time after which it does so without hearing others is not counted in
 /// beats.
 #[test]
