@@ -10,6 +10,7 @@ use slotmesh_map::slot::SLOT_COUNT;
 use slotmesh_mesh::owners::PROVISIONAL_TOKENS;
 
 use super::history::{History, Operation, Served, Source};
+use super::schedule::{Fault, Target};
 use super::workloads::{AGENTS_MIN, KEYS, Workload};
 
 pub use writes::{Audit, Ledger, Reading};
@@ -24,6 +25,8 @@ const SERVED_SECONDS: f64 = 120.0;
 const SETTLED_SECONDS: f64 = 420.0;
 /// How long a cluster may be Ready without any fault while nobody serves a key.
 const READY_LAG_SECONDS: f64 = 60.0;
+/// How long gossip may take to bring a provisional token to all agents.
+const GOSSIP_SECONDS: f64 = 1.0;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, serde::Deserialize)]
 pub enum Kind {
@@ -92,9 +95,7 @@ pub fn safety(history: &History) -> Vec<Violation> {
             if source == Source::Exclusive && (overlap || same_token) {
                 violations.push(conflict(Kind::TwoActors, first, second));
             }
-            if second.1.token < first.1.token
-                && !may_be_provisional_tokens_of_two_agents(history, first, second)
-            {
+            if second.1.token < first.1.token && !may_lack_gossip(history, first, second) {
                 violations.push(conflict(Kind::TokenFell, first, second));
             }
         }
@@ -103,17 +104,29 @@ pub fn safety(history: &History) -> Vec<Violation> {
     violations
 }
 
-/// Each agent counts the tokens of provisional owners by itself. So during a fault, a reader that
-/// changes agents can get a lower one of the same epoch, as `docs/agent-api.md` says.
-fn may_be_provisional_tokens_of_two_agents(
-    history: &History,
-    first: Success<'_>,
-    second: Success<'_>,
-) -> bool {
+/// Whether the second answer may come from an agent that cannot know the provisional token of the
+/// first: that token is new, or a cut keeps the two agents apart.
+fn may_lack_gossip(history: &History, first: Success<'_>, second: Success<'_>) -> bool {
+    let workload = history.workload_of(first.0.source);
+    let is_old = successes(history).any(|(operation, served)| {
+        (history.workload_of(operation.source), operation.key) == (workload, first.0.key)
+            && served.token >= first.1.token
+            && operation.ended + GOSSIP_SECONDS < second.0.began
+    });
+    let is_cut = history.faults.iter().any(|timed| {
+        let parts_agents = matches!(
+            timed.fault,
+            Fault::Partition(_) | Fault::OneWayCut { .. } | Fault::Freeze(Target::Agents(_), _)
+        );
+        parts_agents
+            && timed.began <= second.0.ended
+            && second.0.began <= timed.ended + GOSSIP_SECONDS
+    });
     let mut faults = history.faults.iter();
     second.0.source != Source::Exclusive
         && first.1.token < second.1.token + PROVISIONAL_TOKENS
-        && faults.any(|fault| fault.began <= second.0.ended && first.0.began <= fault.ended)
+        && faults.any(|timed| timed.began <= second.0.ended && first.0.began <= timed.ended)
+        && (is_cut || !is_old)
 }
 
 /// Whether in the last seconds nothing failed and each key had one pod, with a token that a fencing

@@ -51,16 +51,16 @@ fn without_leases_a_client_may_lag_but_not_go_back() {
 }
 
 #[test]
-fn a_provisional_token_may_fall_only_during_a_fault() {
+fn a_provisional_token_may_fall_only_while_it_is_new_or_across_a_cut() {
     use crate::chaos::schedule::{Fault, Timed};
-    let falls = |source, from, to, ended| {
+    let falls = |source, (from, to), at, fault, ended| {
         let history = History {
             operations: vec![
                 operation(source, "a", from, 5.0),
-                operation(source, "a", to, 7.0),
+                operation(source, "a", to, at),
             ],
             faults: vec![Timed {
-                fault: Fault::Partition(vec![1]),
+                fault,
                 began: 0.0,
                 ended,
                 victim: None,
@@ -69,10 +69,14 @@ fn a_provisional_token_may_fall_only_during_a_fault() {
         };
         safety(&history).len()
     };
-    assert_eq!(falls(Source::Router, 1015, 1001, 9.0), 0);
-    assert_eq!(falls(Source::Router, 1015, 1000, 9.0), 1);
-    assert_eq!(falls(Source::Router, 1003, 1001, 4.0), 1);
-    assert_eq!(falls(Source::Exclusive, 1003, 1001, 9.0), 1);
+    let (cut, away) = (|| Fault::Partition(vec![1]), || Fault::OperatorsAway);
+    assert_eq!(falls(Source::Router, (1015, 1001), 8.0, cut(), 9.0), 0);
+    assert_eq!(falls(Source::Router, (1015, 1000), 8.0, cut(), 9.0), 1);
+    assert_eq!(falls(Source::Router, (1003, 1001), 8.0, cut(), 6.0), 1);
+    assert_eq!(falls(Source::Exclusive, (1003, 1001), 8.0, cut(), 9.0), 1);
+    assert_eq!(falls(Source::Router, (1003, 1001), 5.9, away(), 9.0), 0);
+    assert_eq!(falls(Source::Router, (1003, 1001), 8.0, away(), 9.0), 1);
+    assert_eq!(falls(Source::Router, (1003, 1001), 5.9, away(), 4.0), 1);
 }
 
 /// One moment of healthy workloads.
