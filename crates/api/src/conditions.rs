@@ -62,6 +62,7 @@ pub mod reasons {
     pub const SERVERS_NOT_FOLLOWING: &str = "ServersNotFollowing";
     pub const VOTERS_LOST: &str = "VotersLost";
     pub const CELLS_NOT_SPLIT: &str = "CellsNotSplit";
+    pub const CELL_OVERSIZED: &str = "CellOversized";
     pub const CELLS_ISOLATED: &str = "CellsIsolated";
     pub const PROBES_FAILING: &str = "ProbesFailing";
     pub const OWNERS_FLAPPING: &str = "OwnersFlapping";

@@ -12,6 +12,7 @@
 
 pub(crate) mod directory;
 pub(crate) mod merge;
+pub(crate) mod record_size;
 pub(crate) mod transfers;
 
 use std::time::Duration;
@@ -23,7 +24,8 @@ use slotmesh_mesh::time::Instant;
 use crate::draft::Draft;
 use crate::facts::Facts;
 use crate::members::successors;
-use crate::{PlanPreview, Write, split};
+use crate::{NoSplit, Oversized, PlanPreview, Write, split};
+use record_size::{OVERSIZED_BYTES, RECORD_BYTES_MAX, RecordSize};
 
 /// Cells are merged when they have been small for this time, so that nodes that come back soon
 /// cause no merge.
@@ -35,9 +37,26 @@ const TOO_FEW: usize = 2;
 pub(crate) struct Sizing {
     /// When the cells that are small now may be merged.
     merge_at: Option<Instant>,
+    /// It comes from the drafts, so that it also explains a map that etcd has refused.
+    pub(crate) oversized: Option<Oversized>,
 }
 
 impl Sizing {
+    /// Notes the largest oversized cell that no split will mend.
+    pub(crate) fn measure(&mut self, facts: &Facts<'_>, drafts: &[Draft]) {
+        let oversized = drafts.iter().filter_map(|Draft { map, .. }| {
+            let size = RecordSize::of(map);
+            size.is_oversized(facts).then_some(())?;
+            Some(Oversized {
+                cell: map.cell.clone(),
+                pods: map.owners().count(),
+                bytes: size.reach(facts),
+                cause: obstacle_to_split(facts, map)?,
+            })
+        });
+        self.oversized = oversized.max_by_key(|cell| cell.bytes);
+    }
+
     /// A user changed the limit or the mode, so the resulting merges skip [`MERGE_AFTER`].
     pub(crate) fn policy_changed(&mut self, now: Instant) {
         self.merge_at = Some(now);
@@ -91,14 +110,32 @@ impl Sizing {
 }
 
 fn is_too_large(facts: &Facts<'_>, map: &Map) -> bool {
-    // A replica has to be in the cell of its primary.
-    facts.policy.primaries.is_none()
-        && map.replicas.is_empty()
-        && split::is_due(map, facts.policy.splitting.max_members)
+    !needs_one_cell(facts, map)
+        && (split::is_due(map, facts.policy.splitting.max_members)
+            || RecordSize::of(map).is_oversized(facts) && split::is_possible(map))
 }
 
-/// The two smallest cells, if they should be one. The merged cell has to grow by a third at least
-/// before it is split again. Replicas need one cell, which is then never split.
+/// A replica has to be in the cell of its primary.
+fn needs_one_cell(facts: &Facts<'_>, map: &Map) -> bool {
+    facts.policy.primaries.is_some() || !map.replicas.is_empty()
+}
+
+/// What keeps this cell whole, however large it gets.
+pub(crate) fn obstacle_to_split(facts: &Facts<'_>, map: &Map) -> Option<NoSplit> {
+    if facts.settings.lease_ms.is_some() {
+        Some(NoSplit::Exclusive)
+    } else if needs_one_cell(facts, map) {
+        Some(NoSplit::Replicas)
+    } else if facts.policy.splitting.mode != Automation::Automatic {
+        Some(NoSplit::NotAutomatic)
+    } else {
+        (!split::is_possible(map)).then_some(NoSplit::Impossible)
+    }
+}
+
+/// The two smallest cells, if they should be one. The merged cell has to grow by a third at least,
+/// in members and in bytes, before it is split again. Replicas need one cell, which is then never
+/// split.
 fn smallest_pair<'a>(
     facts: &Facts<'_>,
     maps: impl Iterator<Item = &'a Map>,
@@ -112,7 +149,15 @@ fn smallest_pair<'a>(
         || together <= max / 2
         || few <= TOO_FEW && together <= max * 3 / 4
         || facts.policy.primaries.is_some() && together <= max;
-    (is_due && facts.records.have_transfers()).then_some((small, other))
+    let fits = || {
+        let bytes_max = match facts.policy.primaries {
+            Some(_) => RECORD_BYTES_MAX,
+            None => OVERSIZED_BYTES / 4 * 3,
+        };
+        let merged = RecordSize::of(small).merged(RecordSize::of(other));
+        few == 0 || merged.reach(facts) <= bytes_max
+    };
+    (is_due && facts.records.have_transfers() && fits()).then_some((small, other))
 }
 
 /// The split or merge that is due, while the spec only allows it to be shown.

@@ -42,6 +42,7 @@ mod witnesses;
 mod write;
 
 pub use batch::BATCH;
+pub use cells::record_size::{RECORD_BYTES_MAX, RecordSize};
 pub use deselected::DeselectedPod;
 pub use inheritance::{Inheritance, QuarantinedSlots};
 pub use inventory::{CAPACITY_DEFAULT, Inventory, PodFacts, Readiness, SelectedPod, SelectedPods};
@@ -54,8 +55,8 @@ pub use report::copies::{
     FailureDomain, HeldSlots, ReplicaReport, Replication, ReplicationBlocked, ShardReport,
 };
 pub use report::{
-    CellReport, DeadOwners, FrozenCause, Isolation, LeaseProblems, OwnerProblems, PlanPreview,
-    PlannerReport, Restructuring, WaitCause, WaitingSlots, some,
+    CellReport, DeadOwners, FrozenCause, Isolation, LeaseProblems, NoSplit, Oversized,
+    OwnerProblems, PlanPreview, PlannerReport, Restructuring, WaitCause, WaitingSlots, some,
 };
 pub use roster::{Candidate, Joining, LastMap};
 pub use rotation::{RotationStep, RotationWait};

@@ -40,6 +40,7 @@ pub struct PlannerReport {
     pub preview: Option<PlanPreview>,
     pub restructuring: Option<Restructuring>,
     pub isolation: Option<Isolation>,
+    pub oversized: Option<Oversized>,
     /// The pods with slots that would move if they were idle, sorted by name.
     pub waiting_slots: Vec<WaitingSlots>,
     /// How many slots the routers have reported as in use.
@@ -107,6 +108,27 @@ pub struct CellReport {
 pub enum Restructuring {
     Split(String),
     Merge(String),
+}
+
+/// A cell whose record nears what etcd takes, and that is not split.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Oversized {
+    pub cell: String,
+    pub pods: usize,
+    /// The size that its record can reach with these pods.
+    pub bytes: usize,
+    pub cause: NoSplit,
+}
+
+/// Why a cell is not split.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum NoSplit {
+    Exclusive,
+    Replicas,
+    /// `cells.mode` forbids it.
+    NotAutomatic,
+    /// The cluster has all the cells that it may have, or the cell has too few members.
+    Impossible,
 }
 
 /// Why each of several cells keeps its own slots.

@@ -25,13 +25,18 @@ use slotmesh_map::slot::SlotSet;
 /// A part never has fewer members than this.
 pub const PART_MEMBERS_MIN: usize = 4;
 
-/// Whether to split a cell: it has too many members, or is so full that no agent could join or be
-/// replaced. If the wire version has no transfers, every slot must also be served and no member
-/// failed, because the parts cannot exchange slots later.
+/// Whether to split a cell for its members: it has too many, or is so full that no agent could join
+/// or be replaced.
 #[must_use]
 pub fn is_due(map: &Map, members_max: usize) -> bool {
     (map.members.len() > members_max || map.members.len() >= limits::MEMBERS_MAX)
-        && map.members.len() >= 2 * PART_MEMBERS_MIN
+        && is_possible(map)
+}
+
+/// Whether a cell can be split. If the wire version has no transfers, every slot must be served and
+/// no member failed, because the parts cannot exchange slots later.
+pub(crate) fn is_possible(map: &Map) -> bool {
+    map.members.len() >= 2 * PART_MEMBERS_MIN
         && map.delegation.is_empty()
         && (has_transfers(map)
             || map.served_slots() == map.slots.len()

@@ -86,7 +86,7 @@ pub(crate) struct Stages {
     pub(crate) slots_in_use: SlotsInUse,
     pub(crate) load: LoadBalance,
     pub(crate) election: Election,
-    sizing: Sizing,
+    pub(crate) sizing: Sizing,
     directories: Directories,
     moves: RecentMoves,
     pub(crate) rotation: Rotation,
@@ -151,6 +151,7 @@ impl Stages {
         moves::forget_dead_owners(facts, &mut drafts);
 
         // 6. Last, because only a cell whose draft no step has changed may split or merge.
+        self.sizing.measure(facts, &drafts);
         if !in_transit && !self.is_frozen() {
             writes.extend(self.sizing.retire(facts, &drafts)?.map(Write::put));
         }

@@ -60,6 +60,7 @@ mod preview_and_pause;
 mod rbac_taken;
 mod recipes;
 mod reconcile_killed;
+mod record_size;
 mod released_clients;
 mod restored;
 mod rollout;
@@ -147,6 +148,7 @@ const BUSY: &[Scenario] = &[
     ("agents_silent", "nothing gets in or out of a node: verdict, and back", |s| Box::pin(agents_fail::run(s, agents_fail::SILENT))),
     ("agents_cut_off", "two of five are cut off: the three agree, the two find nobody failed", |s| Box::pin(agents_fail::run(s, agents_fail::CUT_OFF))),
     ("split", "a cell of twelve becomes two under look-ups: no slot moves", |s| Box::pin(split::run(s))),
+    ("record_size", "thousands of pods: the cell is split before etcd refuses its record, or a warning comes", |s| Box::pin(record_size::run(s))),
     ("split_killed", "operators are killed at each step of a split", |s| Box::pin(split_killed::run(s))),
     ("across_cells", "slots follow the pods to another cell, and cells merge, while operators are killed", |s| Box::pin(across_cells::run(s))),
     ("nodes_lost", "Kubernetes loses four of nine nodes, then a whole cell, which comes back", |s| Box::pin(nodes_lost::run(s))),
@@ -254,6 +256,7 @@ const ONLY_BY_NAME: &[&str] = &[
     "pace",
     "pods_refused",
     "recipes",
+    "record_size",
     "router_grpc",
     "router_load",
     "sessions_cells",

@@ -10,6 +10,8 @@ use slotmesh_map::limits::OWNERS_PER_MEMBER_MAX;
 use slotmesh_map::map::{Member, Owner};
 use slotmesh_map::slot::SlotSet;
 
+use crate::cells::obstacle_to_split;
+use crate::cells::record_size::RecordSize;
 use crate::draft::Draft;
 use crate::facts::Facts;
 use crate::members::disposition::Dispositions;
@@ -41,6 +43,37 @@ pub(crate) fn list(
     }
     for (draft, removed) in drafts.iter_mut().zip(removed) {
         list_pods(facts, history, &pods, draft, removed);
+        wait_for_split(facts, draft);
+    }
+}
+
+/// Lists no more new pods than make the cell oversized. The others follow after its split, so that
+/// no scale-out is too quick for it.
+fn wait_for_split(facts: &Facts<'_>, draft: &mut Draft) {
+    if !RecordSize::of(&draft.map).is_oversized(facts)
+        || obstacle_to_split(facts, &draft.map).is_some()
+    {
+        return;
+    }
+    let known: BTreeSet<Uid> = draft.before.owners().map(|(_, owner)| owner.uid).collect();
+    let mut new = Vec::new();
+    for (place, member) in draft.map.members.iter_mut().enumerate() {
+        let is_new = |owner: &mut Owner| owner.slots.is_empty() && !known.contains(&owner.uid);
+        let turns = member.owners.extract_if(.., is_new).enumerate();
+        new.extend(turns.map(|(turn, owner)| (turn, place, owner)));
+    }
+    // The members take turns, so that the halves get about the same number.
+    new.sort_by_key(|(turn, place, _)| (*turn, *place));
+    let mut size = RecordSize::of(&draft.map);
+    for (_, place, owner) in new {
+        let member = draft.map.members.get_mut(place);
+        let Some(member) = member.filter(|_| !size.is_oversized(facts)) else {
+            break;
+        };
+        size = size.with_owner(&owner.name, owner.address);
+        let before = |other: &Owner| (&other.name, other.uid) < (&owner.name, owner.uid);
+        let at = member.owners.partition_point(before);
+        member.owners.insert(at, owner);
     }
 }
 

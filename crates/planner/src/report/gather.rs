@@ -49,6 +49,7 @@ impl PlannerReport {
             leases: leases.unwrap_or_default(),
             dead_nodes: dead_nodes(facts),
             restructuring: restructuring(facts),
+            oversized: stages.sizing.oversized.clone(),
             waiting_slots: stages.slots_in_use.waiting.clone(),
             quarantines: stages.quarantine.report(),
             slots_in_use: facts.usage.reported().len(),

@@ -9,14 +9,12 @@ use slotmesh_map::map::{Map, Move, MoveReason, Transfer, WIRE_VERSION};
 use slotmesh_map::seal::SealKey;
 use slotmesh_map::signed::SignedMap;
 use slotmesh_map::slot::SlotSet;
-use slotmesh_planner::TOKENS_MAX;
+use slotmesh_planner::{RECORD_BYTES_MAX, RecordSize, TOKENS_MAX};
 
 use crate::interface::ClusterId;
 
 use super::to_object;
 
-/// What etcd takes by default, less what the API server adds to an object.
-const RECORD_BYTES_MAX: usize = (1536 - 16) << 10;
 /// The CRD's limit for a list of slots.
 const SLOTS_TEXT_MAX: usize = 65_536;
 
@@ -78,6 +76,18 @@ fn scattered_slots_fit_into_a_record_and_a_frame() {
         println!("{members} members: record {before} to {after} bytes, on the wire {wire}");
         assert!(after < RECORD_BYTES_MAX && after - before < 600 << 10);
         assert!(wire < limits::FRAME_BYTES_MAX);
+    }
+}
+
+#[test]
+fn the_planners_estimate_is_a_little_above_the_record() {
+    for (members, owners_each) in [(3, 2), (250, 16), (1000, 4)] {
+        let tidy = realistic(members, owners_each);
+        for map in [scatter(tidy.clone()), tidy] {
+            let (bytes, estimate) = (record(&map).to_string().len(), RecordSize::of(&map).bytes());
+            let is_close = (bytes..bytes * 5 / 4 + 2048).contains(&estimate);
+            assert!(is_close, "{members} members: {estimate} for {bytes}");
+        }
     }
 }
 

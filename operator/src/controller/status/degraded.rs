@@ -3,7 +3,7 @@
 use jiff::Timestamp;
 use slotmesh_api::conditions::{reasons, types};
 use slotmesh_api::{GossipCluster, names};
-use slotmesh_planner::{Isolation, some};
+use slotmesh_planner::{Isolation, NoSplit, RECORD_BYTES_MAX, some};
 
 use crate::controller::status::absent::Absent;
 use crate::interface::{CellPhase, CellStatus, Degraded};
@@ -45,6 +45,7 @@ pub(super) fn degraded(
             .routers
             .as_ref()
             .and_then(|routers| routers.outdated(cluster)),
+        cell_oversized(cluster, cell),
         cells_isolated(cluster, cell),
         hot_slot(cell),
         load_unreported(cell),
@@ -255,6 +256,30 @@ fn load_unreported(cell: &CellStatus) -> Option<Problem> {
         );
         (reasons::LOAD_UNREPORTED, message)
     })
+}
+
+fn cell_oversized(cluster: &GossipCluster, cell: &CellStatus) -> Option<Problem> {
+    let oversized = cell.planner.oversized.as_ref()?;
+    let (namespace, name) = place(cluster);
+    let divide = "so divide the pods among several GossipClusters";
+    let way_out = match oversized.cause {
+        NoSplit::NotAutomatic => format!(
+            "to let it be split: kubectl -n {namespace} patch gossip {name} --type merge -p \
+             '{{\"spec\":{{\"cells\":{{\"mode\":\"Automatic\"}}}}}}'"
+        ),
+        NoSplit::Exclusive => format!("mode Exclusive needs one cell, {divide}"),
+        NoSplit::Replicas => format!("owners.primaries needs one cell, {divide}"),
+        NoSplit::Impossible => format!("it cannot be split further, {divide}"),
+    };
+    let message = format!(
+        "with its {} pods, the GossipCell {} can reach {} KiB; above {} KiB etcd refuses it, and \
+         then nobody takes over from the dead; {way_out}",
+        oversized.pods,
+        oversized.cell,
+        oversized.bytes >> 10,
+        RECORD_BYTES_MAX >> 10,
+    );
+    Some((reasons::CELL_OVERSIZED, message))
 }
 
 pub(super) fn cells_isolated(cluster: &GossipCluster, cell: &CellStatus) -> Option<Problem> {

@@ -185,6 +185,25 @@ fn each_problem_has_its_condition() {
 }
 
 #[test]
+fn an_oversized_cell_names_the_way_out() {
+    let message = |cause| {
+        let mut cell = cell();
+        cell.planner.oversized = Some(slotmesh_planner::Oversized {
+            cell: "c".into(),
+            pods: 5000,
+            bytes: 1200 << 10,
+            cause,
+        });
+        let status = status_of(Some(&cell), None, &Rollout::default());
+        let mut conditions = status.conditions.into_iter();
+        let found = conditions.find(|condition| condition.reason == reasons::CELL_OVERSIZED);
+        found.unwrap().message
+    };
+    assert!(message(slotmesh_planner::NoSplit::NotAutomatic).contains(r#""mode":"Automatic""#));
+    assert!(message(slotmesh_planner::NoSplit::Exclusive).contains("several GossipClusters"));
+}
+
+#[test]
 fn a_condition_that_stays_keeps_its_time() {
     let mut cluster = GossipCluster::new("sessions", GossipClusterSpec::default());
     let cell = cell();
