@@ -1,4 +1,5 @@
 mod cluster;
+mod conformance;
 
 use proptest::prelude::*;
 use serde_json::Value;
@@ -237,6 +238,27 @@ fn maps_of_other_clusters_and_of_cells_that_nobody_follows_are_not_kept() {
     );
 }
 
+fn three_cells() -> Cluster {
+    Cluster::new(&[
+        ("a", &[(1, "0-4095"), (2, "4096-6143")]),
+        ("b", &[(3, "6144-10239"), (4, "")]),
+        ("c", &[(5, "10240-12287"), (6, "12288-16383")]),
+    ])
+}
+
+fn lists(map: &CellMap, uid: Uid) -> bool {
+    map.members.iter().any(|member| member.uid == uid)
+}
+
+/// A map reaches the agent of that member.
+fn deliver(table: &mut Table, member: Uid, map: CellMap) {
+    if lists(&map, member) && map.version() > table.own.version() {
+        table.set_own(map);
+    } else {
+        table.take(map);
+    }
+}
+
 /// One write of the operator, chosen by two numbers.
 fn operate(cluster: &mut Cluster, kind: u8, (x, y): (usize, usize)) {
     let cells = cluster.cells();
@@ -273,27 +295,15 @@ proptest! {
     fn no_client_sees_a_gap_or_a_falling_token(
         events in prop::collection::vec((0..14_u8, 0..999_usize, 0..999_usize), 60),
     ) {
-        let mut cluster = Cluster::new(&[
-            ("a", &[(1, "0-4095"), (2, "4096-6143")]),
-            ("b", &[(3, "6144-10239"), (4, "")]),
-            ("c", &[(5, "10240-12287"), (6, "12288-16383")]),
-        ]);
+        let mut cluster = three_cells();
         let mut table = table_of(&cluster, "a");
-        let deliver = |table: &mut Table, map: CellMap| {
-            let is_own = map.members.iter().any(|member| member.uid == uid(1));
-            if is_own && map.version() > table.own.version() {
-                table.set_own(map);
-            } else {
-                table.take(map);
-            }
-        };
         table.take(cluster.sent("b"));
         table.take(cluster.sent("c"));
         let (mut slow, mut feed, mut rare) = (Client::default(), watch(), Client::default());
         for (kind, x, y) in events {
             match kind {
                 0..=7 => operate(&mut cluster, kind, (x, y)),
-                8..=11 => deliver(&mut table, cluster.recent(x % 5)),
+                8..=11 => deliver(&mut table, uid(1), cluster.recent(x % 5)),
                 12 => drop(slow.read(&mut feed, &table, 1 + x % 6)),
                 _ if table.is_settled() => drop(rare.read(&mut watch(), &table, 99)),
                 _ => {}
@@ -311,7 +321,7 @@ proptest! {
         }
         for cell in [cluster.cells(), cluster.cells()].concat() {
             cluster.write(&cell, 1, |_| {});
-            deliver(&mut table, cluster.sent(&cell));
+            deliver(&mut table, uid(1), cluster.sent(&cell));
             let known = table.clone();
             for gone in known.others().into_iter().filter(|cell| !cluster.cells().contains(cell)) {
                 table.lose(gone, Instant::now());
@@ -320,8 +330,7 @@ proptest! {
         prop_assert!(table.is_settled());
         slow.read(&mut feed, &table, 99);
         rare.read(&mut watch(), &table, 99);
-        let maps: Vec<_> = cluster.cells().iter().map(|cell| cluster.sent(cell)).collect();
-        prop_assert_eq!(&slow.slots, &combine(maps.iter()));
+        prop_assert_eq!(&slow.slots, &combine(cluster.all_sent().iter()));
         prop_assert_eq!(&rare.slots, &slow.slots);
         prop_assert_eq!(slow.maps.into_keys().collect::<Vec<_>>(), cluster.cells());
     }

@@ -80,6 +80,10 @@ impl Cluster {
         CellMap::of(&self.snapshot(cell))
     }
 
+    pub(crate) fn all_sent(&self) -> Vec<CellMap> {
+        self.maps.keys().map(|cell| self.sent(cell)).collect()
+    }
+
     /// The map of so many writes ago.
     pub(crate) fn recent(&self, ago: usize) -> CellMap {
         let map = &self.written[self.written.len().saturating_sub(ago + 1)];
