@@ -243,7 +243,7 @@ bench-operator: build ## measure the operator on Kubernetes, about 12 min (ARGS 
 	@$(WITH_BASE) $(E2E) bench operator $(ARGS)
 
 .PHONY: bench-scale
-bench-scale: ## measure up to 1,000 real agents, and small cells beside large ones, about 35 min (10 GiB; ARGS as above)
+bench-scale: ## measure up to 1,000 real agents, and small cells beside large ones, about 50 min (10 GiB; ARGS as above)
 	@$(CARGO) build --release --locked $(PROGRAMS) -p slotmesh-sim --features slotmesh-sim/records $(SCALE_PROGRAMS)
 	@$(E2E) bench scale $(ARGS)
 SCALE_PROGRAMS = $(addprefix --bin ,slotmesh-agent slotmesh-router slotmesh-operator slotmesh-e2e cell-sizes)

@@ -19,6 +19,12 @@ pub(super) const TABLE: Table = Table {
             |report, _| Box::pin(life::measure(report)),
         ),
         Part::new(
+            "one-cell",
+            "600 agents in one cell under traffic: a killed pod, a new leader, a lost tenth",
+            10,
+            |report, _| Box::pin(life::measure_one_cell(report)),
+        ),
+        Part::new(
             "thousand",
             "1,000 agents form under traffic, or as many as the machine carries, and rest",
             8,
@@ -27,7 +33,7 @@ pub(super) const TABLE: Table = Table {
         Part::new(
             "deaths",
             "fail-over on 12 nodes in two cells and in one, with and without an operator",
-            9,
+            12,
             |report, rounds| Box::pin(deaths::measure(report, rounds)),
         )
         .rounds(3),

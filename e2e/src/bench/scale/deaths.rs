@@ -4,7 +4,7 @@
 use std::slice;
 use std::time::Duration;
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Context, Result, bail, ensure};
 use futures::future::try_join_all;
 use serde_json::json;
 use slotmesh_report::Report;
@@ -15,30 +15,53 @@ use crate::bench::figures::{Aim, add_times, count};
 use crate::bench::fixture::{Death, with_isolated_nodes};
 use crate::bench::outage::{Operators, Outage, SEQUENCE_WINDOW};
 use crate::cluster::node::Nodes;
-use crate::cluster::test_cluster::TestCluster;
+use crate::cluster::test_cluster::{NAMESPACE, TestCluster};
 use crate::observe::record::Record;
-use crate::workloads::rooms::{Pod, Served};
+use crate::wait;
+use crate::workloads::rooms::{DEADLINE, Pod, Served};
 use crate::workloads::routed::Workload;
 
+const DEGRADED_LINKS: &str = "slotmesh_agent_degraded_links";
 const NODES: u8 = 12;
 /// Both clusters run on the same nodes, and lose a pod at the same moment.
 const CLUSTERS: [(Workload, u8, usize); 2] = [
     (Workload("two-cells"), 8, 2),
     (Workload("one-cell"), 250, 1),
 ];
-const CASES: [(Death, Operators); 5] = [
-    (Death::Process, Operators::Well),
-    (Death::Node, Operators::Well),
-    (Death::Process, Operators::Away),
-    (Death::Node, Operators::Away),
-    (Death::Process, Operators::LeaderDiesToo),
+/// Slow heartbeats come last, because they stay.
+const CASES: [(Death, Operators, Mesh); 7] = [
+    (Death::Process, Operators::Well, Mesh::Usual),
+    (Death::Node, Operators::Well, Mesh::Usual),
+    (Death::Process, Operators::Away, Mesh::Usual),
+    (Death::Node, Operators::Away, Mesh::Usual),
+    (Death::Process, Operators::LeaderDiesToo, Mesh::Usual),
+    (Death::Process, Operators::Well, Mesh::BrokenLinks),
+    (Death::Process, Operators::Away, Mesh::SlowHeartbeats),
 ];
 /// A request for a key of the dying pod comes every 25 ms.
 const PER_SECOND: u32 = 40;
 const WARM_UP: Duration = Duration::from_secs(1);
 const OBSERVED: Duration = Duration::from_secs(3);
-const SLOWEST_GET_AIM_SECONDS: f64 = 0.15;
+const SLOWEST_GET_AIM_SECONDS: f64 = 0.1;
+const WITHOUT_OPERATOR_AIM_SECONDS: f64 = 1.5;
 const RECORDED_AIM_SECONDS: f64 = 5.0;
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Mesh {
+    Usual,
+    BrokenLinks,
+    SlowHeartbeats,
+}
+
+impl Mesh {
+    fn suffix(self) -> &'static str {
+        match self {
+            Self::Usual => "",
+            Self::BrokenLinks => " with broken links",
+            Self::SlowHeartbeats => " with heartbeats of 5 s",
+        }
+    }
+}
 
 /// What one death has cost one cluster.
 pub(super) struct Cost {
@@ -57,7 +80,10 @@ pub(super) async fn measure(report: &mut Report, rounds: u32) -> Result<()> {
             test_cluster.wait_cells(workload.0, &agents, cells).await?;
         }
         let (mut turns, mut next) = (0.., Instant::now());
-        for (death, operators) in CASES {
+        for (death, operators, mesh) in CASES {
+            if mesh == Mesh::SlowHeartbeats {
+                slow_down(test_cluster).await?;
+            }
             let mut costs: [Vec<Cost>; CLUSTERS.len()] = Default::default();
             for turn in turns.by_ref().take(rounds.try_into()?) {
                 for (workload, _, _) in CLUSTERS {
@@ -67,20 +93,76 @@ pub(super) async fn measure(report: &mut Report, rounds: u32) -> Result<()> {
                 sleep_until(next).await;
                 let workloads = CLUSTERS.map(|(workload, _, _)| workload);
                 let victims = victims(test_cluster, &workloads, turn).await?;
+                if mesh == Mesh::BrokenLinks {
+                    break_links(test_cluster, nodes, &victims).await?;
+                }
                 next = Instant::now() + WARM_UP + SEQUENCE_WINDOW;
                 let round = observe(test_cluster, nodes, &victims, death, operators).await?;
+                nodes.heal()?;
                 for (all, cost) in costs.iter_mut().zip(round) {
                     all.push(cost);
                 }
             }
             for ((workload, _, _), costs) in CLUSTERS.iter().zip(costs) {
-                let name = format!("{NODES} nodes, {}", workload.0.replace('-', " "));
+                let name = workload.0.replace('-', " ");
+                let name = format!("{NODES} nodes, {name}{}", mesh.suffix());
                 add_rows(report, &name, death, operators, &costs);
             }
         }
         Ok(())
     })
     .await
+}
+
+async fn slow_down(test_cluster: &TestCluster) -> Result<()> {
+    let patch = json!({"spec": {"health": {"heartbeatIntervalMilliseconds": 5000}}}).to_string();
+    for (Workload(name), _, _) in CLUSTERS {
+        let before = Record::whole(test_cluster, name).await?.epoch;
+        let arguments = [
+            "patch",
+            "gossip",
+            name,
+            "-n",
+            NAMESPACE,
+            "--type=merge",
+            "-p",
+            &patch,
+        ];
+        test_cluster.plane.kubectl(&arguments).await?;
+        wait::until("a map with the new interval", DEADLINE, async || {
+            Ok((Record::whole(test_cluster, name).await?.epoch > before).then_some(()))
+        })
+        .await?;
+    }
+    Ok(())
+}
+
+/// Cuts three nodes from each other that have neither a victim nor a router. Two of them are in one
+/// cell. Returns when their agents have reported that.
+async fn break_links(
+    test_cluster: &TestCluster,
+    nodes: &Nodes,
+    victims: &[(Workload, Pod)],
+) -> Result<()> {
+    let mut others = Vec::from_iter(nodes.names().iter().map(String::as_str));
+    for (workload, pod) in victims {
+        let routers = workload.routers(&test_cluster.plane.client()).await?;
+        others.retain(|node| *node != pod.node && routers.iter().all(|at| at.node != *node));
+    }
+    let [first, second, third, ..] = others[..] else {
+        bail!("too few nodes have no router");
+    };
+    nodes.cut(&[first], &[second, third])?;
+    nodes.cut(&[second], &[third])?;
+    for (workload, _) in victims {
+        let agents = test_cluster.agents(workload.0).await?;
+        wait::until("a degraded link", DEADLINE, async || {
+            let links = agents.iter().map(|agent| agent.metric(DEGRADED_LINKS));
+            Ok((try_join_all(links).await?.iter().sum::<f64>() > 0.0).then_some(()))
+        })
+        .await?;
+    }
+    Ok(())
 }
 
 /// A pod of each workload, all on one node without a router. The nodes take turns, because a pod
@@ -155,8 +237,11 @@ fn add_rows(report: &mut Report, name: &str, death: Death, operators: Operators,
     let slowest = costs.iter().map(|cost| cost.served.longest.as_secs_f64());
     let slowest = Vec::from_iter(slowest);
     println!("  {case}: the slowest GETs took {slowest:.3?} s");
-    let has_aim = (death, operators) == (Death::Process, Operators::Well);
-    let aim = has_aim.then_some(Aim::Median(SLOWEST_GET_AIM_SECONDS));
+    let aim = match (death, operators) {
+        (Death::Process, Operators::Well) => Some(Aim::Median(SLOWEST_GET_AIM_SECONDS)),
+        (Death::Process, Operators::Away) => Some(Aim::Median(WITHOUT_OPERATOR_AIM_SECONDS)),
+        _ => None,
+    };
     let row = format!("{case}: slowest GET");
     add_times(report, &row, slowest, aim.as_slice());
     let failed: u64 = costs.iter().map(|cost| cost.served.failed).sum();

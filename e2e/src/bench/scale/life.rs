@@ -46,6 +46,8 @@ const GROWTH_MAX: Duration = Duration::from_secs(360);
 const POOL: usize = 100;
 /// The default of `cells.maxMembers`.
 const CELL_MEMBERS_MAX: usize = 250;
+/// The highest value of `cells.maxMembers`.
+const ONE_CELL_MEMBERS_MAX: usize = 1000;
 const PER_SECOND: u32 = 50;
 /// Kubelets deliver a changed ConfigMap this often. Real ones take a minute or more.
 const DELIVERY_PERIOD: Duration = Duration::from_secs(20);
@@ -61,6 +63,8 @@ const FORMING_AIM_RATIO: f64 = 12.0;
 struct Life<'a> {
     report: &'a mut Report,
     test_cluster: &'a mut TestCluster,
+    /// The cluster's `cells.maxMembers`.
+    max_members: usize,
     /// The most nodes that there have been.
     most_nodes: usize,
     pools: Vec<Vec<Nodes>>,
@@ -77,26 +81,40 @@ struct Life<'a> {
 }
 
 pub(super) async fn measure(report: &mut Report) -> Result<()> {
-    with_life(report, async |life| {
+    with_life(report, CELL_MEMBERS_MAX, async |life| {
         life.grow(NODES_IN_ROLL_OUT).await?;
         life.phase("roll-out", Life::roll_agents).await?;
         life.grow(NODES).await?;
         life.kill(Operators::Well).await?;
         life.phase("rotation", Life::rotate).await?;
         life.kill(Operators::LeaderDiesToo).await?;
-        life.lose_nodes().await?;
+        life.lose_nodes(POOL).await?;
         life.phase("shrinking", Life::shrink).await
     })
     .await
 }
 
+pub(super) async fn measure_one_cell(report: &mut Report) -> Result<()> {
+    with_life(report, ONE_CELL_MEMBERS_MAX, async |life| {
+        life.grow(NODES).await?;
+        life.kill(Operators::Well).await?;
+        life.kill(Operators::LeaderDiesToo).await?;
+        life.lose_nodes(life.nodes() / 10).await
+    })
+    .await
+}
+
 pub(super) async fn measure_thousand(report: &mut Report) -> Result<()> {
-    with_life(report, async |life| life.grow_and_rest().await).await
+    with_life(report, CELL_MEMBERS_MAX, async |life| {
+        life.grow_and_rest().await
+    })
+    .await
 }
 
 /// Forms a cluster of two pools, and then runs `body`.
 async fn with_life(
     report: &mut Report,
+    max_members: usize,
     body: impl AsyncFnOnce(&mut Life<'_>) -> Result<()>,
 ) -> Result<()> {
     allow_all_files()?;
@@ -109,6 +127,7 @@ async fn with_life(
         let mut life = Life {
             report,
             test_cluster,
+            max_members,
             most_nodes: 0,
             first_pool_cpu: 0.0,
             forming_cpu: 0.0,
@@ -136,7 +155,10 @@ impl Life<'_> {
     async fn form(&mut self) -> Result<()> {
         self.add_pool().await?;
         let begun = self.leader().await?;
-        let spec = json!({"health": {"heartbeatIntervalMilliseconds": 5000}});
+        let spec = json!({
+            "health": {"heartbeatIntervalMilliseconds": 5000},
+            "cells": {"maxMembers": self.max_members},
+        });
         let first = self.pools.first().context("no nodes")?;
         workload::apply(self.test_cluster, LARGE, spec, POOL, first).await?;
         self.settle(POOL).await?;
@@ -182,7 +204,9 @@ impl Life<'_> {
 
     /// The beginning of each row.
     fn name(&self) -> String {
-        format!("{} agents", self.most_nodes)
+        let is_one_cell = self.max_members == ONE_CELL_MEMBERS_MAX;
+        let cells = if is_one_cell { " in one cell" } else { "" };
+        format!("{} agents{cells}", self.most_nodes)
     }
 
     fn nodes(&self) -> usize {
@@ -310,15 +334,15 @@ impl Life<'_> {
         self.settle(self.nodes()).await
     }
 
-    /// A hundred nodes lose power, and later their Nodes are deleted, as a cloud would do. Clients
-    /// ask for the keys of the other nodes.
-    async fn lose_nodes(&mut self) -> Result<()> {
+    /// About so many nodes lose power, and later their Nodes are deleted, as a cloud would do.
+    /// Clients ask for the keys of the other nodes.
+    async fn lose_nodes(&mut self, count: usize) -> Result<()> {
         sleep_until(self.next_death).await;
         let client = self.test_cluster.plane.client();
         let routers = LARGE.routers(&client).await?;
         let names = self.pools.iter().flatten().flat_map(Nodes::names);
         let names = names.filter(|name| routers.iter().all(|router| router.node != **name));
-        let lost = BTreeSet::from_iter(names.step_by(self.pools.len()).cloned());
+        let lost = BTreeSet::from_iter(names.step_by(self.nodes() / count).cloned());
         let mut pods = LARGE.pods(&client).await?;
         pods.retain(|pod| lost.contains(&pod.node));
         let keys = keys_of(&self.record, |uid| pods.iter().all(|pod| pod.uid != uid));
@@ -386,7 +410,7 @@ impl Life<'_> {
         // The status is at rest also in the moment before a split begins.
         wait::slowly_until("cells to be split", DEADLINE, async || {
             let record = workload::at_rest(self.test_cluster, LARGE.0, members).await?;
-            Ok((members <= record.cells.len() * CELL_MEMBERS_MAX).then_some(record))
+            Ok((members <= record.cells.len() * self.max_members).then_some(record))
         })
         .await
     }
