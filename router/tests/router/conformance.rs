@@ -46,7 +46,7 @@ async fn it_passes_the_conformance_cases_about_maps() {
             }
         }
     }
-    assert!(cases.len() >= 39, "{} cases", cases.len());
+    assert!(cases.len() >= 51, "{} cases", cases.len());
     let played = futures::stream::iter(cases).for_each_concurrent(4, async |(name, steps)| {
         let mut play = Play::default();
         for step in steps {
@@ -145,6 +145,8 @@ impl Play {
             let mut agent = agent.lock();
             agent.maps.clear();
             agent.watches.clear();
+        } else if let Some(seconds) = step["pause"].as_f64() {
+            sleep(Duration::from_secs_f64(seconds)).await;
         } else if step["promise"] == true {
             agent.lock().promises = true;
         } else if step["answer"] == "/v1/map" {

@@ -15,7 +15,7 @@ use slotmesh_map::slot::slot_of_key;
 use super::*;
 
 const MEMBERS: u8 = 6;
-const EVENTS: usize = 60;
+const EVENTS: usize = 100;
 /// The most writes that an agent is behind.
 const LAG_MAX: usize = 3;
 
@@ -63,8 +63,8 @@ impl Case {
         case.read();
         for _ in 0..EVENTS {
             match case.random.random_range(0..20) {
-                0..=10 => case.write(),
-                11..=17 => case.deliver(),
+                0..=15 => case.write(),
+                16..=17 => case.deliver(),
                 _ => case.change_agent(),
             }
         }
@@ -134,13 +134,18 @@ impl Case {
     /// Sends the lines up to the agent's table, then asks for the owners.
     fn read(&mut self) {
         let (before, table) = (self.expected.clone(), Arc::new(self.table.clone()));
+        let steps = self.steps.len();
         while let Some(line) = self.feed.next(&table) {
             self.send(serde_json::from_slice(&line).unwrap());
         }
         let (same, changed): (Vec<_>, Vec<_>) = (self.expected.clone().into_iter())
             .partition(|(slot, claim)| before.get(slot) == Some(claim));
-        if changed.is_empty() {
+        if self.steps.len() == steps {
             return;
+        }
+        if changed.is_empty() {
+            // No answer shows that the client has read the lines.
+            self.step("pause", json!(0.1), json!({}));
         }
         for (slots, how) in [(changed, "until"), (same, "is")] {
             for (slot, (_, owner)) in slots {
