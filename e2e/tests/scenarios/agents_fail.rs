@@ -85,9 +85,13 @@ pub async fn run(test_cluster: &mut TestCluster, case: Case) -> Result<()> {
         .wait_ready(name, survivors.len().try_into()?)
         .await?;
     if pace == Pace::Unhurried {
+        let all_at_once = format!("): {} slots moved", measured.moves.moved);
+        expect::event(test_cluster, name, "SlotsFailedOver", &all_at_once).await?;
+        // If all contacts of the operator are among the dead, it hears of them five beats late.
+        // Agents have named provisional owners by then, and a second map renews their tokens.
         let after = Record::in_force(test_cluster, name, survivors).await?;
         let changes = after.changes_since(before.epoch);
-        ensure!(changes == 1, "{changes} maps after epoch {}", before.epoch);
+        ensure!(changes <= 2, "{changes} maps after epoch {}", before.epoch);
     }
     if is_partition {
         let now = fixture.metrics(victims, VERDICTS).await?;
