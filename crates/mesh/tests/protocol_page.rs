@@ -80,6 +80,7 @@ fn limits_are_those_of_the_code() {
         STATEMENTS_BURST,
         STATEMENTS_REFILL_BEATS,
         UNHEARD_BEATS,
+        CUT_OFF_BEATS,
         CAUTION_BEATS,
         FANOUT,
         UNDECIDED_MAX,
