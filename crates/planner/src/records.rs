@@ -176,11 +176,12 @@ impl Records {
             } else {
                 !map.slots.intersection(&unclaimed).is_empty()
             };
-            // While its parent is on record, a part would otherwise begin again from its first map.
-            let is_part = self
+            // While a retired cell is on record, its part would otherwise begin again from the first
+            // map, and a merge that is complete would be called off.
+            let is_successor = self
                 .retired()
-                .any(|old| old.delegation.len() > 1 && old.delegated_to(&map.cell).is_some());
-            if (is_needed || is_part) && !self.maps.contains_key(&map.cell) {
+                .any(|old| old.delegated_to(&map.cell).is_some());
+            if (is_needed || is_successor) && !self.maps.contains_key(&map.cell) {
                 self.faults.extend(faults.remove_entry(&map.cell));
                 self.deleted.insert(map.cell.clone());
                 self.maps.insert(map.cell.clone(), map);

@@ -170,6 +170,30 @@ fn cells_that_two_operators_merge_into_each_other_become_one() {
 }
 
 #[test]
+fn a_merge_is_not_called_off_because_the_record_of_its_target_was_deleted() {
+    let mut cluster = Cluster::split();
+    let target = cluster.first_cell(|pod| pod.capacity = 0).cell.clone();
+    cluster.run(10, false);
+    let source = cluster.records.values().nth(1).unwrap();
+    let last = crate::cells::merge::delegate(source, &cluster.records[&target]).unwrap();
+    cluster.records.insert(last.cell.clone(), Arc::new(last));
+    cluster.policy.splitting.max_members = 9;
+    cluster.planner = cluster.next_operator();
+    let now = at(cluster.now + 5000);
+    for write in cluster.planner.plan(now).unwrap() {
+        cluster.planner.written(now, &write);
+    }
+    assert_eq!(cluster.planner.report(now).served_slots(), 16384);
+
+    cluster.records.remove(&target);
+    let listed = cluster.records.values().cloned().map(Record::Valid);
+    cluster.planner.set_records(now, listed.collect());
+    cluster.now += 5000;
+    cluster.run(10, false);
+    assert_eq!(Vec::from_iter(cluster.records.keys()), [&target]);
+}
+
+#[test]
 fn a_single_record_from_a_backup_leaves_each_slot_with_one_cell() {
     for restored in 0..2 {
         let mut cluster = Cluster::split();
