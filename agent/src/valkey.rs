@@ -21,6 +21,7 @@ mod desired;
 pub(crate) mod fuzzing;
 mod handover;
 mod load;
+mod pause;
 mod problems;
 mod server;
 mod survey;

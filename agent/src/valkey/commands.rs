@@ -3,7 +3,6 @@
 
 use std::collections::{BTreeMap, HashMap};
 use std::net::SocketAddr;
-use std::time::Duration;
 
 use redis::{Cmd, InfoDict, RedisResult, Value, cmd};
 use slotmesh_map::slot::SLOT_COUNT;
@@ -90,15 +89,15 @@ impl Connection {
         Ok(Info::has_got_slots(&text))
     }
 
-    /// Makes clients that write wait, for that time or until [`Connection::resume_writes`].
-    pub(super) async fn pause_writes(&mut self, time: Duration) -> RedisResult<()> {
-        let milliseconds = time.as_millis().to_string();
-        self.ask(cmd("CLIENT").arg(("PAUSE", milliseconds, "WRITE")))
-            .await
-    }
-
-    pub(super) async fn resume_writes(&mut self) -> RedisResult<()> {
-        self.ask(cmd("CLIENT").arg("UNPAUSE")).await
+    /// Names the connection, which `CLIENT LIST` shows. Every user may send `HELLO`, whatever its
+    /// permissions.
+    pub(super) async fn set_name(&mut self, name: String) -> RedisResult<()> {
+        if name != self.name {
+            self.ask::<Value>(cmd("HELLO").arg((2, "SETNAME", &name)))
+                .await?;
+            self.name = name;
+        }
+        Ok(())
     }
 
     /// Whether any key is in a slot of the server or, if it is a replica, of its primary.

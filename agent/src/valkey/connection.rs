@@ -25,9 +25,9 @@ use crate::config::Config;
 
 pub(super) const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 /// Longest wait for an answer to a command.
-const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
-/// More than any answer to `PING`, even an error.
-const PONG_BYTES_MAX: u64 = 4096;
+pub(super) const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
+/// More than any answer to `PING`, or any error.
+const LINE_BYTES_MAX: u64 = 4096;
 /// Files in the folder of secrets.
 const PASSWORD: &str = "password";
 const CA: &str = "ca.crt";
@@ -44,6 +44,8 @@ pub(super) struct Access {
 /// An open connection.
 pub(super) struct Connection {
     pub(super) commands: MultiplexedConnection,
+    /// Empty until it is given one.
+    pub(super) name: String,
     task: AbortOnDropHandle<()>,
 }
 
@@ -82,10 +84,8 @@ impl Access {
                 .connect(name, stream)
                 .await?;
             // In TLS 1.3 a client hears only with the first answer that the server refuses it.
-            let written = stream.write_all(b"PING\r\n").await;
-            let mut answer = BufReader::new(&mut stream).take(PONG_BYTES_MAX);
-            answer.read_until(b'\n', &mut Vec::new()).await?;
-            written.map(|()| stream)
+            exchange(&mut stream, b"PING\r\n").await?;
+            Ok(stream)
         };
         match tokio::time::timeout(ANSWER_TIMEOUT, secured).await {
             Ok(Ok(stream)) => self.log_in(stream).await,
@@ -99,6 +99,23 @@ impl Access {
                     .into(),
             )),
         }
+    }
+
+    /// Whether the server's event loop runs within that time. A server refuses a command that lacks
+    /// its argument before it looks at passwords, scripts or pauses.
+    pub(super) async fn shows_life(&self, server: SocketAddr, within: Duration) -> bool {
+        const INCOMPLETE: &[u8] = b"ECHO\r\n";
+        let answer = async {
+            let mut stream = TcpStream::connect(server).await.ok()?;
+            if !self.with_tls {
+                return exchange(&mut stream, INCOMPLETE).await.ok();
+            }
+            let client = TlsConnector::from(Arc::new(self.tls()?));
+            let secured = client.connect(ServerName::from(server.ip()), stream);
+            exchange(&mut secured.await.ok()?, INCOMPLETE).await.ok()
+        };
+        let answer = tokio::time::timeout(within, answer).await;
+        matches!(answer, Ok(Some(line)) if !line.is_empty())
     }
 
     pub(super) async fn log_in<S>(&self, stream: S) -> Result<Connection, ServerProblem>
@@ -132,6 +149,7 @@ impl Access {
             })?;
         Ok(Connection {
             commands,
+            name: String::new(),
             task: AbortOnDropHandle::new(tokio::spawn(driver)),
         })
     }
@@ -156,6 +174,19 @@ impl Access {
         let client = client.with_custom_certificate_verifier(Arc::new(AnyName(verifier)));
         Some(client.with_no_client_auth())
     }
+}
+
+/// Sends a command, and returns the first line of the answer.
+async fn exchange<S>(stream: &mut S, command: &[u8]) -> std::io::Result<Vec<u8>>
+where
+    S: AsyncRead + AsyncWrite + Unpin,
+{
+    // If the server has closed the connection, the error of the read says why.
+    let written = stream.write_all(command).await;
+    let mut line = Vec::new();
+    let mut answer = BufReader::new(stream).take(LINE_BYTES_MAX);
+    answer.read_until(b'\n', &mut line).await?;
+    written.map(|()| line)
 }
 
 /// Why TLS failed, and what helps.

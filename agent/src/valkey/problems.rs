@@ -4,7 +4,7 @@ use std::net::SocketAddr;
 
 use slotmesh_mesh::server_reports::{Cause, ServerProblem};
 use slotmesh_mesh::time::Instant;
-use slotmesh_valkey::{Command, Decision, Desired, Permit, Replaced, Wait};
+use slotmesh_valkey::{Block, Command, Decision, Desired, Permit, Replaced, Wait};
 
 /// Digits of a server's ID that a person needs to find it in `CLUSTER NODES`.
 const ID_DIGITS: usize = 8;
@@ -21,6 +21,9 @@ pub(super) fn of_waits(
         Some(pod) => Cause::from(&pod.name),
         None => Cause::from(address.to_string()),
     };
+    if let Some(twin) = decision.twin {
+        return Some(ServerProblem::twin_at(twin.ip()));
+    }
     // A server with a new ID is met if it has no keys to lose.
     let is_met = |permit: &Permit| matches!(permit.command(), Command::Meet(other) if *other != desired.address);
     if decision.replaced == Some(Replaced::WithNewId) && !decision.permits.iter().any(is_met) {
@@ -34,6 +37,16 @@ pub(super) fn of_waits(
             (Command::Migrate(moved), Wait::Migration(cause)) => {
                 let cause = format!("to {}: {cause}", name(&moved.address));
                 Some((1, ServerProblem::MoveFailed(cause.into())))
+            }
+            // Every replica considers a takeover when its primary does not answer.
+            (Command::TakeOver { .. }, _) if missing == 0 => None,
+            (_, Wait::Block(address, block)) => {
+                let by = match block {
+                    Block::Script => "a script",
+                    Block::Pause => "CLIENT PAUSE",
+                };
+                let cause = format!("while {by} blocks {}", name(address));
+                Some((5, ServerProblem::MoveFailed(cause.into())))
             }
             // A replica that waits for its primary's disk lacks no slots. Their owner reports that.
             _ if missing == 0 => None,

@@ -3,6 +3,7 @@
 
 mod migration;
 mod permitted;
+mod verdict;
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -17,13 +18,14 @@ use slotmesh_mesh::server_reports::{Loss, ServerProblem};
 use slotmesh_mesh::time::Instant;
 use slotmesh_transport::clock;
 use slotmesh_valkey::{
-    Activity, Command, Decision, Desired, Follower, KeyLoss, Link, Next, Poll, ServerAnswer,
+    Activity, Command, Decision, Desired, FROZEN_AFTER, Failure, Follower, KeyLoss, Link, Next,
+    Poll, ServerAnswer,
 };
 use tokio::sync::watch;
 
 use super::attempts::Attempts;
 use super::commands::Migration;
-use super::connection::{Access, CONNECT_TIMEOUT, Connection, problem_of};
+use super::connection::{ANSWER_TIMEOUT, Access, CONNECT_TIMEOUT, Connection, problem_of};
 use super::desired::desired;
 use super::handover::Handover;
 use super::load::SlotCosts;
@@ -33,6 +35,7 @@ use crate::metrics::Metrics;
 use crate::shared::{ServerState, Shared};
 use crate::table::Table;
 use permitted::PermitResult;
+use verdict::Verdict;
 
 /// Time between two polls of a server, and after a poll that led to commands.
 const PAUSE: Duration = Duration::from_secs(1);
@@ -49,9 +52,11 @@ const MISSING_SLOTS_TIMEOUT: Duration = Duration::from_secs(30);
 const SYNC_TIMEOUT: Duration = Duration::from_secs(60);
 /// For this long a loss is reported, because a poll can fail and the operator can change.
 const LOSS_REPEATED_FOR: Duration = Duration::from_secs(600);
-/// Each poll pauses the writes of a replaced server for this long, which outlasts a restart of the
-/// agent. The sample's probes fail while more than 10 s are left; other pauses are shorter.
-const REPLACED_PAUSE: Duration = Duration::from_secs(20);
+/// Time for a sign of life after a poll has timed out. A script that began just before that poll
+/// gives its first one a little after [`FROZEN_AFTER`].
+const LIFE_TIMEOUT: Duration = FROZEN_AFTER
+    .saturating_sub(ANSWER_TIMEOUT)
+    .saturating_add(Duration::from_millis(300));
 
 /// A server, and what is known about it.
 pub(super) struct Server {
@@ -69,8 +74,7 @@ pub(super) struct Server {
     /// Since when it is a replica that gets nothing from its living primary.
     unlinked_since: Option<Instant>,
     losses: Vec<Loss>,
-    /// It was replaced, so this agent has paused its writes.
-    is_paused: bool,
+    verdict: Verdict,
     /// The Unix time of [`Instant::ZERO`]. It is read once, so that a deadline does not jitter.
     unix_offset: Duration,
     costs: SlotCosts,
@@ -106,7 +110,7 @@ impl Server {
             lacks_since: None,
             unlinked_since: None,
             losses: Vec::new(),
-            is_paused: false,
+            verdict: Verdict::default(),
             unix_offset: unix_time.saturating_sub(clock::now().saturating_since(Instant::ZERO)),
             costs: SlotCosts::default(),
             next_costs: None,
@@ -155,9 +159,17 @@ impl Server {
         let (mut server, answer) = match self.read(connection.take(), desired).await {
             Ok(read) => read,
             Err(problem) => {
-                let has_timed_out =
-                    clock::now() >= begun + CONNECT_TIMEOUT || problem == ServerProblem::Busy;
-                return Some((self.failed(desired, problem, has_timed_out), PAUSE));
+                let has_timed_out = clock::now() >= begun + CONNECT_TIMEOUT;
+                let state = if problem == ServerProblem::Busy
+                    || has_timed_out && self.access.shows_life(self.address, LIFE_TIMEOUT).await
+                {
+                    self.failed(desired, ServerProblem::Busy, Failure::Blocked)
+                } else if has_timed_out {
+                    self.failed(desired, problem, Failure::Silent)
+                } else {
+                    self.failed(desired, problem, Failure::Refused)
+                };
+                return Some((state, PAUSE));
             }
         };
         let polled = self
@@ -181,7 +193,7 @@ impl Server {
         } = answer;
         let mut poll = match self.follower.begin(clock::now(), desired, report, activity) {
             Ok(poll) => poll,
-            Err(problem) => return Some((self.failed(desired, problem, false), PAUSE)),
+            Err(problem) => return Some((self.failed(desired, problem, Failure::Refused), PAUSE)),
         };
         let decision = tokio::select! {
             biased;
@@ -190,12 +202,12 @@ impl Server {
             _ = newer.changed() => return None,
         };
         self.note_loss(decision.loss);
-        let paused = self.pause_if_replaced(server, desired, &decision).await;
+        let own = &poll.survey.own;
+        let told = self.verdict.tell(server, desired, own, &decision).await;
         let done = self
             .carry_out(server, &poll, &decision, &migrations, newer)
             .await
-            .and(paused);
-        let own = &poll.survey.own;
+            .and(told.map_err(|error| problem_of(&error)));
         if own.me().is_primary && !own.info.is_loading {
             self.count_costs(server).await;
         }
@@ -248,6 +260,7 @@ impl Server {
         server: &mut Connection,
         desired: &Desired,
     ) -> RedisResult<Option<Answer>> {
+        let asked_at = tokio::time::Instant::now();
         let Some(mut report) = server.report(self.address).await? else {
             return Ok(None);
         };
@@ -259,6 +272,7 @@ impl Server {
             // Slots of a migration that has just ended must not look as if they still had to move.
             report = server.report(self.address).await?.unwrap_or(report);
         }
+        self.verdict.leave_out_own_pause(&mut report.info, asked_at);
         // Later, somebody may have reset the statistics.
         let may_have_restarted_empty = info.has_started_empty
             && info.uptime < LOSS_REPEATED_FOR
@@ -288,30 +302,6 @@ impl Server {
                 }
             }
         }
-    }
-
-    async fn pause_if_replaced(
-        &mut self,
-        server: &mut Connection,
-        desired: &Desired,
-        decision: &Decision,
-    ) -> Result<(), ServerProblem> {
-        let done = match decision.replaced {
-            Some(why) => {
-                if !std::mem::replace(&mut self.is_paused, true) {
-                    tracing::warn!(server = %self.address, ?why, "replaced: its writes are paused");
-                }
-                server.pause_writes(REPLACED_PAUSE).await
-            }
-            // A stale map gives no verdict, so the pause runs out by itself.
-            None if self.is_paused && !desired.is_stale => {
-                self.is_paused = false;
-                tracing::info!(server = %self.address, "no longer replaced: its writes go on");
-                server.resume_writes().await
-            }
-            None => Ok(()),
-        };
-        done.map_err(|error| problem_of(&error))
     }
 
     /// Executes the permits in their order. Stops at a problem that the next poll cannot mend.
@@ -441,16 +431,14 @@ impl Server {
         &mut self,
         desired: &Desired,
         problem: ServerProblem,
-        has_timed_out: bool,
+        failure: Failure,
     ) -> ServerState {
         // A dead server is reported by the probes, not as a problem here.
         let is_alive = desired.is_healthy(Some(self.address));
         ServerState {
             missing: desired.slots.len(),
             problem: is_alive.then_some(problem),
-            findings: self
-                .follower
-                .note_failure(clock::now(), desired, has_timed_out),
+            findings: self.follower.note_failure(clock::now(), desired, failure),
             ..ServerState::default()
         }
     }

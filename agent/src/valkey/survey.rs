@@ -6,15 +6,17 @@ use std::time::Duration;
 
 use futures::StreamExt;
 use slotmesh_mesh::server_reports::ServerProblem;
-use slotmesh_valkey::{Desired, Reply};
+use slotmesh_valkey::{Block, Desired, Reply};
 
-use super::connection::{Access, Connection, problem_of};
+use super::connection::{ANSWER_TIMEOUT, Access, Connection, problem_of};
 
 /// Time for the answer of a server that the map does not call healthy. A fail-over waits for this,
 /// and most such servers never answer.
 const DEAD_TIMEOUT: Duration = Duration::from_millis(150);
-/// Time for the answer of any other server.
-const TIMEOUT: Duration = Duration::from_secs(2);
+/// Time for the answer of any other server. It ends before the connection's own time-out does.
+const TIMEOUT: Duration = ANSWER_TIMEOUT.saturating_sub(LIFE_TIMEOUT);
+/// Time for its sign of life after that.
+const LIFE_TIMEOUT: Duration = Duration::from_millis(200);
 /// Servers that are asked at the same time.
 const AT_ONCE: usize = 64;
 
@@ -41,15 +43,20 @@ impl Surveyor {
             let is_healthy = desired.is_healthy(Some(address));
             let timeout = if is_healthy { TIMEOUT } else { DEAD_TIMEOUT };
             let answer = tokio::time::timeout(timeout, reply(access, address, open));
-            Some((address, answer.await.ok()??))
+            if let Ok(answer) = answer.await {
+                return answer.map(|(reply, connection)| (address, reply, Some(connection)));
+            }
+            let is_paused = is_healthy && access.shows_life(address, LIFE_TIMEOUT).await;
+            is_paused.then_some((address, Reply::Blocked(address, Block::Pause), None))
         };
         let with_connection = |address: &SocketAddr| (*address, self.last_poll.remove(address));
         let servers: Vec<_> = addresses.iter().map(with_connection).collect();
         let asked = futures::stream::iter(servers).map(ask);
         let answers: Vec<_> = asked.buffer_unordered(AT_ONCE).collect().await;
         let mut replies = Vec::new();
-        for (address, (reply, connection)) in answers.into_iter().flatten() {
-            self.this_poll.insert(address, connection);
+        for (address, reply, connection) in answers.into_iter().flatten() {
+            self.this_poll
+                .extend(connection.map(|open| (address, open)));
             replies.push(reply);
         }
         replies
@@ -71,6 +78,9 @@ async fn reply(
     let reply = match server.report(address).await {
         Err(error) if problem_of(&error) == ServerProblem::NotInClusterMode => {
             Reply::Standalone(address, server.info().await.ok()?)
+        }
+        Err(error) if problem_of(&error) == ServerProblem::Busy => {
+            Reply::Blocked(address, Block::Script)
         }
         report => Reply::Answer(report.ok()??),
     };

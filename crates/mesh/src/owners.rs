@@ -102,6 +102,9 @@ pub enum ProbeResult {
     OnlyFailure(Uid),
     /// A Valkey server with a disk on this agent's node cannot migrate keys.
     CannotMigrate(Uid),
+    /// A Valkey server on this agent's node lives, and a client's script or pause blocks it. That
+    /// may fail its readiness probe.
+    Blocked(Uid),
 }
 
 impl ProbeResult {
@@ -117,6 +120,7 @@ impl ProbeResult {
             Self::Persistent(persistent, uid) => (uid, 5 + u64::from(persistent)),
             Self::OnlyFailure(uid) => (uid, 7),
             Self::CannotMigrate(uid) => (uid, 8),
+            Self::Blocked(uid) => (uid, 9),
             Self::OutdatedToken(uid, token) => (uid, 256 + token % (1 << 32)),
             Self::Synced {
                 replica,

@@ -1,5 +1,7 @@
 //! What an agent tells the operator about the Valkey servers on its node.
 
+use std::net::IpAddr;
+
 use serde::{Deserialize, Serialize};
 use slotmesh_map::bounded;
 use slotmesh_map::limits::REASON_BYTES_MAX;
@@ -104,15 +106,33 @@ pub enum ServerProblem {
     /// It and that pod belong to two clusters which both have some of the same slots. Joining them
     /// would delete the keys of one side, so they stay apart until a person deletes the pods and
     /// volumes of the side to give up. The cause is the server's own pod if that is the side: it
-    /// has returned with its keys and a new ID.
+    /// has returned with its keys and a new ID. [`ServerProblem::twin_at`] makes one more kind.
     ConflictingKeys(Cause),
     /// It has slots, and still reads their keys from its disk.
     Loading,
-    /// A script or a function has blocked it for so long that it answers `BUSY`.
+    /// It lives, and answers no question: a script, a function or `CLIENT PAUSE` blocks it.
     Busy,
 }
 
+/// Operators before 0.6.0 print this as the name of the other side, so it needs no wire version.
+const TWIN_AT: &str = "a copy of a server at ";
+
 impl ServerProblem {
+    /// A second process at that address has the node ID of a listed server.
+    #[must_use]
+    pub fn twin_at(address: IpAddr) -> Self {
+        Self::ConflictingKeys(format!("{TWIN_AT}{address}").into())
+    }
+
+    /// The address that was given to [`Self::twin_at`].
+    #[must_use]
+    pub fn twin(&self) -> Option<IpAddr> {
+        let Self::ConflictingKeys(Cause(other)) = self else {
+            return None;
+        };
+        other.strip_prefix(TWIN_AT)?.parse().ok()
+    }
+
     /// The closest problem that an operator of that wire version can decode. The operator would
     /// refuse a report with an unknown variant.
     #[must_use]
@@ -228,6 +248,16 @@ mod tests {
             assert_eq!([at(3), at(4)], [ServerProblem::Differs, at_4]);
             assert_eq!(postcard::to_stdvec(&at(5)).unwrap()[0], index);
         }
+    }
+
+    #[test]
+    fn the_longest_address_of_a_twin_arrives_whole() {
+        let address = IpAddr::from([0xfdff; 8]);
+        let bytes = postcard::to_stdvec(&ServerProblem::twin_at(address)).unwrap();
+        let problem: ServerProblem = postcard::from_bytes(&bytes).unwrap();
+        assert_eq!(problem.twin(), Some(address));
+        let rival = ServerProblem::ConflictingKeys("10.0.0.1:6379".into());
+        assert_eq!(rival.twin(), None);
     }
 
     #[test]

@@ -194,7 +194,13 @@ fn unready_lifecycle(
 ) -> PodLifecycle {
     // Where no agent's probe vouches for a pod, the loss of readiness may be its death.
     let is_watched = is_probed(map) && !facts.owners_node_is_lost(member, owner.uid);
+    // A server that a client blocks fails its readiness probe too. A new leader does not know yet
+    // which those are.
+    let observed = facts.observations.of(&map.cell);
+    let may_be_blocked = observed.copies.blocked.contains(&owner.uid)
+        || facts.policy.servers_follow && !facts.has_passed(observed.began + PROBE_WAIT);
     match pod.readiness {
+        Readiness::Lost if is_watched && may_be_blocked => PodLifecycle::Running,
         Readiness::Lost if !is_watched || !is_gated(facts, pod) => PodLifecycle::NotReady,
         _ if is_gated(facts, pod) => PodLifecycle::Withdrawn,
         _ => PodLifecycle::Running,

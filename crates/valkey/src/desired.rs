@@ -222,6 +222,13 @@ impl Desired {
         Some(is_awaited || self.servers.values().any(|listed| listed.name == *pod))
     }
 
+    /// Whether the server with this ID is in a pod that the map calls healthy.
+    pub(crate) fn has_healthy_pod(&self, id: &str) -> bool {
+        let folder = self.folder_of(id).filter(|_| !self.is_folder_lost(id));
+        let mut healthy = self.servers.values().filter(|pod| pod.is_healthy);
+        folder.is_some_and(|folder| healthy.any(|pod| pod.name == folder.pod))
+    }
+
     /// Whether the pod of that server has returned with another one.
     pub(crate) fn is_folder_lost(&self, id: &str) -> bool {
         let folder = self.folder_of(id);

@@ -21,6 +21,8 @@ pub struct Findings {
     pub replicas_behind: Vec<Uid>,
     /// It accepts connections and does not answer, and another copy of its keys exists.
     pub is_frozen: bool,
+    /// A client's script or pause blocks it, or did so a moment ago.
+    pub is_blocked: bool,
 }
 
 impl Findings {
@@ -41,7 +43,7 @@ impl Findings {
             cannot_migrate: info.cannot_migrate().is_some() || info.has_unprepared_module,
             is_ready: primary.zip(replicas.is_ready(desired, own)),
             replicas_behind: behind.map(|(_, replica)| replica.uid).collect(),
-            is_frozen: false,
+            ..Self::default()
         }
     }
 
@@ -70,6 +72,7 @@ impl Findings {
                     ready: false,
                 }),
         );
+        results.extend(self.is_blocked.then_some(ProbeResult::Blocked(pod)));
         let Some((_, owner)) = map.owners().find(|(_, owner)| owner.uid == pod) else {
             return results;
         };

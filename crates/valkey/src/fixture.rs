@@ -10,8 +10,8 @@ use slotmesh_map::slot::SlotSet;
 use slotmesh_mesh::time::Instant;
 
 use crate::{
-    Activity, Decision, Desired, Disk, Follower, Info, Link, Listed, Next, Node, Reply,
-    ServerAnswer, Topology,
+    Activity, Block, Decision, Desired, Disk, Failure, Findings, Follower, Info, Link, Listed,
+    Next, Node, Reply, ServerAnswer, Topology,
 };
 
 pub(crate) const FIRST: &str = "0-7999";
@@ -87,6 +87,8 @@ pub(crate) struct Servers {
     pub(crate) away: BTreeMap<u8, Disk>,
     /// Servers that are not in cluster mode.
     pub(crate) standalone: BTreeMap<u8, Info>,
+    /// Servers that live, and answer no question.
+    pub(crate) blocked: BTreeMap<u8, Block>,
     pub(crate) activity: Activity,
     pub(crate) folders: Folders,
     /// The map is of 0.3.0, and so has no folders.
@@ -139,6 +141,7 @@ impl Servers {
             map_has_disks: false,
             away: BTreeMap::new(),
             standalone: BTreeMap::new(),
+            blocked: BTreeMap::new(),
             activity: IDLE,
             map_is_old: false,
             folders: Folders {
@@ -233,6 +236,20 @@ impl Servers {
         }
     }
 
+    /// Starts an unlisted server with the other one's folder.
+    pub(crate) fn copy_to(&mut self, original: u8, number: u8) -> &mut Server {
+        let original = self.at(original);
+        let copy = Server {
+            node: original.node.clone(),
+            info: original.info,
+            answers: true,
+            listed: None,
+            knows: None,
+            is_new: false,
+        };
+        self.all.entry(number).or_insert(copy)
+    }
+
     /// The server is an empty primary.
     pub(crate) fn empty(&mut self, number: u8) {
         let server = self.at(number);
@@ -296,17 +313,15 @@ impl Servers {
 
     /// A server lets the polls of its agent time out, until that calls it frozen.
     pub(crate) fn freeze(&mut self, me: u8) {
+        while !self.fail(me, Failure::Silent).is_frozen {}
+    }
+
+    /// One poll of a server fails.
+    pub(crate) fn fail(&mut self, me: u8, failure: Failure) -> Findings {
         let desired = self.desired(me);
+        self.second += 1;
         let follower = self.followers.entry(me).or_default();
-        loop {
-            self.second += 1;
-            if follower
-                .note_failure(at(self.second), &desired, true)
-                .is_frozen
-            {
-                return;
-            }
-        }
+        follower.note_failure(at(self.second), &desired, failure)
     }
 
     /// The last decision of an agent that polls its server for so many seconds.
@@ -324,13 +339,20 @@ impl Servers {
                     Next::Done(decision) => break decision,
                     Next::Ask(addresses) => {
                         let answering = self.all.iter().filter(|(number, server)| {
-                            server.answers && addresses.contains(&address(**number))
+                            server.answers
+                                && !self.blocked.contains_key(number)
+                                && addresses.contains(&address(**number))
                         });
                         let reports = answering.map(|(number, _)| self.report(*number));
                         let standalone = self.standalone.iter();
                         let standalone = standalone
                             .map(|(number, info)| Reply::Standalone(address(*number), *info));
-                        let replies = reports.map(Reply::Answer).chain(standalone).collect();
+                        let blocked = self.blocked.iter();
+                        let blocked = blocked.map(|(number, block)| (address(*number), *block));
+                        let blocked = blocked.filter(|(server, _)| addresses.contains(server));
+                        let blocked = blocked.map(|(server, block)| Reply::Blocked(server, block));
+                        let replies = reports.map(Reply::Answer).chain(standalone);
+                        let replies = replies.chain(blocked).collect();
                         poll.survey.add(addresses, replies);
                     }
                 }

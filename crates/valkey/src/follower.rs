@@ -10,8 +10,7 @@
 //! does it turn to slots and peers, so that no other server delays a failover.
 
 use std::collections::BTreeSet;
-use std::net::SocketAddr;
-use std::time::Duration;
+use std::net::{IpAddr, SocketAddr};
 
 use slotmesh_map::slot::SlotSet;
 use slotmesh_mesh::server_reports::{LossCause, ServerProblem};
@@ -19,20 +18,19 @@ use slotmesh_mesh::time::Instant;
 
 use crate::absences::Absences;
 use crate::command::Command;
+use crate::demotion::Demotion;
 use crate::desired::Desired;
 use crate::findings::Findings;
 use crate::gate::{Gate, Permit, Proof, Wait};
+use crate::life::{Failure, Life};
 use crate::replaced::{self, Replaced};
 use crate::restarts::Restarts;
 use crate::steps::{Activity, StepPlanner};
 use crate::survey::{ServerAnswer, Survey};
 use crate::sync::{LAG_MAX, Replicas};
 use crate::topology::Node;
+use crate::twins::Twins;
 use crate::{failover, roles};
-
-/// A server that lets polls time out for this long is frozen. It is the `cluster-node-timeout` of
-/// the samples, after which Valkey's own fail-over would begin.
-const FROZEN_AFTER: Duration = Duration::from_secs(5);
 
 /// What an agent remembers about one server.
 #[derive(Clone, Debug, Default)]
@@ -42,9 +40,9 @@ pub struct Follower {
     absences: Absences,
     first_answered_at: Option<Instant>,
     answered_at: Option<Instant>,
-    /// Polls in a row that have timed out.
-    timeouts: u32,
-    is_frozen: bool,
+    life: Life,
+    demotion: Demotion,
+    twins: Twins,
     /// The slots whose claim the gate allowed in the last poll.
     claimable: SlotSet,
     restarts: Restarts,
@@ -82,6 +80,10 @@ pub struct Decision {
     pub loss: Option<KeyLoss>,
     /// Set if the server must take no writes.
     pub replaced: Option<Replaced>,
+    /// The primaries that the server hears and the map lists. It may give them its user.
+    pub primaries: Vec<IpAddr>,
+    /// Where a second process runs with the node ID of a listed server.
+    pub twin: Option<SocketAddr>,
     pub findings: Findings,
 }
 
@@ -128,33 +130,16 @@ impl Poll {
 }
 
 impl Follower {
-    /// The server has not answered. `has_timed_out` is false if it refused, or gave another error
-    /// than `BUSY`.
-    pub fn note_failure(
-        &mut self,
-        now: Instant,
-        desired: &Desired,
-        has_timed_out: bool,
-    ) -> Findings {
-        self.timeouts = if has_timed_out {
-            self.timeouts.saturating_add(1)
-        } else {
-            0
-        };
-        // A single time-out may be a pause of the agent itself.
-        let is_silent =
-            self.timeouts > 1 && self.answered_at.is_some_and(|at| now >= at + FROZEN_AFTER);
-        let own = desired.servers.get(&desired.address);
-        // Keys that only this server has in its memory are worth waiting for.
-        let has_other_copy = desired.primary().is_some()
-            || desired.replicas().any(|(_, replica)| replica.is_ready)
-            || own.is_some_and(|own| desired.disks.contains_key(&own.name));
-        self.is_frozen = is_silent && (self.is_frozen || has_other_copy);
-        if self.is_frozen {
+    /// The server has not answered.
+    pub fn note_failure(&mut self, now: Instant, desired: &Desired, failure: Failure) -> Findings {
+        self.life.note_failure(now, desired, failure);
+        self.demotion.note_failure();
+        if self.life.is_frozen() {
             self.replicas.note_frozen();
         }
         Findings {
-            is_frozen: self.is_frozen,
+            is_frozen: self.life.is_frozen(),
+            is_blocked: self.life.is_blocked(now),
             ..Findings::default()
         }
     }
@@ -175,7 +160,8 @@ impl Follower {
             // The hold time runs only while this server could take the slots.
             self.absences = Absences::default();
         }
-        (self.timeouts, self.is_frozen) = (0, false);
+        self.life.note_sign(now, own.info.is_paused());
+        self.demotion.note_answer(desired, &own);
         let mut steps = Vec::new();
         if !desired.is_stale {
             steps = self.steps.steps(now, desired, &own, activity)?;
@@ -196,6 +182,7 @@ impl Follower {
 
     /// Takes a poll one step further: names the servers that must still be asked, or decides.
     pub fn advance(&mut self, now: Instant, desired: &Desired, poll: &mut Poll) -> Next {
+        poll.survey.set_twins_aside(desired);
         let survey = &poll.survey;
         let shard = Replicas::shard(desired, &survey.own.topology);
         let unasked = survey.unasked(shard.into_iter().chain(survey.own.source()));
@@ -203,7 +190,7 @@ impl Follower {
             return Next::Ask(unasked);
         }
         if !std::mem::replace(&mut poll.has_compared_offsets, true) {
-            self.replicas.update(now, desired, survey);
+            self.replicas.update(now, desired, survey, self.demotion);
         }
         let known_for = now.saturating_since(*self.first_answered_at.get_or_insert(now));
         let gate = Gate {
@@ -234,9 +221,28 @@ impl Follower {
             }
             decision.replaced = replaced::judge(desired, survey);
         }
-        if !is_cache {
-            self.confirm_claims(&mut decision);
+        // These answers permit no command, so they must delay none.
+        let sources = self.steps.sources(&survey.own.topology);
+        if decision.permits.is_empty() && !desired.is_stale {
+            let unasked = if is_cache {
+                survey.unasked(sources.iter().copied())
+            } else {
+                survey.unasked(self.twins.suspects(desired, &survey.own))
+            };
+            if !unasked.is_empty() {
+                return Next::Ask(unasked);
+            }
         }
+        if is_cache {
+            let mut concerned = sources.iter().chain([&desired.address]);
+            if concerned.any(|server| survey.block(*server).is_some()) {
+                self.steps.restart_handover();
+            }
+        } else {
+            self.confirm_claims(&mut decision);
+            decision.primaries = listed_primaries(desired, &survey.own);
+        }
+        decision.twin = self.twins.update(now, survey.twin);
         self.absences.update(now, desired, survey);
         let gives_up = |permit: &Permit| matches!(permit.proof(), Proof::GivenUp(_));
         if decision.replaced.is_some() || decision.permits.iter().any(gives_up) {
@@ -246,6 +252,7 @@ impl Follower {
         let loss = self.restarts.loss(now, survey, has_restarted_empty);
         decision.loss = loss.filter(|_| !is_cache);
         decision.findings = Findings::of(desired, &survey.own, &self.replicas);
+        decision.findings.is_blocked = self.life.is_blocked(now);
         Next::Done(decision)
     }
 
@@ -265,7 +272,8 @@ impl Follower {
 
         let shard = observed.primary().unwrap_or(&observed.me);
         decision.submit(gate, take_over(shard))?;
-        let change = if survey.copies_stranger(&survey.own) {
+        let needs_full_sync = self.demotion.needs_full_sync(&survey.own);
+        let change = if needs_full_sync || survey.copies_stranger(&survey.own) {
             Some(Command::Detach)
         } else {
             roles::propose(desired, observed)
@@ -340,6 +348,13 @@ impl Follower {
         });
         decision.is_urgent = !self.claimable.is_empty();
     }
+}
+
+fn listed_primaries(desired: &Desired, own: &ServerAnswer) -> Vec<IpAddr> {
+    let others = own.topology.others.iter();
+    let heard = others.filter(|node| node.is_primary && node.is_up && !node.is_new);
+    let listed = heard.filter(|node| desired.lists(node.address));
+    listed.filter_map(|node| Some(node.address?.ip())).collect()
 }
 
 /// A server that is gone keeps its slots in the records until a higher epoch claims them. If a

@@ -11,6 +11,9 @@
 //! | meet, forget | `gate/members.rs` |
 //! | for all: when the keys of a server that does not answer are given up | `gate/silent.rs` |
 //!
+//! No planned change takes slots or keys from a server that a client's script or pause blocks, and
+//! none gives it keys: a backup tool relies on its pause.
+//!
 //! A function named `require_…` returns what the command has to wait for, if its condition fails.
 //!
 //! In a cache, a server that has died is not waited for. The first row that fits decides:
@@ -38,6 +41,7 @@ use slotmesh_mesh::time::Instant;
 use crate::absences::Absences;
 use crate::command::Command;
 use crate::desired::Desired;
+use crate::life::Block;
 use crate::survey::{ServerAnswer, Survey};
 use crate::sync::Replicas;
 use crate::topology::Node;
@@ -95,6 +99,8 @@ pub enum Wait {
     Servers,
     /// The server at that address lives, may have the keys, and does not answer this agent.
     Answer(SocketAddr),
+    /// A client blocks the server at that address.
+    Block(SocketAddr, Block),
     /// The keys are on the disk of a server that is away.
     Disk {
         pod: Option<String>,
@@ -132,7 +138,7 @@ impl Gate<'_> {
             Command::BumpEpoch(address) => self.bump_epoch(*address),
             Command::Migrate(moved) => self.migrate(moved),
             Command::TakeOver { replica, .. } => self.take_over(*replica),
-            Command::SwitchOver { primary, .. } => self.switch_over(primary),
+            Command::SwitchOver { primary, address } => self.switch_over(primary, *address),
             Command::Attach(_) | Command::Detach => self.drop_copy(),
             Command::Meet(address) => self.meet(*address),
             Command::Forget(id) => self.forget(id),
@@ -178,6 +184,18 @@ impl Gate<'_> {
         }
     }
 
+    fn require_unblocked(&self, address: SocketAddr) -> Result<(), Wait> {
+        self.require_asked([address])?;
+        let block = self.survey.block(address);
+        block.map_or(Ok(()), |block| Err(Wait::Block(address, block)))
+    }
+
+    /// What to wait for if a server that lives does not answer.
+    fn await_answer(&self, address: SocketAddr) -> Wait {
+        let blocked = self.require_unblocked(address).err();
+        blocked.unwrap_or(Wait::Answer(address))
+    }
+
     /// Every listed server that is healthy has answered.
     fn require_all_answers(&self) -> Result<(), Wait> {
         self.require_asked(self.desired.servers.keys().copied())?;
@@ -187,7 +205,7 @@ impl Gate<'_> {
         });
         silent
             .flatten()
-            .map_or(Ok(()), |address| Err(Wait::Answer(address)))
+            .map_or(Ok(()), |address| Err(self.await_answer(address)))
     }
 
     /// The listed servers that this one does not hear may know of changes that it has missed. The

@@ -19,6 +19,11 @@ const GIVING_SLOTS: [&str; 4] = ["addslots", "setslot", "syncslots", "failover"]
 )]
 pub struct Info {
     pub uptime: Duration,
+    /// The beginning of the ID that the process has drawn at its start.
+    pub run_id: u64,
+    /// For how much longer a `CLIENT PAUSE` holds writes back; zero if none does. Redis, and Valkey
+    /// before 8.1, do not tell.
+    pub paused_for: Option<Duration>,
     /// It has the command that moves slots with their keys.
     pub migrates_keys: bool,
     /// One of its modules has not declared support for that, so it will refuse the command.
@@ -64,8 +69,9 @@ pub enum Link {
 
 impl Info {
     /// The sections of `INFO` that it is read from.
-    pub const SECTIONS: [&str; 5] = [
+    pub const SECTIONS: [&str; 6] = [
         "server",
+        "clients",
         "persistence",
         "replication",
         "modules",
@@ -80,7 +86,7 @@ impl Info {
         let is = |name: &str, value: &str| fields.get(name) == Some(&value);
         let number = |name: &str| fields.get(name)?.parse::<u64>().ok();
         let seconds = |name: &str| number(name).map(Duration::from_secs);
-        let history = |name: &str| u64::from_str_radix(fields.get(name)?.get(..16)?, 16).ok();
+        let id = |name: &str| u64::from_str_radix(fields.get(name)?.get(..16)?, 16).ok();
         let offset = number("slave_repl_offset").or_else(|| number("master_repl_offset"));
         let offset = offset.unwrap_or(0);
         let is_loading = is("loading", "1") || is("async_loading", "1");
@@ -93,8 +99,14 @@ impl Info {
         let version = fields.get("valkey_version");
         let major = version.and_then(|version| version.split('.').next()?.parse().ok());
         let databases = || fields.iter().filter(|(name, _)| database(name).is_some());
+        // A server also pauses by itself, as at the end of a migration.
+        let is_paused_by_client = is("paused_reason", "client_pause");
+        let paused_for = number("paused_timeout_milliseconds")
+            .map(|left| Duration::from_millis(if is_paused_by_client { left } else { 0 }));
         Self {
             uptime: seconds("uptime_in_seconds").unwrap_or_default(),
+            run_id: id("run_id").unwrap_or(0),
+            paused_for,
             migrates_keys: major >= Some(MIGRATES_KEYS_SINCE),
             has_unprepared_module: text.lines().any(|line| {
                 line.starts_with("module:") && !line.contains("handle-atomic-slot-migration")
@@ -110,8 +122,8 @@ impl Info {
                 .filter_map(|(name, _)| database(name))
                 .find(|number| *number > 0),
             offset,
-            replication_id: history("master_replid").unwrap_or(0),
-            continued: history("master_replid2").zip(number("second_repl_offset")),
+            replication_id: id("master_replid").unwrap_or(0),
+            continued: id("master_replid2").zip(number("second_repl_offset")),
             link,
             is_reattached: offset == NO_HISTORY
                 && seconds("master_link_down_since_seconds").is_some(),
@@ -134,6 +146,12 @@ impl Info {
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.keys == 0
+    }
+
+    /// Whether a `CLIENT PAUSE` is known to hold its writes back.
+    #[must_use]
+    pub fn is_paused(&self) -> bool {
+        self.paused_for.is_some_and(|left| !left.is_zero())
     }
 
     /// Whether this primary has every write that the replica has. Valkey allows a partial sync by
@@ -260,6 +278,21 @@ mod tests {
         }
         assert!(Info::has_got_slots("cmdstat_cluster|addslotsrange:calls=1"));
         assert!(!Info::has_got_slots("cmdstat_cluster|meet:calls=1"));
+    }
+
+    /// The values are those of Valkey 9.1.
+    #[test]
+    fn only_the_pause_of_a_client_counts() {
+        for (reason, left, expected) in [
+            ("client_pause", 988, 988),
+            ("slot_migration_in_progress", 5000, 0),
+            ("none", 0, 0),
+        ] {
+            let fields = format!("paused_reason:{reason} paused_timeout_milliseconds:{left}");
+            let expected = Duration::from_millis(expected);
+            assert_eq!(read(&fields).paused_for, Some(expected), "{reason}");
+        }
+        assert_eq!(read("redis_version:8.8.0").paused_for, None);
     }
 
     #[test]

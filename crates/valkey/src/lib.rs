@@ -23,6 +23,7 @@
 
 mod absences;
 mod command;
+mod demotion;
 mod desired;
 pub mod failover;
 mod findings;
@@ -31,6 +32,7 @@ mod fixture;
 mod follower;
 pub mod gate;
 mod info;
+mod life;
 pub mod replaced;
 mod restarts;
 pub mod roles;
@@ -38,6 +40,7 @@ mod steps;
 mod survey;
 pub mod sync;
 mod topology;
+mod twins;
 
 pub use command::{Claim, Command, SlotMigration};
 pub use desired::{Cell, Desired, Disk, Listed, Pod, Share};
@@ -45,6 +48,7 @@ pub use findings::Findings;
 pub use follower::{Decision, Follower, KeyLoss, Next, Poll};
 pub use gate::{Permit, Proof, Wait};
 pub use info::{Info, Link};
+pub use life::{Block, FROZEN_AFTER, Failure};
 pub use replaced::Replaced;
 pub use steps::Activity;
 pub use survey::{Reply, ServerAnswer, Survey};

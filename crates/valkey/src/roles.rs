@@ -15,7 +15,8 @@
 //! | 5 | is a replica, and is to own slots | detach |
 //!
 //! Before all that, a replica that copies a stranger detaches. It then has no copy, so that nobody
-//! has to remember where its keys came from.
+//! has to remember where its keys came from. So does a former primary that needs a full sync, for
+//! which Valkey has no other command.
 
 use slotmesh_map::slot::SlotSet;
 

@@ -113,6 +113,19 @@ impl StepPlanner {
         &self.once_listed
     }
 
+    /// The servers whose slots this one waits for.
+    pub(crate) fn sources(&self, observed: &Topology) -> Vec<SocketAddr> {
+        let coming = self.wait.as_ref().map(|wait| &wait.slots);
+        let others = observed.others.iter();
+        let sources = others.filter(|node| coming.is_some_and(|slots| node.has_any_of(slots)));
+        sources.filter_map(|node| node.address).collect()
+    }
+
+    /// Gives the sources all of [`HANDOVER_TIMEOUT`] again.
+    pub(crate) fn restart_handover(&mut self) {
+        self.wait = None;
+    }
+
     /// The server's slots, but for those that wait for [`MAP_DELAY`].
     fn movable(&mut self, now: Instant, desired: &Desired, observed: &Topology) -> SlotSet {
         let has = &observed.me.slots;

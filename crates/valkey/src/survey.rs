@@ -10,7 +10,9 @@ use slotmesh_map::slot::SlotSet;
 
 use crate::desired::Desired;
 use crate::info::{Info, Link};
+use crate::life::Block;
 use crate::topology::{Node, Topology};
+use crate::twins::Twin;
 
 /// The answer of one server.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -54,6 +56,8 @@ pub enum Reply {
     Answer(ServerAnswer),
     /// The server at that address is not in cluster mode, and so none of ours.
     Standalone(SocketAddr, Info),
+    /// The server at that address lives, and answers no question.
+    Blocked(SocketAddr, Block),
 }
 
 /// The answers of the agent's own server and of others.
@@ -62,6 +66,9 @@ pub struct Survey {
     pub own: ServerAnswer,
     others: Vec<ServerAnswer>,
     standalone: BTreeMap<SocketAddr, Info>,
+    blocked: BTreeMap<SocketAddr, Block>,
+    /// Its answer is not among the others.
+    pub(crate) twin: Option<Twin>,
     /// Those of them without a report have not answered.
     asked: BTreeSet<SocketAddr>,
 }
@@ -72,6 +79,8 @@ impl Survey {
             asked: [own.address].into(),
             others: Vec::new(),
             standalone: BTreeMap::new(),
+            blocked: BTreeMap::new(),
+            twin: None,
             own,
         }
     }
@@ -83,7 +92,30 @@ impl Survey {
             match reply {
                 Reply::Answer(report) => self.others.push(report),
                 Reply::Standalone(address, info) => drop(self.standalone.insert(address, info)),
+                Reply::Blocked(address, block) => drop(self.blocked.insert(address, block)),
             }
+        }
+    }
+
+    /// Drops the answers of twins, so that no command relies on one, or goes to one.
+    pub(crate) fn set_twins_aside(&mut self, desired: &Desired) {
+        let others = self.others.iter();
+        let unlisted = others.filter(|other| !desired.lists(Some(other.address)));
+        let twins = unlisted.filter_map(|other| {
+            let mut originals = self.reports();
+            originals.find_map(|original| Twin::of(desired, original, other))
+        });
+        for twin in twins.collect::<Vec<Twin>>() {
+            self.others.retain(|other| other.address != twin.address);
+            self.twin = Some(twin);
+        }
+    }
+
+    /// What keeps the server at that address from answering, or from taking writes.
+    pub(crate) fn block(&self, address: SocketAddr) -> Option<Block> {
+        match self.at(Some(address)) {
+            Some(answer) => answer.info.is_paused().then_some(Block::Pause),
+            None => self.blocked.get(&address).copied(),
         }
     }
 

@@ -12,6 +12,7 @@
 //! | 6 | the agent has not watched it yet | is in sync if the map calls it ready |
 //! | 7 | the last poll was [`LAG_MAX`] ago or more, so nobody knows what the primary has written since | is not |
 //! | 8 | it is the agent's own server, and has been frozen since the last poll | is not |
+//! | 9 | it is the agent's own server, and may have been demoted in the middle of a script | is not, whatever its offset |
 //!
 //! Row 8 does not wait for row 4, because the primary may end before an operator has recorded the
 //! freeze. The map then goes on calling the replica ready.
@@ -22,6 +23,7 @@ use std::time::Duration;
 
 use slotmesh_mesh::time::Instant;
 
+use crate::demotion::Demotion;
 use crate::desired::Desired;
 use crate::info::{Info, Link};
 use crate::survey::{ServerAnswer, Survey};
@@ -153,7 +155,13 @@ impl Replicas {
         others.filter_map(|node| node.address).collect()
     }
 
-    pub(crate) fn update(&mut self, now: Instant, desired: &Desired, survey: &Survey) {
+    pub(crate) fn update(
+        &mut self,
+        now: Instant,
+        desired: &Desired,
+        survey: &Survey,
+        demotion: Demotion,
+    ) {
         let elapsed = now.saturating_since(self.polled_at.replace(now).unwrap_or(now));
         let was_frozen = std::mem::take(&mut self.was_frozen);
         let observed = &survey.own.topology;
@@ -184,6 +192,9 @@ impl Replicas {
             progress.is_ready_in_map = is_ready_in_map;
             if let Some(primary) = primary_report {
                 progress.compare(now, elapsed, primary, report.map(|report| &report.info));
+            }
+            if demotion == Demotion::InDoubt && replica.id == observed.me.id {
+                progress.reset(); // Row 9.
             }
             self.progress.insert(replica.id.clone(), progress);
         }

@@ -85,6 +85,10 @@ enum Defect {
     Hangs,
     /// It stands still, while its kernel accepts connections and so passes the agent's probe.
     Frozen,
+    /// Its Valkey server runs a script, and answers `BUSY`.
+    Busy,
+    /// A user has paused the writes of its Valkey server.
+    Paused,
     /// It crashes some seconds after each start.
     Flaps,
     /// It answers its agent, and fails its readiness probe.

@@ -7,10 +7,11 @@ use std::time::Duration;
 use redis::{Pipeline, RedisResult};
 use slotmesh_map::slot::SlotSet;
 use slotmesh_valkey::{Claim, Command, Link, Permit, Poll, Proof, SlotMigration, Topology};
-use tokio::time::{Instant, sleep, timeout_at};
+use tokio::time::{sleep, timeout_at};
 
 use super::super::commands::{Migration, cluster};
 use super::super::connection::Connection;
+use super::super::pause::Pause;
 use super::Server;
 
 /// Time for which a server pauses writes if the agent does not end that. It is far above
@@ -204,14 +205,16 @@ impl Server {
         owner: SocketAddr,
     ) -> RedisResult<PermitResult> {
         let mut owner = self.connect_to(owner).await?;
-        let paused_at = pause_writes(&mut owner).await?;
-        if !owner.info().await?.is_empty() || paused_at.elapsed() > CATCH_UP_TIMEOUT {
-            owner.resume_writes().await?;
+        let Some(pause) = pause_writes(&mut owner).await? else {
+            return Ok(PermitResult::Postponed);
+        };
+        if !owner.info().await?.is_empty() || pause.asked_at.elapsed() > CATCH_UP_TIMEOUT {
+            owner.resume_writes(pause).await?;
             return Ok(PermitResult::Postponed);
         }
         self.claim(server, claim, me).await?;
         let has_heard = |topology: &Topology| !topology.me.has_any_of(&claim.slots);
-        resume_writes_when(&mut owner, paused_at, has_heard).await?;
+        resume_writes_when(&mut owner, pause, has_heard).await?;
         Ok(PermitResult::Done)
     }
 
@@ -249,20 +252,23 @@ impl Server {
         if is_migrating(&mut old).await? {
             return Ok(PermitResult::Postponed);
         }
-        let paused_at = pause_writes(&mut old).await?;
-        let caught_up =
-            timeout_at(paused_at + CATCH_UP_TIMEOUT, catch_up(server, &mut old, id)).await;
+        let Some(pause) = pause_writes(&mut old).await? else {
+            return Ok(PermitResult::Postponed);
+        };
+        let paused_at = pause.asked_at;
+        let caught_up = catch_up(server, &mut old, id, pause);
+        let caught_up = timeout_at(paused_at + CATCH_UP_TIMEOUT, caught_up).await;
         let caught_up =
             caught_up.unwrap_or_else(|_| Err(timed_out("the replica does not catch up")));
         if !matches!(caught_up, Ok(CatchUp::Complete)) || paused_at.elapsed() > 2 * CATCH_UP_TIMEOUT
         {
-            old.resume_writes().await?;
+            old.resume_writes(pause).await?;
             return caught_up.map(|_| PermitResult::Postponed);
         }
         server
             .ask::<()>(cluster("FAILOVER").arg("TAKEOVER"))
             .await?;
-        resume_writes_when(&mut old, paused_at, |topology| !topology.me.is_primary).await?;
+        resume_writes_when(&mut old, pause, |topology| !topology.me.is_primary).await?;
         let server = self.address;
         let paused = paused_at.elapsed();
         tracing::info!(%server, old = %address, ?paused, "switchover completed");
@@ -342,17 +348,18 @@ async fn detach(server: &mut Connection, is_persistent: bool) -> RedisResult<()>
     detach.exec_async(&mut server.commands).await
 }
 
-/// Returns when the pause began at the earliest.
-async fn pause_writes(server: &mut Connection) -> RedisResult<Instant> {
-    let begun = Instant::now();
-    server.pause_writes(WRITE_PAUSE).await?;
-    Ok(begun)
+/// None if another client has paused the server since the poll.
+async fn pause_writes(server: &mut Connection) -> RedisResult<Option<Pause>> {
+    if server.info().await?.is_paused() {
+        return Ok(None);
+    }
+    server.pause_writes(WRITE_PAUSE).await.map(Some)
 }
 
 /// Writes that a server accepts before it has heard that its slots are gone would be lost.
 async fn resume_writes_when(
     server: &mut Connection,
-    paused_at: Instant,
+    pause: Pause,
     has_heard: impl Fn(&Topology) -> bool,
 ) -> RedisResult<()> {
     let resumed = async {
@@ -363,9 +370,9 @@ async fn resume_writes_when(
         {
             sleep(POLL_PAUSE).await;
         }
-        server.resume_writes().await
+        server.resume_writes(pause).await
     };
-    let resumed = timeout_at(paused_at + WRITE_PAUSE, resumed).await;
+    let resumed = timeout_at(pause.asked_at + WRITE_PAUSE, resumed).await;
     resumed.map_err(|_| timed_out("the former owner has not heard of the change"))?
 }
 
@@ -380,6 +387,7 @@ async fn catch_up(
     replica: &mut Connection,
     old: &mut Connection,
     id: &str,
+    pause: Pause,
 ) -> RedisResult<CatchUp> {
     let is_migrating = is_migrating(old).await?;
     let old_self = old.topology().await?.map(|topology| topology.me);
@@ -402,7 +410,11 @@ async fn catch_up(
             return Ok(CatchUp::Abandoned);
         }
         if info.offset >= written.offset {
-            return Ok(CatchUp::Complete);
+            return Ok(if old.has_only(pause).await? {
+                CatchUp::Complete
+            } else {
+                CatchUp::Abandoned
+            });
         }
         sleep(POLL_PAUSE).await;
     }

@@ -17,6 +17,8 @@ pub struct CopyReports {
     pub persistent: BTreeMap<Uid, bool>,
     /// Servers with a disk that cannot migrate keys.
     pub cannot_migrate: BTreeSet<Uid>,
+    /// Servers that live, and that a client's script or pause blocks.
+    pub blocked: BTreeSet<Uid>,
 }
 
 impl CopyReports {
@@ -53,6 +55,9 @@ impl CopyReports {
                 }
                 if says(member, ProbeResult::CannotMigrate(owner.uid)) {
                     reports.cannot_migrate.insert(owner.uid);
+                }
+                if says(member, ProbeResult::Blocked(owner.uid)) {
+                    reports.blocked.insert(owner.uid);
                 }
                 let pairs = map
                     .replicas_of(owner.uid)

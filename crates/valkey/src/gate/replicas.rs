@@ -20,7 +20,7 @@
 //!
 //! | | what the survey shows | outcome |
 //! |---|---|---|
-//! | 1 | the server may be cut off, or its primary has missed a move | wait |
+//! | 1 | one of the two is blocked, the server may be cut off, or its primary has missed a move | wait |
 //! | 2 | it has no link to its primary's present process | wait |
 //! | 3 | another replica is away with its disk, and so is another primary | wait |
 //! | 4 | any other | `NewerCopyStays` |
@@ -36,7 +36,7 @@
 //! | 1 | copies a stranger | `ForeignCopy` |
 //! | 2 | is a primary, which Valkey attaches only if it is empty; or it has no copy | `NoKeys` |
 //! | 3 | has a primary whose slots have left | `Migrated` |
-//! | 4 | has a primary that does not answer, is no primary any more, or has restarted behind it | wait |
+//! | 4 | is paused, or has a primary that does not answer, is no primary any more, or has restarted behind it | wait |
 //! | 5 | any other | `NewerCopyStays` |
 //!
 //! [`LAG_MAX`]: crate::sync::LAG_MAX
@@ -120,9 +120,11 @@ impl Gate<'_> {
         Err(Wait::Servers) // Row 7.
     }
 
-    pub(super) fn switch_over(&self, primary: &str) -> Result<Proof, Wait> {
+    pub(super) fn switch_over(&self, primary: &str, address: SocketAddr) -> Result<Proof, Wait> {
         // Row 1.
         let own = &self.survey.own;
+        self.require_unblocked(address)?;
+        self.require_unblocked(own.address)?;
         self.require_not_cut_off()?;
         let primary = self.survey.of(primary).ok_or(Wait::Servers)?;
         self.require_current_slots(primary.me())?;
@@ -155,6 +157,7 @@ impl Gate<'_> {
             return Ok(Proof::Migrated); // Row 3.
         };
         // Row 4.
+        self.require_unblocked(own.address)?;
         let answer = self.survey.of(&primary.id).ok_or(Wait::Servers)?;
         require(answer.me().is_primary && !has_restarted_behind(answer, own))?;
         Ok(Proof::NewerCopyStays) // Row 5.

@@ -2,7 +2,7 @@
 //!
 //! | | the server | its keys |
 //! |---|---|---|
-//! | 1 | lives: the map calls its pod healthy, or has never listed it while other servers hear it | are waited for |
+//! | 1 | lives: it is blocked, or the map calls its pod healthy, or has never listed it while other servers hear it | are waited for |
 //! | 2 | has no disk | are gone |
 //! | 3 | had a pod that has returned with another folder | are gone |
 //! | 4 | has been away for the hold time, while this server could have taken its slots | are given up |
@@ -29,8 +29,10 @@ impl Gate<'_> {
             Some(pod) => pod.is_healthy,
             None => server.is_up && !self.once_listed.contains(&server.id),
         };
-        match server.address {
-            Some(address) if lives && !is_replaced => Err(Wait::Answer(address)),
+        match server.address.filter(|_| !is_replaced) {
+            Some(address) if lives => Err(self.await_answer(address)),
+            // Any pod may have got an address that no map lists.
+            Some(address) if self.desired.lists(Some(address)) => self.require_unblocked(address),
             _ => Ok(()),
         }
     }

@@ -4,11 +4,11 @@
 //!
 //! | | what the survey shows | outcome |
 //! |---|---|---|
-//! | 1 | a cache, whose slots an answering server has that no map ever listed | wait for its agent |
+//! | 1 | a cache, whose slots a blocked server has, or an answering one that no map ever listed | wait |
 //! | 2 | any other cache | `Cache` |
 //! | 3 | a healthy server does not answer, still loads, or is not joined with this one yet | wait |
 //! | 4 | this server, or the one that raises its epoch first, has missed the loss of a slot | wait: a higher epoch would take that slot back |
-//! | 5 | one answering server has all the slots, has no keys, and cannot migrate | `EmptyOwner` |
+//! | 5 | one answering server has all the slots, has no keys, cannot migrate, and is not paused | `EmptyOwner` |
 //! | 6 | any other answering server has some | wait: it migrates them |
 //! | 7 | an answering replica of a silent server has a copy of them | wait: it takes over |
 //! | 8 | no record names an owner of some, and a server or a disk of the map is silent | wait, unless [`super::silent`] gives all those up |
@@ -29,7 +29,7 @@
 //! |---|---|---|
 //! | 1 | is older than Valkey 9 | wait |
 //! | 2 | has keys outside of database 0 | wait: Valkey 9.1 would put concurrent writes into the wrong database |
-//! | 3 | has a target that has just started | wait: that would answer `CLUSTERDOWN` for the keys |
+//! | 3 | is blocked, or has a target that is, or that has just started | wait: a new one would answer `CLUSTERDOWN` for the keys |
 //! | 4 | is a cache | `Cache` |
 //! | 5 | may be cut off, [was replaced](crate::replaced), or it or its target has missed the loss of a slot | wait |
 //! | 6 | has a target to which some record still gives the slots of a server that is away | wait |
@@ -78,6 +78,7 @@ impl Gate<'_> {
         // Rows 5 and 6.
         let mut answering = owners.iter().filter_map(|owner| self.survey.of(&owner.id));
         if let Some(owner) = answering.next() {
+            self.require_unblocked(owner.address)?;
             let is_empty = owner.info.is_empty() && !owner.info.migrates_keys;
             let has_all = slots.difference(&owner.me().slots).is_empty();
             return if is_empty && has_all && owners.len() == 1 {
@@ -116,10 +117,12 @@ impl Gate<'_> {
 
     fn claim_in_cache(&self, slots: &SlotSet) -> Result<Proof, Wait> {
         let others = self.survey.own.topology.others.iter();
-        let unlisted = others.filter(|node| {
-            node.is_up && node.has_any_of(slots) && !self.once_listed.contains(&node.id)
-        });
-        for owner in unlisted {
+        let owners = others.filter(|node| node.is_up && node.has_any_of(slots));
+        let addresses = owners.clone().filter_map(|owner| owner.address);
+        for address in addresses.filter(|address| self.desired.is_healthy(Some(*address))) {
+            self.require_unblocked(address)?;
+        }
+        for owner in owners.filter(|owner| !self.once_listed.contains(&owner.id)) {
             self.require_asked(owner.address)?;
             let answer = self.survey.of(&owner.id);
             if let Some(answer) = answer.filter(|answer| answer.me().has_any_of(slots)) {
@@ -181,7 +184,8 @@ impl Gate<'_> {
             return Err(Wait::Migration(cause)); // Rows 1 and 2.
         }
         // Row 3.
-        self.require_asked([moved.address])?;
+        self.require_unblocked(own.address)?;
+        self.require_unblocked(moved.address)?;
         let target = self.survey.of(&moved.target);
         require(target.is_none_or(|target| target.info.uptime >= SERVES_AFTER))?;
         if self.is_cache() {

@@ -5,7 +5,7 @@ use slotmesh_map::slot::SlotSet;
 
 use super::*;
 use crate::fixture::{FIRST, HOLD_SECONDS, Servers, address, at, id, name, node, uid};
-use crate::{Decision, Disk, Info, KeyLoss, Link, Replaced};
+use crate::{Decision, Disk, Failure, Info, KeyLoss, Link, Replaced};
 
 /// Longer than a server waits for slots from a living one before it wants to claim them.
 const A_WHILE: u64 = 25;
@@ -592,25 +592,150 @@ fn a_primary_that_restarts_empty_without_any_other_copy_reports_the_loss() {
 }
 
 #[test]
-fn a_server_whose_polls_time_out_is_frozen_if_another_copy_of_its_keys_exists() {
-    for (number, has_timed_out, expected) in [
-        (1, true, true),
-        (2, true, true),
-        (4, true, false),
-        (1, false, false),
+fn a_server_that_shows_no_life_is_frozen_if_another_copy_of_its_keys_exists() {
+    for (number, failure, expected) in [
+        (1, Failure::Silent, true),
+        (2, Failure::Silent, true),
+        (4, Failure::Silent, false),
+        (1, Failure::Refused, false),
+        (1, Failure::Blocked, false),
     ] {
         let mut servers = Servers::new();
         servers.run(number, 1);
-        let desired = servers.desired(number);
-        let follower = servers.followers.get_mut(&number).unwrap();
-        let mut is_frozen = |second| {
-            follower
-                .note_failure(at(second), &desired, has_timed_out)
-                .is_frozen
-        };
-        assert!(!is_frozen(60), "the agent itself may have stood still");
-        assert_eq!(is_frozen(63), expected, "{number}");
+        let frozen = [0; 5].map(|_| servers.fail(number, failure).is_frozen);
+        assert_eq!(frozen, [false, false, false, false, expected], "{number}");
     }
+}
+
+#[test]
+fn a_block_is_reported_until_the_readiness_probe_can_have_passed_again() {
+    let mut servers = Servers::new().watched();
+    assert!(servers.fail(1, Failure::Blocked).is_blocked);
+    assert!(servers.run(1, 20).findings.is_blocked);
+    assert!(!servers.run(1, 20).findings.is_blocked);
+    servers.at(1).info.paused_for = Some(Duration::from_secs(60));
+    assert!(servers.run(1, 1).findings.is_blocked);
+    assert!(!servers.fail(1, Failure::Silent).is_blocked);
+}
+
+#[test]
+fn no_replica_takes_over_from_a_busy_primary_even_if_the_map_calls_it_dead() {
+    let mut servers = failed_over(Servers::new().watched());
+    servers.blocked.insert(1, Block::Script);
+    assert_eq!(takeover(&mut servers, 2, 3), None);
+    servers.blocked.clear();
+    assert_eq!(
+        takeover(&mut servers, 2, 1),
+        Some((address(2), Proof::InSync))
+    );
+}
+
+#[test]
+fn a_switchover_waits_for_a_pause_of_either_server() {
+    let switchover = |servers: &mut Servers| {
+        let is_meant = |command: &Command| matches!(command, Command::SwitchOver { .. });
+        outcome(&servers.run(2, 1), is_meant).unwrap()
+    };
+    for paused in [1, 2] {
+        let mut servers = Servers::new().watched();
+        servers.promote(2);
+        servers.at(paused).info.paused_for = Some(Duration::from_secs(60));
+        let wait = Wait::Block(address(paused), Block::Pause);
+        assert_eq!(switchover(&mut servers), Err(wait));
+        servers.at(paused).info.paused_for = Some(Duration::ZERO);
+        assert_eq!(switchover(&mut servers), Ok(Proof::NewerCopyStays));
+    }
+}
+
+#[test]
+fn a_cache_waits_for_a_paused_source_and_then_gives_it_the_whole_time_to_migrate() {
+    let mut servers = Servers::new().without_replicas().watched();
+    servers.dissolve();
+    servers.at(1).info.paused_for = Some(Duration::from_secs(600));
+    assert!(matches!(
+        servers.run(1, 1).waits[..],
+        [(Command::Migrate(_), Wait::Block(..))]
+    ));
+    assert!(servers.run(4, 10 * A_WHILE).permits.is_empty());
+    servers.at(1).info.paused_for = None;
+    assert!(servers.run(4, 15).permits.is_empty());
+    assert_eq!(claim(&mut servers, 4, 10), Ok(Proof::Cache));
+}
+
+/// 2 has taken over from 1, and 1 has synced partially.
+fn demote(servers: &mut Servers) {
+    servers.promote(2);
+    servers.listed(1).is_ready = false;
+    servers.at(2).node = node(2, FIRST);
+    servers.at(2).info.link = Link::None;
+    for number in [1, 3] {
+        let replica = servers.at(number);
+        (replica.node.is_primary, replica.node.replica_of) = (false, Some(id(2)));
+        replica.node.slots = SlotSet::empty();
+        (replica.info.link, replica.info.continued) = (Link::Up, Some((7, 500)));
+    }
+}
+
+#[test]
+fn a_primary_that_was_replaced_while_it_did_not_answer_syncs_in_full() {
+    for (case, has_missed_a_poll, is_agent_new, expected) in [
+        ("a switchover", false, false, false),
+        ("a script", true, false, true),
+        ("a new agent", false, true, true),
+    ] {
+        let mut servers = Servers::new().watched();
+        if has_missed_a_poll {
+            servers.fail(1, Failure::Blocked);
+        }
+        if is_agent_new {
+            servers.followers.clear();
+        }
+        demote(&mut servers);
+        let decision = servers.run(1, 3);
+        let detach = outcome(&decision, |command| *command == Command::Detach);
+        assert_eq!(
+            detach,
+            expected.then_some(Ok(Proof::NewerCopyStays)),
+            "{case}"
+        );
+        assert_eq!(
+            decision.findings.is_ready,
+            Some((uid(2), !expected)),
+            "{case}"
+        );
+        assert!(servers.run(3, 3).permits.is_empty(), "{case}: its sibling");
+
+        servers.at(1).info.continued = None;
+        assert_eq!(servers.run(1, 3).findings.is_ready, Some((uid(2), true)));
+    }
+}
+
+#[test]
+fn a_former_primary_keeps_its_keys_while_its_successor_does_not_answer() {
+    let mut servers = Servers::new().watched();
+    servers.fail(1, Failure::Silent);
+    demote(&mut servers);
+    servers.at(2).answers = false;
+    let detach = outcome(&servers.run(1, 3), |command| *command == Command::Detach);
+    assert_eq!(detach, Some(Err(Wait::Servers)));
+}
+
+#[test]
+fn a_server_at_an_unlisted_address_is_a_twin_only_if_the_original_answers_too() {
+    for (run_id, does_original_answer, expected) in
+        [(1, true, true), (1, false, false), (0, true, false)]
+    {
+        let mut servers = Servers::new().with_disks().watched();
+        // The others have heard the ID of 4 from the address of 9.
+        servers.at(4).node.address = Some(address(9));
+        servers.at(4).answers = does_original_answer;
+        servers.copy_to(4, 9).info.run_id = run_id;
+        let decision = servers.run(1, 1);
+        assert_eq!(decision.twin, expected.then_some(address(9)));
+        assert!(decision.primaries.is_empty(), "{:?}", decision.primaries);
+    }
+    let primaries = Servers::new().run(2, 1).primaries;
+    assert_eq!(primaries, [address(1).ip(), address(4).ip()]);
 }
 
 #[test]

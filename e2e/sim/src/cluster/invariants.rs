@@ -69,6 +69,12 @@ pub enum Rule {
     ReplacedTakeNoWrites,
     /// Always: no Valkey server serves the keys of a stranger, if its agent has seen it copy them.
     NoForeignKeys,
+    /// Always: no replica takes over from a Valkey server that says `BUSY`, and no planned change
+    /// touches one that a user has paused.
+    BlockedServersStay,
+    /// Always: a Valkey server with the half of a script that was cut short is not called ready,
+    /// and gets no slots by a switchover.
+    ReadyReplicasAreEqual,
     /// At rest: each Valkey server has the slots and the role that the map gives it.
     ServersFollow,
     /// While the operator is unhindered: the slots on a dead node move within 5 s after Kubernetes

@@ -81,8 +81,8 @@ pub(super) struct Pod {
     pub(super) server_id: Option<ServerId>,
     /// That server is a replica with a whole copy.
     pub(super) has_synced: bool,
-    /// Its writes are paused because it was replaced, which fails its readiness probe.
-    pub(super) is_paused: bool,
+    /// It was replaced, or has been blocked for a while.
+    pub(super) fails_readiness_probe: bool,
     /// Where slots in use stay, and in a store: when it first terminated or was drained, and when
     /// its grace period ends.
     pub(super) leaving_since: Option<Instant>,

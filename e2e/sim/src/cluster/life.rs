@@ -311,10 +311,22 @@ impl Cluster {
         } else {
             late_agents
         };
-        match self.rng.random_range(0..15) {
-            0 | 1 => {
-                let frozen = Incident::SetDefect(one.clone(), Some(Defect::Frozen));
-                vec![(frozen, Some(Incident::SetDefect(one, None)))]
+        let suffer = |pods: Vec<String>, defect| {
+            let begin = Incident::SetDefect(pods.clone(), Some(defect));
+            vec![(begin, Some(Incident::SetDefect(pods, None)))]
+        };
+        match self.rng.random_range(0..20) {
+            0 | 1 => suffer(one, Defect::Frozen),
+            15 => suffer(one, Defect::Busy),
+            16 => suffer(self.pods_on(&nodes, false), Defect::Paused),
+            // A script is cut short only if a replica takes over.
+            17..20 => {
+                let replicas = self.records.maps.values().flat_map(|map| &map.replicas);
+                let primaries = replicas.map(|replica| self.kubernetes.name(replica.primary));
+                suffer(
+                    primaries.take(1).map(str::to_owned).collect(),
+                    Defect::Frozen,
+                )
             }
             2 => vec![late, (Incident::Reinstall { with_pods: true }, None)],
             3 => vec![late, (Incident::Reinstall { with_pods: false }, None)],

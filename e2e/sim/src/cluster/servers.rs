@@ -7,6 +7,7 @@
 //! ```
 
 mod agents;
+mod blocks;
 mod commands;
 mod gossip;
 mod keys;
@@ -121,6 +122,7 @@ impl Servers {
                 Some(pod) => {
                     process.link = kubernetes.link(pod.node);
                     process.is_frozen = matches!(pod.defect, Some(Defect::Hangs | Defect::Frozen));
+                    process.suffer(self.now, pod.defect);
                 }
                 None => ended.push(*folder),
             }

@@ -109,6 +109,10 @@ pub enum Flaw {
     NoPause,
     /// Agents take a server that is not in cluster mode for one that does not answer.
     IgnoresStrangers,
+    /// Agents do not see that a client's script or pause blocks a server.
+    IgnoresBlocks,
+    /// Agents take a replica's partial sync for a full one.
+    TrustsPartialSyncs,
 }
 
 impl Setup {

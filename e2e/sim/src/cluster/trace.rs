@@ -60,6 +60,10 @@ pub struct Counts {
     pub decisions: u64,
     /// An agent has paused the writes of a Valkey server that was replaced.
     pub pauses: u64,
+    /// Polls of a Valkey replica that had the half of a script.
+    pub torn_replicas: u64,
+    /// Polls in which a command waited for a script or a user's pause.
+    pub waits_for_blocks: u64,
     /// A replica has dropped the keys of a stranger.
     pub foreign_copies: u64,
     /// The DaemonSet began or ceased to select the label of its nodes.
@@ -99,6 +103,8 @@ impl std::iter::Sum for Counts {
             losses: a.losses + b.losses,
             decisions: a.decisions + b.decisions,
             pauses: a.pauses + b.pauses,
+            torn_replicas: a.torn_replicas + b.torn_replicas,
+            waits_for_blocks: a.waits_for_blocks + b.waits_for_blocks,
             foreign_copies: a.foreign_copies + b.foreign_copies,
             placement_switches: a.placement_switches + b.placement_switches,
             unneeded_agents: a.unneeded_agents + b.unneeded_agents,

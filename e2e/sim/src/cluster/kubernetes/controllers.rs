@@ -229,7 +229,7 @@ impl Kubernetes {
             findings: Findings::default(),
             server_id: None,
             has_synced: false,
-            is_paused: false,
+            fails_readiness_probe: false,
             leaving_since: None,
             ends_at: None,
             deleted_at: None,

@@ -74,7 +74,7 @@ impl Kubernetes {
             let is_ready = match (pod.running_since, pod.defect) {
                 _ if !reports => node.lost_since.is_none() && pod.readiness == Readiness::Ready,
                 (None, _) | (_, Some(Defect::Hangs | Defect::Frozen | Defect::NeverReady)) => false,
-                _ if pod.is_paused => false,
+                _ if pod.fails_readiness_probe => false,
                 _ if pod.is_agent => pod.member_since.is_some() && !must_end,
                 (Some(since), _) if self.setup.routed => {
                     self.alarm.has_come(now, since + LOADED_AFTER)

@@ -14,8 +14,8 @@ use slotmesh_mesh::owners::{CopyReports, ProbeResult, ProbeState};
 use slotmesh_mesh::server_reports::ServerReport;
 use slotmesh_mesh::time::Instant;
 use slotmesh_valkey::{
-    Activity, Cell, Decision, Desired, Disk, Findings, Follower, Next, Pod, Proof, Replaced, Reply,
-    Share, Wait,
+    Activity, Block, Cell, Decision, Desired, Disk, Failure, Findings, Follower, Next, Pod, Proof,
+    Replaced, Reply, Share, Wait,
 };
 
 use super::valkey::Replication;
@@ -215,8 +215,8 @@ impl Cluster {
             pod.server_id = server
                 .filter(|_| process.is_some())
                 .and_then(|server| ServerId::of_node_id(&server.me().id));
-            let is_paused = process.is_some_and(|process| self.now < process.paused_until);
-            has_changed |= std::mem::replace(&mut pod.is_paused, is_paused) != is_paused;
+            let fails = process.is_some_and(|process| process.fails_readiness_probe(self.now));
+            has_changed |= std::mem::replace(&mut pod.fails_readiness_probe, fails) != fails;
             pod.has_synced = process.is_some_and(|process| {
                 matches!(
                     process.replication,
@@ -225,6 +225,7 @@ impl Cluster {
             });
             let found = findings.remove(uid).unwrap_or_default();
             has_changed |= found.is_frozen != pod.findings.is_frozen;
+            has_changed |= found.is_blocked != pod.findings.is_blocked;
             pod.findings = found;
             pod.has_synced &= pod.findings.is_ready.is_some_and(|(_, is_ready)| is_ready);
         }
@@ -237,19 +238,24 @@ impl Cluster {
 
     fn poll(&mut self, task: &mut Task, pod: Uid, link: Link) -> Result<Findings, Violation> {
         let (servers, desired) = (&mut self.servers, task.desired.clone());
-        let Some(own) = servers.reach(link, Some(desired.address)) else {
+        let flaw = self.setup.flaw;
+        let reached = servers.reach(link, Some(desired.address));
+        let Some(own) = reached.filter(|own| !servers.is_busy(*own)) else {
             task.waits.clear();
             (task.replaced, task.could_know_since) = (None, None);
-            let has_timed_out = servers.in_pod(pod).is_some();
-            return Ok(task
-                .follower
-                .note_failure(self.now, &desired, has_timed_out));
+            let failure = match (reached, servers.in_pod(pod)) {
+                (Some(_), _) if flaw != Some(Flaw::IgnoresBlocks) => Failure::Blocked,
+                (_, Some(_)) => Failure::Silent,
+                (_, None) => Failure::Refused,
+            };
+            return Ok(task.follower.note_failure(self.now, &desired, failure));
         };
-        let sees_strangers = self.setup.flaw != Some(Flaw::IgnoresStrangers);
-        let decided = servers.decide(&mut task.follower, &desired, own, link, sees_strangers);
+        self.trace.counts.torn_replicas += u64::from(servers.is_torn(own));
+        let decided = servers.decide(&mut task.follower, &desired, own, link, flaw);
         let Some(decision) = decided else {
             return Ok(Findings::default());
         };
+        servers.check_findings(own, &decision.findings)?;
         if !desired.is_stale {
             servers.note_poll(own);
         }
@@ -274,6 +280,8 @@ impl Cluster {
                 format!("server {own} waits: {:?}", decision.waits)
             });
         }
+        let is_block = |wait: &Wait| matches!(wait, Wait::Block(..));
+        self.trace.counts.waits_for_blocks += u64::from(waits.iter().any(is_block));
         task.waits = waits;
         let permitted = decision
             .permits
@@ -282,6 +290,9 @@ impl Cluster {
         let refused = decision.waits.iter().map(|(command, _)| (command, None));
         let refused = refused.filter(|_| self.setup.flaw == Some(Flaw::NoGate));
         for (command, proof) in permitted.chain(refused) {
+            if proof.is_some() {
+                servers.check_command(own, link, command)?;
+            }
             let outcome = servers.execute(own, link, command);
             if outcome != Ok(false) {
                 servers.changed_at = self.now;
@@ -395,9 +406,22 @@ impl Servers {
         desired: &Desired,
         own: Folder,
         link: Link,
-        sees_strangers: bool,
+        flaw: Option<Flaw>,
     ) -> Option<Decision> {
-        let report = |folder| self.all.get(&folder)?.report(self.now, self.has_disks);
+        let sees_strangers = flaw != Some(Flaw::IgnoresStrangers);
+        let sees_blocks = flaw != Some(Flaw::IgnoresBlocks);
+        let report = |folder| {
+            let server = self.all.get(&folder)?;
+            let mut report = server.report(self.now, self.has_disks)?;
+            let is_own_pause = folder == own && !server.process.as_ref()?.is_paused_by_user;
+            if is_own_pause || !sees_blocks {
+                report.info.paused_for = Some(Duration::ZERO);
+            }
+            if flaw == Some(Flaw::TrustsPartialSyncs) && !report.me().is_primary {
+                report.info.continued = None;
+            }
+            Some(report)
+        };
         let activity = Activity {
             is_writable: true,
             may_change_role: true,
@@ -421,7 +445,12 @@ impl Servers {
                                 Some(Reply::Standalone(*address, self.stranger(link, *address)?))
                             });
                     let reports = reached.filter_map(report).map(Reply::Answer);
-                    let replies = reports.chain(strangers).collect();
+                    let busy = addresses.iter().filter(|address| {
+                        let server = self.reach(link, Some(**address));
+                        sees_blocks && server.is_some_and(|server| self.is_busy(server))
+                    });
+                    let busy = busy.map(|address| Reply::Blocked(*address, Block::Script));
+                    let replies = reports.chain(strangers).chain(busy).collect();
                     poll.survey.add(addresses, replies);
                 }
             }

@@ -62,10 +62,10 @@ impl Servers {
         }
         let serves = |server: &Server| {
             !server.me().slots.is_empty()
-                && server
-                    .process
-                    .as_ref()
-                    .is_some_and(|process| !process.is_frozen && self.now >= process.paused_until)
+                && server.process.as_ref().is_some_and(|process| {
+                    let is_held = process.is_frozen || process.blocked_since.is_some();
+                    !is_held && self.now >= process.paused_until
+                })
         };
         let (folder, server) = self
             .all

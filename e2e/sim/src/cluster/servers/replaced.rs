@@ -22,7 +22,8 @@ impl Servers {
             return Some(false);
         }
         let peers = desired.peers.keys();
-        let peers = peers.filter_map(|address| self.all.get(&self.reach(link, Some(*address))?));
+        let peers = peers.filter_map(|address| self.reach(link, Some(*address)));
+        let peers = peers.filter_map(|peer| self.all.get(&peer).filter(|_| !self.is_busy(peer)));
         // A server that hears its successor gives the slots up with the next gossip.
         let mut unheard = peers.filter(|peer| {
             let record = server.topology.node(&peer.me().id);

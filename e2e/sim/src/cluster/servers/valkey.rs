@@ -49,6 +49,7 @@ pub(super) struct Server {
 }
 
 #[derive(Debug)]
+#[expect(clippy::struct_excessive_bools, reason = "they are independent")]
 pub(super) struct Process {
     pub(super) pod: Uid,
     pub(super) address: SocketAddr,
@@ -63,6 +64,12 @@ pub(super) struct Process {
     pub(super) full_sync_at: Option<Instant>,
     /// Writes wait until then.
     pub(super) paused_until: Instant,
+    pub(super) script_until: Instant,
+    pub(super) is_paused_by_user: bool,
+    /// Since when it is in a script, or paused by a user.
+    pub(super) blocked_since: Option<Instant>,
+    /// It was demoted in a script, whose first half no other server has.
+    pub(super) is_torn: bool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -93,6 +100,10 @@ impl Process {
             full_sync_at: None,
             is_reattached: false,
             paused_until: Instant::ZERO,
+            script_until: Instant::ZERO,
+            is_paused_by_user: false,
+            blocked_since: None,
+            is_torn: false,
         }
     }
 
@@ -172,7 +183,9 @@ impl Server {
 
     pub(super) fn info(&self, now: Instant, has_disk: bool) -> Option<Info> {
         let process = self.process.as_ref()?;
+        let is_paused = process.is_paused_by_user || now < process.paused_until;
         Some(Info {
+            paused_for: Some(Duration::from_secs(is_paused.into())),
             uptime: now.saturating_since(process.started_at),
             migrates_keys: true,
             is_persistent: has_disk,
@@ -200,8 +213,9 @@ impl Server {
                 .iter()
                 .any(|(slot, _)| primary.slots.contains(*slot))
         };
+        let process = self.process.as_ref();
         Some(ServerAnswer {
-            address: self.process.as_ref()?.address,
+            address: process.filter(|process| !process.is_busy(now))?.address,
             topology: self.topology.clone(),
             info: self.info(now, has_disk)?,
             has_keys_of_primary: self.topology.primary().is_some_and(has_keys_in),
@@ -254,6 +268,7 @@ impl Server {
         me.replica_of = Some(primary.to_owned());
         let is_same_shard = std::mem::replace(&mut self.shard, shard) == shard;
         if let Some(process) = &mut self.process {
+            process.is_torn |= was_primary && process.is_busy(now);
             process.full_sync_at = None;
             process.replication = match process.replication {
                 _ if was_primary || !is_same_shard => Replication::NeverSynced,
@@ -274,6 +289,7 @@ impl Server {
             let before = std::mem::replace(&mut process.history, history);
             process.continued = Some((before, process.offset + 1));
             (process.replication, process.full_sync_at) = (Replication::NeverSynced, None);
+            process.is_torn = false;
         }
     }
 }
@@ -281,9 +297,9 @@ impl Server {
 impl Servers {
     /// Lets each replica get what its primary has.
     pub(super) fn replicate(&mut self) {
-        let replicas = self
-            .running()
-            .filter(|(_, server, process)| !server.me().is_primary && !process.is_frozen);
+        let replicas = self.running().filter(|(_, server, process)| {
+            !server.me().is_primary && !process.is_frozen && process.blocked_since.is_none()
+        });
         for folder in replicas.map(|(folder, ..)| folder).collect::<Vec<_>>() {
             if self.copy_stranger(folder).is_none() {
                 self.replicate_one(folder);
@@ -327,6 +343,11 @@ impl Servers {
                 process.replication = Replication::Lost { since: now };
             }
             return None;
+        }
+        if !is_partial {
+            (process.continued, process.is_torn) = (None, false);
+        } else if process.history != source.replication_id {
+            process.continued = Some((process.history, process.offset + 1));
         }
         (process.history, process.offset) = (source.replication_id, source.offset);
         (process.replication, process.full_sync_at) = (Replication::Up { heard_at: now }, None);

@@ -171,6 +171,10 @@ fn random_lives_of_valkey_keep_all_rules() {
         all.pauses >= 10 && all.takeovers >= 20 && all.losses >= 20 && all.kept_keys >= 10_000,
         "{all:?}"
     );
+    assert!(
+        all.torn_replicas > 0 && all.waits_for_blocks >= 50,
+        "{all:?}"
+    );
 }
 
 #[test]
@@ -247,4 +251,53 @@ fn a_replica_returns_before_its_primary_and_finds_a_stranger() {
         counts.foreign_copies == 1 && counts.losses > 0,
         "{counts:?}"
     );
+}
+
+#[test]
+fn a_primary_that_a_user_blocks_keeps_its_slots_although_it_is_not_ready() {
+    for defect in [Defect::Busy, Defect::Paused] {
+        let counts = needs(Flaw::IgnoresBlocks, Rule::BlockedServersStay, |cluster| {
+            let [_, primary] = cluster.pair();
+            vec![
+                (Incident::SetDefect(primary.clone(), Some(defect)), 60),
+                (Incident::SetDefect(primary, None), 60),
+            ]
+        });
+        assert_eq!(counts.failovers + counts.handovers, 0, "{defect:?}");
+    }
+}
+
+#[test]
+fn a_drain_waits_for_a_users_pause() {
+    let counts = needs(Flaw::IgnoresBlocks, Rule::BlockedServersStay, |cluster| {
+        let [_, primary] = cluster.pair();
+        vec![
+            (
+                Incident::SetDefect(primary.clone(), Some(Defect::Paused)),
+                1,
+            ),
+            (Incident::Drain(primary.clone(), true), 60),
+            (Incident::SetDefect(primary.clone(), None), 30),
+            (Incident::Drain(primary, false), 0),
+        ]
+    });
+    assert!(counts.waits_for_blocks > 0, "{counts:?}");
+}
+
+#[test]
+fn a_primary_that_is_replaced_in_a_script_syncs_in_full() {
+    let (flaw, rule) = (Flaw::TrustsPartialSyncs, Rule::ReadyReplicasAreEqual);
+    let counts = needs(flaw, rule, |cluster| {
+        let [_, primary] = cluster.pair();
+        vec![
+            // The replica gets the last write before the script.
+            (Incident::SetDefect(primary.clone(), Some(Defect::Busy)), 5),
+            (
+                Incident::SetDefect(primary.clone(), Some(Defect::Frozen)),
+                20,
+            ),
+            (Incident::SetDefect(primary, None), 30),
+        ]
+    });
+    assert!(counts.torn_replicas > 0 && counts.losses == 0, "{counts:?}");
 }

@@ -19,6 +19,14 @@ pub(in crate::controller::status) struct Kind<'a> {
 
 impl Kind<'_> {
     pub(in crate::controller::status) fn describe(&self, cluster: &GossipCluster) -> String {
+        if let Some(address) = self.problem.twin() {
+            return format!(
+                "a second server runs with the node ID of one of these, at {address}, as after a \
+                 restore of its volume elsewhere; it can draw slots and clients to itself; find \
+                 it: kubectl get pods -A -o wide --field-selector status.podIP={address}; end it \
+                 and the other copies, and see docs/replicas.md before you start them again"
+            );
+        }
         let first = self.pods.first().copied().unwrap_or_default();
         format!(
             "the servers in {} do not follow the slots: {}",
@@ -55,7 +63,13 @@ pub(in crate::controller::status) fn by_kind<'a>(
     // Only a person ends a conflict. Missing slots are a consequence of the other problems.
     problems.sort_by_key(|(_, problem)| {
         let is_conflict = matches!(problem, ServerProblem::ConflictingKeys(_));
-        (!is_conflict, *problem == ServerProblem::Differs, problem)
+        let is_consequence = *problem == ServerProblem::Differs;
+        (
+            !is_conflict,
+            problem.twin().is_none(),
+            is_consequence,
+            problem,
+        )
     });
     // The others only see that they are in conflict with that one. To name them would invite a
     // person to give up the wrong side.
@@ -117,7 +131,7 @@ fn brief(problem: &ServerProblem) -> String {
         ServerProblem::TooOldForReplicas => "too old for replicas",
         ServerProblem::ReplicationFailed(_) => "replication fails",
         ServerProblem::Loading => "still reading keys from disk",
-        ServerProblem::Busy => "blocked by a script",
+        ServerProblem::Busy => "blocked by a script or a pause",
         ServerProblem::AwaitsKeys(server) | ServerProblem::AwaitsDisk { server, .. } => {
             return format!("waiting for the keys on {server}");
         }
@@ -219,9 +233,9 @@ fn why(cluster: &GossipCluster, problem: &ServerProblem, pod: &str) -> String {
              volume"
         ),
         ServerProblem::MoveFailed(cause) => format!(
-            "{pod} cannot move keys {cause}; a cache soon moves the slots without their keys, but \
-             with replicas or disks they stay until you remove the cause, or take back the change \
-             that moves them; docs/replicas.md lists the causes"
+            "{pod} cannot move keys {cause}; the slots stay until the cause ends or you take back \
+             the change that moves them, though a cache waits only for a script or a pause; \
+             docs/replicas.md lists the causes"
         ),
         ServerProblem::NotInClusterMode => {
             "they are no cluster; start them with cluster-enabled yes".to_owned()
@@ -274,8 +288,8 @@ fn why(cluster: &GossipCluster, problem: &ServerProblem, pod: &str) -> String {
         ),
         ServerProblem::ConflictingKeys(_) if has_new_id(pod, problem) => format!(
             "{pod} has come back with a new ID, so it has lost its nodes.conf; other \
-             servers have its slots and their keys, and its writes are paused; see its volume: \
-             kubectl -n {namespace} describe pod {pod}; then give up that volume, and no other: \
+             servers have its slots and their keys; see its volume: kubectl -n {namespace} \
+             describe pod {pod}; then give up that volume, and no other: \
              kubectl -n {namespace} delete pvc/CLAIM pod/{pod}"
         ),
         ServerProblem::ConflictingKeys(other) => format!(
@@ -290,8 +304,9 @@ fn why(cluster: &GossipCluster, problem: &ServerProblem, pod: &str) -> String {
              kubectl -n {namespace} exec {pod} -- valkey-cli info persistence"
         ),
         ServerProblem::Busy => format!(
-            "a script or function blocks them; if it has written nothing yet, end it with script \
-             kill or function kill: kubectl -n {namespace} exec {pod} -- valkey-cli script kill"
+            "a script, a function or CLIENT PAUSE blocks them; they live, so they keep their \
+             slots; a pause ends by itself; if a script has written nothing yet, end it with \
+             script kill or function kill: kubectl -n {namespace} exec {pod} -- valkey-cli script kill"
         ),
         ServerProblem::Differs => format!(
             "they have lacked slots for a while; look at one: kubectl -n {namespace} exec {pod} -- \

@@ -1,0 +1,76 @@
+//! The agents' own pauses of writes. A server keeps one pause for all clients, and `CLIENT UNPAUSE`
+//! ends it whoever has begun it. So an agent remembers until when it has asked for one.
+
+use std::time::Duration;
+
+use redis::{RedisResult, cmd};
+use slotmesh_valkey::Info;
+use tokio::time::Instant;
+
+use super::connection::Connection;
+
+/// A server reads its clock only now and then.
+const CLOCK_SLACK: Duration = Duration::from_millis(100);
+
+/// A pause that this agent has asked for.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Pause {
+    /// It began no earlier than this.
+    pub(super) asked_at: Instant,
+    /// It runs out no later than this.
+    ends_by: Instant,
+}
+
+impl Pause {
+    /// Whether it accounts for all of the pause that a server has shown when it was asked at that
+    /// time. If not, somebody else wants a longer one.
+    pub(super) fn explains(self, info: &Info, asked_at: Instant) -> bool {
+        let left = info.paused_for.unwrap_or_default();
+        left.is_zero() || asked_at + left <= self.ends_by + CLOCK_SLACK
+    }
+}
+
+impl Connection {
+    /// Makes clients that write wait, for that time or until [`Connection::resume_writes`].
+    pub(super) async fn pause_writes(&mut self, time: Duration) -> RedisResult<Pause> {
+        let (asked_at, milliseconds) = (Instant::now(), time.as_millis().to_string());
+        self.ask::<()>(cmd("CLIENT").arg(("PAUSE", milliseconds, "WRITE")))
+            .await?;
+        let ends_by = Instant::now() + time;
+        Ok(Pause { asked_at, ends_by })
+    }
+
+    /// Whether no other client has asked for a longer pause.
+    pub(super) async fn has_only(&mut self, pause: Pause) -> RedisResult<bool> {
+        let asked_at = Instant::now();
+        Ok(pause.explains(&self.info().await?, asked_at))
+    }
+
+    /// Ends the pause, unless another client relies on it too.
+    pub(super) async fn resume_writes(&mut self, pause: Pause) -> RedisResult<()> {
+        if self.has_only(pause).await? {
+            self.ask::<()>(cmd("CLIENT").arg("UNPAUSE")).await?;
+        }
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_pause_that_outlasts_the_agents_own_is_another_clients() {
+        let (asked_at, seconds) = (Instant::now(), Duration::from_secs);
+        let ends_by = asked_at + seconds(5);
+        let pause = Pause { asked_at, ends_by };
+        for (after, left, is_own) in [(1, 4, true), (1, 5, false), (9, 1, false), (9, 0, true)] {
+            let info = Info {
+                paused_for: Some(seconds(left)),
+                ..Info::default()
+            };
+            let explains = pause.explains(&info, asked_at + seconds(after));
+            assert_eq!(explains, is_own, "{left} s left after {after} s");
+        }
+    }
+}

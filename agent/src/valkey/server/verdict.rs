@@ -1,0 +1,77 @@
+//! Keeps clients from a server that was replaced, and tells the pod's probes what the agent knows.
+//!
+//! The probes read the name of the agent's connection in `CLIENT LIST`. So they need no way to the
+//! agent, and its word ends when it dies.
+//!
+//! | name | meaning |
+//! |---|---|
+//! | `slotmesh-replaced` | the server must get no clients |
+//! | `slotmesh-primaries=ADDRESS,…` | these primaries are of this installation |
+
+use std::time::Duration;
+
+use redis::RedisResult;
+use slotmesh_valkey::{Decision, Desired, Info, ServerAnswer};
+use tokio::time::Instant;
+
+use super::super::connection::Connection;
+use super::super::pause::Pause;
+
+/// Each poll pauses the writes of a replaced server for this long, which outlasts a restart of the
+/// agent. The probes of 0.5.0 fail while more than 10 s are left.
+const REPLACED_PAUSE: Duration = Duration::from_secs(20);
+
+/// Whether a server was replaced, and what the agent has done about it.
+#[derive(Debug, Default)]
+pub(super) struct Verdict {
+    /// The last poll that found it replaced.
+    replaced_at: Option<Instant>,
+    pause: Option<Pause>,
+}
+
+impl Verdict {
+    /// The rules wait for other clients' pauses only.
+    pub(super) fn leave_out_own_pause(&self, info: &mut Info, asked_at: Instant) {
+        if self.pause.is_some_and(|own| own.explains(info, asked_at)) {
+            info.paused_for = info.paused_for.map(|_| Duration::ZERO);
+        }
+    }
+
+    pub(super) async fn tell(
+        &mut self,
+        server: &mut Connection,
+        desired: &Desired,
+        own: &ServerAnswer,
+        decision: &Decision,
+    ) -> RedisResult<()> {
+        let address = own.address;
+        if let Some(why) = decision.replaced {
+            // The releases that do not show their pause abort when they lose a slot in one.
+            let pauses_writes = own.info.paused_for.is_some();
+            if self.replaced_at.replace(Instant::now()).is_none() {
+                tracing::warn!(server = %address, ?why, pauses_writes, "replaced");
+            }
+            if pauses_writes {
+                self.pause = Some(server.pause_writes(REPLACED_PAUSE).await?);
+            }
+        } else if desired.is_stale {
+            // A stale map gives no verdict, so the last one runs out by itself.
+            self.replaced_at
+                .take_if(|at| at.elapsed() >= REPLACED_PAUSE);
+        } else if self.replaced_at.take().is_some() {
+            tracing::info!(server = %address, "no longer replaced");
+            if let Some(pause) = self.pause.take() {
+                server.resume_writes(pause).await?;
+            }
+        }
+        let primaries = Vec::from_iter(decision.primaries.iter().map(ToString::to_string));
+        let name = if self.replaced_at.is_some() {
+            "slotmesh-replaced".to_owned()
+        } else if primaries.is_empty() || desired.is_stale {
+            String::new()
+        } else {
+            format!("slotmesh-primaries={}", primaries.join(","))
+        };
+        server.set_name(name).await
+    }
+}

@@ -1,0 +1,51 @@
+//! Whether a replica may differ from its primary although their offsets are equal.
+//!
+//! A primary that hears of its successor in the middle of a script keeps what the script has
+//! written so far. That never enters the replication stream, so Valkey allows a partial sync
+//! (valkey-io/valkey#2157). Only a full sync makes the two equal.
+//!
+//! | | the server | its keys are |
+//! |---|---|---|
+//! | 1 | answers as a primary | its own |
+//! | 2 | is linked to a primary, and has continued no other history since its last full sync | sound |
+//! | 3 | is new to the agent, and the map calls it ready | sound: an earlier agent has found that |
+//! | 4 | is new to the agent otherwise, or has missed a poll since it last answered as a primary | in doubt, until row 1 or 2 holds |
+//! | 5 | any other, as after a switchover | sound |
+
+use crate::desired::Desired;
+use crate::info::Link;
+use crate::survey::ServerAnswer;
+
+/// What an agent knows of where its server's keys come from.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) enum Demotion {
+    #[default]
+    Unknown,
+    NotDemoted,
+    Sound,
+    InDoubt,
+}
+
+impl Demotion {
+    pub(crate) fn note_failure(&mut self) {
+        if *self == Self::NotDemoted {
+            *self = Self::InDoubt;
+        }
+    }
+
+    pub(crate) fn note_answer(&mut self, desired: &Desired, own: &ServerAnswer) {
+        let listed = desired.server(Some(desired.address));
+        *self = match *self {
+            _ if own.me().is_primary => Self::NotDemoted, // Row 1.
+            _ if own.info.link == Link::Up && own.info.continued.is_none() => Self::Sound, // Row 2.
+            Self::Unknown if listed.is_some_and(|pod| pod.is_ready) => Self::Sound, // Row 3.
+            Self::Unknown | Self::InDoubt => Self::InDoubt, // Row 4.
+            Self::NotDemoted | Self::Sound => Self::Sound, // Row 5.
+        };
+    }
+
+    /// Until the server is linked, Valkey may still choose a full sync by itself.
+    pub(crate) fn needs_full_sync(self, own: &ServerAnswer) -> bool {
+        self == Self::InDoubt && own.info.link == Link::Up
+    }
+}

@@ -1,0 +1,71 @@
+//! Finds a *twin*: a second process with the node ID of a listed server, as when its volume was
+//! restored into another namespace. The other servers take the twin for the original, and may give
+//! it their clients. Only a person can end it.
+//!
+//! A server that speaks from an address which no map lists may just have a new pod. So it is a twin
+//! only if the original answers too.
+
+use std::net::SocketAddr;
+use std::time::Duration;
+
+use slotmesh_mesh::time::Instant;
+
+use crate::desired::Desired;
+use crate::survey::ServerAnswer;
+
+/// The others' records change back and forth between original and twin, so a twin that was found
+/// is asked until it has not answered for this long.
+const REMEMBERED_FOR: Duration = Duration::from_secs(10);
+
+/// The addresses of two processes with one node ID.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Twin {
+    pub(crate) original: SocketAddr,
+    pub(crate) address: SocketAddr,
+}
+
+impl Twin {
+    pub(crate) fn of(
+        desired: &Desired,
+        original: &ServerAnswer,
+        other: &ServerAnswer,
+    ) -> Option<Self> {
+        let is_twin = other.me().id == original.me().id
+            && other.info.run_id != original.info.run_id
+            && desired.lists(Some(original.address))
+            && !desired.lists(Some(other.address));
+        is_twin.then_some(Self {
+            original: original.address,
+            address: other.address,
+        })
+    }
+}
+
+/// The twin that was last found, and when.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Twins(Option<(Twin, Instant)>);
+
+impl Twins {
+    /// The servers whose answers would show a twin. Usually there are none.
+    pub(crate) fn suspects(&self, desired: &Desired, own: &ServerAnswer) -> Vec<SocketAddr> {
+        let heard = own.topology.heard_addresses();
+        // Each change of a record's address closes its link, so a twin is seldom up.
+        let others = own.topology.others.iter();
+        let living = others.filter(|node| node.is_up || desired.has_healthy_pod(&node.id));
+        let unlisted = living.filter(|node| !desired.lists(node.address));
+        let mut suspects: Vec<SocketAddr> = unlisted.filter_map(|node| node.address).collect();
+        if !suspects.is_empty() {
+            suspects.extend(desired.peers.keys().filter(|peer| !heard.contains(peer)));
+        }
+        let known = self.0.iter();
+        suspects.extend(known.flat_map(|(twin, _)| [twin.original, twin.address]));
+        suspects
+    }
+
+    /// Returns the address of a twin, if one runs.
+    pub(crate) fn update(&mut self, now: Instant, found: Option<Twin>) -> Option<SocketAddr> {
+        let known = self.0.filter(|(_, at)| now < *at + REMEMBERED_FOR);
+        self.0 = found.map(|twin| (twin, now)).or(known);
+        self.0.map(|(twin, _)| twin.address)
+    }
+}
