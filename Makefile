@@ -48,12 +48,12 @@ test: ## what CI tests: format, lints, alerts, unit, property and simulator test
 	@.ci/test
 
 .PHONY: precheck test-long
-precheck: lint-python lint-js lint ## format, lints and unit tests: a few minutes with a warm build
+precheck: lint-python lint-js lint-shell lint ## format, lints and unit tests: a few minutes with a warm build
 	PROPTEST_RNG_SEED=$(or $(SEED),36) $(CARGO) test --workspace --locked --all-features --lib
 
 # Nothing here depends on time, so `make test` runs it beside the scenarios. Cargo's part comes last: it locks the target folder.
 .PHONY: checks build-unit build-scenarios
-checks: lint-python lint-js rules dashboards test-install test-argocd lint doc ## the lints, and the tests of alerts, dashboards, `make install` and Argo CD's health check
+checks: lint-python lint-js lint-shell rules dashboards test-install test-argocd lint doc ## the lints, and the tests of alerts, dashboards, `make install` and Argo CD's health check
 
 build: ## build the binaries (release)
 	@$(CARGO) build --release --locked $(PROGRAMS)
@@ -115,6 +115,11 @@ lint-python: ## ruff and mypy (pip install ruff mypy)
 	$(PYTHON_LINTERS)mypy --strict --ignore-missing-imports --allow-untyped-decorators --allow-subclassing-any --cache-dir=/dev/null $(TYPED_PYTHON_OF_IMAGES) && \
 	MYPYPATH=clients/python:clients/python/tests $(PYTHON_LINTERS)mypy --strict --allow-untyped-calls --follow-imports=silent --cache-dir=/dev/null $(TYPED_PYTHON); \
 	else $(SKIP) "lints and types of Python, because ruff or mypy is missing"; fi
+
+.PHONY: lint-shell
+lint-shell: ## ShellCheck, on the scripts of the Valkey chart
+	@if command -v shellcheck >/dev/null; then shellcheck charts/slotmesh-valkey/files/*.sh; \
+	else $(SKIP) "lints of shell scripts, because shellcheck is missing"; fi
 
 .PHONY: lint-js bench-router
 # npm writes that file last, so an install that was broken off is repeated.
@@ -284,10 +289,10 @@ fuzz: ## fuzz the parsers (needs cargo-fuzz; FUZZ_SECONDS=60 for each target, FU
 crds: ## regenerate crds/ and the chart's copy from the types
 	$(CARGO) run -q --locked -p slotmesh-api --bin slotmesh-crds crds charts/slotmesh/files/crds
 
-chart-docs: ## write the table of all values into the chart's README
+chart-docs: ## write the table of all values into each chart's README
 	@$(XTASK) chart-docs
 
-manifests: ## write deploy/install.yaml and deploy/monitoring/ from the chart (after `make crds`, or any change of the chart)
+manifests: ## write deploy/install.yaml, deploy/monitoring/ and the sample of a store from the charts (after `make crds`, or any change of a chart)
 	@$(FIND_HELM) && $(XTASK) manifests --helm "$$helm"
 
 assets: quick ## build or find etcd, kube-apiserver and their companions (once, some minutes)

@@ -120,6 +120,8 @@ jobs:
             done
             docker buildx imagetools create --tag "$image" "$image-amd64" "$image-arm64"
           done
-          helm push target/dist/slotmesh-*.tgz "oci://ghcr.io/$REPOSITORY/charts"
+          for chart in target/dist/slotmesh-*.tgz; do
+            helm push "$chart" "oci://ghcr.io/$REPOSITORY/charts"
+          done
           gh release create "$GITHUB_REF_NAME" --verify-tag --notes "helm install slotmesh oci://ghcr.io/$REPOSITORY/charts/slotmesh -n slotmesh-system --create-namespace" \
             target/dist/*

@@ -1,57 +1,59 @@
 # A Valkey cluster that keeps its keys: three primaries, a replica for each, and a disk for every server. It needs Valkey 9
-# and a default StorageClass. docs/replicas.md says what else to know. Clients begin with the address store:6379.
-apiVersion: slotmesh.dev/v1alpha1
-kind: GossipCluster
+# and a default StorageClass. It has no password. Clients begin with the address store:6379.
+# Made by `make manifests` from charts/slotmesh-valkey. Install that chart for a store of your own: docs/replicas.md.
+# The cluster bus has no password, and believes whoever has a known node ID, such as a restored copy of a server.
+apiVersion: networking.k8s.io/v1
+kind: NetworkPolicy
 metadata:
-  name: store
+  name: "store-bus"
 spec:
-  owners:
-    selector:
-      matchLabels: {app: store}
-    port: 6379
-    valkey: {}
-    # So many pods own slots. Each other pod is a replica.
-    primaries: 3
-    # Slots wait for a pod's disk without end. To give its keys up, set 0 for a moment.
-    holdSeconds: 2147483647
-  balancing:
-    # Replicas take over also when most primaries are gone at once.
-    maxUnhealthyPercent: 100
----
-apiVersion: v1
-kind: Service
-metadata:
-  name: store
-spec:
-  clusterIP: None
-  selector: {app: store}
-  ports:
-    - {name: valkey, port: 6379}
+  podSelector:
+    matchLabels: {app: "store"}
+  policyTypes: [Ingress]
+  ingress:
+    - from:
+        - podSelector:
+            matchLabels: {app: "store"}
+    # All other ports stay open, as without a policy. Policies add up: if yours guard these pods, take this rule out.
+    - ports:
+        - {port: 6379}
+        - {port: 1, endPort: 16378}
+        - {port: 16380, endPort: 65535}
 ---
 apiVersion: policy/v1
 kind: PodDisruptionBudget
 metadata:
-  name: store
+  name: "store"
 spec:
   # A drain takes the next pod only when the last one has its keys again.
   maxUnavailable: 1
   selector:
-    matchLabels: {app: store}
+    matchLabels: {app: "store"}
+---
+apiVersion: v1
+kind: Service
+metadata:
+  name: "store"
+spec:
+  clusterIP: None
+  selector: {app: "store"}
+  ports:
+    - {name: valkey, port: 6379}
 ---
 apiVersion: apps/v1
 kind: StatefulSet
 metadata:
-  name: store
+  name: "store"
 spec:
-  serviceName: store
+  serviceName: "store"
   replicas: 6
   # With OrderedReady, a replica that waits for its primary would keep that primary from starting.
   podManagementPolicy: Parallel
   selector:
-    matchLabels: {app: store}
+    matchLabels: {app: "store"}
   template:
     metadata:
-      labels: {app: store}
+      labels: {app: "store"}
     spec:
       # The time that a primary has to hand over its keys. Large servers need more.
       terminationGracePeriodSeconds: 60
@@ -67,7 +69,7 @@ spec:
           topologyKey: kubernetes.io/hostname
           whenUnsatisfiable: ScheduleAnyway
           labelSelector:
-            matchLabels: {app: store}
+            matchLabels: {app: "store"}
       # Not a second constraint above: on nodes without a zone, the scheduler would then ignore both.
       affinity:
         podAntiAffinity:
@@ -76,10 +78,10 @@ spec:
               podAffinityTerm:
                 topologyKey: topology.kubernetes.io/zone
                 labelSelector:
-                  matchLabels: {app: store}
+                  matchLabels: {app: "store"}
       containers:
         - name: valkey
-          image: valkey/valkey:9
+          image: "valkey/valkey:9"
           # The server keeps its keys and nodes.conf here.
           workingDir: /data
           command:
@@ -133,24 +135,27 @@ spec:
                 - sh
                 - -c
                 - |
-                  valkey-cli ping | grep -q PONG || { echo "loads its keys"; exit 1; }
-                  ! valkey-cli info clients | grep -Eq 'paused_timeout_milliseconds:[0-9]{5}' || { echo "was replaced"; exit 1; }
-                  # In a roll-out, the older servers of this cluster may not have the user or its password yet.
-                  valkey-cli cluster nodes | awk '$3 ~ /^master/ && $3 !~ /,fail/ && $8 == "connected" { sub(/:[0-9]+@.*/, "", $2); print $2 }' |
-                    while read -r peer; do
-                      timeout 1 valkey-cli -h "$peer" acl setuser "$REPLICATION_USER" on ">$REPLICATION_PASSWORD" '~*' +@all > /dev/null 2>&1
-                    done
-                  grep -qs "$POD_UID" synced || valkey-cli info replication | grep -q master_link_status:up || {
-                    grep -q 'myself.* connected [0-9]' nodes.conf && valkey-cli cluster info | grep -q cluster_state:ok
+                  cli() { timeout "${seconds:-4}" valkey-cli ${CLI_OPTIONS-} "$@"; }
+                  # The agent speaks through the name of its connection. Redis cannot filter the list by a name.
+                  agent() { { cli -e client list "$@" 2> /dev/null || cli client list; } | grep " user=${AGENT_USER:-[^ ]*} "; }
+                  is_replaced() { agent name slotmesh-replaced | grep -q ' name=slotmesh-replaced '; }
+                  cli ping | grep -q PONG || { echo "loads its keys"; exit 1; }
+                  ! is_replaced || { echo "was replaced"; exit 1; }
+                  # In a roll-out, older primaries may not have the user or its password yet. Only the agent knows which are ours:
+                  # a restored nodes.conf names those of the original.
+                  for peer in $(agent | awk -F ' name=slotmesh-primaries=' '{ sub(/ .*/, "", $2); gsub(/,/, " ", $2); print $2 }'); do
+                    (seconds=1 cli -h "$peer" --user default acl setuser "$REPLICATION_USER" on ">$REPLICATION_PASSWORD" '~*' +@all) > /dev/null 2>&1
+                  done
+                  grep -qs "$POD_UID" synced || cli info replication | grep -q master_link_status:up || {
+                    grep -q 'myself.* connected [0-9]' nodes.conf && cli cluster info | grep -q cluster_state:ok
                   } || { echo "has no slots, and is not in sync with a primary"; exit 1; }
                   echo "$POD_UID" > synced
-                  valkey-cli config set cluster-node-timeout 5000 | grep OK
+                  cli config set cluster-node-timeout 5000 | grep OK
             periodSeconds: 2
             timeoutSeconds: 5
             # An hour, to load and to sync.
             failureThreshold: 1800
-          # A frozen server still accepts connections, hence PING. The agent pauses the writes of a server that was replaced,
-          # always for more than 10 s, and such a server must get no clients. Without an agent the pause runs out.
+          # A frozen server still accepts connections, hence PING. A server that was replaced must get no clients.
           # The link to the primary must not count here: a replica would stop being Ready just when it has to take over.
           readinessProbe:
             exec:
@@ -158,8 +163,12 @@ spec:
                 - sh
                 - -c
                 - |
-                  valkey-cli ping | grep -q PONG || { echo "does not answer"; exit 1; }
-                  ! valkey-cli info clients | grep -Eq 'paused_timeout_milliseconds:[0-9]{5}' || { echo "was replaced"; exit 1; }
+                  cli() { timeout "${seconds:-4}" valkey-cli ${CLI_OPTIONS-} "$@"; }
+                  # The agent speaks through the name of its connection. Redis cannot filter the list by a name.
+                  agent() { { cli -e client list "$@" 2> /dev/null || cli client list; } | grep " user=${AGENT_USER:-[^ ]*} "; }
+                  is_replaced() { agent name slotmesh-replaced | grep -q ' name=slotmesh-replaced '; }
+                  cli ping | grep -q PONG || { echo "does not answer"; exit 1; }
+                  ! is_replaced || { echo "was replaced"; exit 1; }
             periodSeconds: 5
             timeoutSeconds: 5
           lifecycle:
@@ -170,16 +179,14 @@ spec:
                 command:
                   - sh
                   - -c
-                  - sleep 1; while grep -q 'myself.* connected [0-9]' nodes.conf; do sleep 0.2; done; sleep 1
+                  - |
+                    sleep 1; while grep -q 'myself.* connected [0-9]' nodes.conf; do sleep 0.2; done; sleep 1
           securityContext:
             allowPrivilegeEscalation: false
             readOnlyRootFilesystem: true
             capabilities:
               drop: [ALL]
-          resources:
-            requests: {cpu: 100m, memory: 256Mi}
-            # Above twice maxmemory, because the server forks to sync a replica and to rewrite its file.
-            limits: {memory: 512Mi}
+          resources: {"limits":{"memory":"512Mi"},"requests":{"cpu":"100m","memory":"256Mi"}}
           volumeMounts:
             - {name: data, mountPath: /data}
   volumeClaimTemplates:
@@ -189,3 +196,21 @@ spec:
         accessModes: [ReadWriteOnce]
         resources:
           requests: {storage: 1Gi}
+---
+apiVersion: slotmesh.dev/v1alpha1
+kind: GossipCluster
+metadata:
+  name: "store"
+spec:
+  owners:
+    selector:
+      matchLabels: {app: "store"}
+    port: 6379
+    valkey: {}
+    # So many pods own slots. Each other pod is a replica.
+    primaries: 3
+    # Slots wait for a pod's disk without end. To give its keys up, set 0 for a moment.
+    holdSeconds: 2147483647
+  balancing:
+    # Replicas take over also when most primaries are gone at once.
+    maxUnhealthyPercent: 100

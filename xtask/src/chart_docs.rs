@@ -9,7 +9,7 @@ use std::path::Path;
 use anyhow::{Context, Result, ensure};
 use serde_json::Value;
 
-use crate::helm::CHART;
+use crate::helm::CHARTS;
 
 /// The table stands between these lines.
 const BEGIN: &str = "<!-- values: made by `make chart-docs`, from values.yaml -->";
@@ -88,16 +88,18 @@ pub fn readme(readme: &str, values: &str) -> Result<String> {
     Ok(format!("{before}{BEGIN}\n\n{table}\n{END}{after}"))
 }
 
-/// Writes the table into the chart's README.
+/// Writes the table into each chart's README.
 ///
 /// # Errors
 /// When [`readme`] fails, or a file cannot be read or written.
 pub fn write() -> Result<()> {
-    let chart = Path::new(CHART);
-    let values = std::fs::read_to_string(chart.join("values.yaml"))?;
-    let path = chart.join("README.md");
-    let text = readme(&std::fs::read_to_string(&path)?, &values)?;
-    Ok(std::fs::write(&path, text)?)
+    for chart in CHARTS.map(Path::new) {
+        let values = std::fs::read_to_string(chart.join("values.yaml"))?;
+        let path = chart.join("README.md");
+        let text = readme(&std::fs::read_to_string(&path)?, &values)?;
+        std::fs::write(&path, text)?;
+    }
+    Ok(())
 }
 
 fn table(rows: &[Row]) -> String {

@@ -1,4 +1,4 @@
-//! The chart, and the Helm that renders and packages it.
+//! The charts, and the Helm that renders and packages them.
 
 use std::path::PathBuf;
 use std::process::Command;
@@ -9,6 +9,9 @@ use clap::Args;
 use crate::platform::run;
 
 pub(crate) const CHART: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../charts/slotmesh");
+/// The chart of a Valkey store.
+pub const STORE_CHART: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../charts/slotmesh-valkey");
+pub(crate) const CHARTS: [&str; 2] = [CHART, STORE_CHART];
 /// The name of the release in the generated manifests.
 pub(crate) const RELEASE: &str = "slotmesh";
 

@@ -10,10 +10,10 @@ use slotmesh_xtask::{chart_docs, field_docs, manifests, release};
 #[derive(Debug, Parser)]
 #[command(name = "slotmesh-xtask", version)]
 enum Command {
-    /// Writes the table of values into the chart's README.
+    /// Writes the table of values into each chart's README.
     ChartDocs,
-    /// Writes deploy/install.yaml and deploy/monitoring/ from the chart, and docs/fields.md from
-    /// the CRDs.
+    /// Writes deploy/install.yaml, deploy/monitoring/ and the sample of a store from the charts,
+    /// and docs/fields.md from the CRDs.
     Manifests(Helm),
     /// Builds the images of agent and operator for this machine, as archives.
     Images,

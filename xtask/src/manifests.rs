@@ -1,5 +1,5 @@
 //! Writes what `make manifests` makes from the chart: `deploy/install.yaml`, the manifests that it
-//! renders by default, for users without Helm; and `deploy/monitoring/`.
+//! renders by default, for users without Helm; `deploy/monitoring/`; and the sample of a store.
 
 pub mod monitoring;
 
@@ -7,7 +7,7 @@ use std::path::Path;
 
 use anyhow::{Result, ensure};
 
-use crate::helm::{CHART, Helm, RELEASE};
+use crate::helm::{CHART, Helm, RELEASE, STORE_CHART};
 
 /// The folder.
 pub const DEPLOY: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../deploy");
@@ -23,6 +23,15 @@ pub const HELM_ARGUMENTS: [&str; 8] = [
     "--set",
     "crds.keep=false",
 ];
+/// The sample of a Valkey store, and the arguments for Helm that render it.
+pub const STORE_SAMPLE: &str = "samples/valkey-replicas.yaml";
+pub const STORE_ARGUMENTS: [&str; 4] =
+    ["template", "store", STORE_CHART, "--set=password.none=true"];
+const STORE_HEAD: &str = "\
+# A Valkey cluster that keeps its keys: three primaries, a replica for each, and a disk for every server. It needs Valkey 9
+# and a default StorageClass. It has no password. Clients begin with the address store:6379.
+# Made by `make manifests` from charts/slotmesh-valkey. Install that chart for a store of your own: docs/replicas.md.
+";
 const HEAD: &str = "\
 # SlotMesh as its chart installs it by default; made by `make manifests`, not by hand.
 #   kubectl apply --server-side -f install.yaml
@@ -46,11 +55,23 @@ const OF_HELM: [&str; 3] = [
 /// # Errors
 /// When it contains something that has no meaning without Helm.
 pub fn install_yaml(rendered: &str) -> Result<String> {
+    without_helm(HEAD, rendered)
+}
+
+/// The same for the sample of a store.
+///
+/// # Errors
+/// As [`install_yaml`].
+pub fn store_sample(rendered: &str) -> Result<String> {
+    without_helm(STORE_HEAD, rendered.trim_start_matches("---\n"))
+}
+
+fn without_helm(head: &str, rendered: &str) -> Result<String> {
     let lines = rendered.lines().map(str::trim_end).filter(|line| {
         let text = line.trim_start();
         !OF_HELM.iter().any(|of_helm| text.starts_with(of_helm))
     });
-    let mut file = HEAD.to_owned();
+    let mut file = head.to_owned();
     for line in lines {
         ensure!(!line.contains("helm.sh/"), "only Helm understands `{line}`");
         file.push_str(line);
@@ -81,6 +102,8 @@ pub fn write(helm: &Helm) -> Result<()> {
     let deploy = Path::new(DEPLOY);
     let install = install_yaml(&helm.run(&HELM_ARGUMENTS)?)?;
     std::fs::write(deploy.join("install.yaml"), install)?;
+    let sample = store_sample(&helm.run(&STORE_ARGUMENTS)?)?;
+    std::fs::write(deploy.join(STORE_SAMPLE), sample)?;
     let rendered = helm.run(&monitoring::HELM_ARGUMENTS)?;
     std::fs::create_dir_all(deploy.join("monitoring/dashboards"))?;
     for (path, text) in monitoring::files(&rendered)? {

@@ -1,4 +1,4 @@
-//! Everything that belongs to a release, in one folder: the programs, their images, the chart, and
+//! Everything that belongs to a release, in one folder: the programs, their images, the charts, and
 //! checksums.
 
 use std::fs;
@@ -7,7 +7,7 @@ use std::process::Command;
 
 use anyhow::{Context, Result, bail};
 
-use crate::helm::{CHART, Helm};
+use crate::helm::{CHARTS, Helm};
 use crate::image::{Compression, IMAGES, Image, sha256};
 use crate::notices;
 use crate::platform::{ALL, Platform};
@@ -35,7 +35,9 @@ pub fn images() -> Result<()> {
 pub fn write(helm: &Helm) -> Result<()> {
     let folder = Folder::empty()?;
     let destination = folder.0.display().to_string();
-    helm.run(&["package", CHART, "--destination", &destination])?;
+    for chart in CHARTS {
+        helm.run(&["package", chart, "--destination", &destination])?;
+    }
     let tools = Tools::install(&built()?.join("tools"))?;
     let mut left_out = Vec::new();
     for platform in &ALL {

@@ -4,10 +4,14 @@ use std::path::PathBuf;
 use serde_json::{Value, json};
 
 use super::{readme, rows};
-use crate::helm::CHART;
+use crate::helm::{CHART, CHARTS};
 
 fn chart_file(name: &str) -> String {
-    let path = PathBuf::from(CHART).join(name);
+    file_of(CHART, name)
+}
+
+fn file_of(chart: &str, name: &str) -> String {
+    let path = PathBuf::from(chart).join(name);
     std::fs::read_to_string(&path).unwrap_or_else(|error| panic!("{}: {error}", path.display()))
 }
 
@@ -31,9 +35,11 @@ fn a_value_without_a_comment_is_an_error() {
 
 #[test]
 fn the_readme_lists_todays_values() {
-    let found = chart_file("README.md");
-    let expected = readme(&found, &chart_file("values.yaml")).unwrap();
-    assert_eq!(found, expected, "README.md is stale: run `make chart-docs`");
+    for chart in CHARTS {
+        let found = file_of(chart, "README.md");
+        let expected = readme(&found, &file_of(chart, "values.yaml")).unwrap();
+        assert_eq!(found, expected, "README.md is stale: run `make chart-docs`");
+    }
 }
 
 /// The part of the schema that a reference points to.

@@ -123,11 +123,13 @@ pub(super) async fn with_valkey_alone<T>(
         ("cluster-node-timeout 1000", &timeout),
         ("cluster-node-timeout 5000", &timeout),
     ])?;
-    let mut set: Value = serde_saphyr::from_str(text.rsplit("\n---\n").next().unwrap_or_default())?;
+    let mut objects = text.split("\n---\n");
+    let set = objects.find(|object| object.contains("kind: StatefulSet"));
+    let mut set: Value = serde_saphyr::from_str(set.unwrap_or_default())?;
     // Nobody would take the slots that the hook waits to lose.
     let hooks = set.pointer_mut("/spec/template/spec/containers/0/lifecycle");
     hooks
-        .context("the sample's last object has no hook")?
+        .context("the sample's StatefulSet has no hook")?
         .take();
     apply_text(test_cluster, &set.to_string()).await?;
     form_cluster(test_cluster).await?;

@@ -5,7 +5,10 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context, Result, ensure};
 use serde_json::json;
 use slotmesh_e2e::cluster::test_cluster::TestCluster;
-use slotmesh_xtask::manifests::{DEPLOY, HELM_ARGUMENTS, install_yaml, monitoring};
+use slotmesh_xtask::helm::STORE_CHART;
+use slotmesh_xtask::manifests::{
+    DEPLOY, HELM_ARGUMENTS, STORE_ARGUMENTS, STORE_SAMPLE, install_yaml, monitoring, store_sample,
+};
 
 use super::accepted;
 
@@ -51,6 +54,7 @@ pub async fn run(test_cluster: &TestCluster) -> Result<()> {
         );
         println!("  accepted: kubectl kustomize deploy/{folder}");
     }
+    store_chart(test_cluster).await?;
     let samples = samples()?;
     ensure!(
         samples.len() >= SAMPLES_MIN,
@@ -81,6 +85,58 @@ pub async fn run(test_cluster: &TestCluster) -> Result<()> {
         let taken = test_cluster.plane.kubectl(&arguments).await?;
         println!("  accepted: {} ({})", file_name(&sample), taken.trim());
     }
+    Ok(())
+}
+
+/// The chart of a store renders the sample, is accepted with all its values, and explains wrong
+/// ones.
+async fn store_chart(test_cluster: &TestCluster) -> Result<()> {
+    let plane = &test_cluster.plane;
+    let sample = std::fs::read_to_string(Path::new(DEPLOY).join(STORE_SAMPLE))?;
+    ensure!(
+        sample == store_sample(&plane.helm(&STORE_ARGUMENTS).await?)?,
+        "deploy/{STORE_SAMPLE} is stale: run `make manifests`"
+    );
+    let values = format!("{STORE_CHART}/ci/everything-values.yaml");
+    let everything = ["template", "yes", STORE_CHART, "-f", &values];
+    let rendered = plane.helm(&everything).await?;
+    ensure!(
+        rendered == plane.helm(&everything).await?,
+        "it renders differently each time"
+    );
+    accepted(test_cluster, &rendered).await?;
+    for setting in ["--activedefrag yes", "--maxclients 2000000"] {
+        ensure!(rendered.contains(setting), "no {setting}");
+    }
+    for (release, values, words) in [
+        ("store", "pods=6", "create secret generic store-password"),
+        (
+            "store",
+            "password.none=true,password.secretName=a",
+            "remove one",
+        ),
+        (
+            "store",
+            "password.none=true,acl.secretName=a",
+            "needs password.secretName",
+        ),
+        ("store", "password.none=true,maxmemory=1gb", "does not fit"),
+        ("store", "password.none=true,pods=2", "lower primaries"),
+        (
+            "store",
+            "password.none=true,settings.requirepass=a",
+            "the chart's own",
+        ),
+        ("store", "password.none=true,replicas=2", "replicas"),
+        ("1st.store", "password.none=true", "a letter first"),
+    ] {
+        let outcome = plane
+            .helm(&["template", release, STORE_CHART, "--set", values])
+            .await;
+        let error = format!("{:#}", outcome.err().context(values)?);
+        ensure!(error.contains(words), "{values}: {error}");
+    }
+    println!("  accepted: the chart of a store, whose sample is current");
     Ok(())
 }
 

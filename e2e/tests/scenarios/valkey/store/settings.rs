@@ -131,7 +131,10 @@ pub async fn without_replicas(test_cluster: &mut TestCluster) -> Result<()> {
     fixture::delete_cluster(store.0, NAME).await?;
     let one =
         "selector:\n      matchLabels: {statefulset.kubernetes.io/pod-name: store-0}\n    port";
-    edits.push(("selector:\n      matchLabels: {app: store}\n    port", one));
+    edits.push((
+        "selector:\n      matchLabels: {app: \"store\"}\n    port",
+        one,
+    ));
     store.edit(2, "", &edits)?;
     store.apply().await?;
     store.names("let the selector match those too").await?;

@@ -1,0 +1,2 @@
+# shellcheck shell=sh
+exec valkey-server "$@" --aclfile "$USERS_FILE" --primaryauth "$REPLICATION_PASSWORD"

@@ -1,0 +1,26 @@
+# The cluster bus has no password, and believes whoever has a known node ID, such as a restored copy of a server.
+apiVersion: networking.k8s.io/v1
+kind: NetworkPolicy
+metadata:
+  name: {{ printf "%s-bus" .Release.Name | quote }}
+spec:
+  podSelector:
+    matchLabels: {app: {{ quote .Release.Name }}}
+  policyTypes: [Ingress]
+  ingress:
+    - from:
+        - podSelector:
+            matchLabels: {app: {{ quote .Release.Name }}}
+    {{- if .Values.networkPolicy.admitClients }}
+    # All other ports stay open, as without a policy. Policies add up: if yours guard these pods, take this rule out.
+    - ports:
+        - {port: 6379}
+        - {port: 1, endPort: 16378}
+        - {port: 16380, endPort: 65535}
+    {{- else }}
+    - from:
+        - podSelector:
+            matchLabels: {slotmesh.dev/cluster: {{ quote .Release.Name }}}
+      ports:
+        - {port: 6379}
+    {{- end }}

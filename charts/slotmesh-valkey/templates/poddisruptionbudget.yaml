@@ -1,0 +1,9 @@
+apiVersion: policy/v1
+kind: PodDisruptionBudget
+metadata:
+  name: {{ quote .Release.Name }}
+spec:
+  # A drain takes the next pod only when the last one has its keys again.
+  maxUnavailable: 1
+  selector:
+    matchLabels: {app: {{ quote .Release.Name }}}
