@@ -24,6 +24,7 @@ pub(super) fn data(facts: &Facts) -> Option<Check> {
         let checks = [
             ends_before_its_hand_over,
             replicates_with_anybody,
+            has_old_probes,
             never_returns,
         ];
         checks.into_iter().filter_map(|check| check(cluster, pods))
@@ -85,6 +86,26 @@ fn replicates_with_anybody(cluster: &GossipCluster, pods: &[Pod]) -> Option<Find
     );
     let next =
         "give the servers a user for replication, as deploy/samples/valkey-replicas.yaml does";
+    Some(Finding::wrong(what, next))
+}
+
+/// The probes of the sample of 0.5.0, which users have copied.
+fn has_old_probes(cluster: &GossipCluster, pods: &[Pod]) -> Option<Finding> {
+    cluster.spec.owners.as_ref()?.valkey.as_ref()?;
+    let pod = pods.iter().find(|pod| {
+        let containers = pod.spec.iter().flat_map(|spec| &spec.containers);
+        let probes = containers.filter_map(|container| container.readiness_probe.as_ref());
+        let mut words = probes.filter_map(|probe| probe.exec.as_ref()?.command.as_ref());
+        words.any(|words| words.concat().contains("paused_timeout_milliseconds"))
+    })?;
+    let what = format!(
+        "{}: {} has the probes of 0.5.0: a CLIENT PAUSE of more than 10 s takes it out of its \
+         Service, and a restored copy of it writes to the original",
+        place(cluster),
+        pod.name_any()
+    );
+    let next = "apply the probes of deploy/samples/valkey-replicas.yaml, or move to the chart as \
+                docs/replicas.md shows";
     Some(Finding::wrong(what, next))
 }
 
