@@ -14,6 +14,7 @@ use slotmesh_e2e::real_nodes::{CLUSTER, Clients, Fixture, network_policies};
 use slotmesh_e2e::skip::skip;
 use slotmesh_e2e::wait;
 use slotmesh_e2e::workloads::jobs;
+use slotmesh_e2e::workloads::valkey::store;
 
 use crate::apps::{apply, deploy_jobs};
 use crate::{DEADLINE, NODES, first_day, tutorial, valkey};
@@ -71,6 +72,7 @@ pub async fn run(fixture: &mut Fixture) -> Result<()> {
     first_day::look_ups(fixture).await?;
     first_day::helm_test(fixture).await?;
 
+    store_keeps_its_bus_to_itself(fixture).await?;
     allow_as_the_manual_says(fixture).await?;
     tutorial::run(fixture).await.context("the tutorial")?;
     println!("  the tutorial has passed");
@@ -135,6 +137,40 @@ fn send(pod: &Namespace, address: SocketAddr) -> Result<()> {
         Err(error) if error.kind() != ErrorKind::WouldBlock => Err(error.into()),
         _ => Ok(()),
     }
+}
+
+/// A restored copy in another namespace reaches no cluster bus, and clients there reach the store.
+async fn store_keeps_its_bus_to_itself(fixture: &Fixture) -> Result<()> {
+    let test_cluster = &fixture.test_cluster;
+    fixture.kubectl(&["apply", "-f", store::MANIFEST]).await?;
+    store::serving(test_cluster, store::PODS, store::PRIMARIES).await?;
+    let clients = Clients::in_namespace(test_cluster, OTHER_NAMESPACE, NODES.into()).await?;
+    for node in fixture.nodes.names() {
+        let pod = clients.network_on(&node)?;
+        for server in store::pods(test_cluster).await? {
+            let bus = SocketAddr::new(server.address.ip(), 16379);
+            wait::until("the bus to be closed", DEADLINE, async || {
+                ensure!(
+                    got_through(pod.connect(server.address).await)?,
+                    "6379 is closed"
+                );
+                Ok((!got_through(pod.connect(bus).await)?).then_some(()))
+            })
+            .await?;
+        }
+    }
+    println!("  pods of another namespace reach each server of a store, and not its bus");
+    fixture.kubectl(&["delete", "-f", store::MANIFEST]).await?;
+    // Nobody takes their slots, so the pods would wait for their whole grace period.
+    let rest = [
+        "delete",
+        "pods,pvc",
+        "-l",
+        "app=store",
+        "--now",
+        "--ignore-not-found",
+    ];
+    fixture.kubectl(&rest).await.map(drop)
 }
 
 /// Closes the pods of the tutorial and the Valkey servers to all but those whom the manual names.

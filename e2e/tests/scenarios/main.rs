@@ -199,6 +199,10 @@ const QUIET: &[Scenario] = &[
     ("valkey_late_agent", "agents beside the pods: a disk returns on a node whose agent comes after the hold time", |s| Box::pin(valkey::store::late::agent(s))),
     ("valkey_late", "a Valkey volume or agent is late after an adoption, a new installation, a scale to zero; a volume is lost", |s| Box::pin(valkey::store::late::disks(s))),
     ("valkey_replaced", "a former Valkey primary returns before its successor, or without nodes.conf: it takes no writes; a log is lost", |s| Box::pin(valkey::store::returns::replaced(s))),
+    ("valkey_blocked", "a script or a user's pause blocks a Valkey primary, which stays; one that was replaced in a script syncs in full", |s| Box::pin(valkey::store::blocked::run(s))),
+    ("valkey_restored", "a restored copy of a Valkey server runs beside the original, and is reported", |s| Box::pin(valkey::store::returns::restored(s))),
+    ("valkey_chart_from_sample", "a Valkey store of 0.5.0 takes the sample, the chart, a password, and another one", |s| Box::pin(valkey::store::chart::from_the_sample(s))),
+    ("valkey_chart_protected", "the Valkey chart with a password, TLS and an ACL file", |s| Box::pin(valkey::store::chart::protected(s))),
     ("valkey_frozen", "a frozen Valkey primary is replaced, a stale replica never wins; a second database and functions in a move", |s| Box::pin(valkey::store::frozen::run(s))),
     ("router_sessions", "no session is reset by a scale-out, a scale-in, a new leader, new routers or a crashed one", |s| Box::pin(router_sessions::run(s))),
     ("reconcile_killed", "operators are killed at each step in which a cluster is made", |s| Box::pin(reconcile_killed::run(s))),
@@ -264,11 +268,13 @@ const ONLY_BY_NAME: &[&str] = &[
     "split_killed",
     "store_restored",
     "valkey_cells",
+    "valkey_chart",
     "valkey_cures",
     "valkey_frozen",
     "valkey_late",
     "valkey_moves",
     "valkey_node_removed",
+    "valkey_restored",
 ];
 /// These have a target of their own, `make test-changes`.
 const CHANGES: &str = "changes";

@@ -16,17 +16,25 @@ pub(super) async fn run(
     suffix: &str,
     action: &ExecAction,
 ) -> Result<bool> {
+    let words = action.command.iter().flatten().map(OsString::from);
+    let mut program = in_image(container, words)?;
+    program.name = format!("{}-{suffix}", container.name);
+    let mut process = Process::start_container(&program, &host.run)?;
+    Ok(process.wait().await?.success())
+}
+
+/// Makes a container run that command, which finds the programs of its image.
+pub(super) fn in_image(
+    container: &Program,
+    command: impl Iterator<Item = OsString>,
+) -> Result<Program> {
     let image = container.binary.parent();
     let image = image.context("an image without a folder")?;
     let path = std::env::var_os("PATH").unwrap_or_default();
     let mut program = container.clone();
-    program.name = format!("{}-{suffix}", container.name);
     let path = format!("{}:{}", image.display(), path.display());
     program.environment.push(("PATH".into(), path));
-    let words = action.command.iter().flatten().map(OsString::from);
-    let program = in_working_directory(program, words);
-    let mut process = Process::start_container(&program, &host.run)?;
-    Ok(process.wait().await?.success())
+    Ok(in_working_directory(program, command))
 }
 
 /// Makes a program run that command in the folder that stands for the container's working

@@ -48,6 +48,8 @@ struct PodWorker {
     verbs: watch::Receiver<Verbs>,
     starts: watch::Sender<Starts>,
     container: Container,
+    /// The container's variables that come from Secrets.
+    secrets: BTreeMap<String, String>,
     ip: IpAddr,
     mounts: Vec<(String, PathBuf)>,
     mounted: watch::Receiver<Mounted>,
@@ -105,6 +107,7 @@ async fn live(
     let mut worker = PodWorker {
         ip: writer.ip,
         mounts: volumes.mounts(&current),
+        secrets: BTreeMap::new(),
         mounted,
         report,
         host,
@@ -142,6 +145,10 @@ impl PodWorker {
         if !self.mounted().await {
             return;
         }
+        if let Err(error) = self.read_secrets(pod).await {
+            let message = format!("{error:#}");
+            return self.refuse("CreateContainerConfigError", &message).await;
+        }
         if let Err(error) = self.run_container(pod, &binary).await {
             tracing::warn!(
                 pod = pod.name_any(),
@@ -152,6 +159,23 @@ impl PodWorker {
             self.refuse("CreateContainerError", &format!("{error:#}"))
                 .await;
         }
+    }
+
+    /// Unlike a kubelet, it reads them only before the container's first start.
+    async fn read_secrets(&mut self, pod: &Pod) -> Result<()> {
+        let namespace = pod.namespace().unwrap_or_default();
+        for entry in self.container.env.iter().flatten() {
+            let from = entry.value_from.as_ref();
+            if let Some(from) = from.and_then(|from| from.secret_key_ref.as_ref()) {
+                let secret = super::volumes::secret(&self.host, &namespace, &from.name, None, None);
+                let value = secret.await?.remove(&from.key);
+                let value =
+                    value.with_context(|| format!("no key {} in {}", from.key, from.name))?;
+                self.secrets
+                    .insert(entry.name.clone(), String::from_utf8(value)?);
+            }
+        }
+        Ok(())
     }
 
     /// Runs nothing, and reports the reason until the pod is deleted.
@@ -311,7 +335,11 @@ impl PodWorker {
 
     fn start(&self, program: &Program) -> Result<Process> {
         let mut program = program.clone();
-        if self.container.working_dir.is_some() {
+        let first_word = self.container.command.iter().flatten().next();
+        if first_word.is_some_and(|word| word == "sh") {
+            let command = std::iter::once("sh".into()).chain(program.arguments.clone());
+            program = exec::in_image(&program, command)?;
+        } else if self.container.working_dir.is_some() {
             let command = std::iter::once(program.binary.clone().into());
             let command = command.chain(program.arguments.clone());
             program = exec::in_working_directory(program, command);
@@ -391,7 +419,7 @@ impl PodWorker {
                 (None, Some(field_ref)) => {
                     field(pod, &field_ref.field_path, &self.host).unwrap_or_default()
                 }
-                (None, None) => String::new(),
+                (None, None) => self.secrets.get(&entry.name).cloned().unwrap_or_default(),
             };
             environment.insert(entry.name.clone(), map_path(&value, &mounts));
         }

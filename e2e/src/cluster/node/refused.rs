@@ -55,7 +55,8 @@ fn of_variable(variable: &EnvVar) -> Option<String> {
     let name = &variable.name;
     let from = variable.value_from.as_ref()?;
     let Some(field) = &from.field_ref else {
-        return Some(format!("the source of {name}"));
+        let is_known = from.secret_key_ref.is_some();
+        return (!is_known).then(|| format!("the source of {name}"));
     };
     let path = &field.field_path;
     let in_a_map = ["metadata.labels['", "metadata.annotations['"];

@@ -278,7 +278,7 @@ async fn config_map(
     Ok(select(text.chain(binary).collect(), items))
 }
 
-async fn secret(
+pub(super) async fn secret(
     host: &Host,
     namespace: &str,
     name: &str,

@@ -1,6 +1,8 @@
 //! The sample with replicas and disks. No key is lost while a replica or a disk has it, and no
 //! acknowledged write in a planned change.
 
+pub mod blocked;
+pub mod chart;
 mod contents;
 pub mod frozen;
 pub mod late;
@@ -266,6 +268,10 @@ impl<'a> Store<'a> {
     /// Applies the manifest, and waits until all pods are replaced and the cluster is in order.
     async fn roll_out(&self) -> Result<()> {
         self.apply().await?;
+        self.rolled_out().await
+    }
+
+    async fn rolled_out(&self) -> Result<()> {
         wait::until("the roll-out to end", 3 * DEADLINE, async || {
             self.kubectl(&["rollout", "status", "--timeout=10s", "statefulset/store"])
                 .await
@@ -477,8 +483,14 @@ impl<'a> Store<'a> {
     }
 
     async fn delete(self) -> Result<()> {
-        self.kubectl(&["delete", "-f", MANIFEST, "--wait=false"])
-            .await?;
+        self.kubectl(&[
+            "delete",
+            "-f",
+            MANIFEST,
+            "--wait=false",
+            "--ignore-not-found",
+        ])
+        .await?;
         // The preStop hook of a primary waits for agents that are gone.
         self.delete_pods().await?;
         self.kubectl(&["delete", "pvc", "-l", "app=store"]).await?;

@@ -41,10 +41,6 @@ fn unsupported_features_are_refused() {
             "part of a volume",
         ),
         (
-            source(json!({"secretKeyRef": {"name": "a", "key": "b"}})),
-            "source of A",
-        ),
-        (
             source(json!({"configMapKeyRef": {"name": "a", "key": "b"}})),
             "source of A",
         ),

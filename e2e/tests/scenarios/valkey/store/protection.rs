@@ -5,6 +5,7 @@ use std::process::Stdio;
 
 use anyhow::{Context, Result, ensure};
 use slotmesh_e2e::cluster::test_cluster::TestCluster;
+use slotmesh_e2e::workloads::rooms::Pod;
 use slotmesh_e2e::workloads::valkey::{programs, store};
 use tokio::io::AsyncWriteExt;
 
@@ -54,7 +55,7 @@ pub async fn password(test_cluster: &mut TestCluster) -> Result<()> {
 
     step(&store, &[(LAST, &users), secret]).await?;
     step(&store, &everything).await?;
-    ensure_kept(&store, &["--no-auth-warning", "-a", "CLIENT_PASSWORD"]).await?;
+    ensure_kept(&store, &["-a", "CLIENT_PASSWORD"]).await?;
     store.delete().await?;
     protected::forget(test_cluster).await?;
     nodes.remove().await;
@@ -132,22 +133,36 @@ async fn step(store: &Store<'_>, edits: &[Edit<'_>]) -> Result<()> {
     store.roll_out().await
 }
 
-/// Reads all keys with `valkey-cli` and these options.
-async fn ensure_kept(store: &Store<'_>, options: &[&str]) -> Result<()> {
-    let pods = store::pods(store.0).await?;
-    let host = pods.first().context("no pod")?.address.ip().to_string();
+/// Runs `valkey-cli` with these arguments and that input, and returns what it printed.
+pub(super) async fn valkey_cli(server: &Pod, arguments: &[&str], input: &str) -> Result<String> {
     let mut cli = tokio::process::Command::new(programs::valkey().await?.join("valkey-cli"))
-        .args(["-c", "-h", &host])
-        .args(options)
+        .args([
+            "-c",
+            "--no-auth-warning",
+            "-h",
+            &server.address.ip().to_string(),
+        ])
+        .args(arguments)
         .stdin(Stdio::piped())
         .stdout(Stdio::piped())
+        .stderr(Stdio::null())
         .spawn()?;
+    let mut pipe = cli.stdin.take().context("no input")?;
+    pipe.write_all(input.as_bytes()).await?;
+    drop(pipe);
+    Ok(String::from_utf8(cli.wait_with_output().await?.stdout)?)
+}
+
+/// How many keys `valkey-cli` finds with these options.
+pub(super) async fn count_keys(store: &Store<'_>, options: &[&str]) -> Result<usize> {
+    let pods = store::pods(store.0).await?;
     let commands = String::from_iter((0..KEYS).map(|key| format!("EXISTS key-{key}\n")));
-    let mut input = cli.stdin.take().context("no input")?;
-    input.write_all(commands.as_bytes()).await?;
-    drop(input);
-    let answers = String::from_utf8(cli.wait_with_output().await?.stdout)?;
-    let kept = answers.lines().filter(|answer| *answer == "1").count();
+    let answers = valkey_cli(pods.first().context("no pod")?, options, &commands).await?;
+    Ok(answers.lines().filter(|answer| *answer == "1").count())
+}
+
+async fn ensure_kept(store: &Store<'_>, options: &[&str]) -> Result<()> {
+    let kept = count_keys(store, options).await?;
     println!("  after the manual's steps: {kept} of {KEYS} keys are left");
     ensure!(kept == KEYS, "keys were lost");
     store.ensure_no_loss_is_reported().await

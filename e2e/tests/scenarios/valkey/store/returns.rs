@@ -157,7 +157,7 @@ pub async fn stranger(test_cluster: &mut TestCluster) -> Result<()> {
         ("- --primaryauth", "#"),
         ("- $(REPLICATION_PASSWORD)", "#"),
         ("- \">$(REPLICATION_PASSWORD)", "#"),
-        ("timeout 1 valkey-cli -h", "true #"),
+        ("(seconds=1 cli -h", "true #"),
     ];
     let store = Store::create_with(test_cluster, 2, ONE_SHARD, &as_in_0_4).await?;
     store.fill(2, 1).await?;
@@ -193,6 +193,59 @@ pub async fn stranger(test_cluster: &mut TestCluster) -> Result<()> {
     Ok(())
 }
 
+/// The last address in the network of that pod's nodes, which no pod gets.
+fn unused_address(pod: &Pod) -> Result<SocketAddr> {
+    let IpAddr::V4(ip) = pod.address.ip() else {
+        bail!("process nodes have no IPv6");
+    };
+    let last = ip & Ipv4Addr::new(255, 255, 0, 0) | Ipv4Addr::new(0, 0, 255, 254);
+    Ok(SocketAddr::from((last, pod.address.port())))
+}
+
+/// The volume of a replica is restored elsewhere, and its server starts beside the original.
+pub async fn restored(test_cluster: &mut TestCluster) -> Result<()> {
+    let nodes = test_cluster.add_nodes("restored", NODES).await?;
+    let store = Store::create_with(test_cluster, 2, ONE_SHARD, &[SHORT_GRACE]).await?;
+    let shards = store.fill(2, 1).await?;
+    let (_, replica) = pairs(&shards)?[0];
+    let (ip, folder) = (
+        unused_address(replica)?.ip().to_string(),
+        store.0.folder("copy")?,
+    );
+    let volume = store::disk(store.0, &replica.name).await?;
+    std::fs::copy(volume.join("nodes.conf"), folder.join("nodes.conf"))?;
+    let mut copy = tokio::process::Command::new(programs::valkey().await?.join("valkey-server"))
+        .args([
+            "--bind",
+            &ip,
+            "--bind-source-addr",
+            &ip,
+            "--cluster-enabled",
+            "yes",
+        ])
+        .args([
+            "--protected-mode",
+            "no",
+            "--cluster-node-timeout",
+            "1000",
+            "--dir",
+        ])
+        .arg(folder)
+        .stdout(Stdio::null())
+        .kill_on_drop(true)
+        .spawn()?;
+    let begun = std::time::Instant::now();
+    let message = expect::condition(store.0, NAME, "Ready", "ConflictingData").await?;
+    println!("  after {:.1} s: {message}", begun.elapsed().as_secs_f64());
+    ensure!(message.contains(&format!("status.podIP={ip}")));
+    copy.kill().await?;
+    store.in_order().await?;
+    store.ensure_kept("the copy has ended").await?;
+    store.delete().await?;
+    nodes.remove().await;
+    Ok(())
+}
+
 async fn meet_stranger(
     store: &Store<'_>,
     nodes: &Nodes,
@@ -201,14 +254,7 @@ async fn meet_stranger(
     let shards = store.paired(2, 1).await?;
     store.until_servers_are_recorded(2).await?;
     let (primary, replica) = pairs(&shards)?[0];
-    // The last address in the network of these nodes, which no pod gets.
-    let IpAddr::V4(ip) = primary.address.ip() else {
-        bail!("process nodes have no IPv6");
-    };
-    let address = SocketAddr::from((
-        ip & Ipv4Addr::new(255, 255, 0, 0) | Ipv4Addr::new(0, 0, 255, 254),
-        primary.address.port(),
-    ));
+    let address = unused_address(primary)?;
     let _stranger = tokio::process::Command::new(programs::valkey().await?.join("valkey-server"))
         .args([
             "--bind",

@@ -1,0 +1,191 @@
+# A Valkey cluster that keeps its keys: three primaries, a replica for each, and a disk for every server. It needs Valkey 9
+# and a default StorageClass. docs/replicas.md says what else to know. Clients begin with the address store:6379.
+apiVersion: slotmesh.dev/v1alpha1
+kind: GossipCluster
+metadata:
+  name: store
+spec:
+  owners:
+    selector:
+      matchLabels: {app: store}
+    port: 6379
+    valkey: {}
+    # So many pods own slots. Each other pod is a replica.
+    primaries: 3
+    # Slots wait for a pod's disk without end. To give its keys up, set 0 for a moment.
+    holdSeconds: 2147483647
+  balancing:
+    # Replicas take over also when most primaries are gone at once.
+    maxUnhealthyPercent: 100
+---
+apiVersion: v1
+kind: Service
+metadata:
+  name: store
+spec:
+  clusterIP: None
+  selector: {app: store}
+  ports:
+    - {name: valkey, port: 6379}
+---
+apiVersion: policy/v1
+kind: PodDisruptionBudget
+metadata:
+  name: store
+spec:
+  # A drain takes the next pod only when the last one has its keys again.
+  maxUnavailable: 1
+  selector:
+    matchLabels: {app: store}
+---
+apiVersion: apps/v1
+kind: StatefulSet
+metadata:
+  name: store
+spec:
+  serviceName: store
+  replicas: 6
+  # With OrderedReady, a replica that waits for its primary would keep that primary from starting.
+  podManagementPolicy: Parallel
+  selector:
+    matchLabels: {app: store}
+  template:
+    metadata:
+      labels: {app: store}
+    spec:
+      # The time that a primary has to hand over its keys. Large servers need more.
+      terminationGracePeriodSeconds: 60
+      automountServiceAccountToken: false
+      securityContext:
+        runAsNonRoot: true
+        runAsUser: 999
+        runAsGroup: 999
+        fsGroup: 999
+        seccompProfile: {type: RuntimeDefault}
+      topologySpreadConstraints:
+        - maxSkew: 1
+          topologyKey: kubernetes.io/hostname
+          whenUnsatisfiable: ScheduleAnyway
+          labelSelector:
+            matchLabels: {app: store}
+      # Not a second constraint above: on nodes without a zone, the scheduler would then ignore both.
+      affinity:
+        podAntiAffinity:
+          preferredDuringSchedulingIgnoredDuringExecution:
+            - weight: 100
+              podAffinityTerm:
+                topologyKey: topology.kubernetes.io/zone
+                labelSelector:
+                  matchLabels: {app: store}
+      containers:
+        - name: valkey
+          image: valkey/valkey:9
+          # The server keeps its keys and nodes.conf here.
+          workingDir: /data
+          command:
+            - valkey-server
+            - --port 6379
+            - --protected-mode no
+            - --save ""
+            - --appendonly yes
+            # A power cut can lose the last second or two. With `always` it loses nothing, and writes are slower.
+            - --appendfsync everysec
+            - --maxmemory 200mb
+            - --maxmemory-policy noeviction
+            - --cluster-enabled yes
+            - --cluster-require-full-coverage no
+            - --cluster-allow-replica-migration no
+            # SlotMesh alone decides which replica takes over.
+            - --cluster-replica-no-failover yes
+            # Only until the startup probe has passed. A server that returns may have lost its slots meanwhile. With this
+            # time-out it notices that it reaches no other server before it takes its first write, two seconds after its start.
+            - --cluster-node-timeout 1000
+            # For balancing.objective: Load.
+            - --cluster-slot-stats-enabled yes
+            # A replica syncs from whichever server has its primary's address. One of another installation lacks this user.
+            - --primaryuser $(REPLICATION_USER)
+            # In an argument of its own, a password may have any character.
+            - --primaryauth
+            - $(REPLICATION_PASSWORD)
+            - --user $(REPLICATION_USER) on ~* +@all
+            - ">$(REPLICATION_PASSWORD)"
+          env:
+            - name: POD_UID
+              valueFrom:
+                fieldRef: {fieldPath: metadata.uid}
+            - name: POD_NAMESPACE
+              valueFrom:
+                fieldRef: {fieldPath: metadata.namespace}
+            - name: APP
+              valueFrom:
+                fieldRef: {fieldPath: "metadata.labels['app']"}
+            - {name: REPLICATION_USER, value: $(APP).$(POD_NAMESPACE)}
+            # These servers let everybody in. If you give them a password, take this one from a Secret too.
+            - {name: REPLICATION_PASSWORD, value: no-secret}
+          ports:
+            - {name: valkey, containerPort: 6379}
+          # A new pod is Ready once it has its keys, as a replica or as a primary, so roll-outs and drains wait for each sync.
+          # SlotMesh does not wait for that. But it gives no work to a pod that was Ready and no longer is, so a container that
+          # restarts in its pod must not wait for work: the file `synced` names the pod that has passed.
+          startupProbe:
+            exec:
+              command:
+                - sh
+                - -c
+                - |
+                  valkey-cli ping | grep -q PONG || { echo "loads its keys"; exit 1; }
+                  ! valkey-cli info clients | grep -Eq 'paused_timeout_milliseconds:[0-9]{5}' || { echo "was replaced"; exit 1; }
+                  # In a roll-out, the older servers of this cluster may not have the user or its password yet.
+                  valkey-cli cluster nodes | awk '$3 ~ /^master/ && $3 !~ /,fail/ && $8 == "connected" { sub(/:[0-9]+@.*/, "", $2); print $2 }' |
+                    while read -r peer; do
+                      timeout 1 valkey-cli -h "$peer" acl setuser "$REPLICATION_USER" on ">$REPLICATION_PASSWORD" '~*' +@all > /dev/null 2>&1
+                    done
+                  grep -qs "$POD_UID" synced || valkey-cli info replication | grep -q master_link_status:up || {
+                    grep -q 'myself.* connected [0-9]' nodes.conf && valkey-cli cluster info | grep -q cluster_state:ok
+                  } || { echo "has no slots, and is not in sync with a primary"; exit 1; }
+                  echo "$POD_UID" > synced
+                  valkey-cli config set cluster-node-timeout 5000 | grep OK
+            periodSeconds: 2
+            timeoutSeconds: 5
+            # An hour, to load and to sync.
+            failureThreshold: 1800
+          # A frozen server still accepts connections, hence PING. The agent pauses the writes of a server that was replaced,
+          # always for more than 10 s, and such a server must get no clients. Without an agent the pause runs out.
+          # The link to the primary must not count here: a replica would stop being Ready just when it has to take over.
+          readinessProbe:
+            exec:
+              command:
+                - sh
+                - -c
+                - |
+                  valkey-cli ping | grep -q PONG || { echo "does not answer"; exit 1; }
+                  ! valkey-cli info clients | grep -Eq 'paused_timeout_milliseconds:[0-9]{5}' || { echo "was replaced"; exit 1; }
+            periodSeconds: 5
+            timeoutSeconds: 5
+          lifecycle:
+            preStop:
+              exec:
+                # A primary ends when another server has its slots and keys. The first second is for a replica that is just
+                # taking over, the last one for clients that have yet to be redirected.
+                command:
+                  - sh
+                  - -c
+                  - sleep 1; while grep -q 'myself.* connected [0-9]' nodes.conf; do sleep 0.2; done; sleep 1
+          securityContext:
+            allowPrivilegeEscalation: false
+            readOnlyRootFilesystem: true
+            capabilities:
+              drop: [ALL]
+          resources:
+            requests: {cpu: 100m, memory: 256Mi}
+            # Above twice maxmemory, because the server forks to sync a replica and to rewrite its file.
+            limits: {memory: 512Mi}
+          volumeMounts:
+            - {name: data, mountPath: /data}
+  volumeClaimTemplates:
+    - metadata:
+        name: data
+      spec:
+        accessModes: [ReadWriteOnce]
+        resources:
+          requests: {storage: 1Gi}

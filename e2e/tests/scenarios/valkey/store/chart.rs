@@ -1,0 +1,167 @@
+//! The chart `slotmesh-valkey`, by the commands of docs/replicas.md and of its README.
+
+use std::path::Path;
+
+use anyhow::{Context, Result, ensure};
+use slotmesh_e2e::cluster::test_cluster::{NAMESPACE, TestCluster};
+use slotmesh_e2e::wait;
+use slotmesh_e2e::workloads::valkey::store::{self, MANIFEST, NAME};
+use slotmesh_xtask::helm::STORE_CHART;
+
+use super::protection::{count_keys, valkey_cli};
+use super::{KEYS, NODES, Store};
+use crate::DEADLINE;
+use crate::valkey::protected;
+
+const SAMPLE_OF_0_5: &str = include_str!("../../../../released/valkey-replicas-0739a855.yaml");
+const SMALL: [&str; 3] = ["pods=4", "primaries=2", "terminationGracePeriodSeconds=15"];
+/// It has what a shell or `valkey.conf` would take for its own.
+const PASSWORD: &str = r#"a "$(secret)' #1"#;
+
+impl Store<'_> {
+    async fn helm(&self, verb: &str, flags: &[&str], values: &[&str]) -> Result<()> {
+        let values = [&SMALL[..], values].concat().join(",");
+        let words = [verb, NAME, STORE_CHART, "-n", NAMESPACE, "--set", &values];
+        self.0.plane.helm(&[&words, flags].concat()).await?;
+        self.rolled_out().await
+    }
+
+    async fn set_secret(&self, name: &str, key: &str, value: &str) -> Result<()> {
+        let secret = serde_json::json!({
+            "apiVersion": "v1", "kind": "Secret", "metadata": {"name": name},
+            "stringData": {key: value},
+        });
+        let (apply, secret) = (["apply", "-n", NAMESPACE, "-f", "-"], secret.to_string());
+        self.0
+            .plane
+            .kubectl_with_input(&apply, &secret)
+            .await
+            .map(drop)
+    }
+
+    async fn on_each_server(&self, words: &[&str]) -> Result<()> {
+        for pod in store::pods(self.0).await? {
+            let answer = valkey_cli(&pod, words, "").await?;
+            ensure!(answer.trim() == "OK", "{}: {answer}", pod.name);
+        }
+        Ok(())
+    }
+
+    async fn uninstall(self, secrets: &[&str]) -> Result<()> {
+        let uninstall = ["uninstall", NAME, "-n", NAMESPACE, "--cascade=background"];
+        self.0.plane.helm(&uninstall).await?;
+        self.kubectl(&[&["delete", "secret"], secrets].concat())
+            .await?;
+        self.delete().await
+    }
+}
+
+/// A store of 0.5.0 takes the sample, then the chart, then a password, then another one.
+pub async fn from_the_sample(test_cluster: &mut TestCluster) -> Result<()> {
+    let nodes = test_cluster.add_nodes("to-chart", NODES).await?;
+    let store = Store(test_cluster);
+    let write_smaller = |sample: &str| {
+        let sample = sample
+            .replace("replicas: 6", "replicas: 4")
+            .replace("primaries: 3", "primaries: 2");
+        anyhow::Ok(std::fs::write(store.manifest()?, sample)?)
+    };
+    write_smaller(SAMPLE_OF_0_5)?;
+    store.apply().await?;
+    store.fill(4, 2).await?;
+    write_smaller(&std::fs::read_to_string(MANIFEST)?)?;
+    let what = "the sample was applied over that of 0.5.0";
+    store.under_writes(what, store.roll_out()).await?;
+    let flags = ["--take-ownership", "--server-side=false"];
+    let adopt = store.helm("install", &flags, &["password.none=true"]);
+    store.under_writes("the chart took it over", adopt).await?;
+
+    store
+        .set_secret("store-password", "password", "first")
+        .await?;
+    let agent = ["acl", "setuser", "slotmesh", "on", "nopass", "+@all"];
+    store.on_each_server(&agent).await?;
+    let values = ["password.secretName=store-password"];
+    store.helm("upgrade", &[], &values).await?;
+    ensure!(count_keys(&store, &["-a", "first"]).await? == KEYS);
+    ensure!(count_keys(&store, &[]).await? == 0, "it needs no password");
+
+    for user in ["default", "slotmesh", &format!("{NAME}.{NAMESPACE}")] {
+        let add = ["-a", "first", "acl", "setuser", user, ">second"];
+        store.on_each_server(&add).await?;
+    }
+    store
+        .set_secret("store-password", "password", "second")
+        .await?;
+    store
+        .kubectl(&["rollout", "restart", "statefulset/store"])
+        .await?;
+    store.rolled_out().await?;
+    ensure!(count_keys(&store, &["-a", "second"]).await? == KEYS);
+    ensure!(count_keys(&store, &["-a", "first"]).await? == 0);
+    println!("  it got a password, and another one: all keys are left");
+    store.ensure_no_loss_is_reported().await?;
+    store.uninstall(&["store-password"]).await?;
+    nodes.remove().await;
+    Ok(())
+}
+
+/// A new store with a password, TLS and an ACL file, all as Windows saves them.
+pub async fn protected(test_cluster: &mut TestCluster) -> Result<()> {
+    let nodes = test_cluster.add_nodes("chart", NODES).await?;
+    protected::make_secret(test_cluster).await?;
+    let store = Store(test_cluster);
+    let users = |password: &str| {
+        format!("\u{feff}# Ours.\r\nuser default off\r\nuser shop on >{password} ~* +@all\r\n")
+    };
+    let saved = format!("\u{feff}{PASSWORD}\r\n");
+    store
+        .set_secret("store-password", "password", &saved)
+        .await?;
+    store
+        .set_secret("store-users", "users.acl", &users("one"))
+        .await?;
+    let values = [
+        "password.secretName=store-password",
+        "tls.secretName=cache-protected",
+        "acl.secretName=store-users",
+        "settings.maxclients=1000",
+    ];
+    store.helm("install", &[], &values).await?;
+
+    let ca = test_cluster.plane.certificates().ca();
+    let ca = Path::to_str(&ca).context("no path")?;
+    let login = |user, password| ["--tls", "--cacert", ca, "--user", user, "-a", password];
+    let pods = store::pods(store.0).await?;
+    let sets = String::from_iter((0..KEYS).map(|key| format!("SET key-{key} 1\n")));
+    valkey_cli(&pods[0], &login("shop", "one"), &sets).await?;
+    let refused = valkey_cli(&pods[0], &login("slotmesh", PASSWORD), "GET key-0\n").await?;
+    ensure!(
+        refused.contains("NOPERM"),
+        "the agents' user got: {refused}"
+    );
+    ensure!(count_keys(&store, &login("default", PASSWORD)).await? == 0);
+
+    store
+        .kubectl(&["rollout", "restart", "statefulset/store"])
+        .await?;
+    store.rolled_out().await?;
+    ensure!(count_keys(&store, &login("shop", "one")).await? == KEYS);
+
+    store
+        .set_secret("store-users", "users.acl", &users("two"))
+        .await?;
+    let user = format!("{NAME}.{NAMESPACE}");
+    let load = [&login(&user, PASSWORD)[..], &["acl", "load"]].concat();
+    wait::slowly_until("the new ACL file", DEADLINE, async || {
+        store.on_each_server(&load).await?;
+        Ok((count_keys(&store, &login("shop", "two")).await? == KEYS).then_some(()))
+    })
+    .await?;
+    store.in_order().await?;
+    println!("  a roll-out and a new ACL file: all keys are left");
+    store.uninstall(&["store-password", "store-users"]).await?;
+    protected::forget(test_cluster).await?;
+    nodes.remove().await;
+    Ok(())
+}
