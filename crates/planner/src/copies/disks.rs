@@ -122,9 +122,10 @@ impl HoldClock {
             }
         }
         // A new operator has not heard yet that pods work, which is no reason to wait any longer.
+        // A pod of which no agent speaks takes one wait from the first round that judges it.
         let is_unheard = |pod: &Pod| {
             let began = facts.observations.of(&pod.cell).began;
-            pod.state == CopyState::Starting && !facts.has_passed(began + PROBE_WAIT)
+            pod.state == CopyState::Starting && !facts.has_passed(began + 2 * PROBE_WAIT)
         };
         // And a round does not see the pods of a cell that is being split or merged.
         let knows_all = !pods.all().any(is_unheard) && facts.records.retired().next().is_none();
