@@ -27,8 +27,8 @@ impl Servers {
         let link = self.all.get(&folder)?.process.as_ref()?.link;
         for index in 0..self.all.get(&folder)?.topology.others.len() {
             let record = self.all.get(&folder)?.topology.others.get(index)?;
-            let peer = self.reach(link, record.address);
-            let peer = peer.filter(|peer| {
+            let there = self.reach(link, record.address);
+            let peer = there.filter(|peer| {
                 self.all
                     .get(peer)
                     .is_some_and(|peer| peer.me().id == record.id)
@@ -38,7 +38,13 @@ impl Servers {
                     self.exchange(folder, peer);
                 }
             } else {
-                let record = self.all.get_mut(&folder)?.topology.others.get_mut(index)?;
+                let topology = &mut self.all.get_mut(&folder)?.topology;
+                let record = topology.others.get_mut(index)?;
+                // Valkey forgets an address at which another ID answers. A replica goes on syncing
+                // from there, and this model takes that address from the record.
+                if there.is_some() && topology.me.replica_of.as_ref() != Some(&record.id) {
+                    (record.address, record.is_up) = (None, false);
+                }
                 record.is_up &= self.now < Instant::from_micros(record.heard_at) + NODE_TIMEOUT;
             }
         }
