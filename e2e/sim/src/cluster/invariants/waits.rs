@@ -173,7 +173,9 @@ impl Cluster {
             .iter()
             .filter(|held| held.slots > 0 && had_taker)
         {
-            let after = report.held.iter().find(|after| after.pod == before.pod);
+            // A pod that has returned in another cell has a second entry, for which no slots wait.
+            let mut waits = report.held.iter().filter(|after| after.slots > 0);
+            let after = waits.find(|after| after.pod == before.pod);
             let ends = before.until.zip(after.and_then(|after| after.until));
             let is_delayed = is_same_wait && ends.is_some_and(|(before, after)| after > before);
             Rule::NothingIsForgotten.demands(!is_delayed, || {

@@ -14,7 +14,7 @@
 //! | 7 | Its primary has no disk, has restarted and has taken writes. Either those stay, or the replica's copy does |
 //! | 8 | Its server has no pod, and no running server has a record of it |
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use rand::RngExt;
@@ -48,6 +48,8 @@ pub(super) struct Keys {
     homes: BTreeMap<Key, (Folder, Instant)>,
     /// When each server last worked, also if its folder is gone.
     worked_at: BTreeMap<Folder, Instant>,
+    /// Those that their cluster has rightly given up, while a server of another one still has them.
+    left_to_rivals: BTreeSet<Key>,
     written: u32,
     pub(super) are_promised: bool,
     /// The map has replicas, and has reached every agent that gives commands.
@@ -127,7 +129,9 @@ impl Servers {
             let home_id = format!("{home:04}");
             self.all.iter().any(|(folder, server)| {
                 let primary = server.me().replica_of.as_ref();
-                let is_copy = folder == home || primary.is_some_and(|id| id.starts_with(&home_id));
+                let is_replica = primary.is_some_and(|id| id.starts_with(&home_id));
+                let is_copy =
+                    folder == home || is_replica && !self.keys.left_to_rivals.contains(key);
                 is_copy && server.keys.contains(key)
             })
         });
@@ -163,7 +167,7 @@ impl Servers {
         if matches!(change, Change::Migration(_) | Change::Switchover(_)) {
             homes.retain(|key, _| !unwitnessed.contains(key.0)); // Case 5.
         }
-        let mut written_off = Vec::new();
+        let (mut written_off, mut left_to_rivals) = (Vec::new(), Vec::new());
         for (key, (home, arrived_at)) in homes.iter_mut().filter(|(key, _)| slots.contains(key.0)) {
             if owner.keys.contains(key) {
                 *home = folder;
@@ -186,10 +190,13 @@ impl Servers {
                     },
                 )?;
                 written_off.push(*key);
+            } else if self.may_lose(*key, *home, *arrived_at, change) {
+                left_to_rivals.push(*key);
             }
         }
         homes.retain(|key, _| !written_off.contains(key));
         self.keys.homes = homes;
+        self.keys.left_to_rivals.extend(left_to_rivals);
         for (other, server) in self
             .all
             .iter_mut()
