@@ -222,11 +222,12 @@ impl Desired {
         Some(is_awaited || self.servers.values().any(|listed| listed.name == *pod))
     }
 
-    /// Whether the server with this ID is in a pod that the map calls healthy.
-    pub(crate) fn has_healthy_pod(&self, id: &str) -> bool {
-        let folder = self.folder_of(id).filter(|_| !self.is_folder_lost(id));
-        let mut healthy = self.servers.values().filter(|pod| pod.is_healthy);
-        folder.is_some_and(|folder| healthy.any(|pod| pod.name == folder.pod))
+    /// The address of the pod that has the server with this ID, if the map calls it healthy.
+    pub(crate) fn healthy_pod_of(&self, id: &str) -> Option<SocketAddr> {
+        let folder = self.folder_of(id).filter(|_| !self.is_folder_lost(id))?;
+        let mut pods = self.servers.iter();
+        let found = pods.find(|(_, pod)| pod.is_healthy && pod.name == folder.pod);
+        found.map(|(address, _)| *address)
     }
 
     /// Whether the pod of that server has returned with another one.

@@ -41,7 +41,10 @@ impl Findings {
             // A replica turns its log off while it loads a sync.
             is_persistent: (!info.is_loading && !info.is_syncing).then_some(info.is_persistent),
             cannot_migrate: info.cannot_migrate().is_some() || info.has_unprepared_module,
-            is_ready: primary.zip(replicas.is_ready(desired, own)),
+            // A newer map may have stopped calling it ready, and that must reach the agent first.
+            is_ready: primary
+                .zip(replicas.is_ready(desired, own))
+                .filter(|(_, is_ready)| !(*is_ready && desired.is_stale)),
             replicas_behind: behind.map(|(_, replica)| replica.uid).collect(),
             ..Self::default()
         }

@@ -330,35 +330,39 @@ impl Servers {
         let mut last = Decision::default();
         for _ in 0..seconds {
             self.second += 1;
-            let (now, desired) = (at(self.second), self.desired(me));
-            let mut poll = follower
-                .begin(now, &desired, self.report(me), self.activity)
-                .unwrap();
-            last = loop {
-                match follower.advance(now, &desired, &mut poll) {
-                    Next::Done(decision) => break decision,
-                    Next::Ask(addresses) => {
-                        let answering = self.all.iter().filter(|(number, server)| {
-                            server.answers
-                                && !self.blocked.contains_key(number)
-                                && addresses.contains(&address(**number))
-                        });
-                        let reports = answering.map(|(number, _)| self.report(*number));
-                        let standalone = self.standalone.iter();
-                        let standalone = standalone
-                            .map(|(number, info)| Reply::Standalone(address(*number), *info));
-                        let blocked = self.blocked.iter();
-                        let blocked = blocked.map(|(number, block)| (address(*number), *block));
-                        let blocked = blocked.filter(|(server, _)| addresses.contains(server));
-                        let blocked = blocked.map(|(server, block)| Reply::Blocked(server, block));
-                        let replies = reports.map(Reply::Answer).chain(standalone);
-                        let replies = replies.chain(blocked).collect();
-                        poll.survey.add(addresses, replies);
-                    }
-                }
-            };
+            last = self.poll(me, &mut follower, &self.desired(me));
         }
         self.followers.insert(me, follower);
         last
+    }
+
+    pub(crate) fn poll(&self, me: u8, follower: &mut Follower, desired: &Desired) -> Decision {
+        let now = at(self.second);
+        let mut poll = follower
+            .begin(now, desired, self.report(me), self.activity)
+            .unwrap();
+        loop {
+            match follower.advance(now, desired, &mut poll) {
+                Next::Done(decision) => break decision,
+                Next::Ask(addresses) => {
+                    let answering = self.all.iter().filter(|(number, server)| {
+                        server.answers
+                            && !self.blocked.contains_key(number)
+                            && addresses.contains(&address(**number))
+                    });
+                    let reports = answering.map(|(number, _)| self.report(*number));
+                    let standalone = self.standalone.iter();
+                    let standalone =
+                        standalone.map(|(number, info)| Reply::Standalone(address(*number), *info));
+                    let blocked = self.blocked.iter();
+                    let blocked = blocked.map(|(number, block)| (address(*number), *block));
+                    let blocked = blocked.filter(|(server, _)| addresses.contains(server));
+                    let blocked = blocked.map(|(server, block)| Reply::Blocked(server, block));
+                    let replies = reports.map(Reply::Answer).chain(standalone);
+                    let replies = replies.chain(blocked).collect();
+                    poll.survey.add(addresses, replies);
+                }
+            }
+        }
     }
 }

@@ -51,7 +51,7 @@ impl Twins {
         let heard = own.topology.heard_addresses();
         // Each change of a record's address closes its link, so a twin is seldom up.
         let others = own.topology.others.iter();
-        let living = others.filter(|node| node.is_up || desired.has_healthy_pod(&node.id));
+        let living = others.filter(|node| node.is_up || desired.healthy_pod_of(&node.id).is_some());
         let unlisted = living.filter(|node| !desired.lists(node.address));
         let mut suspects: Vec<SocketAddr> = unlisted.filter_map(|node| node.address).collect();
         if !suspects.is_empty() {

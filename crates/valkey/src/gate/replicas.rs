@@ -22,7 +22,7 @@
 //! |---|---|---|
 //! | 1 | one of the two is blocked, the server may be cut off, or its primary has missed a move | wait |
 //! | 2 | it has no link to its primary's present process | wait |
-//! | 3 | another replica is away with its disk, and so is another primary | wait |
+//! | 3 | another replica is away with its disk, and so is another primary whose keys are not given up | wait |
 //! | 4 | any other | `NewerCopyStays` |
 //!
 //! Row 3 avoids a fault of Valkey 9.1. A replica that returns gives the new primary all slots that
@@ -137,9 +137,15 @@ impl Gate<'_> {
         let is_sibling = |node: &Node| {
             node.replica_of == own.me().replica_of && self.desired.folder_of(&node.id).is_some()
         };
-        require(
-            !(away.clone().any(is_sibling) && away.clone().any(|node| !node.slots.is_empty())),
-        )?;
+        if away.clone().any(is_sibling) {
+            for other in away.filter(|node| !node.slots.is_empty()) {
+                match self.give_up_shards(&[other]) {
+                    Ok(_) => {}
+                    Err(ask @ Wait::Ask(_)) => return Err(ask),
+                    Err(_) => return Err(Wait::Servers),
+                }
+            }
+        }
 
         Ok(Proof::NewerCopyStays) // Row 4.
     }

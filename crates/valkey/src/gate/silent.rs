@@ -17,24 +17,34 @@ use std::net::SocketAddr;
 
 use slotmesh_mesh::server_reports::LossCause;
 
-use super::{Gate, Wait};
+use super::{Gate, Wait, require};
 use crate::topology::Node;
 
 impl Gate<'_> {
     /// Row 1.
     pub(super) fn require_ended(&self, server: &Node) -> Result<(), Wait> {
-        self.require_asked(server.address)?;
-        let is_replaced = self.survey.at(server.address).is_some();
-        let lives = match self.desired.server(server.address) {
+        // The map may be older than the records, or newer. It knows the server by its pod too.
+        let listed = server
+            .address
+            .filter(|address| self.desired.lists(Some(*address)));
+        let pod = || self.desired.healthy_pod_of(&server.id);
+        let Some(address) = listed.or_else(pod).or(server.address) else {
+            return Ok(());
+        };
+        self.require_asked([address])?;
+        if self.survey.at(Some(address)).is_some() {
+            // Another server has its place.
+            return require(self.survey.of(&server.id).is_none());
+        }
+        self.require_unblocked(address)?;
+        let lives = match self.desired.server(Some(address)) {
             Some(pod) => pod.is_healthy,
             None => server.is_up && !self.once_listed.contains(&server.id),
         };
-        match server.address.filter(|_| !is_replaced) {
-            Some(address) if lives => Err(self.await_answer(address)),
-            // Any pod may have got an address that no map lists.
-            Some(address) if self.desired.lists(Some(address)) => self.require_unblocked(address),
-            _ => Ok(()),
+        if lives {
+            return Err(Wait::Answer(address));
         }
+        Ok(())
     }
 
     /// Gives up the keys of silent primaries, and those of their silent replicas. A replica that

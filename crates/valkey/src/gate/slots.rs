@@ -33,7 +33,8 @@
 //! | 4 | is a cache | `Cache` |
 //! | 5 | may be cut off, [was replaced](crate::replaced), or it or its target has missed the loss of a slot | wait |
 //! | 6 | has a target to which some record still gives the slots of a server that is away | wait |
-//! | 7 | any other | `Migrated` |
+//! | 7 | is empty, and has a replica with keys of another history, or a living one that does not answer | wait: it may have restarted, and that replica takes over |
+//! | 8 | any other | `Migrated` |
 //!
 //! Row 6 avoids a fault of Valkey 9.1. After a restart the server with that record tells the real
 //! owner that the target has its slots. With the target's new epoch it is believed, and the owner
@@ -198,7 +199,21 @@ impl Gate<'_> {
         self.require_current_slots(own.me())?;
         self.require_current_slots(target.me())?;
         self.require_not_mistaken_for_owner(target.me())?; // Row 6.
-        Ok(Proof::Migrated) // Row 7.
+        if own.info.is_empty() {
+            self.require_no_fuller_replica()?; // Row 7.
+        }
+        Ok(Proof::Migrated) // Row 8.
+    }
+
+    fn require_no_fuller_replica(&self) -> Result<(), Wait> {
+        let own = &self.survey.own;
+        for replica in own.topology.replicas_of(own.me()) {
+            match self.survey.of(&replica.id) {
+                Some(its) => require(!its.has_keys_of_primary || own.info.continues(&its.info))?,
+                None => self.require_ended(replica)?,
+            }
+        }
+        Ok(())
     }
 
     fn require_not_mistaken_for_owner(&self, server: &Node) -> Result<(), Wait> {

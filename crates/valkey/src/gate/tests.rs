@@ -894,3 +894,40 @@ fn a_replica_takes_over_before_it_syncs_from_a_blank_server_in_the_pod_of_its_pr
         assert_eq!(proof, expected);
     }
 }
+
+#[test]
+fn a_primary_that_the_map_calls_healthy_lives_at_whichever_address_the_records_have() {
+    let mut servers = Servers::new().with_disks().watched();
+    let primary = servers.at(1);
+    (primary.answers, primary.node.is_up) = (false, false);
+    primary.node.address = Some(address(9));
+    assert_eq!(takeover(&mut servers, 2, A_WHILE), None);
+}
+
+#[test]
+fn a_stale_map_lets_no_agent_call_its_replica_ready() {
+    let servers = Servers::new().watched();
+    let (mut follower, mut desired) = (servers.followers[&2].clone(), servers.desired(2));
+    for (is_stale, expected) in [(false, Some((uid(1), true))), (true, None)] {
+        desired.is_stale = is_stale;
+        let decision = servers.poll(2, &mut follower, &desired);
+        assert_eq!(decision.findings.is_ready, expected);
+    }
+}
+
+#[test]
+fn a_primary_that_has_restarted_empty_migrates_nothing_while_a_replica_has_its_keys() {
+    let mut servers = Servers::new().with_disks().watched();
+    servers.dissolve();
+    servers.restart(1);
+    servers.at(1).info.keys = 0;
+    // After a power cut, links look up for a minute.
+    for replica in [2, 3] {
+        servers.at(replica).info.link = Link::Up;
+    }
+    let is_meant = |command: &Command| matches!(command, Command::Migrate(_));
+    assert_eq!(
+        outcome(&servers.run(1, 1), is_meant),
+        Some(Err(Wait::Servers))
+    );
+}
