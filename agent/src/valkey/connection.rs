@@ -26,6 +26,8 @@ use crate::config::Config;
 pub(super) const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 /// Longest wait for an answer to a command.
 pub(super) const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
+/// A server sends its answers to two commands together.
+const SECOND_ANSWER_TIMEOUT: Duration = Duration::from_millis(50);
 /// More than any answer to `PING`, or any error.
 const LINE_BYTES_MAX: u64 = 4096;
 /// Files in the folder of secrets.
@@ -53,6 +55,29 @@ impl Connection {
     /// Returns when the server has closed the connection. Must not be called again after that.
     pub(super) async fn closed(&mut self) {
         let _ = (&mut self.task).await;
+    }
+}
+
+/// How a server that has let a question time out shows that it lives.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Sign {
+    /// It was only slow.
+    Answers,
+    /// It holds back every command.
+    IsPaused,
+}
+
+impl Sign {
+    /// A server refuses a command that lacks its argument before it looks at passwords, scripts or
+    /// pauses. Only a pause holds `HELLO` back.
+    async fn of(mut stream: impl AsyncRead + AsyncWrite + Unpin) -> Option<Self> {
+        stream.write_all(b"ECHO\r\nHELLO\r\n").await.ok()?;
+        let mut lines = BufReader::new(stream).take(LINE_BYTES_MAX).split(b'\n');
+        lines.next_segment().await.ok()??;
+        match tokio::time::timeout(SECOND_ANSWER_TIMEOUT, lines.next_segment()).await {
+            Ok(_) => Some(Self::Answers),
+            Err(_) => Some(Self::IsPaused),
+        }
     }
 }
 
@@ -84,8 +109,10 @@ impl Access {
                 .connect(name, stream)
                 .await?;
             // In TLS 1.3 a client hears only with the first answer that the server refuses it.
-            exchange(&mut stream, b"PING\r\n").await?;
-            Ok(stream)
+            let written = stream.write_all(b"PING\r\n").await;
+            let mut answer = BufReader::new(&mut stream).take(LINE_BYTES_MAX);
+            answer.read_until(b'\n', &mut Vec::new()).await?;
+            written.map(|()| stream)
         };
         match tokio::time::timeout(ANSWER_TIMEOUT, secured).await {
             Ok(Ok(stream)) => self.log_in(stream).await,
@@ -101,21 +128,18 @@ impl Access {
         }
     }
 
-    /// Whether the server's event loop runs within that time. A server refuses a command that lacks
-    /// its argument before it looks at passwords, scripts or pauses.
-    pub(super) async fn shows_life(&self, server: SocketAddr, within: Duration) -> bool {
-        const INCOMPLETE: &[u8] = b"ECHO\r\n";
-        let answer = async {
-            let mut stream = TcpStream::connect(server).await.ok()?;
+    /// None if the server's event loop does not run within that time.
+    pub(super) async fn sign_of_life(&self, server: SocketAddr, within: Duration) -> Option<Sign> {
+        let sign = async {
+            let stream = TcpStream::connect(server).await.ok()?;
             if !self.with_tls {
-                return exchange(&mut stream, INCOMPLETE).await.ok();
+                return Sign::of(stream).await;
             }
             let client = TlsConnector::from(Arc::new(self.tls()?));
             let secured = client.connect(ServerName::from(server.ip()), stream);
-            exchange(&mut secured.await.ok()?, INCOMPLETE).await.ok()
+            Sign::of(secured.await.ok()?).await
         };
-        let answer = tokio::time::timeout(within, answer).await;
-        matches!(answer, Ok(Some(line)) if !line.is_empty())
+        tokio::time::timeout(within, sign).await.ok()?
     }
 
     pub(super) async fn log_in<S>(&self, stream: S) -> Result<Connection, ServerProblem>
@@ -174,19 +198,6 @@ impl Access {
         let client = client.with_custom_certificate_verifier(Arc::new(AnyName(verifier)));
         Some(client.with_no_client_auth())
     }
-}
-
-/// Sends a command, and returns the first line of the answer.
-async fn exchange<S>(stream: &mut S, command: &[u8]) -> std::io::Result<Vec<u8>>
-where
-    S: AsyncRead + AsyncWrite + Unpin,
-{
-    // If the server has closed the connection, the error of the read says why.
-    let written = stream.write_all(command).await;
-    let mut line = Vec::new();
-    let mut answer = BufReader::new(stream).take(LINE_BYTES_MAX);
-    answer.read_until(b'\n', &mut line).await?;
-    written.map(|()| line)
 }
 
 /// Why TLS failed, and what helps.
@@ -300,6 +311,20 @@ mod tests {
         let answer = redis::parse_redis_value(b"-LOADING the dataset is being loaded\r\n");
         let error = answer.unwrap().extract_error().unwrap_err();
         assert_eq!(problem_of(&error), ServerProblem::Loading);
+    }
+
+    #[tokio::test]
+    async fn a_paused_server_gives_only_the_first_of_two_answers() {
+        for (answers, expected) in [
+            ("-ERR wrong number\r\n-NOAUTH\r\n", Some(Sign::Answers)),
+            ("-ERR wrong number\r\n", Some(Sign::IsPaused)),
+            ("", None),
+        ] {
+            let (ours, mut server) = tokio::io::duplex(100);
+            server.write_all(answers.as_bytes()).await.unwrap();
+            let sign = tokio::time::timeout(ANSWER_TIMEOUT, Sign::of(ours)).await;
+            assert_eq!(sign.ok().flatten(), expected, "{answers}");
+        }
     }
 
     #[test]

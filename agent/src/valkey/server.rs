@@ -25,7 +25,7 @@ use tokio::sync::watch;
 
 use super::attempts::Attempts;
 use super::commands::Migration;
-use super::connection::{ANSWER_TIMEOUT, Access, CONNECT_TIMEOUT, Connection, problem_of};
+use super::connection::{ANSWER_TIMEOUT, Access, CONNECT_TIMEOUT, Connection, Sign, problem_of};
 use super::desired::desired;
 use super::handover::Handover;
 use super::load::SlotCosts;
@@ -160,16 +160,10 @@ impl Server {
             Ok(read) => read,
             Err(problem) => {
                 let has_timed_out = clock::now() >= begun + CONNECT_TIMEOUT;
-                let state = if problem == ServerProblem::Busy
-                    || has_timed_out && self.access.shows_life(self.address, LIFE_TIMEOUT).await
-                {
-                    self.failed(desired, ServerProblem::Busy, Failure::Blocked)
-                } else if has_timed_out {
-                    self.failed(desired, problem, Failure::Silent)
-                } else {
-                    self.failed(desired, problem, Failure::Refused)
-                };
-                return Some((state, PAUSE));
+                let (problem, failure) = self.examine(problem, has_timed_out).await;
+                let is_slow = failure == Failure::Blocked && problem != ServerProblem::Busy;
+                let state = self.failed(desired, problem, failure);
+                return Some((state, if is_slow { SHORT_PAUSE } else { PAUSE }));
             }
         };
         let polled = self
@@ -177,6 +171,25 @@ impl Server {
             .await;
         *connection = Some(server);
         polled
+    }
+
+    /// Finds out what lies behind a poll that has failed.
+    async fn examine(
+        &self,
+        problem: ServerProblem,
+        has_timed_out: bool,
+    ) -> (ServerProblem, Failure) {
+        if problem == ServerProblem::Busy {
+            return (problem, Failure::Blocked);
+        }
+        if !has_timed_out {
+            return (problem, Failure::Refused);
+        }
+        match self.access.sign_of_life(self.address, LIFE_TIMEOUT).await {
+            Some(Sign::IsPaused) => (ServerProblem::Busy, Failure::Blocked),
+            Some(Sign::Answers) => (problem, Failure::Blocked),
+            None => (problem, Failure::Silent),
+        }
     }
 
     async fn configure(

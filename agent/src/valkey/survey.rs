@@ -8,7 +8,7 @@ use futures::StreamExt;
 use slotmesh_mesh::server_reports::ServerProblem;
 use slotmesh_valkey::{Block, Desired, Reply};
 
-use super::connection::{ANSWER_TIMEOUT, Access, Connection, problem_of};
+use super::connection::{ANSWER_TIMEOUT, Access, Connection, Sign, problem_of};
 
 /// Time for the answer of a server that the map does not call healthy. A fail-over waits for this,
 /// and most such servers never answer.
@@ -46,7 +46,8 @@ impl Surveyor {
             if let Ok(answer) = answer.await {
                 return answer.map(|(reply, connection)| (address, reply, Some(connection)));
             }
-            let is_paused = is_healthy && access.shows_life(address, LIFE_TIMEOUT).await;
+            let is_paused = is_healthy
+                && access.sign_of_life(address, LIFE_TIMEOUT).await == Some(Sign::IsPaused);
             is_paused.then_some((address, Reply::Blocked(address, Block::Pause), None))
         };
         let with_connection = |address: &SocketAddr| (*address, self.last_poll.remove(address));
