@@ -1,9 +1,11 @@
-// Real servers of PostgreSQL and Valkey, each on a socket in a folder of its own.
+// Real servers of PostgreSQL and Valkey, each on a socket in a folder of its own, and the package
+// as it was released.
 import assert from "node:assert/strict";
-import { spawn, spawnSync } from "node:child_process";
+import { execFileSync, spawn, spawnSync } from "node:child_process";
 import { once } from "node:events";
 import { appendFileSync } from "node:fs";
 import { mkdtemp, rm } from "node:fs/promises";
+import { createRequire } from "node:module";
 import { connect } from "node:net";
 import { homedir, tmpdir } from "node:os";
 import { join } from "node:path";
@@ -31,6 +33,18 @@ export async function until(what, check) {
       cause = error;
     }
     if (Date.now() > deadline) throw new Error(`waited in vain for ${what}`, { cause });
+  }
+}
+
+/** @returns {Promise<typeof import("slotmesh")>} Version 0.5.0. */
+export async function importReleased() {
+  const archive = join(import.meta.dirname, "../../../e2e/released/node-0739a855.tar.gz");
+  const folder = await mkdtemp(join(tmpdir(), "slotmesh-"));
+  try {
+    execFileSync("tar", ["-xzf", archive, "-C", folder]);
+    return createRequire(import.meta.url)(join(folder, "clients/node/src/index.js"));
+  } finally {
+    await rm(folder, { recursive: true });
   }
 }
 
