@@ -4,9 +4,11 @@
 const { Buffer } = require("node:buffer");
 const { randomUUID } = require("node:crypto");
 const { roomError } = require("./error.js");
+const { reasonToForce } = require("./peers.js");
 
 /** @import { Options, RoomError } from "./types" */
-/** @import { System } from "./system.js" */
+/** @import { Ask } from "./peers.js" */
+/** @import { Answer, System } from "./system.js" */
 
 /**
  * What all copies in a process share.
@@ -15,6 +17,7 @@ const { roomError } = require("./error.js");
  * @property {Options<State>} options
  * @property {System} system
  * @property {string} address
+ * @property {(address: string, id: string, token: number) => Ask} ask
  * @property {number} saveMilliseconds
  * @property {(error: RoomError) => void} report
  */
@@ -22,16 +25,18 @@ const { roomError } = require("./error.js");
 const ASK_PAUSE_MILLISECONDS = 50;
 /** How long the answer to a request to release waits for the save. */
 const ANSWER_MILLISECONDS = 500;
-/** How long a holder may give no answer, if there is a sign that it lives. */
-const PATIENCE_MILLISECONDS = 10_000;
-/** Without such a sign, so many connections must get no reply. */
-const SILENT_TRIES = 3;
-/** The first refusal can come from a pod that has let go and ended since the store named it. */
-const REFUSED_TRIES = 2;
+/** Far beyond what a request waits, so that a load which is only slow serves a later one. */
+const LOAD_MILLISECONDS = 60_000;
 const IDLE_MILLISECONDS = 5000;
 const RETRY_MILLISECONDS = 500;
 const SLOW_MILLISECONDS = 5000;
-const CLAIM = /^(?<address>(?<host>[\d.]+|\[[\da-f:.]+\]):\d+)\/(?<id>[\w-]+)$/i;
+const CLAIM = /^(?<address>(?<host>[\d.]+|\[[\da-f:.]+\]):(?<port>\d+))\/(?<id>[\w-]+)$/i;
+const WHY_FORCED = {
+  refused: "refuses connections",
+  hung: "has answered nothing for 10 s",
+  silent: "cannot be reached",
+};
+const STORE_IS_SLOW = "the store has not answered: check it, and give its client time-outs";
 
 /** @template State */
 class Copy {
@@ -42,8 +47,12 @@ class Copy {
   token = 0;
   /** The newest route by which a request for the key has come. */
   route = { token: 0, previousOwner: "" };
-  /** Calls of `open` that wait for this copy. */
+  /** Calls of `open` and `delete` that wait for this copy. */
   waiting = 0;
+  /** Why they wait, and what to do if that lasts. */
+  obstacle = STORE_IS_SLOW;
+  /** @type {"no" | "wanted" | "done" | RoomError} */
+  deletion = "no";
   /** @type {RoomError | undefined} Why it could not be loaded. */
   failure;
   state = /** @type {State} */ (undefined);
@@ -52,6 +61,11 @@ class Copy {
   #uses = new Set();
   /** @type {Set<() => void>} */
   #sleepers = new Set();
+  /** @type {{ holder: string, address: string, host: string, ask: Ask } | undefined} */
+  #asked;
+  /** The holder that the store named first. A later one has shown just now that it lives. */
+  #firstHolder = "";
+  #hasState = false;
   #idleSince = 0;
   #changes = 0;
   #savedChanges = 0;
@@ -73,6 +87,11 @@ class Copy {
     return this.#changes > this.#savedChanges;
   }
 
+  /** A deletion is meant wherever the room is, so it outranks the users of every router. */
+  get #askingToken() {
+    return this.deletion === "wanted" ? Number.MAX_SAFE_INTEGER : this.route.token;
+  }
+
   /**
    * Makes all calls to the store for this copy, one after the other. So a store that hangs has at
    * most one call for each room.
@@ -82,25 +101,32 @@ class Copy {
     const { options } = this.#pod;
     try {
       await this.#acquire();
-      if (this.phase === "loading") await this.#load();
+      if (this.phase === "loading" && this.deletion !== "wanted") await this.#load();
     } catch (cause) {
-      const text = "cannot be loaded: check the store, and `load`";
+      const text = "cannot be loaded: check the store, `load` and `serialize`";
       this.failure = roomError("LoadFailed", text, { key: this.key, cause });
+      // Nobody has seen what `load` has changed.
+      this.#savedChanges = Infinity;
     }
+    this.#stopAsking();
     const isClaimed = this.phase !== "claiming";
-    let unloaded;
-    if (this.phase === "open") {
-      if (this.#isUnwanted) this.release();
-      await this.#keepSaved();
-      unloaded = this.guard(() => options.unload?.(this.state));
+    await this.#keepSaved();
+    // These edits exist nowhere else, so only a deletion or the end of the process ends the tries.
+    while (isClaimed && (this.isUnsaved || this.deletion === "wanted")) {
+      if (this.deletion === "wanted") await this.#delete();
+      else if (!(await this.#save())) await this.sleep(RETRY_MILLISECONDS);
     }
+    const unloaded = this.#hasState && this.guard(() => options.unload?.(this.state));
+    this.obstacle = STORE_IS_SLOW;
     this.#enter("released");
     try {
-      if (isClaimed) await options.store.claim(this.key, this.#claim, "");
+      const hasClaim = isClaimed && this.deletion !== "done";
+      if (hasClaim) await options.store.claim(this.key, this.#claim, "");
     } catch {
       // Nothing is lost if the claim stays: the next pod asks, and hears that it is free.
     }
     // Other pods need not wait for this. The next load here must, and so must `close`.
+    this.obstacle = "`unload` has not ended: give what it awaits a time-out";
     await unloaded;
     forget();
     this.#enter("gone");
@@ -150,19 +176,36 @@ class Copy {
   /** Stops accepting edits, and has the last ones saved. */
   release() {
     this.#isUnwanted = true;
+    this.#asked?.ask.cancel();
     if (this.phase !== "open") return;
+    this.obstacle = "its last edits are not saved yet: check the store";
     this.#enter("saving");
     for (const use of [...this.#uses]) use();
     this.#uses.clear();
     this.#isSealed = true;
   }
 
-  /** Another pod wants the key. @param {number} token @returns {Promise<boolean>} It is free. */
-  async answer(token) {
-    // A router with an old map must not take a room away from its users.
-    if (this.phase === "open" && (this.#uses.size === 0 || token > this.token)) this.release();
-    if (this.phase === "saving") await this.sleep(ANSWER_MILLISECONDS);
+  /** Has the room deleted as soon as this copy has the claim, unless it has let go already. */
+  delete() {
+    if (this.deletion === "done" || this.#hasLetGo) return false;
+    this.deletion = "wanted";
+    if (this.phase === "open") this.release();
+    return true;
+  }
+
+  get #hasLetGo() {
     return this.phase === "released" || this.phase === "gone";
+  }
+
+  /** Another pod wants the key. @param {number} token @returns {Promise<Answer>} */
+  async answer(token) {
+    if (this.phase === "open") {
+      // A router with an old map must not take a room away from its users.
+      if (this.#uses.size > 0 && token <= this.token) return { isFree: false, token: this.token };
+      this.release();
+    }
+    if (this.phase === "saving") await this.sleep(ANSWER_MILLISECONDS);
+    return { isFree: this.#hasLetGo };
   }
 
   /**
@@ -180,56 +223,128 @@ class Copy {
 
   /** Ends in the phase `loading`, unless nobody wants the key any more. */
   async #acquire() {
-    const { options, system, report } = this.#pod;
-    let asked = { holder: "", heardAt: 0, misses: 0 };
-    let [from, isForced, isPatient] = ["", false, false];
-    // Patience outlasts the requests. Otherwise clients that give up sooner would never get the
-    // room of a frozen pod.
-    while (!this.#isUnwanted && (this.waiting > 0 || isPatient)) {
+    const { options, report } = this.#pod;
+    let from = "";
+    /** @type {keyof WHY_FORCED | undefined} */
+    let forced;
+    while (this.#isWanted) {
+      // A pod empties its claims before it ends. So only a read after its end shows that it failed.
+      const seemedDead = this.#reasonToForce() !== undefined;
       this.token = this.route.token;
       const holder = await options.store.claim(this.key, from, this.#claim);
       if (holder === this.#claim) {
-        if (isForced) {
+        if (forced) {
           const text =
-            `taken from ${CLAIM.exec(from)?.groups?.address}, which gives no answer, so what it ` +
-            "has not saved is lost: if that pod runs, let NetworkPolicies open this port";
+            `taken from ${this.#asked?.address}, which ${WHY_FORCED[forced]}, so what it has not ` +
+            "saved is lost: if that pod runs, check its log, and let NetworkPolicies open the port";
           report(roomError("Forced", text, { key: this.key }));
         }
+        this.#stopAsking();
         return this.#enter("loading");
       }
       if (holder === from && holder !== "") throw new Error("the store's `claim` did not swap");
-      [from, isForced, isPatient] = ["", false, false];
+      forced = seemedDead && holder === this.#asked?.holder ? this.#reasonToForce() : undefined;
       // An empty holder has let go just now.
-      if (holder !== "") {
-        if (holder !== asked.holder) asked = { holder, heardAt: system.now(), misses: 0 };
-        const claim = CLAIM.exec(holder)?.groups;
-        if (!claim) throw new Error(`the holder ${JSON.stringify(holder)} is no claim`);
-        const reply = await system.ask(claim.address, claim.id, this.route.token);
-        asked.misses = reply === "silent" || reply === "refused" ? asked.misses + 1 : 0;
-        if (reply === "free" || reply === "held") {
-          asked.heardAt = system.now();
-        } else if (reply === "mute" || this.route.previousOwner.startsWith(`${claim.host}:`)) {
-          isPatient = true;
-          isForced = system.now() - asked.heardAt >= PATIENCE_MILLISECONDS;
-        } else {
-          isForced = asked.misses >= (reply === "refused" ? REFUSED_TRIES : SILENT_TRIES);
-        }
-        if (reply === "free" || isForced) from = holder;
-        if (from !== "" || (asked.misses > 0 && !isPatient)) continue;
-      }
-      await this.sleep(ASK_PAUSE_MILLISECONDS);
+      if (holder === "") await this.sleep(ASK_PAUSE_MILLISECONDS);
+      from = holder !== "" && (forced || (await this.#askFor(holder))) ? holder : "";
+      if (from !== "") this.obstacle = STORE_IS_SLOW;
     }
+  }
+
+  /**
+   * An ask outlasts the requests. Otherwise clients that give up sooner would never get the room of
+   * a frozen pod. But requests that have left take no room from a pod that came after them.
+   */
+  get #isWanted() {
+    const { holder, ask } = this.#asked ?? {};
+    const isAsking = ask !== undefined && !ask.answer;
+    const isPatient = isAsking && (holder === this.#firstHolder || !this.#reasonToForce());
+    return !this.#isUnwanted && !this.failure && (this.waiting > 0 || isPatient);
+  }
+
+  #reasonToForce() {
+    const { holder, host, ask } = this.#asked ?? {};
+    if (!ask?.silence || ask.answer) return undefined;
+    const isNamed = this.route.previousOwner.startsWith(`${host}:`);
+    const isVouchedFor = isNamed || holder !== this.#firstHolder;
+    return reasonToForce(ask.silence, isVouchedFor, this.#pod.system.now());
+  }
+
+  /**
+   * Asks for as long as the holder answers. Only if it does not can the store tell more.
+   * @param {string} holder @returns {Promise<boolean>} It has let go.
+   */
+  async #askFor(holder) {
+    const { address, host, port, id } = CLAIM.exec(holder)?.groups ?? {};
+    const isClaim = Number(port) <= 0xffff;
+    if (!isClaim) throw new Error(`the holder ${JSON.stringify(holder)} is no claim`);
+    this.obstacle = `the process at ${address} has not let go yet: check its load and its log`;
+    this.#firstHolder ||= holder;
+    if (holder !== this.#asked?.holder) this.#stopAsking();
+    if (this.#isUnwanted) return false;
+    do {
+      const ask = this.#asked?.ask ?? this.#pod.ask(address, id, this.#askingToken);
+      this.#asked = { holder, address, host, ask };
+      await ask.news();
+      if (!ask.answer || ask.answer.isFree) return ask.answer !== undefined;
+      const { token } = ask.answer;
+      // A request without a token has not come through the router, so it cannot be outdated.
+      if (token !== undefined && token > this.#askingToken && this.#askingToken > 0) {
+        const text = `has moved to ${address} since this request was routed: send it again`;
+        this.failure = roomError("Moved", text, { key: this.key });
+      } else {
+        if (token !== undefined) {
+          this.obstacle =
+            `the process at ${address} has users in it: send all requests for the key through ` +
+            "the router, and run one process in each pod";
+        }
+        this.#stopAsking();
+        await this.sleep(ASK_PAUSE_MILLISECONDS);
+      }
+    } while (this.#isWanted);
+    return false;
+  }
+
+  #stopAsking() {
+    this.#asked?.ask.cancel();
+    this.#asked = undefined;
   }
 
   async #load() {
     const { options, system } = this.#pod;
-    const data = await options.store.load(this.key);
-    this.state = await options.load(data, this.key, () => this.changed());
+    this.obstacle = STORE_IS_SLOW;
+    const data = await this.#inTime("the store's `load`", options.store.load(this.key));
+    this.obstacle = "`load` has not ended: give what it awaits a time-out";
+    const state = options.load(data, this.key, () => this.changed());
+    this.state = await this.#inTime("`load`", state, (late) => options.unload?.(late));
+    this.#hasState = true;
+    this.obstacle = STORE_IS_SLOW;
+    // The next pod would make a new room again, and differently if that deals cards.
+    const made = data === null || data === undefined ? this.#serialize() : undefined;
+    if (made?.length && !(await this.#write(made))) throw new Error("the first save was refused");
     this.#idleSince = system.now();
     this.#enter("open");
+    if (this.#isUnwanted || this.deletion === "wanted") this.release();
   }
 
-  /** Returns when the copy is released, and its edits are saved or refused. */
+  /**
+   * Gives up on a step of the load that does not end, so that the key is free for another try.
+   * @template T
+   * @param {string} name @param {T | Promise<T>} step @param {(result: T) => unknown} [onLate]
+   * @returns {Promise<T>}
+   */
+  #inTime(name, step, onLate) {
+    return new Promise((resolve, reject) => {
+      let onResult = resolve;
+      const cancel = this.#pod.system.timer(LOAD_MILLISECONDS, () => {
+        onResult = (result) => void this.guard(async () => onLate?.(await result));
+        reject(new Error(`${name} has not ended within ${LOAD_MILLISECONDS / 1000} s`));
+      });
+      void Promise.resolve(step).then((result) => onResult(result), reject).finally(cancel);
+    });
+  }
+
+  /** Returns when the copy is not open any more. */
   async #keepSaved() {
     const { system, saveMilliseconds } = this.#pod;
     let saveAt = system.now() + saveMilliseconds;
@@ -245,40 +360,57 @@ class Copy {
         await this.sleep(Math.min(saveAt, idleAt) - now);
       }
     }
-    // These edits exist nowhere else, so only the end of the process ends the tries.
-    while (this.isUnsaved) {
-      await this.#save();
-      if (this.isUnsaved) await this.sleep(RETRY_MILLISECONDS);
-    }
   }
 
+  /** @returns {Promise<boolean>} The store has answered. */
   async #save() {
-    const { options, system, report } = this.#pod;
-    const [key, changes] = [this.key, this.#changes];
+    const { system, report } = this.#pod;
+    const { key } = this;
     const cancel = system.timer(SLOW_MILLISECONDS, () => {
       const text = `a save has taken ${SLOW_MILLISECONDS / 1000} s so far: check the store`;
       report(roomError("SaveSlow", text, { key }));
     });
     try {
-      // A save that has failed here can still reach the store. The version keeps it from
-      // overwriting a later one.
-      this.#version += 1;
-      if (await options.store.save(key, this.#claim, this.#version, this.#serialize())) {
-        this.#savedChanges = changes;
-        return;
-      }
+      if (await this.#write(this.#serialize())) return true;
       this.release();
       const data = this.#serialize();
       this.#savedChanges = this.#changes;
       const text =
-        "the store no longer names this pod, and refuses its last edits: look for `Forced` in " +
-        "the logs of other pods. `error.data` has the room";
+        "the store no longer names this process, and refuses its last edits: the room was " +
+        "deleted or restored in the store, or another pod logs `Forced`. `error.data` has the room";
       report(roomError("Lost", text, { key, data }));
+      return true;
     } catch (cause) {
       const text = "cannot be saved now, so its edits stay in memory: check the store";
       report(roomError("SaveFailed", text, { key, cause }));
+      return false;
     } finally {
       cancel();
+    }
+  }
+
+  /** @param {Uint8Array} data The present state. @returns {Promise<boolean>} It was not refused. */
+  async #write(data) {
+    const changes = this.#changes;
+    // A save that has failed here can still reach the store. The version keeps it from overwriting
+    // a later one.
+    this.#version += 1;
+    const isSaved = await this.#pod.options.store.save(this.key, this.#claim, this.#version, data);
+    if (isSaved) this.#savedChanges = changes;
+    return isSaved;
+  }
+
+  /** The claim goes with the room, so the store refuses each save that is still on its way. */
+  async #delete() {
+    this.obstacle = STORE_IS_SLOW;
+    try {
+      if (!(await this.#pod.options.store.delete?.(this.key, this.#claim))) {
+        throw new Error("the store no longer names this process");
+      }
+      [this.deletion, this.#savedChanges] = ["done", Infinity];
+    } catch (cause) {
+      this.deletion = deleteFailed(this.key, cause);
+      this.#wake();
     }
   }
 
@@ -301,4 +433,10 @@ class Copy {
   }
 }
 
-module.exports = { Copy };
+/** @param {string} key @param {unknown} cause @returns {RoomError} */
+function deleteFailed(key, cause) {
+  const text = "may not be deleted: check the store, and call `delete` again";
+  return roomError("DeleteFailed", text, { key, cause });
+}
+
+module.exports = { Copy, deleteFailed };

@@ -3,8 +3,9 @@
 
 const { Buffer } = require("node:buffer");
 const console = require("node:console");
-const { Copy } = require("./copy.js");
+const { Copy, deleteFailed } = require("./copy.js");
 const { roomError } = require("./error.js");
+const { createAsker } = require("./peers.js");
 const { parseToken } = require("./system.js");
 
 /** @import { Connection, Options, Room, RoomError, Rooms, RoutedRequest } from "./types" */
@@ -41,22 +42,11 @@ async function startRooms(options, system) {
   }
 
   /** @param {string} id @param {number} token */
-  const answer = async (id, token) => byId.get(id)?.answer(token) ?? true;
+  const answer = async (id, token) => byId.get(id)?.answer(token) ?? { isFree: true };
   const listener = await system.listen({ host, port, answer, report });
   const { address } = listener;
-  const pod = { options, system, address, report, saveMilliseconds: saveSeconds * 1000 };
-
-  /** @param {string} key @returns {Copy<State>} */
-  function addCopy(key) {
-    if (byKey.size >= maxRooms) {
-      const text = `this process has ${maxRooms} rooms: run more pods, or raise \`maxRooms\``;
-      throw roomError("Overloaded", text, { key });
-    }
-    const copy = new Copy(key, pod);
-    byKey.set(key, copy);
-    byId.set(copy.id, copy);
-    return copy;
-  }
+  const ask = createAsker(system);
+  const pod = { options, system, address, ask, report, saveMilliseconds: saveSeconds * 1000 };
 
   /** @param {Copy<State>} copy */
   function forget(copy) {
@@ -65,48 +55,96 @@ async function startRooms(options, system) {
     if (isClosed && byKey.size === 0) listener.close();
   }
 
+  /**
+   * Waits for the next change of the key's copy, and starts one if there is none.
+   * @param {string} key @param {number} deadline
+   * @param {(copy: Copy<State>) => void} prepare Runs before a new copy does anything.
+   * @param {Connection} [connection] Its end shows that the caller needs the copy no longer.
+   * @returns {Promise<Copy<State>>}
+   */
+  async function waitFor(key, deadline, prepare, connection) {
+    const known = byKey.get(key);
+    if (known && system.now() >= deadline) {
+      const text = `waited for ${OPEN_MILLISECONDS / 1000} s, and ${known.obstacle}`;
+      throw roomError("Busy", text, { key });
+    }
+    if (waiting >= MAX_WAITING) {
+      throw roomError("Overloaded", `${MAX_WAITING} requests wait: check the store`, { key });
+    }
+    if (!known && byKey.size >= maxRooms) {
+      const text = `this process has ${maxRooms} rooms: run more pods, or raise \`maxRooms\``;
+      throw roomError("Overloaded", text, { key });
+    }
+    const copy = known ?? new Copy(key, pod);
+    let isWaiting = true;
+    const stopWaiting = () => {
+      if (isWaiting) copy.waiting -= 1;
+      isWaiting = false;
+    };
+    // A socket that nobody serves yet stays half open when its client leaves.
+    connection?.on("end", stopWaiting);
+    connection?.on("close", stopWaiting);
+    prepare(copy);
+    const woken = copy.sleep(Math.max(0, deadline - system.now()));
+    waiting += 1;
+    copy.waiting += 1;
+    if (!known) {
+      byKey.set(key, copy);
+      byId.set(copy.id, copy);
+      void copy.run(() => forget(copy));
+    }
+    await woken;
+    stopWaiting();
+    waiting -= 1;
+    connection?.off("end", stopWaiting);
+    connection?.off("close", stopWaiting);
+    return copy;
+  }
+
+  /** @param {string} key */
+  function checkRunning(key) {
+    if (isClosed) throw roomError("Closed", "this process is ending: try again", { key });
+  }
+
   /** @type {Rooms<State>["open"]} */
   async function open(key, request, connection) {
     checkKey(key);
+    checkConnection(connection);
     const token = parseToken(header(request, "slotmesh-token"));
     const previousOwner = header(request, "slotmesh-previous-owner");
     const deadline = system.now() + OPEN_MILLISECONDS;
+    /** @param {Copy<State>} copy */
+    const route = (copy) => {
+      if (token >= copy.route.token) copy.route = { token, previousOwner };
+    };
     for (;;) {
-      if (isClosed) throw roomError("Closed", "this process is ending: try again", { key });
+      checkRunning(key);
       if (hasEnded(connection)) throw roomError("Left", "the client has left", { key });
       const known = byKey.get(key);
       // Another pod may have taken the key from this one in between.
       if (known?.phase === "open" && token > known.token) known.release();
       if (known?.phase === "open") return use(known, connection);
-      if (system.now() >= deadline) {
-        const text =
-          `not loaded within ${OPEN_MILLISECONDS / 1000} s: check the store, and that all ` +
-          "requests for the key reach one pod";
-        throw roomError("Busy", text, { key });
-      }
-      if (waiting >= MAX_WAITING) {
-        throw roomError("Overloaded", `${MAX_WAITING} requests wait: check the store`, { key });
-      }
-      const copy = known ?? addCopy(key);
-      if (token >= copy.route.token) copy.route = { token, previousOwner };
-      const woken = copy.sleep(deadline - system.now());
-      let isWaiting = true;
-      const stopWaiting = () => {
-        if (isWaiting) copy.waiting -= 1;
-        isWaiting = false;
-      };
-      waiting += 1;
-      copy.waiting += 1;
-      // A socket that nobody serves yet stays half open when its client leaves.
-      connection?.on("end", stopWaiting);
-      connection?.on("close", stopWaiting);
-      if (!known) void copy.run(() => forget(copy));
-      await woken;
-      connection?.off("end", stopWaiting);
-      connection?.off("close", stopWaiting);
-      stopWaiting();
-      waiting -= 1;
-      if (copy.failure) throw copy.failure;
+      const { failure } = await waitFor(key, deadline, route, connection);
+      if (failure) throw failure;
+    }
+  }
+
+  /** @type {Rooms<State>["delete"]} */
+  async function remove(key) {
+    checkKey(key);
+    if (typeof options.store.delete !== "function") {
+      throw roomError("BadOption", "this store cannot delete: give it the method `delete`");
+    }
+    const deadline = system.now() + OPEN_MILLISECONDS;
+    /** @type {Copy<State> | undefined} The copy that has taken the order. */
+    let deleter;
+    for (;;) {
+      checkRunning(key);
+      const copy = await waitFor(key, deadline, (copy) => copy.delete() && (deleter = copy));
+      if (copy !== deleter) continue;
+      if (copy.deletion === "done") return;
+      if (copy.deletion instanceof Error) throw copy.deletion;
+      if (copy.failure) throw deleteFailed(key, copy.failure.cause);
     }
   }
 
@@ -132,7 +170,7 @@ async function startRooms(options, system) {
     }
   }
 
-  return { open, close };
+  return { open, delete: remove, close };
 }
 
 /**
@@ -170,9 +208,26 @@ function use(copy, connection) {
   };
 }
 
+/** A response of HTTP/2 leaves that to its stream. @param {any} connection @returns {unknown} */
+function isDestroyed(connection) {
+  return connection?.destroyed ?? connection?.stream?.destroyed;
+}
+
 /** @param {Connection} [connection] */
 function hasEnded(connection) {
-  return Boolean(connection?.destroyed || connection?.readableEnded);
+  return Boolean(isDestroyed(connection) || connection?.readableEnded);
+}
+
+/** Of anything else, the package would miss the end. @param {Connection} [connection] */
+function checkConnection(connection) {
+  if (connection === undefined || connection === null) return;
+  const isEmitter = typeof connection.on === "function" && typeof connection.off === "function";
+  if (!isEmitter || typeof isDestroyed(connection) !== "boolean") {
+    const text =
+      "the third argument of `open` must be a response or socket of Node.js: pass Fastify's " +
+      "`reply.raw`, and for a WebSocket open the room before the upgrade, with its raw socket";
+    throw roomError("BadOption", text);
+  }
 }
 
 /** @param {RoutedRequest | undefined} request @param {string} name @returns {string} */

@@ -11,27 +11,30 @@ async function postgresStore(client, table = "slotmesh_rooms") {
   /** @param {string} text @param {unknown[]} values */
   const row = async (text, ...values) => (await client.query(text, values)).rows[0];
   // Asked first, because even IF NOT EXISTS needs the right to create tables.
-  const exists = async () => (await row("SELECT to_regclass($1) IS NOT NULL AS yes", table)).yes;
-  if (!(await exists())) {
+  if (!(await row("SELECT to_regclass($1) IS NOT NULL AS yes", table)).yes) {
     await row(`CREATE TABLE ${table} (
       key text PRIMARY KEY, holder text NOT NULL, version bigint NOT NULL, data bytea)`,
     ).catch(async (error) => {
       // Pods start together, and only one of them makes the table.
-      if (!(await exists())) throw error;
+      await row(`SELECT FROM ${table} LIMIT 0 FOR SHARE`).catch(() => Promise.reject(error));
     });
   }
+  // Each statement writes or locks, because Pgpool-II sends all others to standbys, which lag.
   return {
     async claim(key, from, to) {
-      const swapped = await row(
+      const room = await row(
         `INSERT INTO ${table} AS room (key, holder, version) VALUES ($1, $3, 0)
-         ON CONFLICT (key) DO UPDATE SET holder = $3, version = 0 WHERE room.holder IN ('', $2)
+         ON CONFLICT (key) DO UPDATE SET
+           holder = CASE WHEN room.holder IN ('', $2) THEN $3 ELSE room.holder END,
+           version = CASE WHEN room.holder IN ('', $2) THEN 0 ELSE room.version END
          RETURNING holder`,
         key, from, to,
       );
-      const room = swapped ?? (await row(`SELECT holder FROM ${table} WHERE key = $1`, key));
-      return room?.holder ?? "";
+      return room.holder;
     },
-    load: async (key) => (await row(`SELECT data FROM ${table} WHERE key = $1`, key))?.data ?? null,
+    async load(key) {
+      return (await row(`SELECT data FROM ${table} WHERE key = $1 FOR SHARE`, key))?.data ?? null;
+    },
     async save(key, claim, version, data) {
       const saved = await row(
         `UPDATE ${table} SET version = $3, data = $4
@@ -39,6 +42,10 @@ async function postgresStore(client, table = "slotmesh_rooms") {
         key, claim, version, toBuffer(data),
       );
       return saved !== undefined;
+    },
+    async delete(key, claim) {
+      const text = `DELETE FROM ${table} WHERE key = $1 AND holder = $2 RETURNING 1`;
+      return (await row(text, key, claim)) !== undefined;
     },
   };
 }
@@ -55,6 +62,9 @@ const SAVE = `
   if room[1] ~= ARGV[1] or tonumber(room[2]) > tonumber(ARGV[2]) then return 0 end
   redis.call('HSET', KEYS[1], 'version', ARGV[2], 'data', ARGV[3])
   return 1`;
+const DELETE = `
+  if redis.call('HGET', KEYS[1], 'holder') ~= ARGV[1] then return 0 end
+  return redis.call('DEL', KEYS[1])`;
 /** The byte with which a string begins in the protocol. */
 const BULK_STRING = "$".charCodeAt(0);
 
@@ -63,7 +73,9 @@ function valkeyStore(client, prefix = "room:") {
   /** @type {(script: string, key: string, ...values: (string | Buffer)[]) => Promise<any>} */
   let run;
   if (client && "callBuffer" in client) {
-    run = (script, key, ...values) => client.callBuffer("eval", script, 1, prefix + key, ...values);
+    // With auto-pipelining, `callBuffer` of ioredis 5 and iovalkey drops the command's name.
+    const evaluate = client.evalBuffer?.bind(client) ?? client.callBuffer.bind(client, "eval");
+    run = (script, key, ...values) => evaluate(script, 1, prefix + key, ...values);
   } else if (typeof client?.withTypeMapping === "function") {
     const binary = client.withTypeMapping({ [BULK_STRING]: Buffer });
     run = (script, key, ...values) =>
@@ -76,6 +88,7 @@ function valkeyStore(client, prefix = "room:") {
     load: async (key) => (await run(LOAD, key))[0] || null,
     save: async (key, claim, version, data) =>
       Number(await run(SAVE, key, claim, String(version), toBuffer(data))) === 1,
+    delete: async (key, claim) => Number(await run(DELETE, key, claim)) === 1,
   };
 }
 

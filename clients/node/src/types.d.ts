@@ -10,8 +10,10 @@ export function valkeyStore(client: IoredisClient | NodeRedisClient, prefix?: st
 export interface Options<State> {
   store: Store;
   /**
-   * Makes a room's state from what was saved; `data` is null for a new room. If a library edits
-   * the state, and not `Room.change`, call `changed` for each edit before anybody is told of it.
+   * Makes a room's state from what was saved; `data` is null for a new room, which is saved before
+   * anybody gets it. If a library edits the state, and not `Room.change`, call `changed` for each
+   * edit before anybody is told of it. After 60 s the load counts as failed, and what it returns
+   * later goes to `unload`.
    */
   load(data: Uint8Array | null, key: string, changed: () => void): State | Promise<State>;
   /** What to save. A string is stored as UTF-8. It must not be async. */
@@ -38,11 +40,18 @@ export interface Rooms<State> {
    * Begins a use of a room, and loads the room if this process does not hold it.
    *
    * @param request Has the router's headers.
-   * @param connection The socket of an upgrade, or the response to a plain request. The use ends
-   *   when that closes. Without one, call `Room.leave`.
+   * @param connection The socket before an upgrade, or the response to a plain request. The use
+   *   ends when that closes. Without one, call `Room.leave`.
    * @throws {RoomError} Answer 503, and let the client try again.
    */
   open(key: string, request?: RoutedRequest, connection?: Connection): Promise<Room<State>>;
+  /**
+   * Releases the room's users, in whichever pod they are, and removes it from the store. The next
+   * `open` makes a new room.
+   *
+   * @throws {RoomError} The room may or may not be deleted: call it again.
+   */
+  delete(key: string): Promise<void>;
   /**
    * Releases and saves all rooms, and then closes the port.
    *
@@ -76,6 +85,7 @@ export interface RoomError extends Error {
 export type ErrorCode =
   // Thrown.
   | "BadOption" | "BadKey" | "Closed" | "Overloaded" | "Left" | "Busy" | "LoadFailed" | "Unsaved"
+  | "Moved" | "DeleteFailed"
   // Passed to `onError`.
   | "SaveFailed" | "SaveSlow" | "Forced" | "Lost" | "LateChange" | "CallbackFailed" | "PortFailed";
 
@@ -89,6 +99,11 @@ export interface Store {
   load(key: string): Promise<Uint8Array | null>;
   /** Writes only if the holder is `claim` and its version is not higher. Returns whether it did. */
   save(key: string, claim: string, version: number, data: Uint8Array): Promise<boolean>;
+  /**
+   * Removes data and holder, only if the holder is `claim`. Returns whether it did. Only
+   * `Rooms.delete` needs it.
+   */
+  delete?(key: string, claim: string): Promise<boolean>;
 }
 
 /** A request of `node:http`, or of the Fetch API. */
@@ -96,7 +111,7 @@ export interface RoutedRequest {
   headers: Record<string, string | string[] | undefined> | { get(name: string): string | null };
 }
 
-/** A socket or a response of Node.js. */
+/** A socket or a response of Node.js: neither a WebSocket nor Fastify's `reply`. */
 export interface Connection {
   readonly destroyed: boolean;
   readonly readableEnded?: boolean;
@@ -110,6 +125,7 @@ export interface PostgresClient {
 
 export interface IoredisClient {
   callBuffer(command: string, ...values: any[]): Promise<unknown>;
+  evalBuffer?(...values: any[]): Promise<unknown>;
 }
 
 /** Version 5 or later. */

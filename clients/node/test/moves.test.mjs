@@ -22,17 +22,21 @@ const QUICK = [50, 3000];
  */
 function eachSeed(name, setting, check, expectedCode) {
   test(name, async (context) => {
-    let [accepted, lost] = [0, 0];
+    let [accepted, lost, deleted] = [0, 0, 0];
     const codes = new Set();
     for (let seed = FIRST_SEED; seed < FIRST_SEED + SEEDS; seed += 1) {
       const outcome = await play(setting, seed);
-      check(outcome, `seed ${seed}: ${JSON.stringify(outcome)}`);
+      const name = `seed ${seed}: ${JSON.stringify(outcome)}`;
+      assert.deepEqual([outcome.madeTwice, outcome.cameBack], [0, 0], name);
+      check(outcome, name);
+      deleted += outcome.deleted;
       accepted += outcome.accepted;
       lost += outcome.lost.length;
       for (const code of outcome.codes) codes.add(code);
     }
     context.diagnostic(`${lost} of ${accepted} accepted edits lost`);
     assert.ok(accepted > 30 * SEEDS, "the editors were kept waiting");
+    if (setting.steps.includes("delete") && SEEDS >= 100) assert.ok(deleted > 0);
     if (expectedCode && SEEDS >= 100) assert.ok(codes.has(expectedCode));
   });
 }
@@ -43,10 +47,24 @@ const HEALTHY = {
   "quick moves, and pods that end": { steps: PLANNED, apart: QUICK },
   "pods that are no longer selected": { steps: ["deselected"], apart: QUICK },
   "tokens that fall": { steps: [...PLANNED, "fall"], apart: QUICK },
+  "rooms that are deleted between moves": { steps: [...PLANNED, "delete"], apart: QUICK },
 };
 for (const [name, setting] of Object.entries(HEALTHY)) {
   eachSeed(`nothing is lost or forced: ${name}`, setting, ({ lost, codes }, seed) => {
     assert.deepEqual([lost, codes], [[], []], seed);
+  });
+}
+
+/** @type {Case} */
+const CROWDED = { steps: [...PLANNED, "deselected"], apart: [5000, 40_000], keys: 5, stretch: 5 };
+/** @type {Record<string, Case>} */
+const OVERLOADED = {
+  "pods accept and ask slowly": { ...CROWDED, turn: 1500 },
+  "pods and store are slow": { ...CROWDED, turn: 1500, query: 5000 },
+};
+for (const [name, setting] of Object.entries(OVERLOADED)) {
+  eachSeed(`nothing is lost or forced: ${name}`, setting, ({ lost, codes }, seed) => {
+    assert.deepEqual([lost, codes.filter((code) => code !== "SaveSlow")], [[], []], seed);
   });
 }
 
@@ -61,6 +79,13 @@ eachSeed(
 eachSeed(
   "nothing is lost while a quarter of the calls to the store fail, or take effect late",
   { steps: PLANNED, apart: QUICK, storeFails: true },
+  ({ lost }, seed) => assert.deepEqual(lost, [], seed),
+  "SaveFailed",
+);
+
+eachSeed(
+  "a deleted room stays deleted, although calls to the store take effect late",
+  { steps: ["move", "delete"], apart: RARE, storeFails: true },
   ({ lost }, seed) => assert.deepEqual(lost, [], seed),
   "SaveFailed",
 );

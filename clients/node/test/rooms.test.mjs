@@ -4,7 +4,8 @@ import { spawn } from "node:child_process";
 import console from "node:console";
 import { EventEmitter, once } from "node:events";
 import { createServer } from "node:http";
-import { connect } from "node:net";
+import * as http2 from "node:http2";
+import { connect, createServer as createNetServer } from "node:net";
 import { join } from "node:path";
 import { performance } from "node:perf_hooks";
 import process from "node:process";
@@ -21,6 +22,8 @@ import { startPostgres, until, whyToSkip } from "./servers.mjs";
 const { fetch, Headers } = globalThis;
 /** @param {number} token */
 const routed = (token) => ({ headers: { "slotmesh-token": String(token) } });
+/** @param {import("node:net").Server} server */
+const portOf = (server) => /** @type {import("node:net").AddressInfo} */ (server.address()).port;
 
 // Several of these wait for one of the protocol's times, so they run side by side.
 describe("rooms", { skip: whyToSkip("PostgreSQL"), concurrency: true }, () => {
@@ -63,9 +66,9 @@ describe("rooms", { skip: whyToSkip("PostgreSQL"), concurrency: true }, () => {
     return { ...rooms, codes };
   }
 
-  /** @param {TestContext} context @param {string} key */
-  async function startHolder(context, key) {
-    const words = [join(import.meta.dirname, "holder.mjs"), server.path, key];
+  /** @param {TestContext} context @param {string[]} keys */
+  async function startHolder(context, ...keys) {
+    const words = [join(import.meta.dirname, "holder.mjs"), server.path, ...keys];
     const child = spawn(process.execPath, words, { stdio: ["pipe", "pipe", "inherit"] });
     context.after(() => child.kill("SIGKILL"));
     let output = "";
@@ -135,11 +138,73 @@ describe("rooms", { skip: whyToSkip("PostgreSQL"), concurrency: true }, () => {
   test("a room with users stays where it is without a higher token", async (context) => {
     const [old, next] = [await startPod(context), await startPod(context)];
     const room = await old.open("stay");
-    await assert.rejects(next.open("stay"), { code: "Busy" });
+    const message = new RegExp(`process at ${(await holderOf("stay")).split("/")[0]} has users`);
+    await assert.rejects(next.open("stay"), { code: "Busy", message });
     assert.ok(room.change((words) => words.push("still")));
     room.leave();
     assert.equal(room.change(() => {}), false);
     assert.deepEqual((await next.open("stay")).state, ["still"]);
+  });
+
+  test("an outdated request is refused after one ask", async (context) => {
+    const claim = context.mock.fn(store.claim);
+    const old = await startPod(context, { store: { ...store, claim } });
+    const room = await (await startPod(context)).open("outdated", routed(2));
+    await assert.rejects(old.open("outdated", routed(1)), { code: "Moved" });
+    assert.deepEqual([claim.mock.callCount(), room.change(() => {})], [1, true]);
+  });
+
+  test("a new room is saved before anybody gets it, or nobody does", async (context) => {
+    const save = context.mock.fn(store.save);
+    save.mock.mockImplementationOnce(async () => assert.fail("the store is down"));
+    const unload = context.mock.fn();
+    let deals = 0;
+    const load = () => [`deal-${++deals}`];
+    const pod = await startPod(context, { store: { ...store, save }, load, unload });
+    await assert.rejects(pod.open("cards"), { code: "LoadFailed", message: /store is down/ });
+    await until("its claim to go", async () => (await holderOf("cards")) === "");
+    await until("another try", () => pod.open("cards"));
+    assert.deepEqual([String(await store.load("cards")), unload.mock.callCount()], ["deal-2", 1]);
+  });
+
+  test("a room is deleted under its users, from its own pod or another", async (context) => {
+    const [pod, other] = [await startPod(context), await startPod(context)];
+    for (const deleter of [pod, other]) {
+      const room = await pod.open("deleted", routed(7));
+      assert.deepEqual(room.state, []);
+      const release = context.mock.fn();
+      room.onRelease(release);
+      room.change((words) => words.push("old"));
+      await Promise.all([deleter.delete("deleted"), deleter.delete("deleted")]);
+      assert.deepEqual([release.mock.callCount(), room.change(() => {})], [1, false]);
+      assert.equal(await store.load("deleted"), null);
+    }
+    await pod.delete("never opened");
+    assert.equal(await holderOf("never opened"), undefined);
+    assert.deepEqual([pod.codes, other.codes], [[], []]);
+  });
+
+  test("a room that can be neither loaded nor saved can be deleted", async (context) => {
+    /** @param {string[]} words */
+    const serialize = (words) => (words.length > 1 ? assert.fail("too large") : words.join(" "));
+    const pod = await startPod(context, { serialize, saveSeconds: 0.01 });
+    (await pod.open("large")).change((words) => words.push("too", "large"));
+    await until("a save to fail", () => pod.codes.includes("SaveFailed"));
+    await pod.delete("large");
+    await pool.query("INSERT INTO slotmesh_rooms VALUES ('damaged', '', 0, 'x')");
+    await (await startPod(context, { load: () => assert.fail("damaged") })).delete("damaged");
+    assert.deepEqual([await holderOf("large"), await holderOf("damaged")], [undefined, undefined]);
+  });
+
+  test("a deletion that fails loses no edit", async (context) => {
+    /** @type {[string, Store["delete"]][]} */
+    const stores = [["BadOption", undefined], ["DeleteFailed", async () => assert.fail("down")]];
+    for (const [code, method] of stores) {
+      const pod = await startPod(context, { store: { ...store, delete: method } });
+      (await pod.open(code)).change((words) => words.push("kept"));
+      await assert.rejects(pod.delete(code), { code });
+      assert.deepEqual((await pod.open(code)).state, ["kept"]);
+    }
   });
 
   test("a library's edits are saved, and reported if they come too late", async (context) => {
@@ -174,7 +239,7 @@ describe("rooms", { skip: whyToSkip("PostgreSQL"), concurrency: true }, () => {
     });
     context.after(() => http.close().closeAllConnections());
     await once(http.listen(0, "127.0.0.1"), "listening");
-    const { port } = /** @type {import("node:net").AddressInfo} */ (http.address());
+    const port = portOf(http);
     const socket = connect(port, "127.0.0.1");
     socket.write("GET / HTTP/1.1\r\nHost: a\r\nConnection: upgrade\r\nUpgrade: test\r\n\r\n");
     await once(socket, "data");
@@ -225,6 +290,42 @@ describe("rooms", { skip: whyToSkip("PostgreSQL"), concurrency: true }, () => {
     assert.deepEqual([(await pod.open("killed")).state, pod.codes], [["saved"], ["Forced"]]);
   });
 
+  test("a holder that accepts one connection in 0.3 s hands over many rooms", async (context) => {
+    const keys = Array.from({ length: 150 }, (_, number) => `busy-${number}`);
+    const { child } = await startHolder(context, ...keys);
+    child.stdin.write("be busy");
+    const pod = await startPod(context);
+    /** @type {(key: string) => Promise<string[]>} */
+    const open = (key) =>
+      pod.open(key, routed(1)).then(
+        (room) => room.state,
+        (error) => (error.code === "Busy" ? open(key) : Promise.reject(error)),
+      );
+    const states = new Set((await Promise.all(keys.map(open))).map(String));
+    assert.deepEqual([[...states], pod.codes], [["saved,unsaved"], []]);
+  });
+
+  test("a holder that takes one request on a connection gets one at a time", async (context) => {
+    const holder = createNetServer((socket) => {
+      socket.on("error", () => {}).once("data", (bytes) => {
+        const isAlone = String(bytes).split("POST").length === 2;
+        socket.end(isAlone ? "HTTP/1.0 204 No Content\r\n\r\n" : "");
+      });
+    });
+    context.after(() => holder.close());
+    await once(holder.listen(0, "127.0.0.1"), "listening");
+    const keys = Array.from({ length: 20 }, (_, number) => `simple-${number}`);
+    const pod = await startPod(context, {
+      store: {
+        claim: async (key, from, to) => (from ? to : `127.0.0.1:${portOf(holder)}/${key}`),
+        load: async () => null,
+        save: async () => true,
+      },
+    });
+    await Promise.all(keys.map((key) => pod.open(key)));
+    assert.deepEqual(pod.codes, []);
+  });
+
   test("a frozen process has 10 s, and its late save is refused", async (context) => {
     const { child, prints } = await startHolder(context, "frozen");
     child.kill("SIGSTOP");
@@ -263,6 +364,31 @@ describe("rooms", { skip: whyToSkip("PostgreSQL"), concurrency: true }, () => {
     await until("its claim to go", async () => (await holderOf("broken")) === "");
     await store.claim("foreign", "", "somebody");
     await assert.rejects(pod.open("foreign"), { code: "LoadFailed", message: /is no claim/ });
+  });
+
+  test("what is no connection is refused, and spoils no key", async (context) => {
+    const pod = await startPod(context);
+    // The shapes of Fastify's reply and of a WebSocket.
+    for (const wrong of /** @type {any[]} */ ([{ raw: new PassThrough() }, new EventEmitter()])) {
+      await assert.rejects(pod.open("wrong", routed(1), wrong), { code: "BadOption" });
+    }
+    const server = http2.createServer(async (request, response) => {
+      response.end(await pod.open("wrong", request, response).then(() => "open", String));
+    });
+    await once(server.listen(0, "127.0.0.1"), "listening");
+    const client = http2.connect(`http://127.0.0.1:${portOf(server)}`);
+    context.after(() => [client, server].forEach((part) => part.close()));
+    assert.equal(String(await once(client.request(), "data")), "open");
+  });
+
+  test("a worker whose port is taken is not told to take another", async (context) => {
+    await (await startPod(context)).open("worker");
+    const port = /:(\d+)\//.exec(await holderOf("worker"))?.[1];
+    const script = join(import.meta.dirname, "worker.mjs");
+    const child = spawn(process.execPath, [script, String(port)], { stdio: ["ignore", "pipe", 2] });
+    const message = String(await child.stdout?.toArray());
+    assert.match(message, /workers cannot share rooms/);
+    assert.doesNotMatch(message, /`port`/);
   });
 
   test("mistakes and limits have errors of their own", async (context) => {

@@ -4,14 +4,18 @@ import { Buffer } from "node:buffer";
 import { join } from "node:path";
 import { after, before, describe, test } from "node:test";
 import { Redis } from "ioredis";
+import { Valkey } from "iovalkey";
 import pg from "pg";
 import { createClient } from "redis";
-import { createRooms, postgresStore, valkeyStore } from "slotmesh";
-import { startPostgres, startValkey, until, whyToSkip } from "./servers.mjs";
+import * as slotmesh from "slotmesh";
+import { importReleased, startPostgres, startValkey, until, whyToSkip } from "./servers.mjs";
 
 /** @import { Store } from "slotmesh" */
-/** @typedef {(folder: string) => Promise<[Store, () => unknown]>} Connect Also how to end. */
+/** @typedef {(version: typeof released) => Store | Promise<Store>} MakeStore */
+/** @typedef {(folder: string) => Promise<[MakeStore, () => unknown]>} Connect Also how to end. */
 
+const { createRooms, postgresStore, valkeyStore } = slotmesh;
+const released = await importReleased();
 const ignore = () => {};
 
 /** @type {[string, "PostgreSQL" | "Valkey", Connect][]} */
@@ -19,17 +23,28 @@ const CLIENTS = [
   ["pg", "PostgreSQL", async (host) => {
     const pool = new pg.Pool({ host, port: 5432, user: "postgres" }).on("error", ignore);
     // As pods that start together.
-    const [store] = await Promise.all(Array.from({ length: 8 }, () => postgresStore(pool)));
-    return [store, () => pool.end()];
+    await Promise.all(Array.from({ length: 8 }, () => postgresStore(pool, "together")));
+    return [(version) => version.postgresStore(pool), () => pool.end()];
   }],
   ["ioredis", "Valkey", async (folder) => {
     const client = new Redis(join(folder, "socket"), { maxRetriesPerRequest: 1 });
-    return [valkeyStore(client.on("error", ignore)), () => client.disconnect()];
+    client.on("error", ignore);
+    return [(version) => version.valkeyStore(client), () => client.disconnect()];
+  }],
+  ["iovalkey with auto-pipelining", "Valkey", async (folder) => {
+    const [piped, plain] = [true, false].map((enableAutoPipelining) => {
+      const options = { maxRetriesPerRequest: 1, enableAutoPipelining };
+      return new Valkey(join(folder, "socket"), options).on("error", ignore);
+    });
+    /** @type {MakeStore} */
+    const makeStore = (version) => version.valkeyStore(version === released ? plain : piped);
+    return [makeStore, () => [piped, plain].forEach((client) => client.disconnect())];
   }],
   ["redis", "Valkey", async (folder) => {
     const socket = { path: join(folder, "socket"), tls: /** @type {const} */ (false) };
     const client = createClient({ socket, disableOfflineQueue: true }).on("error", ignore);
-    return [valkeyStore(await client.connect()), () => client.destroy()];
+    await client.connect();
+    return [(version) => version.valkeyStore(client), () => client.destroy()];
   }],
 ];
 
@@ -39,11 +54,17 @@ for (const [client, name, connect] of CLIENTS) {
     let server;
     /** @type {Store} */
     let store;
+    /** @type {Store} */
+    let releasedStore;
     /** @type {() => unknown} */
     let disconnect;
     before(async () => {
       server = await (name === "Valkey" ? startValkey() : startPostgres());
-      [store, disconnect] = await connect(server.path);
+      let makeStore;
+      [makeStore, disconnect] = await connect(server.path);
+      // In this order, so that the table is that of 0.5.0.
+      releasedStore = await makeStore(released);
+      store = await makeStore(slotmesh);
     });
     after(async () => {
       await disconnect?.();
@@ -74,6 +95,60 @@ for (const [client, name, connect] of CLIENTS) {
       assert.equal(await store.save("late", "new", 1, Buffer.from("one")), true);
       assert.equal(await text("late"), "one");
     });
+
+    test("only the holder deletes, and no late save brings the data back", async () => {
+      await store.claim("gone", "", "old");
+      await store.save("gone", "old", 1, Buffer.from("secret"));
+      assert.equal(await store.delete?.("gone", "another"), false);
+      assert.equal(await text("gone"), "secret");
+      assert.equal(await store.delete?.("gone", "old"), true);
+      assert.equal(await store.save("gone", "old", 2, Buffer.from("secret")), false);
+      assert.equal(await store.claim("gone", "", "new"), "new");
+      assert.equal(await store.load("gone"), null);
+    });
+
+    test("0.5.0 and this version open each other's rooms, and hand them over", async (context) => {
+      /** @type {unknown[]} */
+      const errors = [];
+      const options = {
+        load: (/** @type {Uint8Array | null} */ data) => ({ text: String(data ?? "") }),
+        serialize: (/** @type {{ text: string }} */ state) => state.text,
+        onError: (/** @type {Error} */ error) => void errors.push(error),
+        saveSeconds: 3600,
+      };
+      const old = await released.createRooms({ ...options, store: releasedStore });
+      const next = await createRooms({ ...options, store });
+      context.after(() => Promise.all([old.close(), next.close()]));
+      // More than are asked for at once.
+      const keys = Array.from({ length: 120 }, (_, number) => `released-${number}`);
+      let token = 0;
+      /** @param {import("slotmesh").Rooms<{ text: string }>} rooms @param {string} expected */
+      async function visit(rooms, expected) {
+        const request = { headers: { "slotmesh-token": String((token += 1)) } };
+        for (const room of await Promise.all(keys.map((key) => rooms.open(key, request)))) {
+          assert.equal(room.state.text, expected);
+          assert.ok(room.change((state) => (state.text += token)));
+        }
+      }
+      await visit(old, "");
+      await visit(next, "1");
+      await visit(old, "12");
+      await next.delete(String(keys.pop()));
+      await old.close();
+      await visit(next, "123");
+      assert.deepEqual([await releasedStore.load("released-119"), errors], [null, []]);
+    });
+
+    if (name === "PostgreSQL") {
+      test("no statement is one that a standby could answer", async (context) => {
+        const options = "-c default_transaction_read_only=on";
+        const pool = new pg.Pool({ host: server.path, port: 5432, user: "postgres", options });
+        context.after(() => pool.end());
+        const standby = await postgresStore(pool);
+        await assert.rejects(standby.load("key"), /read-only/);
+        await assert.rejects(standby.claim("key", "", "claim"), /read-only/);
+      });
+    }
 
     test("bytes come back as they were", async () => {
       const key = "caf\u00e9 '{\u{1f600}}";

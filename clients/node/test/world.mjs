@@ -1,14 +1,17 @@
-// One key in virtual time: three pods that run the real package, two routers whose maps come late,
-// two editors who never send an edit twice, and a store with slow saves.
+// A few keys of one slot in virtual time: three pods that run the real package, two routers whose
+// maps come late, editors who never send an edit twice, and a store with slow saves.
 import { Buffer } from "node:buffer";
 import { EventEmitter } from "node:events";
 import { setImmediate } from "node:timers/promises";
 import { startRooms } from "../src/rooms.js";
 
 /** @import { RoomError, Rooms, Store } from "slotmesh" */
-/** @import { Listening, Reply, System } from "../src/system.js" */
+/** @import { Answer, Listening, Outcome, System } from "../src/system.js" */
 
-/** @typedef {"move" | "ends" | "rise" | "fall" | "deselected" | "crash" | "node" | "pause"} Step */
+/**
+ * @typedef {"move" | "ends" | "rise" | "fall" | "deselected" | "crash" | "node" | "pause"
+ *   | "delete"} Step
+ */
 /**
  * @typedef {object} Case
  * @property {Step[]} steps What can happen to the key.
@@ -16,17 +19,25 @@ import { startRooms } from "../src/rooms.js";
  * @property {boolean} [isBlocked] Pods cannot reach each other.
  * @property {boolean} [isBehind] One router gets each map 5 s late.
  * @property {boolean} [storeFails] Calls fail, and some of those take effect later.
+ * @property {number} [turn] The most milliseconds for a turn of a pod's event loop, in each of
+ *   which it accepts one connection.
+ * @property {number} [query] The most milliseconds for a claim or a load.
+ * @property {number} [keys] With more than one, each has one editor instead of two.
+ * @property {number} [stretch] How many times longer the run and the editors' pauses are.
  */
 /**
  * @typedef {object} Pod
  * @property {string} host
  * @property {"up" | "paused" | "refuses" | "silent"} state
+ * @property {number} turn
+ * @property {number} acceptedAt When it will have accepted the last connection of its backlog.
+ * @property {Set<() => void>} resets One for each connection to its port.
  * @property {Rooms<number[]>} rooms
  * @property {Listening["answer"]} answer
  */
 /** @typedef {{ number: number, owner: Pod, token: number, previous?: Pod }} Route */
 
-const END = 16_000;
+const RUN_MILLISECONDS = 16_000;
 const MAX_EVENTS = 1_000_000;
 
 /** @param {number} seed @returns {(least?: number, most?: number) => number} */
@@ -47,13 +58,22 @@ export async function play(setting, seed) {
   const [plan, luck] = [generator(seed), generator(~seed)];
   /** @type {<T>(items: T[]) => T} */
   const choose = (items) => items[Math.floor(plan(0, items.length))];
+  const { turn = 0, query = 20, stretch = 1 } = setting;
+  const keys = Array.from({ length: setting.keys ?? 1 }, (_, number) => `key-${number}`);
+  const endAt = RUN_MILLISECONDS * stretch;
   let now = 0;
   /** @type {{ at: number, pod?: Pod, callback?: () => void }[]} The next event is the last. */
   const events = [];
-  /** @type {{ holder: string, version: number, data: Uint8Array | null }} */
-  const row = { holder: "", version: 0, data: null };
+  /** @type {Map<string, { holder: string, version: number, data: Uint8Array | null }>} */
+  const rows = new Map();
   /** @type {{ token: number, pod: Pod }[]} An edit is its index here. */
   const accepted = [];
+  /** @type {Set<number>} Each new room begins with a negative number, and users saw these. */
+  const births = new Set();
+  let made = 0;
+  /** Edits below `gone` must not be seen again, and those below `forfeit` may be deleted too. */
+  const deleted = { gone: 0, forfeit: 0, tries: 0, cameBack: 0 };
+  const isGone = (/** @type {number} */ edit) => edit >= 0 && edit < deleted.gone;
   /** @type {RoomError[]} */
   const errors = [];
   /** @type {Set<number>} The tokens under which a pod has failed. */
@@ -68,6 +88,7 @@ export async function play(setting, seed) {
   function timer(delay, callback, pod) {
     /** @type {(typeof events)[number]} */
     const event = { at: now + Math.ceil(delay), pod, callback };
+    if (pod?.turn) event.at = Math.ceil(event.at / pod.turn) * pod.turn;
     const place = events.findIndex((other) => other.at <= event.at);
     events.splice(place < 0 ? events.length : place, 0, event);
     return () => void (event.callback = undefined);
@@ -90,19 +111,30 @@ export async function play(setting, seed) {
 
   /** @param {Pod} pod @returns {Store} */
   const storeOf = (pod) => ({
-    claim: (_key, from, to) =>
-      callStore(pod, luck(2, 20), () => {
+    claim: (key, from, to) =>
+      callStore(pod, luck(2, query), () => {
+        const row = rows.get(key) ?? { holder: "", version: 0, data: null };
         if (["", from].includes(row.holder)) Object.assign(row, { holder: to, version: 0 });
+        rows.set(key, row);
         return row.holder;
       }),
-    load: () => callStore(pod, luck(2, 20), () => row.data),
-    save: (_key, claim, version, data) =>
-      callStore(pod, luck() < 0.9 ? luck(20, 300) : luck(300, 3000), () => {
-        if (row.holder !== claim || row.version > version) return false;
+    load: (key) => callStore(pod, luck(2, query), () => rows.get(key)?.data ?? null),
+    save: (key, claim, version, data) =>
+      callStore(pod, luck() < 0.9 ? luck(20, 300 + query) : luck(300, 3000 + 3 * query), () => {
+        const row = rows.get(key);
+        if (row?.holder !== claim || row.version > version) return false;
         Object.assign(row, { version, data });
         return true;
       }),
+    delete: (key, claim) =>
+      callStore(pod, luck(2, 300), () => rows.get(key)?.holder === claim && rows.delete(key)),
   });
+
+  /** @param {Pod} pod @param {Pod["state"]} state */
+  function endProcess(pod, state) {
+    pod.state = state;
+    for (const reset of pod.resets) reset();
+  }
 
   /** @param {Pod} pod @returns {System} */
   const systemOf = (pod) => ({
@@ -110,29 +142,55 @@ export async function play(setting, seed) {
     timer: (delay, callback) => timer(delay, callback, pod),
     async listen({ answer }) {
       pod.answer = answer;
-      const close = () => (pod.state = seed % 2 === 0 ? "silent" : "refuses");
+      const close = () => endProcess(pod, seed % 2 === 0 ? "silent" : "refuses");
       return { address: `${pod.host}:7410`, close };
     },
-    ask: (address, id, token) =>
-      new Promise((resolve) => {
-        const holder = /** @type {Pod} */ (everyPod.get(address.split(":")[0]));
-        /** @param {number} delay @param {Reply} what */
-        const reply = (delay, what) => timer(delay, () => resolve(what), pod);
-        const isBlocked = setting.isBlocked && holder !== pod;
-        if (isBlocked || holder.state === "silent") return reply(300, "silent");
-        if (holder.state === "refuses") return reply(1, "refused");
-        // A paused machine accepts no connections, and a paused process does.
-        if (holder.state === "paused" && seed % 2 === 0) return reply(300, "silent");
-        reply(1000, "mute");
-        timer(1, async () => reply(1, (await holder.answer(id, token)) ? "free" : "held"), holder);
-      }),
+    connect(address, { onAccepted, onAnswer, onEnd }) {
+      const holder = /** @type {Pod} */ (everyPod.get(address.split(":")[0]));
+      let isOpen = true;
+      const close = () => {
+        isOpen = false;
+        holder.resets.delete(reset);
+      };
+      /** @param {number} delay @param {() => void} callback */
+      const tell = (delay, callback) => void timer(delay, () => isOpen && callback(), pod);
+      /** @param {number} delay @param {Outcome} outcome */
+      const end = (delay, outcome) => tell(delay, () => (close(), onEnd(outcome)));
+      const reset = () => end(1, "accepted");
+      // A paused machine accepts no connections, and a paused process does.
+      const isSilent = holder.state === "silent" || (holder.state === "paused" && seed % 2 === 0);
+      if (isSilent || (setting.isBlocked && holder !== pod)) end(300, "silent");
+      else if (holder.state === "refuses") end(1, "refused");
+      else holder.resets.add(reset);
+      if (!holder.resets.has(reset)) return { send() {}, close };
+
+      tell(1, onAccepted);
+      holder.acceptedAt = Math.max(now, holder.acceptedAt) + holder.turn;
+      const accepting = sleep(holder.acceptedAt - now, holder);
+      /** @type {Answer[]} */
+      const answers = [];
+      let answered = accepting;
+      return {
+        send(id, token) {
+          const read = accepting.then(() => sleep(1, holder));
+          const answer = read.then(() => holder.answer(id, token));
+          answered = answered.then(async () => {
+            answers.push(await answer);
+            tell(1, () => onAnswer(/** @type {Answer} */ (answers.shift())));
+          });
+        },
+        close,
+      };
+    },
   });
 
   async function startPod() {
     const pod = /** @type {Pod} */ ({ host: `10.0.0.${everyPod.size + 1}`, state: "up" });
+    Object.assign(pod, { turn: Math.floor(luck(0, turn)), acceptedAt: 0, resets: new Set() });
     everyPod.set(pod.host, pod);
     const onError = (/** @type {RoomError} */ error) => void errors.push(error);
-    const options = { store: storeOf(pod), load: decode, serialize: JSON.stringify, onError };
+    const load = (/** @type {Uint8Array | null} */ data) => (data ? decode(data) : [-++made]);
+    const options = { store: storeOf(pod), load, serialize: JSON.stringify, onError };
     pod.rooms = await startRooms(options, systemOf(pod));
     return pod;
   }
@@ -158,20 +216,30 @@ export async function play(setting, seed) {
     }
   }
 
+  /** Any pod deletes the first key, and tries until that succeeds. */
+  async function remove() {
+    const gone = accepted.length;
+    do deleted.tries += 1;
+    while (await choose(pods).rooms.delete(keys[0]).then(() => false, () => true));
+    Object.assign(deleted, { gone, forfeit: accepted.length });
+  }
+
   async function change() {
-    for (await sleep(plan(...setting.apart)); now < END - 2000; ) {
+    for (await sleep(plan(...setting.apart)); now < endAt - 2000; ) {
       const { owner: old, token, previous } = map;
       const [next, step] = [choose(pods.filter((pod) => pod !== old)), choose(setting.steps)];
       if (["ends", "deselected", "crash", "node"].includes(step)) {
         pods[pods.indexOf(old)] = await startPod();
       }
+      if (step === "delete") await remove();
       if (step === "rise") publish(old, token + 16, previous);
       if (step === "fall") publish(next, token - 40);
       if (step === "deselected") publish(next, token + 16);
       if (step === "move" || step === "ends") publish(next, token + 16, old);
       if (step === "ends") timer(plan(0, 3000), () => void old.rooms.close(60));
       if (step === "crash" || step === "node" || step === "pause") {
-        old.state = step === "crash" ? "refuses" : step === "node" ? "silent" : "paused";
+        if (step === "crash") endProcess(old, "refuses");
+        else old.state = step === "node" ? "silent" : "paused";
         failed.add(token);
         await sleep(step === "crash" ? 20 : 700);
         publish(next, token + 16);
@@ -185,15 +253,17 @@ export async function play(setting, seed) {
     }
   }
 
-  /** One connection of an editor. */
-  async function visit() {
+  /** One connection of an editor. @param {string} key */
+  async function visit(key) {
     const router = Math.floor(luck(0, 2));
     const route = routers[router];
     const { owner: pod, token, previous } = route;
     const socket = Object.assign(new EventEmitter(), { destroyed: false });
     let isOpen = true;
+    let wake = () => {};
     const end = () => {
       isOpen = false;
+      wake();
       streams.delete(stream);
       timer(1, () => Object.assign(socket, { destroyed: true }).emit("close"), pod);
     };
@@ -206,7 +276,10 @@ export async function play(setting, seed) {
     /** @type {import("slotmesh").Room<number[]> | undefined} */
     let room;
     const serve = async () => {
-      room = await pod.rooms.open("key", { headers }, socket);
+      room = await pod.rooms.open(key, { headers }, socket);
+      wake();
+      births.add(room.state[0]);
+      if (room.state.some(isGone)) deleted.cameBack += 1;
       room.onRelease(() => {
         if (isOpen && token === map.token) takenFromUsers += 1;
         // Messages still arrive after a socket was told to close.
@@ -214,23 +287,26 @@ export async function play(setting, seed) {
       });
     };
     timer(1, () => void serve().catch(end), pod);
-    while (isOpen && now < END) {
+    while (isOpen && now < endAt) {
       if (pod.state === "up") {
         room?.change((edits) => edits.push(accepted.push({ token, pod }) - 1));
       }
-      await sleep(room ? luck(50, 450) : 20);
+      if (room) await sleep(stretch * luck(50, 450));
+      else await new Promise((resolve) => timer(endAt - now, (wake = () => resolve(undefined))));
     }
     end();
   }
 
-  async function edit() {
-    while (now < END) {
-      await visit();
+  /** @param {string} key */
+  async function edit(key) {
+    while (now < endAt) {
+      await visit(key);
       await sleep(luck(0, 1) < 0.5 ? 1 : luck(50, 1000));
     }
   }
 
-  const actors = Promise.all([change(), edit(), edit()]);
+  const editors = keys.length > 1 ? keys : [...keys, ...keys];
+  const actors = Promise.all([change(), ...editors.map(edit)]);
   // It ends only when each pod that runs has let go of the key, and has no timer left.
   for (let count = 0; events.length > 0; count += 1) {
     if (count > MAX_EVENTS) throw new Error(`seed ${seed} does not come to rest`);
@@ -248,15 +324,19 @@ export async function play(setting, seed) {
   }
   await actors;
 
-  const stored = new Set(decode(row.data));
+  const stored = new Set([...rows.values()].flatMap((row) => decode(row.data)));
   const reported = new Set(errors.flatMap((error) => decode(error.data)));
   const lost = [...accepted.entries()]
-    .filter(([edit]) => !stored.has(edit))
+    .filter(([edit]) => !stored.has(edit) && edit >= deleted.forfeit)
     .map(([edit, { token, pod }]) => ({
       edit,
       isOfFailedPod: failed.has(token),
       isSilent: !reported.has(edit) && pod.state === "up",
     }));
   const codes = errors.map((error) => error.code);
-  return { accepted: accepted.length, lost, codes, takenFromUsers };
+  const cameBack = deleted.cameBack + [...stored].filter(isGone).length;
+  // Each deletion, also one that seemed to fail, allows one new room.
+  const madeTwice = Math.max(0, births.size - keys.length - deleted.tries);
+  const counts = { takenFromUsers, cameBack, madeTwice, deleted: deleted.gone };
+  return { accepted: accepted.length, lost, codes, ...counts };
 }
