@@ -23,7 +23,7 @@ async function connect() {
       connectionString: DATABASE_URL,
       ...timeouts,
       // Otherwise a query that has timed out here keeps its connection there, and while a lock
-      // lasts, the retries use up all connections. PgBouncer would refuse `statement_timeout`.
+      // lasts, the retries use up all connections. Behind a pooler, set a limit for the role.
       onConnect: (client) => client.query("SET client_connection_check_interval = 1000").catch(log),
     }).on("error", log);
   }
@@ -104,6 +104,7 @@ server.on("upgrade", async (request, socket, head) => {
   if (!room) return;
   sockets.handleUpgrade(request, socket, head, (webSocket) => {
     webSocket.on("error", (error) => console.error(`${JSON.stringify(name)}: ${error.message}`));
+    // This needs Hocuspocus 3. Version 4 does not listen to the socket, and would never sync.
     room.state.hocuspocus.handleConnection(webSocket, request, { webSocket });
     room.onRelease(() => {
       // A closing WebSocket still delivers messages, and Hocuspocus would apply them.
