@@ -26,7 +26,7 @@ const ASK_PAUSE_MILLISECONDS = 50;
 /** How long the answer to a request to release waits for the save. */
 const ANSWER_MILLISECONDS = 500;
 /** Far beyond what a request waits, so that a load which is only slow serves a later one. */
-const LOAD_MILLISECONDS = 60_000;
+const STEP_MILLISECONDS = 60_000;
 const IDLE_MILLISECONDS = 5000;
 const RETRY_MILLISECONDS = 500;
 const SLOW_MILLISECONDS = 5000;
@@ -93,8 +93,8 @@ class Copy {
   }
 
   /**
-   * Makes all calls to the store for this copy, one after the other. So a store that hangs has at
-   * most one call for each room.
+   * Makes all calls to the store for this copy, one after the other. So a store that hangs is not
+   * flooded.
    * @param {() => void} forget
    */
   async run(forget) {
@@ -116,12 +116,12 @@ class Copy {
       if (this.deletion === "wanted") await this.#delete();
       else if (!(await this.#save())) await this.sleep(RETRY_MILLISECONDS);
     }
-    const unloaded = this.#hasState && this.guard(() => options.unload?.(this.state));
+    const unload = () => this.#inTime("`unload`", options.unload?.(this.state));
+    const unloaded = this.#hasState && this.guard(unload);
     this.obstacle = STORE_IS_SLOW;
     this.#enter("released");
     try {
-      const hasClaim = isClaimed && this.deletion !== "done";
-      if (hasClaim) await options.store.claim(this.key, this.#claim, "");
+      if (isClaimed && this.deletion !== "done") await this.#swap(this.#claim, "");
     } catch {
       // Nothing is lost if the claim stays: the next pod asks, and hears that it is free.
     }
@@ -216,14 +216,14 @@ class Copy {
     try {
       await callback();
     } catch (cause) {
-      const text = "`onRelease` or `unload` has thrown";
+      const text = "`onRelease` or `unload` has failed";
       this.#pod.report(roomError("CallbackFailed", text, { key: this.key, cause }));
     }
   }
 
   /** Ends in the phase `loading`, unless nobody wants the key any more. */
   async #acquire() {
-    const { options, report } = this.#pod;
+    const { report } = this.#pod;
     let from = "";
     /** @type {keyof WHY_FORCED | undefined} */
     let forced;
@@ -231,7 +231,7 @@ class Copy {
       // A pod empties its claims before it ends. So only a read after its end shows that it failed.
       const seemedDead = this.#reasonToForce() !== undefined;
       this.token = this.route.token;
-      const holder = await options.store.claim(this.key, from, this.#claim);
+      const holder = await this.#swap(from, this.#claim);
       if (holder === this.#claim) {
         if (forced) {
           const text =
@@ -249,6 +249,11 @@ class Copy {
       from = holder !== "" && (forced || (await this.#askFor(holder))) ? holder : "";
       if (from !== "") this.obstacle = STORE_IS_SLOW;
     }
+  }
+
+  /** @param {string} from @param {string} to @returns {Promise<string>} The holder afterwards. */
+  #swap(from, to) {
+    return this.#inTime("the store", this.#pod.options.store.claim(this.key, from, to));
   }
 
   /**
@@ -313,7 +318,7 @@ class Copy {
   async #load() {
     const { options, system } = this.#pod;
     this.obstacle = STORE_IS_SLOW;
-    const data = await this.#inTime("the store's `load`", options.store.load(this.key));
+    const data = await this.#inTime("the store", options.store.load(this.key));
     this.obstacle = "`load` has not ended: give what it awaits a time-out";
     const state = options.load(data, this.key, () => this.changed());
     this.state = await this.#inTime("`load`", state, (late) => options.unload?.(late));
@@ -321,14 +326,17 @@ class Copy {
     this.obstacle = STORE_IS_SLOW;
     // The next pod would make a new room again, and differently if that deals cards.
     const made = data === null || data === undefined ? this.#serialize() : undefined;
-    if (made?.length && !(await this.#write(made))) throw new Error("the first save was refused");
+    // No bytes hold nothing to keep, and `load` may be written for null instead.
+    const isSaved = !made?.length || (await this.#inTime("the store", this.#write(made)));
+    if (!isSaved) throw new Error("the store has refused the first save");
     this.#idleSince = system.now();
     this.#enter("open");
     if (this.#isUnwanted || this.deletion === "wanted") this.release();
   }
 
   /**
-   * Gives up on a step of the load that does not end, so that the key is free for another try.
+   * Gives up on a step that does not end, so that the key is free for another try. Only the saves
+   * of accepted edits, and deletions, take as long as they need.
    * @template T
    * @param {string} name @param {T | Promise<T>} step @param {(result: T) => unknown} [onLate]
    * @returns {Promise<T>}
@@ -336,9 +344,9 @@ class Copy {
   #inTime(name, step, onLate) {
     return new Promise((resolve, reject) => {
       let onResult = resolve;
-      const cancel = this.#pod.system.timer(LOAD_MILLISECONDS, () => {
+      const cancel = this.#pod.system.timer(STEP_MILLISECONDS, () => {
         onResult = (result) => void this.guard(async () => onLate?.(await result));
-        reject(new Error(`${name} has not ended within ${LOAD_MILLISECONDS / 1000} s`));
+        reject(new Error(`${name} has not finished within ${STEP_MILLISECONDS / 1000} s`));
       });
       void Promise.resolve(step).then((result) => onResult(result), reject).finally(cancel);
     });

@@ -20,7 +20,8 @@ export interface Options<State> {
   serialize(state: NoInfer<State>): Uint8Array | string;
   /**
    * Frees what `load` has made, after the last save, but not after a `load` that has thrown. If it
-   * is async, `close` and this process's next load of the key wait for it. Other pods do not.
+   * is async, `close` and this process's next load of the key wait for it, for up to 60 s. Other
+   * pods do not.
    */
   unload?(state: NoInfer<State>): unknown;
   /** Hears of all that fails in the background, and is not awaited. By default `console.error`. */

@@ -179,14 +179,30 @@ test("a load that does not end is named, given up, and unloaded if it ends after
   assert.deepEqual([await third, unloaded], ["in time", ["late"]]);
 });
 
-test("so is a load of the store", async () => {
-  let loads = 0;
-  const load = () => (loads++ === 0 ? new Promise(() => {}) : Promise.resolve(null));
-  const pod = await startPod({
-    store: { claim: async (_key, _from, to) => to, load, save: async () => true },
+for (const step of ["claim", "load", "save", "unload"]) {
+  test(`a key is free again 60 s after a first ${step} that never ends`, async () => {
+    let hasHung = false;
+    /** @type {(name: string, result: any) => Promise<any>} */
+    const call = async (name, result) => {
+      if (name !== step || hasHung) return result;
+      hasHung = true;
+      return new Promise(() => {});
+    };
+    const pod = await startPod({
+      store: {
+        claim: (_key, _from, to) => call("claim", to),
+        load: () => call("load", null),
+        save: () => call("save", true),
+      },
+      unload: () => call("unload", undefined),
+    });
+    void pod.open("key");
+    await pod.pass(1);
+    // A higher token makes the pod unload the key first.
+    const request = { headers: { "slotmesh-token": "1" } };
+    const waited = pod.open("key", request);
+    await pod.pass(60_000);
+    assert.match(await waited, step === "unload" ? /^Busy: .*`unload`/ : /^Busy: .*the store has/);
+    assert.equal(await pod.open("key", request), "state");
   });
-  const first = pod.open("key");
-  await pod.pass(60_000);
-  assert.match(await first, /^Busy: .*the store has not answered/);
-  assert.equal(await pod.open("key"), "state");
-});
+}
