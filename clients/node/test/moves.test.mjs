@@ -55,18 +55,21 @@ for (const [name, setting] of Object.entries(HEALTHY)) {
   });
 }
 
-/** @type {Case} */
-const CROWDED = { steps: [...PLANNED, "deselected"], apart: [5000, 40_000], keys: 5, stretch: 5 };
-/** @type {Record<string, Case>} */
-const OVERLOADED = {
-  "pods accept and ask slowly": { ...CROWDED, turn: 1500 },
-  "pods and store are slow": { ...CROWDED, turn: 1500, query: 5000 },
-};
-for (const [name, setting] of Object.entries(OVERLOADED)) {
-  eachSeed(`nothing is lost or forced: ${name}`, setting, ({ lost, codes }, seed) => {
+eachSeed(
+  "nothing is lost or forced: slow accepts, slow askers and a slow store",
+  {
+    steps: [...PLANNED, "deselected"],
+    apart: [5000, 40_000],
+    keys: 12,
+    stretch: 4,
+    turn: 1500,
+    query: 5000,
+  },
+  ({ lost, codes }, seed) => {
     assert.deepEqual([lost, codes.filter((code) => code !== "SaveSlow")], [[], []], seed);
-  });
-}
+  },
+  "SaveSlow",
+);
 
 eachSeed(
   "a router that is 5 s behind loses nothing, and takes no room from its users",

@@ -20,10 +20,10 @@ import { startRooms } from "../src/rooms.js";
  * @property {boolean} [isBehind] One router gets each map 5 s late.
  * @property {boolean} [storeFails] Calls fail, and some of those take effect later.
  * @property {number} [turn] The most milliseconds for a turn of a pod's event loop, in each of
- *   which it accepts one connection.
+ *   which it accepts one connection and begins one save.
  * @property {number} [query] The most milliseconds for a claim or a load.
- * @property {number} [keys] With more than one, each has one editor instead of two.
- * @property {number} [stretch] How many times longer the run and the editors' pauses are.
+ * @property {number} [keys] With more than one, each has one slow editor instead of two.
+ * @property {number} [stretch] How many times longer the run is.
  */
 /**
  * @typedef {object} Pod
@@ -31,6 +31,7 @@ import { startRooms } from "../src/rooms.js";
  * @property {"up" | "paused" | "refuses" | "silent"} state
  * @property {number} turn
  * @property {number} acceptedAt When it will have accepted the last connection of its backlog.
+ * @property {number} savedAt When it will have begun the last save of its backlog.
  * @property {Set<() => void>} resets One for each connection to its port.
  * @property {Rooms<number[]>} rooms
  * @property {Listening["answer"]} answer
@@ -58,7 +59,11 @@ export async function play(setting, seed) {
   const [plan, luck] = [generator(seed), generator(~seed)];
   /** @type {<T>(items: T[]) => T} */
   const choose = (items) => items[Math.floor(plan(0, items.length))];
-  const { turn = 0, query = 20, stretch = 1 } = setting;
+  const { turn = 0, stretch = 1 } = setting;
+  // The store of every other pair of seeds is quick, so that the asks come all at once.
+  const query = seed % 4 < 2 ? (setting.query ?? 20) : 20;
+  /** In some runs the editors only read at first, so that a new room moves unchanged. */
+  const editFrom = seed % 5 === 0 ? 3000 : 0;
   const keys = Array.from({ length: setting.keys ?? 1 }, (_, number) => `key-${number}`);
   const endAt = RUN_MILLISECONDS * stretch;
   let now = 0;
@@ -119,13 +124,16 @@ export async function play(setting, seed) {
         return row.holder;
       }),
     load: (key) => callStore(pod, luck(2, query), () => rows.get(key)?.data ?? null),
-    save: (key, claim, version, data) =>
-      callStore(pod, luck() < 0.9 ? luck(20, 300 + query) : luck(300, 3000 + 3 * query), () => {
+    save(key, claim, version, data) {
+      const time = luck() < 0.9 ? luck(20, 300 + query) : luck(300, 3000 + 3 * query);
+      pod.savedAt = Math.max(now, pod.savedAt) + pod.turn;
+      return callStore(pod, pod.savedAt - now + time, () => {
         const row = rows.get(key);
         if (row?.holder !== claim || row.version > version) return false;
         Object.assign(row, { version, data });
         return true;
-      }),
+      });
+    },
     delete: (key, claim) =>
       callStore(pod, luck(2, 300), () => rows.get(key)?.holder === claim && rows.delete(key)),
   });
@@ -186,7 +194,8 @@ export async function play(setting, seed) {
 
   async function startPod() {
     const pod = /** @type {Pod} */ ({ host: `10.0.0.${everyPod.size + 1}`, state: "up" });
-    Object.assign(pod, { turn: Math.floor(luck(0, turn)), acceptedAt: 0, resets: new Set() });
+    Object.assign(pod, { acceptedAt: 0, savedAt: 0, resets: new Set() });
+    pod.turn = Math.floor(luck(turn / 2, turn));
     everyPod.set(pod.host, pod);
     const onError = (/** @type {RoomError} */ error) => void errors.push(error);
     const load = (/** @type {Uint8Array | null} */ data) => (data ? decode(data) : [-++made]);
@@ -288,10 +297,10 @@ export async function play(setting, seed) {
     };
     timer(1, () => void serve().catch(end), pod);
     while (isOpen && now < endAt) {
-      if (pod.state === "up") {
+      if (pod.state === "up" && now >= editFrom) {
         room?.change((edits) => edits.push(accepted.push({ token, pod }) - 1));
       }
-      if (room) await sleep(stretch * luck(50, 450));
+      if (room) await sleep(keys.length * luck(50, 450));
       else await new Promise((resolve) => timer(endAt - now, (wake = () => resolve(undefined))));
     }
     end();
