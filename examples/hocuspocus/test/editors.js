@@ -15,7 +15,7 @@ import { postgresStore } from "slotmesh";
 import WebSocket from "ws";
 import * as Y from "yjs";
 
-const NOTES = 200;
+const NOTES = Number(process.env.NOTES ?? 200);
 const EDIT_MILLISECONDS = 1000;
 const VISIT_MILLISECONDS = 10_000;
 const RETRY_MILLISECONDS = 50;
