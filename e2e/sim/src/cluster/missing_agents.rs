@@ -140,6 +140,7 @@ impl Cluster {
         }
         match self.missing_agents.rng.random_range(0..6) {
             0 => {
+                self.await_missing_primaries()?;
                 let how = self.draw_vanishing();
                 self.lose_all_agents(how)
             }
@@ -149,6 +150,25 @@ impl Cluster {
             }
             _ => Ok(()),
         }
+    }
+
+    /// A shard gives up its last ready replica only after 90 s of calm, so a cluster can rest with
+    /// too few primaries. Their slots would move in the story, whatever becomes of the agents.
+    fn await_missing_primaries(&mut self) -> Result<(), Violation> {
+        let owners = self.ledger.listed_owners();
+        let primaries = owners.filter(|(_, owner, _)| !owner.slots.is_empty());
+        let are_too_few = self.setup.primaries > u16::try_from(primaries.count()).ok();
+        if are_too_few
+            && self
+                .records
+                .maps
+                .values()
+                .any(|map| !map.replicas.is_empty())
+        {
+            self.run_for(Duration::from_secs(100))?;
+            self.settle()?;
+        }
+        Ok(())
     }
 
     /// All agents vanish, perhaps the leader too, and they return in two groups.
