@@ -83,6 +83,11 @@ impl Upstream {
         self.tasks.0.cancelled().await;
     }
 
+    /// Whether it was found dead or unhealthy, so that a move away from it is not a planned one.
+    pub fn has_failed(&self) -> bool {
+        self.tasks.0.is_cancelled() || self.state.lock().unhealthy_since.is_some()
+    }
+
     pub fn set_unhealthy(&self, unhealthy: bool) {
         let since = &mut self.state.lock().unhealthy_since;
         *since = unhealthy.then(|| since.unwrap_or_else(Instant::now));

@@ -58,9 +58,13 @@ struct Retries {
     /// Attempts that the owner has provably not processed.
     unprocessed: u32,
     /// Whether it may be repeated although an owner may have seen it. Only safe methods are: PUT
-    /// and DELETE are idempotent at one pod, but two pods would each keep the result. And only
-    /// once, or a request that kills its pod would kill them all.
+    /// and DELETE are idempotent at one pod, but two pods would each keep the result.
+    is_safe: bool,
+    /// After a failure it is repeated only once, or a request that kills its pod would kill them
+    /// all.
     may_repeat: bool,
+    /// Until then it follows planned moves. The first one sets that.
+    follows_until: Option<Instant>,
 }
 
 pub async fn deliver(
@@ -72,12 +76,15 @@ pub async fn deliver(
     mut entry: Option<&mut Entry>,
 ) -> Result<Delivery, Refusal> {
     let version = head.version;
-    let may_repeat = head.method.is_safe() && upload.length() == Some(0);
+    let is_safe = head.method.is_safe() && upload.length() == Some(0);
     let mut retries = Retries {
-        head: (may_repeat || version == Version::HTTP_2).then(|| head.clone()),
+        head: (is_safe || version == Version::HTTP_2).then(|| head.clone()),
         unprocessed: 0,
-        may_repeat,
+        is_safe,
+        may_repeat: is_safe,
+        follows_until: None,
     };
+    let arrived_at = now;
     loop {
         let requester = Requester {
             client: client.number,
@@ -117,8 +124,8 @@ pub async fn deliver(
                 return Ok(Delivery::Interrupted(why));
             }
             Err(Failure::Overdue) => retries
-                .repeat(&exchange)
-                .ok_or_else(|| overdue(&exchange))?,
+                .after_move(&exchange)
+                .ok_or_else(|| overdue(&exchange, arrived_at))?,
             Err(Failure::Error(error)) => {
                 Box::pin(retries.after_error(error, connection, &exchange, upload)).await?
             }
@@ -200,6 +207,23 @@ impl Retries {
         Ok(head)
     }
 
+    /// The head for the key's next owner, if the request may go there.
+    fn after_move(&mut self, exchange: &Exchange) -> Option<Box<Parts>> {
+        if exchange.route.upstream.has_failed() {
+            return self.repeat(exchange);
+        }
+        if !self.is_safe {
+            return None;
+        }
+        let (now, config) = (Instant::now(), &exchange.router().config);
+        let limit = Duration::from_secs(config.drain_seconds.max(config.wait_seconds));
+        if now > *self.follows_until.get_or_insert(now + limit) {
+            return None;
+        }
+        exchange.router().metrics.retries.inc();
+        self.head.clone()
+    }
+
     /// Uses up the one repetition. Returns the head for it, or none if there is none left.
     fn repeat(&mut self, exchange: &Exchange) -> Option<Box<Parts>> {
         if !self.may_repeat {
@@ -218,13 +242,12 @@ fn not_taken(exchange: &Exchange) -> Refusal {
     refusal.with_reset(Some(h2::Reason::REFUSED_STREAM))
 }
 
-fn overdue(exchange: &Exchange) -> Refusal {
+fn overdue(exchange: &Exchange, arrived_at: Instant) -> Refusal {
     let pod = &exchange.route.upstream.name;
-    let config = &exchange.router().config;
     Reason::KeyMoved.because(format!(
-        "the key has moved, and its former owner {pod} has not answered in {} s \
-         (spec.router.drainSeconds); it may have seen the request",
-        config.drain_seconds
+        "the key has moved, and the request has had no answer in {:.1} s (see \
+         spec.router.drainSeconds); its former owner {pod} may have seen it",
+        arrived_at.elapsed().as_secs_f64()
     ))
 }
 

@@ -57,6 +57,22 @@ async fn an_event_source_without_an_answer_follows_its_key_at_once() {
 }
 
 #[tokio::test]
+async fn a_request_without_an_answer_follows_any_number_of_planned_moves() {
+    let pods = [pod().await, pod().await];
+    let rig = Rig::start(map(1, pods[0].1), "").await;
+    let client = Wire::to(rig.address, EVENT_SOURCE).await;
+    let mut owners = vec![Wire::at(&pods[0].0).await.0];
+    for moves in 1..=4 {
+        let mut next = after_move(pods[(moves + 1) % 2].1, pods[moves % 2].1);
+        next["epoch"] = (1 + moves).into();
+        rig.publish(next);
+        owners.push(Wire::at(&pods[moves % 2].0).await.0);
+    }
+    owners.pop().unwrap().ok("news").await;
+    assert_has(&client.rest().await, &["news"]);
+}
+
+#[tokio::test]
 async fn an_event_source_gets_an_empty_stream_instead_of_an_error() {
     let (_port, dead) = closed_port();
     let rig = Rig::start(map(1, dead), "--wait-seconds=1").await;
