@@ -243,13 +243,16 @@ impl<'a> Store<'a> {
     ) -> Result<Self> {
         let store = Self(test_cluster);
         store.edit(pods, fields, edits)?;
-        // Earlier scenarios had a cluster of the same name.
-        let about = format!("--field-selector=involvedObject.name={NAME}");
-        store
-            .kubectl(&["delete", "events", &about, "--wait=false"])
-            .await?;
+        store.forget_events().await?;
         store.apply().await?;
         Ok(store)
+    }
+
+    /// Earlier scenarios had a cluster of the same name.
+    async fn forget_events(&self) -> Result<()> {
+        let about = format!("--field-selector=involvedObject.name={NAME}");
+        self.kubectl(&["delete", "events", &about, "--wait=false"])
+            .await
     }
 
     /// Writes the manifest that [`Store::apply`] applies.

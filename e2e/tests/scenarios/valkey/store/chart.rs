@@ -67,6 +67,7 @@ pub async fn from_the_sample(test_cluster: &mut TestCluster) -> Result<()> {
         anyhow::Ok(std::fs::write(store.manifest()?, sample)?)
     };
     write_smaller(SAMPLE_OF_0_5)?;
+    store.forget_events().await?;
     store.apply().await?;
     store.fill(4, 2).await?;
     write_smaller(&std::fs::read_to_string(MANIFEST)?)?;
