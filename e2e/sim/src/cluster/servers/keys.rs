@@ -13,6 +13,7 @@
 //! | 6 | Its primary has lost its log, and takes writes before a replica has taken over |
 //! | 7 | Its primary has no disk, has restarted and has taken writes. Either those stay, or the replica's copy does |
 //! | 8 | Its server has no pod, and no running server has a record of it |
+//! | 9 | Its primary's folder is gone, and of the replicas that have restarted since, one with more keys takes over (docs/replicas.md, "Disks") |
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -23,7 +24,7 @@ use slotmesh_map::slot::{Slot, SlotSet};
 use slotmesh_mesh::time::Instant;
 use slotmesh_valkey::Node;
 
-use super::valkey::{Key, Server};
+use super::valkey::{Key, Replication, Server};
 use super::{Folder, IDLE_TICK, Servers};
 use crate::cluster::{Rule, Violation};
 
@@ -180,7 +181,9 @@ impl Servers {
                 .all(|(other, server)| related.contains(other) || !server.keys.contains(key))
             {
                 Rule::KeysAreKept.demands(
-                    self.may_lose(*key, *home, *arrived_at, change),
+                    self.may_lose(*key, *home, *arrived_at, change)
+                        || matches!(change, Change::Takeover(_))
+                            && self.is_only_in_smaller_copies(*key, *home, owner),
                     || {
                         format!(
                             "server {folder} has got slot {} without key {} of server {home}",
@@ -268,6 +271,17 @@ impl Servers {
             || matches!(change, Change::Claim(_)) && self.is_forgotten(home)
             || copies.map(|(_, server)| server).all(is_given_up)
             || is_cache
+    }
+
+    /// Case 9.
+    fn is_only_in_smaller_copies(&self, key: Key, home: Folder, owner: &Server) -> bool {
+        let mut copies = self.all.values().filter(|copy| copy.keys.contains(&key));
+        !self.all.contains_key(&home)
+            && copies.all(|copy| {
+                let process = copy.process.as_ref();
+                process.is_some_and(|process| process.replication == Replication::NeverSynced)
+                    && copy.keys.len() <= owner.keys.len()
+            })
     }
 
     /// Case 8.
