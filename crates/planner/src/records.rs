@@ -176,8 +176,8 @@ impl Records {
             } else {
                 !map.slots.intersection(&unclaimed).is_empty()
             };
-            // While a retired cell is on record, its part would otherwise begin again from the first
-            // map, and a merge that is complete would be called off.
+            // While a retired cell is on record, its part would otherwise begin again from the
+            // first map, and a merge that is complete would be called off.
             let is_successor = self
                 .retired()
                 .any(|old| old.delegated_to(&map.cell).is_some());
