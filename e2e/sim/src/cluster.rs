@@ -101,7 +101,8 @@ enum Due {
     Incident(Incident),
     Tick,
     /// The watches catch up.
-    Inventory(Arc<Inventory>),
+    /// With the time at which Kubernetes was in that state.
+    Inventory(Instant, Arc<Inventory>),
     /// Those of nodes and the DaemonSet do, where agents may run beside pods.
     Labels(Box<Shown>),
     AskToJoin(Uid, PublicKey),
@@ -263,7 +264,7 @@ impl Cluster {
                     self.note_unknown_use();
                 }
             }
-            Due::Inventory(inventory) => self.operators.send_all(&Message::Inventory(inventory)),
+            Due::Inventory(taken_at, inventory) => self.operators.show(taken_at, &inventory),
             Due::Labels(shown) => {
                 self.labelling.shown = *shown;
                 self.label_nodes()?;

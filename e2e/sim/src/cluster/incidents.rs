@@ -217,7 +217,7 @@ impl Cluster {
         (self.kubernetes.nodes.iter_mut()).for_each(|node| node.is_labelled = false);
         self.labelling.forget();
         self.agenda
-            .retain(|due| !matches!(due, Due::Write(_) | Due::Inventory(_) | Due::Labels(_)));
+            .retain(|due| !matches!(due, Due::Write(_) | Due::Inventory(..) | Due::Labels(_)));
         (self.records, self.ledger, self.waits) = Default::default();
         (self.ledger.hindered_at, self.ledger.written_at) = (self.now, self.now);
         self.restart_drivers();

@@ -101,6 +101,8 @@ struct Operator {
     id: OperatorId,
     driver: PlannerDriver<Asker>,
     has_lease: bool,
+    /// When it listed the objects that it watches.
+    listed_at: Instant,
     published: Published,
     inbox: Inbox,
     /// The call to the API server that is under way. No input is handled meanwhile.
@@ -226,6 +228,14 @@ impl Operators {
             operator.inbox.push(message.clone());
         }
     }
+
+    /// A watch may lag, but it shows nothing older than the list with which it began.
+    pub(super) fn show(&mut self, taken_at: Instant, inventory: &Arc<Inventory>) {
+        let watching = self.running.values_mut();
+        for operator in watching.filter(|operator| operator.listed_at <= taken_at) {
+            operator.inbox.push(Message::Inventory(inventory.clone()));
+        }
+    }
 }
 
 impl Cluster {
@@ -252,7 +262,8 @@ impl Cluster {
             let at = self.now + self.operators.watch_lag + millis(&mut self.rng, 1..50);
             let at = at.max(*last);
             self.operators.shown = (self.kubernetes.version, self.records.versions.clone(), at);
-            self.agenda.push(at, Due::Inventory(self.inventory()));
+            self.agenda
+                .push(at, Due::Inventory(self.now, self.inventory()));
             if self.setup.beside_pods.is_some() {
                 let shown = Box::new(Shown::of(&self.kubernetes));
                 self.agenda.push(at, Due::Labels(shown));
@@ -287,6 +298,7 @@ impl Cluster {
             id,
             driver,
             has_lease: true,
+            listed_at: self.now,
             published: Published::new(),
             inbox: Inbox::default(),
             call: None,
