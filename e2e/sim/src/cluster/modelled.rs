@@ -32,6 +32,8 @@ struct Agent {
     key: PublicKey,
     node: usize,
     leaving: bool,
+    /// A map has dropped it, so the last map of a cell before that one counts no more.
+    was_dropped: bool,
 }
 
 /// What one operator knows about one cell.
@@ -115,8 +117,12 @@ impl Modelled {
         }
         self.dropped.retain(|uid| self.agents.contains_key(uid));
         for uid in self.dropped.extract_if(.., |uid| kubernetes.reaches(*uid)) {
-            let key = self.agents.get(&uid).map(|agent| agent.key);
-            let mut members = self.published.values().flat_map(|map| map.active());
+            let agent = self.agents.get(&uid);
+            let key = agent.map(|agent| agent.key);
+            let was_dropped = agent.is_some_and(|agent| agent.was_dropped);
+            let maps = self.published.values();
+            let maps = maps.filter(|map| map.delegation.is_empty() || !was_dropped);
+            let mut members = maps.flat_map(|map| map.active());
             if !members.any(|member| member.uid == uid && Some(member.key) == key) {
                 self.agents.remove(&uid);
                 notices.push(Notice::Evicted(uid));
@@ -142,7 +148,12 @@ impl Modelled {
             let dropped = before
                 .active()
                 .filter(|member| !active.contains(&member.id()));
-            self.dropped.extend(dropped.map(|member| member.uid));
+            for member in dropped {
+                self.dropped.insert(member.uid);
+                if let Some(agent) = self.agents.get_mut(&member.uid) {
+                    agent.was_dropped |= agent.key == member.key;
+                }
+            }
         }
         for watch in self
             .watches
@@ -332,6 +343,7 @@ impl Gossip for Modelled {
                 key,
                 node,
                 leaving: false,
+                was_dropped: false,
             },
         );
         // The answer may be older than the newest map.
