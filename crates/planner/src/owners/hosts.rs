@@ -109,8 +109,12 @@ fn without_agent<'a>(
     };
     let mut taken: BTreeSet<Uid> = pods.values().flatten().map(|(uid, _)| *uid).collect();
     let mut nodes = BTreeSet::new();
+    let drafted = drafts
+        .iter()
+        .flat_map(|draft| draft.merged.iter().chain([&draft.before]));
+    let drafted: BTreeSet<&String> = drafted.map(|map| &map.cell).collect();
     for map in facts.records.current() {
-        if drafts.iter().all(|draft| draft.map.cell != map.cell) {
+        if !drafted.contains(&map.cell) {
             nodes.extend(map.members.iter().map(|member| &member.node));
             taken.extend(map.owners().map(|(_, owner)| owner.uid));
         }

@@ -2,6 +2,7 @@
 
 use super::*;
 use crate::cluster::missing_agents::Vanishing;
+use crate::cluster::operators::Handover;
 
 fn web(real_mesh: bool, beside_pods: bool) -> Setup {
     Setup {
@@ -152,5 +153,30 @@ fn idle_spares_make_room_in_a_quota_for_pods_that_need_their_agents() {
         cluster.inflict(Incident::RollPods { partition: 0 });
         assert_eq!(cluster.settle_by(|cluster| cluster.check_shares()), Ok(()));
         assert_eq!(owners(&cluster), 2);
+    }
+}
+
+/// After a failed write, a merge is completed in a round that also lists the pods anew.
+#[test]
+fn pods_without_an_agent_keep_their_slots_in_a_merge() {
+    for seed in 1..=10 {
+        let mut cluster = settled(Setup {
+            real_mesh: false,
+            ..two_cells(seed)
+        });
+        cluster.inflict(Incident::LateAgents((9..18).collect()));
+        cluster.inflict(Incident::AddNodes(9));
+        cluster.inflict(Incident::Scale(18));
+        cluster.run_for(2 * MINUTE).unwrap();
+        assert_eq!((owners(&cluster), cluster.records.maps.len()), (18, 2));
+        let served = cluster.served();
+        cluster.setup.max_members = 100;
+        cluster.inflict(Incident::Handover {
+            after_writes: 0,
+            how: Handover::Dies(Duration::ZERO),
+        });
+        cluster.inflict(Incident::FailWrites { percent: 60 });
+        cluster.time_until(|cluster| cluster.records.maps.len() == 1);
+        assert_eq!(cluster.served(), served, "seed {seed}");
     }
 }
