@@ -10,14 +10,18 @@
 //! | 2 | does not hear a server of its own cluster that serves some of its slots with a higher epoch | [`Replaced::ByServer`] |
 //! | 3 | has the epoch 0, and a server that it does not know serves some of its slots, with a higher epoch or while the map gives this one none of them | [`Replaced::WithNewId`] |
 //! | 4 | is to keep some of its slots | not replaced |
-//! | 5 | has slots that the map holds for another pod's disk, and has the epoch 0 or a replica that it does not hear | [`Replaced::ByDisk`] |
-//! | 6 | any other | not replaced |
+//! | 5 | has an epoch above 0, and hears all its replicas | not replaced |
+//! | 6 | has slots that the map holds for another pod's disk | [`Replaced::ByDisk`] |
+//! | 7 | has slots that the map gives to a server that it does not hear, and that a script or a pause keeps from answering | [`Replaced::ByServer`] |
+//! | 8 | any other | not replaced |
 //!
 //! Each claim, migration and takeover raises the epoch. So with the epoch 0 a server has lost its
 //! `nodes.conf`, and has taken the slots of the keys that it found.
 //!
 //! Rows 4 and 5 leave out a move whose target has failed. Only a replica can have taken over
 //! without the server's part in it.
+
+use std::net::SocketAddr;
 
 use crate::desired::Desired;
 use crate::survey::{ServerAnswer, Survey};
@@ -33,7 +37,7 @@ pub enum Replaced {
     ByDisk,
 }
 
-/// Rows 2 to 6. The survey has asked the peers that the server does not hear.
+/// Rows 2 to 8. The survey has asked the peers that the server does not hear.
 pub(crate) fn judge(desired: &Desired, survey: &Survey) -> Option<Replaced> {
     let (observed, me) = (&survey.own.topology, survey.own.me());
     let heard = observed.heard_addresses();
@@ -56,10 +60,20 @@ pub(crate) fn judge(desired: &Desired, survey: &Survey) -> Option<Replaced> {
     if keeps_slots {
         return None; // Row 4.
     }
+    if me.epoch > 0 && observed.replicas_of(me).all(|replica| replica.is_up) {
+        return None; // Row 5.
+    }
     let own_name = desired.server(Some(desired.address)).map(|pod| &pod.name);
     let mut disks = desired.disks.iter();
-    let is_held = disks.any(|(pod, disk)| Some(pod) != own_name && me.has_any_of(&disk.slots));
-    let may_have_successor =
-        me.epoch == 0 || observed.replicas_of(me).any(|replica| !replica.is_up);
-    (is_held && may_have_successor).then_some(Replaced::ByDisk) // Rows 5 and 6.
+    if disks.any(|(pod, disk)| Some(pod) != own_name && me.has_any_of(&disk.slots)) {
+        return Some(Replaced::ByDisk); // Row 6.
+    }
+    let cannot_say =
+        |address: SocketAddr| survey.at(Some(address)).is_none() && survey.block(address).is_some();
+    let mut successors = desired
+        .peers
+        .iter()
+        .filter(|(_, slots)| me.has_any_of(slots));
+    let is_taken = successors.any(|(address, _)| !heard.contains(address) && cannot_say(*address));
+    is_taken.then_some(Replaced::ByServer) // Rows 7 and 8.
 }

@@ -844,6 +844,27 @@ fn a_server_is_replaced_while_its_slots_wait_for_its_replica_and_not_for_the_tar
 }
 
 #[test]
+fn a_server_that_is_cut_off_is_replaced_while_the_maps_successor_is_in_a_script() {
+    for (is_cut_off, is_blocked, expected) in [
+        (true, true, Some(Replaced::ByServer)),
+        // The successor is still a replica, or the server will hear when it is not.
+        (true, false, None),
+        (false, true, None),
+    ] {
+        let mut servers = Servers::new().with_disks();
+        servers.listed(2).slots = std::mem::take(&mut servers.listed(1).slots);
+        if is_cut_off {
+            servers.at(2).node.is_up = false;
+        }
+        if is_blocked {
+            servers.blocked.insert(2, Block::Script);
+        }
+        let replaced = servers.run(1, 1).replaced;
+        assert_eq!(replaced, expected, "{is_cut_off} {is_blocked}");
+    }
+}
+
+#[test]
 fn a_replica_that_the_map_does_not_expect_is_forgotten_after_five_minutes() {
     for is_of_replica in [true, false] {
         let mut servers = Servers::new().with_disks();
