@@ -3,11 +3,12 @@
 
 use slotmesh_valkey::Desired;
 
+use super::valkey::Server;
 use super::{Folder, Servers};
 
 impl Servers {
     /// Whether the server still claims slots that another one has got since, and its agent can see
-    /// that: the other one answers, or the map holds the slots for a disk.
+    /// that: the other one answers, or the map gives the slots to that one or its disk.
     pub(super) fn is_visibly_replaced(&self, own: Folder, desired: &Desired) -> Option<bool> {
         let server = self.all.get(&own)?;
         let (me, link) = (server.me(), server.process.as_ref()?.link);
@@ -21,9 +22,17 @@ impl Servers {
         if lost.is_empty() || desired.is_stale || !is_promised {
             return Some(false);
         }
-        let peers = desired.peers.keys();
-        let peers = peers.filter_map(|address| self.reach(link, Some(*address)));
-        let peers = peers.filter_map(|peer| self.all.get(&peer).filter(|_| !self.is_busy(peer)));
+        let was_its_replica = |other: &Server| {
+            let record = server.topology.node(&other.me().id);
+            record.is_some_and(|record| !record.is_primary)
+        };
+        let is_deposed = !me.has_any_of(&desired.slots);
+        let peers = desired.peers.iter().filter_map(|(address, slots)| {
+            let folder = self.reach(link, Some(*address))?;
+            let peer = self.all.get(&folder)?;
+            let is_named = is_deposed && was_its_replica(peer) && me.has_any_of(slots);
+            (is_named || !self.is_busy(folder)).then_some(peer)
+        });
         // A server that hears its successor gives the slots up with the next gossip.
         let mut unheard = peers.filter(|peer| {
             let record = server.topology.node(&peer.me().id);
@@ -42,10 +51,8 @@ impl Servers {
             let (Some(disk), Some(owner)) = (desired.disks.get(pod), self.all.get(folder)) else {
                 return false;
             };
-            let was_its_replica = server.topology.node(&owner.me().id);
-            let was_its_replica = was_its_replica.is_some_and(|record| !record.is_primary);
-            was_its_replica && owner.me().has_any_of(&lost.intersection(&disk.slots))
+            was_its_replica(owner) && owner.me().has_any_of(&lost.intersection(&disk.slots))
         });
-        Some(is_served || is_held && !me.has_any_of(&desired.slots))
+        Some(is_served || is_held && is_deposed)
     }
 }
