@@ -20,6 +20,7 @@ use self::idle::{Idle, Pooled, Requester};
 use self::socket::PodSocket;
 use crate::sockets;
 use crate::table::Pod;
+use crate::visitor::place::Load;
 
 /// While a pod takes no connections, only one connection is attempted in this time, however many
 /// requests wait.
@@ -43,6 +44,8 @@ pub struct Upstream {
     running: AtomicU32,
     streams: AtomicU32,
     recent: AtomicU32,
+    /// For how many more seconds its last error counts, unless a good answer comes first.
+    failing_seconds: AtomicU32,
 }
 
 #[derive(Default)]
@@ -70,6 +73,7 @@ impl Upstream {
             running: AtomicU32::new(0),
             streams: AtomicU32::new(0),
             recent: AtomicU32::new(0),
+            failing_seconds: AtomicU32::new(0),
         }
     }
 
@@ -144,9 +148,23 @@ impl Upstream {
         self.streams.load(Relaxed)
     }
 
-    /// How much this router uses the pod: its open streams and requests, and its recent requests.
-    pub fn load(&self) -> u32 {
-        self.running.load(Relaxed) + self.recent.load(Relaxed)
+    /// Counts a new visitor before there is a connection for it. Otherwise all who come at the same
+    /// moment would see the same loads.
+    pub fn expect_visitor(&self) {
+        self.recent.fetch_add(1, Relaxed);
+    }
+
+    /// An error is a status of 500 or more, or a request that has got no answer.
+    pub fn note_answer(&self, is_error: bool) {
+        let seconds = if is_error { LOAD_SECONDS } else { 0 };
+        self.failing_seconds.store(seconds, Relaxed);
+    }
+
+    pub fn load(&self) -> Load {
+        match self.failing_seconds.load(Relaxed) {
+            0 => Load::Requests(self.running.load(Relaxed) + self.recent.load(Relaxed)),
+            _ => Load::Failing,
+        }
     }
 
     /// An open connection, if there is one and the pod is healthy.
@@ -201,6 +219,10 @@ impl Upstream {
     pub fn tick(&self, now: Instant) {
         let faded = self.recent.load(Relaxed).div_ceil(LOAD_SECONDS);
         self.recent.fetch_sub(faded, Relaxed);
+        let one_less = |seconds: u32| seconds.checked_sub(1);
+        let _ = self
+            .failing_seconds
+            .fetch_update(Relaxed, Relaxed, one_less);
         let mut state = self.state.lock();
         state.idle.tick(now);
         let mut is_first = true;

@@ -111,6 +111,8 @@ pub async fn deliver(
         };
         head = match outcome {
             Ok(response) => {
+                let is_error = response.status().is_server_error();
+                exchange.route.upstream.note_answer(is_error);
                 exchange.add_cost(1);
                 return Ok(Delivery::Answered(Box::new(Answer {
                     response,
@@ -127,6 +129,7 @@ pub async fn deliver(
                 .after_move(&exchange)
                 .ok_or_else(|| overdue(&exchange, arrived_at))?,
             Err(Failure::Error(error)) => {
+                exchange.route.upstream.note_answer(true);
                 Box::pin(retries.after_error(error, connection, &exchange, upload)).await?
             }
         };

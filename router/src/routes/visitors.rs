@@ -24,7 +24,9 @@ impl Routes {
             upstream.is_usable(now).then(|| upstream.load())
         };
         match self.view(config).place_newcomer(id, load) {
-            Some(slot) => self.get(slot),
+            Some(slot) => self
+                .get(slot)
+                .inspect(|route| route.upstream.expect_visitor()),
             None => self.any(id, now),
         }
     }

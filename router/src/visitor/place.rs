@@ -23,6 +23,10 @@ const SHARED_SLOTS: u16 = 32;
 /// Near the golden section of the ring, so that successive slots lie far apart. It is odd, so the
 /// steps reach every slot.
 const STRIDE: u64 = 10_127;
+/// Pods that are drawn for a new visitor. So an empty pod gets at most that many times its share of
+/// them. If each router took the best of all pods, one pod would get the newcomers of a whole large
+/// cluster, and their load shows only later.
+const DRAWS: u32 = 8;
 /// The search for an id compares so many pairs of an id and a pod at most.
 const SEARCH_PAIRS_MAX: usize = 4096;
 /// No map that is on its way takes so long. An older record is not worth waiting for.
@@ -32,6 +36,15 @@ const FORMER_PLACE_SECONDS: u64 = 300;
 
 /// An index into [`Table::pods`].
 type PodIndex = usize;
+
+/// How much one router uses a pod.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Load {
+    /// Its open streams and requests, and its recent requests.
+    Requests(u32),
+    /// Its last answer was an error. Errors are quick and open no stream, so it only looks idle.
+    Failing,
+}
 
 /// What all routers with the same map and settings know.
 pub struct View<'a> {
@@ -50,15 +63,21 @@ pub enum Place {
 }
 
 impl View<'_> {
-    /// A slot of the less busy of two pods: the homes of `id` and of the next id. Routers do not
-    /// know each other's counts; if each took the best of all, they would all choose the same pod.
+    /// A slot of the least busy of some pods: the homes of `id` and of the next ids.
     ///
     /// `load` says how much this router uses a pod, and is `None` if it cannot reach the pod.
-    pub fn place_newcomer(&self, id: u32, load: impl Fn(PodIndex) -> Option<u32>) -> Option<Slot> {
-        let drawn = [id, id.wrapping_add(1)].into_iter().filter_map(|id| {
+    pub fn place_newcomer(&self, id: u32, load: impl Fn(PodIndex) -> Option<Load>) -> Option<Slot> {
+        let loads = Vec::from_iter((0..self.table.pods.len()).map(load));
+        let load = |pod: PodIndex| *loads.get(pod)?;
+        let drawn = (0..DRAWS).filter_map(|step| {
+            let id = id.wrapping_add(step);
             let pod = self.home_among(id, |pod| load(pod).is_some())?;
             let capacity = self.table.pods.get(pod)?.capacity;
-            Some((f64::from(load(pod)?) / f64::from(capacity), pod, id))
+            let busyness = match load(pod)? {
+                Load::Requests(requests) => f64::from(requests) / f64::from(capacity),
+                Load::Failing => f64::INFINITY,
+            };
+            Some((busyness, pod, id))
         });
         let (_, pod, id) = drawn.min_by(|first, second| first.0.total_cmp(&second.0))?;
         self.slot_for(id, pod)
@@ -68,7 +87,7 @@ impl View<'_> {
     /// visitor keeps `first`, and changes the pod once when it is idle.
     pub fn id_with_home(&self, first: u32, fingerprint: u32) -> u32 {
         let found = self.taking_pod(fingerprint).and_then(|pod| {
-            let tries = (SEARCH_PAIRS_MAX / self.table.pods.len()).max(2);
+            let tries = (SEARCH_PAIRS_MAX / self.table.pods.len()).max(DRAWS as usize);
             let mut ids = (0..).take(tries).map(|step| first.wrapping_add(step));
             ids.find(|id| self.home(*id) == Some(pod))
         });

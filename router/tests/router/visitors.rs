@@ -139,6 +139,30 @@ async fn a_crowd_whose_pod_loses_the_slot_disperses_alike_through_all_routers() 
 }
 
 #[tokio::test]
+async fn a_new_pod_gets_most_newcomers_unless_it_is_quick_because_it_fails() {
+    for fails in [false, true] {
+        let mut pods = Pods::start().await;
+        if fails {
+            let (listener, address) = pod().await;
+            tokio::spawn(wire::serve(listener).for_each(async |call| call.fail()));
+            pods.0[2] = owner(address, "");
+        }
+        let rig = Rig::start(pods.map(1, ["0-8191", "8192-16383", ""]), KEEP).await;
+        for _ in 0..300 {
+            Browser::default().pod(&rig).await;
+        }
+        switch(&rig, pods.map(2, EVEN)).await;
+        let mut at_old_pods = 0;
+        for _ in 0..40 {
+            let answer = Browser::default().get(&rig, "/").await;
+            at_old_pods += u32::from(answer.contains("pod=0") || answer.contains("pod=1"));
+        }
+        let expected = if fails { 37..=39 } else { 0..=12 };
+        assert!(expected.contains(&at_old_pods), "{fails}: {at_old_pods}");
+    }
+}
+
+#[tokio::test]
 async fn a_router_waits_for_the_map_that_a_cookie_knows_but_not_for_ever() {
     let pods = Pods::start().await;
     let informed = Rig::start(pods.map(2, WITHOUT_FIRST), KEEP).await;

@@ -133,6 +133,11 @@ impl Call {
         );
         (writer, self.0.into_body())
     }
+
+    pub fn fail(self) {
+        let response = Response::builder().status(500).body(Writer::new().1);
+        let _ = self.1.send(response.unwrap());
+    }
 }
 
 /// Serves both versions, with at most 100 streams on a connection.

@@ -106,17 +106,46 @@ fn newcomers_are_spread_by_capacity_over_the_pods_that_stay() {
     map["owners"][3]["capacity"] = 300.into();
     let table = table(map);
     // Loads in proportion to the capacities favour nobody.
-    let load = |pod| Some(if pod == 3 { 300 } else { 100 });
-    let slots = (0..VISITORS).map(|id| view(&table).place_newcomer(2 * id, load).unwrap());
+    let load = |pod| Some(Load::Requests(if pod == 3 { 300 } else { 100 }));
+    let slots = (0..VISITORS).map(|id| view(&table).place_newcomer(DRAWS * id, load).unwrap());
     assert_shares(&table, slots, [0, 0, 25, 75]);
 }
 
 #[test]
-fn newcomers_prefer_the_less_busy_pod_and_avoid_those_out_of_reach() {
+fn newcomers_prefer_an_empty_pod_unless_it_fails_or_is_out_of_reach() {
     let table = table(four_pods());
-    let load = |pod: usize| [Some(9), Some(1), None, None][pod];
-    let slots = (0..VISITORS).map(|id| view(&table).place_newcomer(2 * id, load).unwrap());
-    assert_shares(&table, slots, [25, 75, 0, 0]);
+    let full = Some(Load::Requests(9));
+    for (last, shares) in [
+        (Some(Load::Requests(0)), 85..=95),
+        (Some(Load::Failing), 0..=0),
+        (None, 0..=0),
+    ] {
+        let load = |pod: usize| [full, full, full, last][pod];
+        let slots = (0..VISITORS).map(|id| view(&table).place_newcomer(DRAWS * id, load).unwrap());
+        let got = slots.filter(|slot| pod(&table, *slot) == 3).count() as u32;
+        assert!(shares.contains(&(100 * got / VISITORS)), "{last:?}: {got}");
+    }
+}
+
+#[test]
+fn routers_that_see_the_same_empty_pod_fill_it_slowly_and_no_further_than_the_others() {
+    const PODS: usize = 32;
+    let shares = Vec::from_iter((0..PODS).map(|pod| format!("{}-{}", 512 * pod, 512 * pod + 511)));
+    let table = table(map(1, &Vec::from_iter(shares.iter().map(String::as_str))));
+    let mut routers = [[20; PODS]; 5];
+    routers.iter_mut().for_each(|loads| loads[0] = 0);
+    for number in 0..1000 {
+        let loads = &mut routers[number as usize % 5];
+        let load = |pod: usize| Some(Load::Requests(loads[pod]));
+        let slot = view(&table).place_newcomer(DRAWS * number, load).unwrap();
+        loads[pod(&table, slot)] += 1;
+        let total = |pod: usize| routers.iter().map(|loads| loads[pod]).sum::<u32>();
+        match number {
+            199 => assert!((30..=60).contains(&total(0)), "{routers:?}"),
+            999 => assert!((120..=135).contains(&total(0)), "{routers:?}"),
+            _ => {}
+        }
+    }
 }
 
 #[test]
@@ -132,7 +161,10 @@ fn visitors_leave_most_slots_idle_only_where_slots_in_use_are_kept() {
             idle_seconds,
             ..view(&table)
         };
-        let used = (0..500).map(|draw| view.place_newcomer(draw, |_| Some(0)).unwrap());
+        let used = (0..500).map(|draw| {
+            view.place_newcomer(draw, |_| Some(Load::Requests(0)))
+                .unwrap()
+        });
         let used = used.collect::<BTreeSet<_>>().len();
         assert!(expected.contains(&used), "{used} of {slots}");
     }
@@ -206,7 +238,9 @@ fn nobody_is_placed_in_a_slot_that_may_go_back() {
     map["tokens"] = json!([{"slots": "0-4095", "token": 7}]);
     let table = table(map);
     for draw in 0..200 {
-        let slot = view(&table).place_newcomer(draw, |_| Some(0)).unwrap();
+        let slot = view(&table)
+            .place_newcomer(draw, |_| Some(Load::Requests(0)))
+            .unwrap();
         assert!(slot.number() > 4095);
     }
 }
@@ -283,7 +317,10 @@ fn a_spare_slot_is_handed_out_only_by_a_pod_that_has_no_other() {
             idle_seconds: None,
             ..view(&table)
         };
-        let mut slots = (0..300).map(|id| view.place_newcomer(id, |_| Some(0)).unwrap());
+        let mut slots = (0..300).map(|id| {
+            view.place_newcomer(id, |_| Some(Load::Requests(0)))
+                .unwrap()
+        });
         assert!(slots.all(|slot| is_spare(slot) == is_handed_out));
     }
 }
