@@ -132,7 +132,7 @@ pub(super) const TABLE: Table = Table {
             "hand-over",
             "accepted edits that moves and deaths lose, with the Node.js package and without \
              (needs Node.js, PostgreSQL and network namespaces)",
-            10,
+            12,
             |report, _| Box::pin(hand_over::measure(report)),
         )
         .prepare(|| {

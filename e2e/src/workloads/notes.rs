@@ -203,11 +203,18 @@ impl<'a> Notes<'a> {
         Ok(notes)
     }
 
-    /// Starts the editors of 200 new notes. At their end they wait so long for the last saves.
-    pub fn editors(&self, proxy: SocketAddr, name: &str, patience: Duration) -> Result<Editors> {
+    /// Starts the editors of so many new notes. At their end they wait so long for the last saves.
+    pub fn editors(
+        &self,
+        proxy: SocketAddr,
+        name: &str,
+        count: u32,
+        patience: Duration,
+    ) -> Result<Editors> {
         let mut program = EXAMPLE.program(&format!("ws://{proxy}"), name, None)?;
         program.environment = vec![
             ("DATABASE_URL".into(), self.database.url()),
+            ("NOTES".into(), count.to_string()),
             ("PATIENCE_SECONDS".into(), patience.as_secs().to_string()),
         ];
         Process::start(&program, self.test_cluster.run()).map(Editors)

@@ -43,7 +43,7 @@ pub async fn moves(test_cluster: &mut TestCluster) -> Result<()> {
     let nodes = test_cluster.add_nodes("hand-over", 3).await?;
     let notes = Notes::start(test_cluster, Server::WithPackage, &fixture::unhurried()).await?;
     let service = Service::of(test_cluster, NOTES).await?;
-    let mut editors = notes.editors(service.address, "editors", Duration::from_secs(60))?;
+    let mut editors = notes.editors(service.address, "editors", 200, Duration::from_secs(60))?;
     let mut closed = editors.all_edit().await?;
     for (name, change) in CHANGES {
         let between = notes.change(change).await?;

@@ -11,6 +11,7 @@ use tokio::time::sleep;
 
 use super::faults::NODES;
 use super::proxies::{Kind, Proxy, ready_addresses};
+use crate::bench::BusyThreads;
 use crate::bench::figures::{add_times, median};
 use crate::bench::fixture::{Death, with_isolated_nodes};
 use crate::cluster::node::Nodes;
@@ -23,6 +24,10 @@ const AFTERWARDS: Duration = Duration::from_secs(8);
 /// More than twice the time between two saves.
 const PATIENCE: Duration = Duration::from_secs(5);
 const SAVE_PERIOD_SECONDS: f64 = 2.0;
+const ROOMS: u32 = 200;
+const ROOMS_IN_OVERLOAD: u32 = 1500;
+/// An overloaded pod saves late, which is no loss.
+const PATIENCE_IN_OVERLOAD: Duration = Duration::from_secs(40);
 
 #[derive(Clone, Copy)]
 enum Case {
@@ -50,9 +55,29 @@ pub(super) async fn measure(report: &mut Report) -> Result<()> {
         for ((name, case), (((with, without), timer_only), haproxy)) in cases().zip(outcomes) {
             add_rows(report, name, case, [with, without, timer_only, haproxy]);
         }
-        Ok(())
+        measure_overload(report, test_cluster).await
     })
     .await
+}
+
+/// People scale out when their pods are overloaded. So each core also runs a busy loop.
+async fn measure_overload(report: &mut Report, test_cluster: &TestCluster) -> Result<()> {
+    let notes = Notes::start(test_cluster, Server::WithPackage, &json!({})).await?;
+    test_cluster.wait_ready(NOTES.0, NODES.into()).await?;
+    let router = Service::of(test_cluster, NOTES).await?.address;
+    let mut editors = notes.editors(router, "overload", ROOMS_IN_OVERLOAD, PATIENCE_IN_OVERLOAD)?;
+    editors.all_edit().await?;
+    let busy = BusyThreads::start(std::thread::available_parallelism()?.get())?;
+    notes.change(Change::ScaleOut).await?;
+    sleep(AFTERWARDS).await;
+    editors.all_edit().await?;
+    drop(busy);
+    let outcome = editors.finish().await?;
+    let row = |what: &str| format!("hand-over: scale-out in overload: {what}");
+    report.exactly(row("lost edits: package"), outcome.lost.into(), "", 0.0);
+    report.note(format!("of {}", outcome.accepted));
+    add_times(report, &row("wait: package"), outcome.wait_seconds, &[]);
+    notes.delete().await
 }
 
 fn add_rows(report: &mut Report, name: &str, case: Case, outcomes: [&EditCounts; 4]) {
@@ -106,7 +131,7 @@ async fn play_all(
         let mut outcomes = Vec::new();
         for (number, (name, case)) in cases().enumerate() {
             let prefix = format!("{server:?}-{proxy:?}-{number}");
-            let mut editors = notes.editors(address, &prefix, PATIENCE)?;
+            let mut editors = notes.editors(address, &prefix, ROOMS, PATIENCE)?;
             editors.all_edit().await?;
             let mut dead = None;
             match case {
