@@ -36,6 +36,8 @@ const NODES: usize = 600;
 /// A roll-out starts a tenth of the agents at once, and keeps both cores busy to its end. That of
 /// 600 takes ten minutes, and can starve agents until the pods beside them lose their slots.
 const NODES_IN_ROLL_OUT: usize = 300;
+/// Each map goes to all agents of its cell. With 600 in one, two cores apply maps minutes late.
+const NODES_IN_ONE_CELL: usize = 400;
 /// So many form and rest. Their heartbeats alone take a core, and further work can starve agents
 /// until their peers find them dead.
 const NODES_AT_REST: usize = 1000;
@@ -96,7 +98,7 @@ pub(super) async fn measure(report: &mut Report) -> Result<()> {
 
 pub(super) async fn measure_one_cell(report: &mut Report) -> Result<()> {
     with_life(report, ONE_CELL_MEMBERS_MAX, async |life| {
-        life.grow(NODES).await?;
+        life.grow(NODES_IN_ONE_CELL).await?;
         life.kill(Operators::Well).await?;
         life.kill(Operators::LeaderDiesToo).await?;
         life.lose_nodes(life.nodes() / 10).await
