@@ -43,6 +43,7 @@ fn cases() -> impl Iterator<Item = (&'static str, Case)> {
 
 pub(super) async fn measure(report: &mut Report) -> Result<()> {
     with_isolated_nodes(NODES, async |test_cluster, nodes| {
+        measure_overload(report, test_cluster).await?;
         let mut play = async |server, proxy| {
             println!("  {server:?} behind {proxy:?}");
             play_all(report, test_cluster, nodes, server, proxy).await
@@ -55,7 +56,7 @@ pub(super) async fn measure(report: &mut Report) -> Result<()> {
         for ((name, case), (((with, without), timer_only), haproxy)) in cases().zip(outcomes) {
             add_rows(report, name, case, [with, without, timer_only, haproxy]);
         }
-        measure_overload(report, test_cluster).await
+        Ok(())
     })
     .await
 }
@@ -64,7 +65,8 @@ pub(super) async fn measure(report: &mut Report) -> Result<()> {
 async fn measure_overload(report: &mut Report, test_cluster: &TestCluster) -> Result<()> {
     let notes = Notes::start(test_cluster, Server::WithPackage, &json!({})).await?;
     test_cluster.wait_ready(NOTES.0, NODES.into()).await?;
-    let router = Service::of(test_cluster, NOTES).await?.address;
+    let service = Service::of(test_cluster, NOTES).await?;
+    let router = service.address;
     let mut editors = notes.editors(router, "overload", ROOMS_IN_OVERLOAD, PATIENCE_IN_OVERLOAD)?;
     editors.all_edit().await?;
     let busy = BusyThreads::start(std::thread::available_parallelism()?.get())?;
