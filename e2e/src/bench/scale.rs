@@ -20,7 +20,7 @@ pub(super) const TABLE: Table = Table {
         ),
         Part::new(
             "one-cell",
-            "400 agents in one cell under traffic: a killed pod, a new leader, a lost tenth",
+            "600 agents in one cell under traffic: a killed pod, a new leader, a lost tenth",
             10,
             |report, _| Box::pin(life::measure_one_cell(report)),
         ),

@@ -36,8 +36,6 @@ const NODES: usize = 600;
 /// A roll-out starts a tenth of the agents at once, and keeps both cores busy to its end. That of
 /// 600 takes ten minutes, and can starve agents until the pods beside them lose their slots.
 const NODES_IN_ROLL_OUT: usize = 300;
-/// Each map goes to all agents of its cell. With 600 in one, two cores apply maps minutes late.
-const NODES_IN_ONE_CELL: usize = 400;
 /// So many form and rest. Their heartbeats alone take a core, and further work can starve agents
 /// until their peers find them dead.
 const NODES_AT_REST: usize = 1000;
@@ -98,7 +96,8 @@ pub(super) async fn measure(report: &mut Report) -> Result<()> {
 
 pub(super) async fn measure_one_cell(report: &mut Report) -> Result<()> {
     with_life(report, ONE_CELL_MEMBERS_MAX, async |life| {
-        life.grow(NODES_IN_ONE_CELL).await?;
+        life.grow(NODES).await?;
+        life.phase("until all have the map", Life::catch_up).await?;
         life.kill(Operators::Well).await?;
         life.kill(Operators::LeaderDiesToo).await?;
         life.lose_nodes(life.nodes() / 10).await
@@ -189,6 +188,22 @@ impl Life<'_> {
         .await?;
         self.forming_cpu += self.leader().await?.cpu_seconds - begun.cpu_seconds;
         Ok(())
+    }
+
+    /// Waits until each agent of a single cell has applied its map. A hundred new members give
+    /// most others new peers, and two cores take long over those handshakes.
+    async fn catch_up(&mut self) -> Result<Record> {
+        let record = self.settle(self.nodes()).await?;
+        for agent in self.test_cluster.agents(LARGE.0).await? {
+            wait::slowly_until("the agents to have the map", DEADLINE, async || {
+                let epoch = agent.locate("any").await?.epoch;
+                Ok((epoch >= record.epoch.unsigned_abs()).then_some(()))
+            })
+            .await?;
+        }
+        // So that the last of them have met their new peers.
+        self.next_death = Instant::now() + SEQUENCE_WINDOW;
+        Ok(record)
     }
 
     async fn grow_and_rest(&mut self) -> Result<()> {
