@@ -184,6 +184,10 @@ async fn attempt(target: &Target, probe: &OwnerProbe) -> (Uid, AttemptResult) {
     } else {
         INDIRECT_TIMEOUT
     };
-    let outcome = attempt::attempt(target.address, probe.http.as_ref(), timeout).await;
+    let outcome = match attempt::attempt(target.address, probe.http.as_ref(), timeout).await {
+        // An indirect prober asks only whether the node lives.
+        AttemptResult::Busy if !target.is_here() => AttemptResult::Answered,
+        outcome => outcome,
+    };
     (target.owner, outcome)
 }

@@ -1,5 +1,6 @@
 //! One attempt to reach an owner.
 
+use std::convert::Infallible;
 use std::io;
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -14,6 +15,8 @@ use tokio::net::TcpStream;
 const SECOND_TRY: Duration = Duration::from_millis(80);
 /// The kernel of this node refuses a connection at once.
 const REFUSAL_TIMEOUT: Duration = Duration::from_millis(50);
+/// A port on which hardly anything listens, so that the pod's kernel refuses it.
+const DISCARD_PORT: u16 = 9;
 /// Bytes of an answer up to its status: `HTTP/1.1 200`.
 const STATUS_LINE: usize = 12;
 
@@ -28,6 +31,9 @@ pub(super) enum AttemptResult {
     Rejected,
     /// It answered with an error status.
     Failed,
+    /// Its port takes no connection in time, but its address answers. The kernel drops connections
+    /// like that while a busy process has a full backlog.
+    Busy,
     /// No answer in time.
     Nothing,
 }
@@ -46,7 +52,22 @@ pub(super) async fn attempt(
             None => Ok(true),
         }
     };
-    match tokio::time::timeout(timeout, probed).await {
+    let mut address_answers = false;
+    let ask_kernel = async {
+        // An HTTP probe is the user's choice to take a slow pod for an unhealthy one.
+        if http.is_none() {
+            tokio::time::sleep(timeout / 2).await;
+            let connected = tcp_probe::connect(SocketAddr::new(owner.ip(), DISCARD_PORT)).await;
+            let failure = connected.err().map(|error| error.kind());
+            address_answers = matches!(failure, None | Some(io::ErrorKind::ConnectionRefused));
+        }
+        std::future::pending::<Infallible>().await
+    };
+    let outcome = tokio::select! {
+        outcome = tokio::time::timeout(timeout, probed) => outcome,
+        never = ask_kernel => match never {},
+    };
+    match outcome {
         Ok(Ok(true)) => AttemptResult::Answered,
         Ok(Ok(false)) => AttemptResult::Failed,
         Ok(Err(error)) if error.kind() == io::ErrorKind::ConnectionRefused => {
@@ -55,6 +76,7 @@ pub(super) async fn attempt(
         Ok(Err(error)) if error.kind() == io::ErrorKind::PermissionDenied => {
             AttemptResult::Rejected
         }
+        Err(_) if address_answers => AttemptResult::Busy,
         _ => AttemptResult::Nothing,
     }
 }
@@ -136,6 +158,28 @@ mod tests {
             attempt(address, None, TIMEOUT).await,
             AttemptResult::Refused
         );
+    }
+
+    #[tokio::test]
+    async fn a_full_backlog_is_no_silence_unless_the_probe_is_a_request() {
+        let socket = tokio::net::TcpSocket::new_v4().unwrap();
+        socket.bind("127.0.0.1:0".parse().unwrap()).unwrap();
+        let listener = socket.listen(1).unwrap();
+        let address = listener.local_addr().unwrap();
+        // The kernel takes one more than the backlog.
+        let _waiting = [
+            TcpStream::connect(address).await,
+            TcpStream::connect(address).await,
+        ];
+        let http = HttpProbe {
+            path: "/".into(),
+            port: None,
+        };
+        let outcomes = tokio::join!(
+            attempt(address, None, TIMEOUT),
+            attempt(address, Some(&http), TIMEOUT)
+        );
+        assert_eq!(outcomes, (AttemptResult::Busy, AttemptResult::Nothing));
     }
 
     #[tokio::test]

@@ -37,6 +37,8 @@ impl Records {
                         ..Record::default()
                     };
                 }
+                // Where no probe was ever answered, a firewall is the likelier cause.
+                AttemptResult::Busy if record.heard && !record.refuses => record.missed = 0,
                 AttemptResult::Refused => self.note_refusal(owner),
                 // The owner is left to Kubernetes, unless it was already known to have failed.
                 AttemptResult::Rejected if !record.refuses => {
@@ -51,7 +53,7 @@ impl Records {
                 }
                 // `refuses` stays set: once the pod is deleted, its address is silent instead of
                 // refusing.
-                AttemptResult::Nothing | AttemptResult::Rejected => {
+                AttemptResult::Nothing | AttemptResult::Rejected | AttemptResult::Busy => {
                     record.missed = record.missed.saturating_add(1);
                     record.silent |= record.missed >= threshold;
                 }

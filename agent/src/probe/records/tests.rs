@@ -41,6 +41,22 @@ fn a_frozen_owner_is_silent_although_it_answers_and_also_without_slots() {
 }
 
 #[test]
+fn a_busy_owner_stays_healthy_unless_it_has_never_answered() {
+    let mut records = Records::default();
+    note(&mut records, &[(1, AttemptResult::Answered)]);
+    for _ in 0..10 {
+        note(
+            &mut records,
+            &[(1, AttemptResult::Busy), (2, AttemptResult::Busy)],
+        );
+    }
+    assert_eq!(
+        records.results(&[target(1, None, false), target(2, None, false)]),
+        [ProbeResult::Owner(ProbeState::Unheard, uid(2))]
+    );
+}
+
+#[test]
 fn an_owner_is_silent_after_three_misses_and_refuses_at_once() {
     let targets = [target(1, None, false), target(2, None, false)];
     let mut records = Records::default();
