@@ -1,4 +1,4 @@
-//! Judges a history by the promises. It knows nothing of maps, records or metrics, and does no I/O.
+//! Judges a history by the promises. Of the records it knows only the tokens, and it does no I/O.
 
 pub mod changes;
 mod writes;
@@ -105,7 +105,8 @@ pub fn safety(history: &History) -> Vec<Violation> {
 }
 
 /// Whether the second answer may come from an agent that cannot know the provisional token of the
-/// first: that token is new, or a cut keeps the two agents apart.
+/// first: that token is new, or a cut keeps the two agents apart. Both must count from the same
+/// recorded token. `docs/agent-api.md`, "Tokens of provisional owners", allows that.
 fn may_lack_gossip(history: &History, first: Success<'_>, second: Success<'_>) -> bool {
     let workload = history.workload_of(first.0.source);
     let is_old = successes(history).any(|(operation, served)| {
@@ -122,8 +123,13 @@ fn may_lack_gossip(history: &History, first: Success<'_>, second: Success<'_>) -
             && timed.began <= second.0.ended
             && second.0.began <= timed.ended + GOSSIP_SECONDS
     });
+    let is_recorded_between = history.recorded_tokens.iter().any(|recorded| {
+        (Some(recorded.workload), recorded.key) == (workload, first.0.key)
+            && (second.1.token + 1..=first.1.token).contains(&recorded.token)
+    });
     let mut faults = history.faults.iter();
     second.0.source != Source::Exclusive
+        && !is_recorded_between
         && first.1.token < second.1.token + PROVISIONAL_TOKENS
         && faults.any(|timed| timed.began <= second.0.ended && first.0.began <= timed.ended)
         && (is_cut || !is_old)
@@ -214,7 +220,8 @@ fn status_true(history: &History, workload: Workload, now: f64) -> Result<(), St
 }
 
 /// Whether a complaint is about something that the faults may have left for good: too few pods for
-/// a replica each, or too many on one node. Each node is a zone.
+/// a replica each, or too many on one node. Each node is a zone. `docs/conditions.md` lists these
+/// reasons with what only a person can do about them.
 fn is_expected(complaint: &str, primaries: usize, pods: usize) -> bool {
     let is = |reason| complaint.starts_with(&format!("Degraded/{reason}:"));
     (is("ReplicaMissing") && pods < 2 * primaries)

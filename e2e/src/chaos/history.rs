@@ -1,6 +1,7 @@
 //! What clients and stores saw in one round. Times are seconds of `CLOCK_BOOTTIME`, which all nodes
 //! share.
 
+use std::collections::BTreeSet;
 use std::fmt;
 use std::net::IpAddr;
 
@@ -87,6 +88,14 @@ pub struct Role {
     pub synced_with: Option<IpAddr>,
 }
 
+/// A token that a record has had for a key, and so no provisional one.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct RecordedToken {
+    pub workload: Workload,
+    pub key: usize,
+    pub token: u64,
+}
+
 /// The status of a GossipCluster, as kubectl shows it.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Status {
@@ -114,6 +123,7 @@ pub enum Event {
     Status(Status),
     Write(Write),
     Role(Role),
+    RecordedToken(RecordedToken),
 }
 
 #[derive(Debug, Default, Serialize)]
@@ -126,6 +136,7 @@ pub struct History {
     pub statuses: Vec<Status>,
     pub writes: Vec<Write>,
     pub roles: Vec<Role>,
+    pub recorded_tokens: BTreeSet<RecordedToken>,
 }
 
 impl History {
@@ -136,6 +147,7 @@ impl History {
             Event::Status(status) => self.statuses.push(status),
             Event::Write(write) => self.writes.push(write),
             Event::Role(role) => self.roles.push(role),
+            Event::RecordedToken(token) => drop(self.recorded_tokens.insert(token)),
         }
     }
 

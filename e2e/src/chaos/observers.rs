@@ -8,24 +8,27 @@ use std::fs::File;
 use std::io::{BufRead, BufReader};
 use std::net::IpAddr;
 use std::path::Path;
+use std::pin::pin;
 use std::time::Duration;
 
 use anyhow::Result;
 use futures::StreamExt;
 use k8s_openapi::api::core::v1::Pod as ApiPod;
-use kube::runtime::{reflector, watcher};
+use kube::runtime::{WatchStreamExt, reflector, watcher};
 use kube::{Api, ResourceExt};
-use slotmesh_api::{GossipCluster, names};
+use slotmesh_api::{GossipCell, GossipCluster, names};
+use slotmesh_map::slot::slot_of_key;
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
 use super::checker::Reading;
-use super::history::{Event, History, Status};
+use super::history::{Event, History, RecordedToken, Status};
 use super::logs;
 use super::schedule::Target;
 use super::workloads::{ROUTERS, Workload, keys};
 use crate::cluster::test_cluster::{NAMESPACE, TestCluster};
+use crate::observe::record::Record;
 use crate::workloads::jobs::boot_seconds;
 
 const PERIOD: Duration = Duration::from_secs(2);
@@ -120,6 +123,10 @@ impl Observers {
                 sleep(PERIOD).await;
             }
         }));
+        for workload in workloads {
+            let cells = Api::namespaced(client.clone(), NAMESPACE);
+            tasks.spawn(recorded_tokens(shared.clone(), cells, *workload));
+        }
         let clusters = Api::namespaced(client, NAMESPACE);
         tasks.spawn(statuses(shared.clone(), clusters, workloads.into()));
         tasks.spawn(logs::preserve(test_cluster.run().path().join("logs")));
@@ -195,6 +202,28 @@ fn spawn_clients(tasks: &mut JoinSet<()>, shared: &Shared, workload: Workload) {
             tasks.spawn(store::roles(shared.clone()));
             for (key, name) in keys {
                 tasks.spawn(store::write(shared.clone(), key, name));
+            }
+        }
+    }
+}
+
+async fn recorded_tokens(shared: Shared, cells: Api<GossipCell>, workload: Workload) {
+    let slots = Vec::from_iter(keys().iter().map(|key| slot_of_key(key.as_bytes())));
+    let label = format!("{}={}", names::LABEL_CLUSTER, workload.name());
+    let watch = watcher(cells, watcher::Config::default().labels(&label));
+    let mut cells = pin!(watch.default_backoff().applied_objects());
+    while let Some(cell) = cells.next().await {
+        let Some(record) = cell.ok().and_then(|cell| Record::of(&[cell]).ok()) else {
+            continue;
+        };
+        for (key, slot) in slots.iter().enumerate() {
+            if let Some(token) = record.token_of(*slot).map(i64::unsigned_abs) {
+                let token = RecordedToken {
+                    workload,
+                    key,
+                    token,
+                };
+                shared.report(Event::RecordedToken(token)).await;
             }
         }
     }

@@ -1,6 +1,6 @@
 use super::Kind::{FalseStatus, NotServed, TokenFell, TwoActors};
 use super::*;
-use crate::chaos::history::{Role, Share, Status};
+use crate::chaos::history::{RecordedToken, Role, Share, Status};
 
 /// A client `pod/number` is a process of that pod.
 fn operation(source: Source, client: &str, token: u64, began: f64) -> Operation {
@@ -54,7 +54,14 @@ fn without_leases_a_client_may_lag_but_not_go_back() {
 fn a_provisional_token_may_fall_only_while_it_is_new_or_across_a_cut() {
     use crate::chaos::schedule::{Fault, Timed};
     let falls = |source, (from, to), at, fault, ended| {
+        let recorded = |token| RecordedToken {
+            workload: Workload::Router,
+            key: 0,
+            token,
+        };
         let history = History {
+            workloads: vec![Workload::Router],
+            recorded_tokens: [1000, 1016].map(recorded).into(),
             operations: vec![
                 operation(source, "a", from, 5.0),
                 operation(source, "a", to, at),
@@ -72,6 +79,8 @@ fn a_provisional_token_may_fall_only_while_it_is_new_or_across_a_cut() {
     let (cut, away) = (|| Fault::Partition(vec![1]), || Fault::OperatorsAway);
     assert_eq!(falls(Source::Router, (1015, 1001), 8.0, cut(), 9.0), 0);
     assert_eq!(falls(Source::Router, (1015, 1000), 8.0, cut(), 9.0), 1);
+    assert_eq!(falls(Source::Router, (1016, 1002), 8.0, cut(), 9.0), 1);
+    assert_eq!(falls(Source::Router, (1017, 1015), 8.0, cut(), 9.0), 1);
     assert_eq!(falls(Source::Router, (1003, 1001), 8.0, cut(), 6.0), 1);
     assert_eq!(falls(Source::Exclusive, (1003, 1001), 8.0, cut(), 9.0), 1);
     assert_eq!(falls(Source::Router, (1003, 1001), 5.9, away(), 9.0), 0);
