@@ -16,22 +16,24 @@ use crate::chaos::workloads::node_of;
 /// A write reaches a healthy replica within this time. It also reaches the disk within it, because
 /// the sample has `appendfsync everysec`.
 const LAG_SECONDS: f64 = 2.0;
-/// A server that was replaced while it was away learns of that within twice `cluster-node-timeout`.
+/// A server learns within twice `cluster-node-timeout` that it is cut off, or that it was replaced
+/// while it was away.
 const LEARN_SECONDS: f64 = 10.0;
 /// A replica that was in sync so long ago may still count as ready.
 const READY_SECONDS: f64 = 30.0;
 /// No server loses its keys and leads again within this time.
 const SAME_TERM_SECONDS: f64 = 1.0;
 
-/// Why the promise does not cover a write.
+/// Why the promise does not cover a write. The passages are those of `docs/replicas.md`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Excuse {
-    /// No replica confirmed it, and a fault let a replica take over.
+    /// No replica confirmed it, and a fault let a replica take over: "What a crash can lose", and
+    /// the first two rows of its table.
     NotReplicated,
-    /// Every server that had it crashed before it was on disk.
+    /// Every server that had it crashed before it was on disk: the third row of that table.
     NotOnDisk,
     /// Faults hit the primary and a replica, and a second replica, which may not have had it, could
-    /// take over.
+    /// take over. The same passage promises a confirmed write "for as long as that replica" lives.
     OtherReplica,
 }
 
@@ -308,13 +310,18 @@ fn crashes_soon_after(timed: &Timed, write: &Write) -> bool {
         && timed.began <= write.ended + LAG_SECONDS
 }
 
-/// Whether a write came just before a fault, during it, or before the server could know what had
-/// happened meanwhile.
+/// Whether a write came just before a fault, or before the server could know of its beginning or of
+/// what had happened by its end. Packet loss can begin to count at any moment.
 fn is_near(history: &History, timed: &Timed, server: IpAddr, write: &Write) -> bool {
     let mut roles = history.roles.iter();
     let back = roles.find(|role| role.address == server && role.at > timed.ended);
     let back = back.map_or(timed.ended, |role| role.at);
-    timed.began <= write.ended + LAG_SECONDS && write.began <= back + LEARN_SECONDS
+    let is_within =
+        |from, to| from <= write.ended + LAG_SECONDS && write.began <= to + LEARN_SECONDS;
+    match timed.fault {
+        Fault::Loss { .. } => is_within(timed.began, back),
+        _ => is_within(timed.began, timed.began) || is_within(timed.ended, back),
+    }
 }
 
 /// The replicas of a write's server that may have been ready when a fault began, by their pods.

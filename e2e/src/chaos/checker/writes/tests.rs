@@ -165,7 +165,7 @@ fn a_fault_of_the_primary_excuses_only_unconfirmed_writes_near_it() {
         // Without a replica its slots have to wait for it.
         assert_eq!(judged(&[], &cut, at, false), None);
     }
-    for at in [97.0, 131.0] {
+    for at in [97.0, 111.0, 117.0, 131.0] {
         assert_eq!(judged(&[REPLICA], &cut, at, false), None);
     }
 }
