@@ -128,6 +128,7 @@ async fn play_rows(test_cluster: &mut TestCluster, kind: Workload, rows: &[Row])
         },
         ledger: Ledger::default(),
     };
+    player.shares_are_even().await?;
     player.all_are_served().await?;
     player.history.forget_before(boot_seconds());
     let mut failed = Vec::new();
@@ -254,7 +255,21 @@ impl Player<'_> {
         self.installed.apply(&self.installed.spec).await?;
         self.installed.scale(0).await?;
         self.installed.settled(&self.installed.spec, None).await?;
+        self.shares_are_even().await?;
         self.all_are_served().await
+    }
+
+    /// With `keepSlotsInUse` a cluster is at rest while slots still wait for their visitors.
+    async fn shares_are_even(&mut self) -> Result<()> {
+        if self.installed.kind != Workload::Cookies {
+            return Ok(());
+        }
+        let since = boot_seconds();
+        wait::slowly_until("the shares to be even", DEADLINE, async || {
+            self.installed.observers.collect(&mut self.history)?;
+            Ok(checker::has_even_shares(&self.history, self.installed.pods, since).then_some(()))
+        })
+        .await
     }
 
     /// Waits until each key was served since now.

@@ -38,7 +38,7 @@ pub struct Installation<'a> {
     /// The spec with which each row begins and ends.
     pub spec: Value,
     pub observers: Observers,
-    pods: usize,
+    pub pods: usize,
 }
 
 /// Fewer than in the samples and in `make chaos`, because several clusters share the machine.
@@ -211,7 +211,7 @@ impl<'a> Installation<'a> {
             ensure_no_complaint(&status, degraded)?;
             let pods = self.observers.pods(Target::Owners(self.kind));
             let ready = pods.iter().filter(|pod| pod.ready).count();
-            // A terminating pod of the kind Cookies waits for its visitors, beside the next row.
+            // A terminating pod of the kind Cookies waits for its visitors.
             let may_wait = self.kind == Workload::Cookies;
             let are_all_there = ready == self.pods && (may_wait || pods.len() == ready);
             ensure!(are_all_there, "{ready} of {} pods are Ready", pods.len());

@@ -2,6 +2,8 @@
 
 use std::collections::BTreeMap;
 
+use slotmesh_map::slot::SLOT_COUNT;
+
 use super::{Kind, Success, Violation, conflict, safety, silent_key, successes};
 use crate::chaos::history::{History, STREAM_ENDED, Source};
 
@@ -69,10 +71,8 @@ fn gaps_and_moves(history: &History, change: &Change) -> Vec<Violation> {
         };
         let must_stay = match operation.source {
             Source::Browser => first.0.client == operation.client,
-            // Their keys go along.
+            // Their keys go along: `docs/valkey.md`.
             Source::Valkey | Source::Store => false,
-            // With `keepSlotsInUse` the keys that no browser uses are idle, and move at any time.
-            Source::Affinity if has_browsers(history) => false,
             // The row before may have ended with a move.
             _ => !change.moves && change.began <= first.0.began && operation.ended <= change.rested,
         };
@@ -106,6 +106,20 @@ fn not_ready(history: &History) -> Option<Violation> {
 pub fn unserved_key(history: &History, since: f64) -> Option<String> {
     let mut sources = history.sources();
     sources.find_map(|source| silent_key(history, source, since))
+}
+
+/// Whether the pods that have reported since then are so many, and have even shares. Until then
+/// idle slots move, whatever else happens.
+pub fn has_even_shares(history: &History, pods: usize, since: f64) -> bool {
+    let shares = history.shares.iter().filter(|share| share.at >= since);
+    let shares: BTreeMap<_, _> = shares.map(|share| (&share.pod, share.slots)).collect();
+    let even = usize::from(SLOT_COUNT) / pods;
+    shares
+        .values()
+        .filter(|slots| (even..=even + 1).contains(slots))
+        .count()
+        == pods
+        && shares.values().sum::<usize>() == usize::from(SLOT_COUNT)
 }
 
 /// Whether a pod has got work since then: visitors if there are browsers, or else slots or a
