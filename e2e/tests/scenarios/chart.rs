@@ -21,6 +21,7 @@ use crate::DEADLINE;
 const NODES: u8 = 3;
 
 pub async fn run(test_cluster: &mut TestCluster) -> Result<()> {
+    replace_operators(test_cluster).await?;
     matrix::run(test_cluster).await?;
     rbac::run(test_cluster).await?;
     deploy::run(test_cluster).await?;
@@ -151,6 +152,24 @@ async fn helm_test(test_cluster: &TestCluster, namespace: &str, flags: &[&str]) 
         Ok(Some(()))
     })
     .await
+}
+
+/// Another scenario may have taken a permission from the running ones, whose logs still say so.
+async fn replace_operators(test_cluster: &TestCluster) -> Result<()> {
+    let (plane, namespace) = (&test_cluster.plane, OPERATOR_NAMESPACE);
+    let operators = "-l=app.kubernetes.io/component=operator";
+    plane
+        .kubectl(&["delete", "pods", operators, "-n", namespace])
+        .await?;
+    let status = [
+        "rollout",
+        "status",
+        "deployment",
+        "-n",
+        namespace,
+        "--timeout=120s",
+    ];
+    plane.kubectl(&status).await.map(drop)
 }
 
 async fn no_permission_is_missing(test_cluster: &TestCluster) -> Result<()> {

@@ -1,12 +1,24 @@
-//! Cleans a test cluster after a failed scenario, so that the next one can run on it.
+//! Cleans a test cluster, so that no scenario depends on those before it.
 
 use anyhow::{Result, ensure};
+use k8s_openapi::api::core::v1::Event;
+use kube::Api;
 use slotmesh_e2e::cluster::chart::{OPERATOR_NAMESPACE, OPERATOR_USER, RELEASE};
 use slotmesh_e2e::cluster::test_cluster::{NAMESPACE, TestCluster};
 use slotmesh_e2e::wait;
 
 use crate::DEADLINE;
 
+/// Events outlive their cluster, and several scenarios give theirs the same name.
+pub async fn forget_events(test_cluster: &TestCluster) -> Result<()> {
+    let events: Api<Event> = Api::namespaced(test_cluster.plane.client(), NAMESPACE);
+    events
+        .delete_collection(&Default::default(), &Default::default())
+        .await?;
+    Ok(())
+}
+
+/// Removes what a failed scenario has left.
 pub async fn clean(test_cluster: &TestCluster) -> Result<()> {
     for pod in test_cluster.operator_pods().await? {
         // A pod that is being deleted may have left its node already.

@@ -64,7 +64,9 @@ pub async fn run(test_cluster: &mut TestCluster) -> Result<()> {
     ensure!(restarts.values().all(|count| *count == 0), "{restarts:?}");
     delete_cluster(test_cluster, CLUSTER).await?;
     nodes.remove().await;
-    Ok(())
+    // Fields that kubectl has written would conflict with the `helm upgrade` of a later scenario.
+    remove_everything(test_cluster).await?;
+    test_cluster.install().await
 }
 
 fn seconds(since: Instant) -> f64 {

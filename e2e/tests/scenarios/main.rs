@@ -112,8 +112,7 @@ type Scenario = (&'static str, &'static str, Run);
 type Run = fn(&mut TestCluster) -> LocalBoxFuture<'_, Result<()>>;
 
 /// Scenarios that keep the CPU busy: they have many pods, send many requests, or start many
-/// programs. They run first, in this order. `chart` needs operators that have logged no refusal,
-/// and `across_cells` must not see the events of `nodes_lost`.
+/// programs. They run first, in this order.
 #[rustfmt::skip]
 const BUSY: &[Scenario] = &[
     ("api", "each validation rule of the CRDs: accepted and refused", |s| Box::pin(api::run(s))),
@@ -179,8 +178,7 @@ const BUSY: &[Scenario] = &[
     ("two_leaders", "two operators both believe that they lead: one change, one map", |s| Box::pin(two_leaders::run(s))),
 ];
 /// Scenarios with a few agents that mostly wait, so that further test clusters can run them beside
-/// the busy ones. The long ones come first. Those that replace the installation come last, because
-/// `kubectl_only` leaves fields that a later `helm upgrade` would conflict with.
+/// the busy ones. The long ones come first.
 #[rustfmt::skip]
 const QUIET: &[Scenario] = &[
     ("changes_cookies", "make test-changes: browsers with cookies, and keepSlotsInUse", |s| Box::pin(changes::run(s, Workload::Cookies))),
@@ -510,6 +508,7 @@ async fn run_all(
             continue;
         }
         println!("scenario {name}");
+        clean::forget_events(&test_cluster).await?;
         let begun = Instant::now();
         // A scenario may panic, as tests do; the others still run.
         let result = AssertUnwindSafe(run(&mut test_cluster))
