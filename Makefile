@@ -49,7 +49,7 @@ test: ## what CI tests: format, lints, alerts, unit, property and simulator test
 
 .PHONY: precheck test-long
 precheck: lint-python lint-js lint-shell lint ## format, lints and unit tests: a few minutes with a warm build
-	PROPTEST_RNG_SEED=$(or $(SEED),36) $(CARGO) test --workspace --locked --all-features --lib
+	PROPTEST_RNG_SEED=$(or $(SEED),36) $(CARGO) test --workspace --locked --all-features --lib --bins
 
 # Nothing here depends on time, so `make test` runs it beside the scenarios. Cargo's part comes last: it locks the target folder.
 .PHONY: checks build-unit build-scenarios
