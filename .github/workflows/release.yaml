@@ -15,6 +15,9 @@ jobs:
   ci:
     uses: ./.github/workflows/ci.yaml
 
+  long:
+    uses: ./.github/workflows/long.yaml
+
   advisories:
     uses: ./.github/workflows/advisories.yaml
 
@@ -56,7 +59,7 @@ jobs:
           if-no-files-found: error
 
   publish:
-    needs: [ci, advisories, plugin]
+    needs: [ci, long, advisories, plugin]
     runs-on: ubuntu-24.04
     timeout-minutes: 120
     permissions:
