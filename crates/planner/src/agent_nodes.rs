@@ -32,6 +32,8 @@ const MAKING_ROOM: Duration = Duration::from_secs(20);
 /// The DaemonSet controller watches nodes and DaemonSets apart. This time lies between a change of
 /// the selector and that of the labels, so that it cannot see the two in the wrong order.
 const SWITCH_DELAY: Duration = Duration::from_secs(5);
+/// If the watch still shows a label this long after its removal, the removal has failed.
+const REMOVAL_SHOWN_WITHIN: Duration = Duration::from_secs(30);
 
 /// What the API lists about a node.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -170,6 +172,9 @@ pub struct AgentNodes {
     unmet: BTreeSet<String>,
     /// When all labels were there for the first time.
     labelled_at: Option<Instant>,
+    /// When labels were removed that the watch still shows. If the DaemonSet came to select them,
+    /// its agents would end.
+    removed: BTreeMap<String, Instant>,
 }
 
 impl AgentNodes {
@@ -183,6 +188,7 @@ impl AgentNodes {
             makes_room_at: Instant::ZERO,
             unmet: BTreeSet::new(),
             labelled_at: None,
+            removed: BTreeMap::new(),
         }
     }
 
@@ -196,10 +202,14 @@ impl AgentNodes {
     ) -> LabelPlan {
         let mut plan = LabelPlan::default();
         let names = || labelled.iter().map(String::as_str);
+        self.removed.retain(|node, at| {
+            labelled.contains(node) && !plan.has_passed(now, *at + REMOVAL_SHOWN_WITHIN)
+        });
         if !demand.is_beside_pods && !demand.is_label_selected {
             (self.without_member, self.labelled_at) = Default::default();
             let over = self.unwanted.lasting(now, names(), SWITCH_DELAY, &mut plan);
             plan.remove = over.into_iter().map(str::to_owned).collect();
+            (self.removed).extend(plan.remove.iter().map(|node| (node.clone(), now)));
             return plan;
         }
         let unknown = MemberNodes {
@@ -235,7 +245,7 @@ impl AgentNodes {
                 && !overdue.contains(node.name)
         });
         plan.starting = starting.map(|node| node.name.to_owned()).collect();
-        if plan.add.is_empty() && !members.are_in_doubt {
+        if plan.add.is_empty() && self.removed.is_empty() && !members.are_in_doubt {
             let since = *self.labelled_at.get_or_insert(now);
             plan.may_select = plan.has_passed(now, since + SWITCH_DELAY);
         }
