@@ -32,8 +32,8 @@ const MAKING_ROOM: Duration = Duration::from_secs(20);
 /// The DaemonSet controller watches nodes and DaemonSets apart. This time lies between a change of
 /// the selector and that of the labels, so that it cannot see the two in the wrong order.
 const SWITCH_DELAY: Duration = Duration::from_secs(5);
-/// If the watch still shows a label this long after its removal, the removal has failed.
-const REMOVAL_SHOWN_WITHIN: Duration = Duration::from_secs(30);
+/// A write that the watches do not show after this time has failed.
+const SHOWN_WITHIN: Duration = Duration::from_secs(30);
 
 /// What the API lists about a node.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -175,6 +175,8 @@ pub struct AgentNodes {
     /// When labels were removed that the watch still shows. If the DaemonSet came to select them,
     /// its agents would end.
     removed: BTreeMap<String, Instant>,
+    /// When the DaemonSet was last allowed to select the label, unless the watch has shown that.
+    allowed_at: Option<Instant>,
 }
 
 impl AgentNodes {
@@ -189,6 +191,7 @@ impl AgentNodes {
             unmet: BTreeSet::new(),
             labelled_at: None,
             removed: BTreeMap::new(),
+            allowed_at: None,
         }
     }
 
@@ -203,10 +206,15 @@ impl AgentNodes {
         let mut plan = LabelPlan::default();
         let names = || labelled.iter().map(String::as_str);
         self.removed.retain(|node, at| {
-            labelled.contains(node) && !plan.has_passed(now, *at + REMOVAL_SHOWN_WITHIN)
+            labelled.contains(node) && !plan.has_passed(now, *at + SHOWN_WITHIN)
         });
+        (self.allowed_at)
+            .take_if(|at| demand.is_label_selected || plan.has_passed(now, *at + SHOWN_WITHIN));
         if !demand.is_beside_pods && !demand.is_label_selected {
             (self.without_member, self.labelled_at) = Default::default();
+            if self.allowed_at.is_some() {
+                return plan;
+            }
             let over = self.unwanted.lasting(now, names(), SWITCH_DELAY, &mut plan);
             plan.remove = over.into_iter().map(str::to_owned).collect();
             (self.removed).extend(plan.remove.iter().map(|node| (node.clone(), now)));
@@ -248,6 +256,9 @@ impl AgentNodes {
         if plan.add.is_empty() && self.removed.is_empty() && !members.are_in_doubt {
             let since = *self.labelled_at.get_or_insert(now);
             plan.may_select = plan.has_passed(now, since + SWITCH_DELAY);
+        }
+        if plan.may_select && !demand.is_label_selected {
+            self.allowed_at = Some(now);
         }
 
         // The agent of a lost node may return, and a voter there has to prove its end.

@@ -287,3 +287,16 @@ fn labels_that_only_a_lagging_watch_shows_are_not_selected() {
     world.run(10);
     assert!(world.plan().may_select);
 }
+
+#[test]
+fn labels_stay_while_the_daemon_set_may_select_them_unseen() {
+    let mut world = World::new(5, 1, &[0]);
+    world.demand.is_label_selected = false;
+    world.run(10);
+    assert!(world.plan().may_select);
+    world.demand.is_beside_pods = false;
+    world.run(25);
+    assert_eq!(world.labelled.len(), 5);
+    world.run(15);
+    assert!(world.labelled.is_empty());
+}
