@@ -190,6 +190,11 @@ test-changes: build-scenarios ## every change of the spec and every operation, o
 	@$(if $(FROM),from=$$(e2e/released/build "$(FROM)" "$(TARGET)/releases") && SLOTMESH_UPGRADE_FROM=$$from) \
 	SLOTMESH_ROWS="$(ROWS)" $(CARGO) test $(ON_PROCESS_NODES) -- $(or $(ARGS),changes)
 
+.PHONY: test-peers
+test-peers: build-scenarios ## slow, busy and missing parts, with SlotMesh and beside what its users have today (ARGS=peers_notes plays one application, ROWS="slow-store" some rows, FROM=0.5.0 that version)
+	@$(if $(FROM),from=$$(e2e/released/build "$(FROM)" "$(TARGET)/releases") && SLOTMESH_UPGRADE_FROM=$$from) \
+	SLOTMESH_ROWS="$(ROWS)" $(CARGO) test $(ON_PROCESS_NODES) -- $(or $(ARGS),peers)
+
 test-upgrade: ## build the version or commit FROM, run each kind of cluster that it has, upgrade under work, and go back (ARGS="from_valkey" runs one)
 	@from=$$(e2e/released/build "$(FROM)" "$(TARGET)/releases") && $(CARGO) build $(ON_PROCESS_NODES) $(SCENARIO_PROGRAMS) && \
 	SLOTMESH_UPGRADE_FROM=$$from $(CARGO) test $(ON_PROCESS_NODES) -- $(or $(ARGS),from_)

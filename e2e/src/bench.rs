@@ -19,11 +19,11 @@ mod outage;
 mod ownership;
 mod packet_loss;
 mod resources;
-mod router;
+pub(crate) mod router;
 mod scale;
 mod simulated;
 mod table;
-mod valkey;
+pub(crate) mod valkey;
 
 use anyhow::Result;
 use clap::error::ErrorKind;

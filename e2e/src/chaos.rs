@@ -10,6 +10,7 @@ mod faults;
 mod history;
 mod logs;
 mod observers;
+pub mod peers;
 pub mod pod;
 mod schedule;
 mod timeline;

@@ -5,7 +5,7 @@ mod failover;
 mod faults;
 mod hand_over;
 mod memory;
-mod proxies;
+pub(crate) mod proxies;
 mod rooms;
 
 use anyhow::Result;

@@ -2,7 +2,7 @@
 //! the samples `valkey.yaml` and `valkey-replicas.yaml` of `deploy/samples/` on 3 nodes.
 
 mod failover;
-mod replicated;
+pub(crate) mod replicated;
 mod rollout;
 
 use std::time::{Duration, Instant};

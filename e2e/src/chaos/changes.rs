@@ -28,6 +28,7 @@ use crate::wait;
 use crate::workloads::jobs::boot_seconds;
 use fields::Field;
 use installation::Installation;
+pub(super) use installation::{install_release, remove_all};
 use operations::Operation;
 
 /// The kinds of clusters. `Routed` has two cells, and `Valkey` is a cache.

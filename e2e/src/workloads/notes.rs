@@ -1,6 +1,7 @@
 //! `examples/hocuspocus` on process nodes, with a real PostgreSQL, and the ways in which its notes
 //! move.
 
+mod database;
 mod editors;
 
 use std::cell::{Cell, RefCell};
@@ -15,29 +16,26 @@ use futures::{StreamExt, TryStreamExt};
 use k8s_openapi::api::core::v1::Pod as ApiPod;
 use kube::Api;
 use kube::api::{DeleteParams, Patch, PatchParams, WatchEvent, WatchParams};
-use nix::sys::signal::Signal;
 use serde_json::{Value, json};
 use slotmesh_api::{GossipCell, names};
 use slotmesh_map::slot::{Slot, slot_of_key};
-use tempfile::TempDir;
 use tokio::time::{sleep, timeout};
 
 use super::rooms::{Pod, labelled};
 use super::routed::{DEADLINE, PORT, Workload};
 use super::stock_clients::StockClient;
 use crate::cluster::test_cluster::{NAMESPACE, TestCluster};
-use crate::host::process::{Process, Program};
-use crate::host::run_folder::RunFolder;
 use crate::observe::record::Record;
 use crate::wait;
 
+pub(crate) use database::Database;
+pub use database::has_postgres;
 pub use editors::{EditCounts, Editors};
 
 /// The GossipCluster, and the pods of both colours.
 pub const NOTES: Workload = Workload("notes");
 const IMAGE: &str = "registry.example/notes:1";
 const MANIFEST: &str = include_str!("../../../examples/hocuspocus/notes.yaml");
-const POSTGRES: &str = include_str!("../../../clients/node/test/postgres.sh");
 /// The pods after the scale-out.
 pub const PODS: usize = 5;
 /// How long notes are edited on other pods before they move back, or their old pods are deleted.
@@ -80,61 +78,6 @@ pub const EXAMPLE: StockClient = StockClient {
 #[must_use]
 pub fn image() -> Option<(String, PathBuf)> {
     Some((IMAGE.into(), EXAMPLE.prepared_in().ok()?.join("image")))
-}
-
-/// Whether PostgreSQL is installed.
-#[must_use]
-pub fn has_postgres() -> bool {
-    let output = std::process::Command::new("sh")
-        .args(["-c", POSTGRES])
-        .output();
-    output.is_ok_and(|output| output.status.success())
-}
-
-/// PostgreSQL on a Unix socket, which the pods of all process nodes reach.
-#[derive(Debug)]
-struct Database {
-    process: Process,
-    /// Not in the run's folder, which another user than root may not be allowed to enter.
-    folder: TempDir,
-}
-
-impl Database {
-    async fn start(run: &RunFolder) -> Result<Self> {
-        let folder = tempfile::tempdir()?;
-        let mut arguments = Vec::from(["-c", POSTGRES, "postgres"].map(Into::into));
-        arguments.push(folder.path().into());
-        let program = Program {
-            name: "postgres".into(),
-            binary: "sh".into(),
-            arguments,
-            environment: Vec::new(),
-            namespace: None,
-        };
-        let mut process = Process::start(&program, run)?;
-        wait::until("PostgreSQL to start", DEADLINE, async || {
-            let status = std::fs::read_to_string(folder.path().join("data/postmaster.pid"));
-            let is_ready =
-                status.is_ok_and(|status| status.lines().any(|line| line.trim() == "ready"));
-            Ok((is_ready || process.has_ended()).then_some(()))
-        })
-        .await?;
-        if process.has_ended() {
-            bail!("{}", std::fs::read_to_string(process.log())?);
-        }
-        Ok(Self { process, folder })
-    }
-
-    fn url(&self) -> String {
-        let folder = self.folder.path().display();
-        format!("postgresql://postgres@/postgres?host={folder}")
-    }
-
-    /// A server that is killed leaves its shared memory behind.
-    async fn stop(mut self) -> Result<()> {
-        self.process.signal(Signal::SIGQUIT);
-        timeout(DEADLINE, self.process.wait()).await?.map(drop)
-    }
 }
 
 /// What the pods run.
@@ -189,7 +132,7 @@ impl<'a> Notes<'a> {
     ) -> Result<Self> {
         let notes = Self {
             test_cluster,
-            database: Database::start(test_cluster.run()).await?,
+            database: Database::start(test_cluster.run(), NOTES.0).await?,
             server,
             colour: Cell::new("blue"),
             drained: RefCell::default(),
@@ -211,13 +154,14 @@ impl<'a> Notes<'a> {
         count: u32,
         patience: Duration,
     ) -> Result<Editors> {
-        let mut program = EXAMPLE.program(&format!("ws://{proxy}"), name, None)?;
-        program.environment = vec![
-            ("DATABASE_URL".into(), self.database.url()),
-            ("NOTES".into(), count.to_string()),
-            ("PATIENCE_SECONDS".into(), patience.as_secs().to_string()),
-        ];
-        Process::start(&program, self.test_cluster.run()).map(Editors)
+        Editors::start(
+            self.test_cluster.run(),
+            proxy,
+            &self.database,
+            name,
+            count,
+            patience,
+        )
     }
 
     /// The pods that another proxy would be told of.

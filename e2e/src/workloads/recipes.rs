@@ -7,6 +7,7 @@
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::path::PathBuf;
+use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
@@ -25,6 +26,9 @@ use crate::wait;
 
 /// Longest wait for a session to count.
 const ANSWER: Duration = Duration::from_secs(20);
+
+/// Programs with clients that this process has started.
+static STARTED: AtomicU32 = AtomicU32::new(0);
 
 /// The packages from npm.
 pub const NODE: StockClient = StockClient {
@@ -94,7 +98,9 @@ impl Clients {
         recipe: &str,
     ) -> Result<Self> {
         let url = format!("http://{service}");
-        let program = packages.program(&url, recipe, None)?;
+        let mut program = packages.program(&url, recipe, None)?;
+        // Each needs a log of its own, in which it names its port.
+        program.name += &format!("-{}", STARTED.fetch_add(1, Ordering::Relaxed));
         // As a container, so that the processes which it starts end with it.
         let process = Process::start_container(&program, test_cluster.run())?;
         let port = wait::until("the clients to take orders", DEADLINE, async || {

@@ -17,7 +17,7 @@ use crate::workloads::rooms::{Pod, labelled};
 
 pub use npm::{GRPC, GRPC_IMAGE, Streams, YJS, images, prepare};
 pub(crate) use requests::get_by;
-pub use requests::{Requests, get};
+pub use requests::{Requests, get, send};
 pub use service::Service;
 
 pub const DEADLINE: Duration = Duration::from_secs(180);

@@ -44,11 +44,11 @@ pub struct StockClient {
 
 macro_rules! sources {
     ($folder:literal: $($file:literal),+) => {
-        &[$(($file, include_str!(concat!("../../clients/", $folder, "/", $file)))),+]
+        &[$(($file, include_str!(concat!(env!("CARGO_MANIFEST_DIR"), "/clients/", $folder, "/", $file)))),+]
     };
 }
 #[cfg(feature = "tools")]
-pub(super) use sources;
+pub(crate) use sources;
 
 /// All stock clients of Valkey.
 pub const ALL: [StockClient; 6] = [

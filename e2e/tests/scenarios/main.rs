@@ -53,6 +53,7 @@ mod other_release;
 mod pace;
 mod packet_loss;
 mod page;
+mod peers;
 mod pods_refused;
 mod pods_wait;
 mod policy;
@@ -93,7 +94,8 @@ use clap::error::ErrorKind;
 use clap::{CommandFactory, Parser};
 use futures::FutureExt;
 use futures::future::LocalBoxFuture;
-use slotmesh_e2e::chaos::changes::Workload;
+use slotmesh_e2e::chaos::peers::Application;
+use slotmesh_e2e::chaos::{self, changes::Workload};
 use slotmesh_e2e::cluster::assets::Assets;
 use slotmesh_e2e::cluster::test_cluster::TestCluster;
 use slotmesh_e2e::host::network::{self, Form};
@@ -167,6 +169,10 @@ const BUSY: &[Scenario] = &[
     ("valkey_cures_stranger", "a stranger has a primary's address, before and after the servers get a user", |s| Box::pin(valkey::store::returns::stranger(s))),
     ("valkey_cures_replicas", "wrong settings of replicas, and a move into a full server", |s| Box::pin(valkey::store::settings::with_replicas(s))),
     ("valkey_cures_cache", "wrong settings of a Redis cache, a script, a wrong selector", |s| Box::pin(valkey::store::settings::without_replicas(s))),
+    ("peers_requests", "make test-peers: requests without state, beside a plain Service", |s| Box::pin(peers::run(s, Application::Requests))),
+    ("peers_valkey", "make test-peers: a Valkey store, beside Valkey Cluster alone", |s| Box::pin(peers::run(s, Application::Store))),
+    ("peers_notes", "make test-peers: Hocuspocus with the package, beside HAProxy without it", |s| Box::pin(peers::run(s, Application::Notes))),
+    ("peers_sessions", "make test-peers: Socket.IO, beside HAProxy with a cookie", |s| Box::pin(peers::run(s, Application::Sessions))),
     ("from_agents", "make test-upgrade: agents own the slots, in two cells", |s| Box::pin(from_commit::agents(s))),
     ("from_mixed", "make test-upgrade: agents of both commits in one cell die and join", |s| Box::pin(from_commit::mixed(s))),
     ("from_pods", "make test-upgrade: pods own the slots, under requests", |s| Box::pin(from_commit::pods(s))),
@@ -193,6 +199,7 @@ const QUIET: &[Scenario] = &[
     ("agents_missing", "a typo in the selector, and all agents end under a quota: no request fails, no slot moves", |s| Box::pin(agents_missing::all(s))),
     ("spare_makes_room", "mode Exclusive beside the pods: a spare leaves a full quota to the agent of a new pod", |s| Box::pin(agents_missing::spare_makes_room(s))),
     ("sampled_rows", "three rows of make test-changes, on a kind of cluster that SEED chooses", |s| Box::pin(changes::sample(s))),
+    ("sampled_peer", "one row of make test-peers: a roll-out while a quota keeps agents away", |s| Box::pin(peers::sample(s))),
     ("leaders", "the lead is handed over during a join; certificates expire while no operator leads", |s| Box::pin(leaders::run(s))),
     ("valkey_late_agent", "agents beside the pods: a disk returns on a node whose agent comes after the hold time", |s| Box::pin(valkey::store::late::agent(s))),
     ("valkey_late", "a Valkey volume or agent is late after an adoption, a new installation, a scale to zero; a volume is lost", |s| Box::pin(valkey::store::late::disks(s))),
@@ -249,6 +256,7 @@ const QUIET: &[Scenario] = &[
 /// name. An entry also stands for the scenarios whose names begin with it.
 const ONLY_BY_NAME: &[&str] = &[
     CHANGES,
+    PEERS,
     "backup_restored",
     "failover_installed",
     "hung_webhook",
@@ -270,12 +278,14 @@ const ONLY_BY_NAME: &[&str] = &[
     "valkey_node_removed",
     "valkey_restored",
 ];
-/// These have a target of their own, `make test-changes`.
+/// These have targets of their own: `make test-changes` and `make test-peers`.
 const CHANGES: &str = "changes";
+const PEERS: &str = "peers";
 /// Scenarios that need nodes in network namespaces, by the beginnings of their names.
-const ISOLATED: [&str; 9] = [
+const ISOLATED: [&str; 10] = [
     CHANGES,
-    "sampled_rows",
+    PEERS,
+    "sampled_",
     "from_",
     "packet_loss",
     "valkey_cut_replica",
@@ -340,7 +350,9 @@ fn run_workers(arguments: &Arguments) -> Result<bool> {
         return Ok(true);
     }
     let scenarios = if arguments.only_long {
-        let long = ONLY_BY_NAME.iter().filter(|entry| **entry != CHANGES);
+        let long = ONLY_BY_NAME
+            .iter()
+            .filter(|entry| ![CHANGES, PEERS].contains(entry));
         select(&Vec::from_iter(long.map(ToString::to_string)))
     } else {
         select(&arguments.scenarios)
@@ -371,6 +383,11 @@ fn run_workers(arguments: &Arguments) -> Result<bool> {
     }
     for (name, ..) in &scenarios {
         if let Err(error) = runtime.block_on(hand_over::prepare(name)) {
+            println!("no packages for {name}: {error:#}");
+        }
+        if let Some(application) = peers::application(name)
+            && let Err(error) = runtime.block_on(chaos::peers::prepare(application))
+        {
             println!("no packages for {name}: {error:#}");
         }
         if let Err(error) = runtime.block_on(recipes::prepare(name)) {
@@ -469,7 +486,9 @@ fn missing<'a>(name: &str, form: &'a Form) -> Option<&'a str> {
             Some("it needs a client; why each is missing, this run printed at its start")
         }
         ("monitoring", _) if prometheus::program().is_none() => Some(prometheus::MISSING),
-        _ => recipes::missing(name).or_else(|| hand_over::missing(name)),
+        _ => recipes::missing(name)
+            .or_else(|| hand_over::missing(name))
+            .or_else(|| chaos::peers::missing(peers::application(name)?)),
     }
 }
 

@@ -275,13 +275,13 @@ fn labels_that_only_a_lagging_watch_shows_are_not_selected() {
     world.run(10);
     (world.demand.is_beside_pods, world.demand.is_label_selected) = (false, false);
     world.plan();
-    world.now += SWITCH_DELAY;
+    world.now = world.now + SWITCH_DELAY;
     assert_eq!(world.plan().remove.len(), 5);
 
     world.demand.is_beside_pods = true;
     for _ in 0..3 {
         assert!(!world.plan().may_select);
-        world.now += SWITCH_DELAY;
+        world.now = world.now + SWITCH_DELAY;
     }
     world.labelled.clear();
     world.run(10);

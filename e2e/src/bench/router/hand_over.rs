@@ -171,7 +171,7 @@ async fn play_all(
         let haproxy = Proxy::reloadable(proxy, &pods, test_cluster.run()).await?;
         tokio::select! {
             outcomes = play(haproxy.address) => outcomes?,
-            never = follow_endpoints(&notes, &haproxy, pods) => match never? {},
+            never = haproxy.follow(async || notes.endpoints().await) => match never? {},
         }
     } else {
         let service = Service::of(test_cluster, NOTES).await?;
@@ -179,20 +179,4 @@ async fn play_all(
     };
     notes.delete().await?;
     Ok(outcomes)
-}
-
-/// Reloads the proxy whenever the pods change, as an Ingress controller would do.
-async fn follow_endpoints(
-    notes: &Notes<'_>,
-    proxy: &Proxy,
-    mut known: Vec<SocketAddr>,
-) -> Result<std::convert::Infallible> {
-    loop {
-        sleep(Duration::from_millis(250)).await;
-        let pods = ready_addresses(&notes.endpoints().await?);
-        if pods != known {
-            proxy.reload(&pods)?;
-            known = pods;
-        }
-    }
 }

@@ -1,5 +1,6 @@
 //! The three proxies, each with one thread.
 
+use std::convert::Infallible;
 use std::ffi::OsString;
 use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
 use std::iter::once;
@@ -26,7 +27,7 @@ use crate::workloads::stock_clients::StockClient;
 
 /// nginx, HAProxy, wrk and Valgrind, unpacked with the libraries that this machine lacks, so that
 /// nothing is installed and no service starts.
-pub(super) const PACKAGES: StockClient = StockClient {
+pub(crate) const PACKAGES: StockClient = StockClient {
     name: "proxies",
     needs: "Debian's apt-get, with current lists of packages",
     sources: &[(
@@ -43,45 +44,47 @@ pub(super) const PACKAGES: StockClient = StockClient {
 };
 
 /// The script that runs one of the programs of [`PACKAGES`].
-pub(super) fn launcher() -> Result<PathBuf> {
+pub(crate) fn launcher() -> Result<PathBuf> {
     Ok(PACKAGES.prepared_in()?.join("run"))
 }
 
 /// 10,000, or as many as fit into this machine's limit on open files.
-pub(super) fn websockets_max() -> Result<u64> {
+pub(crate) fn websockets_max() -> Result<u64> {
     Ok((allow_all_files()?.saturating_sub(600) / 2).min(10_000))
 }
 
-pub(super) fn free_address() -> Result<SocketAddr> {
+pub(crate) fn free_address() -> Result<SocketAddr> {
     Ok(std::net::TcpListener::bind((Ipv4Addr::LOCALHOST, 0))?.local_addr()?)
 }
 
 /// The endpoints that a Service of these pods would have.
-pub(super) fn ready_addresses(pods: &[Pod]) -> Vec<SocketAddr> {
+pub(crate) fn ready_addresses(pods: &[Pod]) -> Vec<SocketAddr> {
     let ready = pods.iter().filter(|pod| pod.ready);
     ready.map(|pod| pod.address).collect()
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Kind {
+pub(crate) enum Kind {
     SlotMesh,
     /// The router of the commit that `BASE` names.
     Base,
     Nginx,
     HaProxy,
+    /// With a cookie, and with the patience that people give it.
+    StickyHaProxy,
     /// The backend: an nginx that answers at the addresses of the pods.
     Server,
 }
 
-pub(super) const PROXIES: [Kind; 3] = [Kind::SlotMesh, Kind::Nginx, Kind::HaProxy];
+pub(crate) const PROXIES: [Kind; 3] = [Kind::SlotMesh, Kind::Nginx, Kind::HaProxy];
 
 impl Kind {
-    pub(super) fn name(self) -> &'static str {
+    pub(crate) fn name(self) -> &'static str {
         match self {
             Self::SlotMesh => "SlotMesh",
             Self::Base => "BASE",
             Self::Nginx => "nginx",
-            Self::HaProxy => "HAProxy",
+            Self::HaProxy | Self::StickyHaProxy => "HAProxy",
             Self::Server => "server",
         }
     }
@@ -98,6 +101,7 @@ impl Kind {
             Self::SlotMesh | Self::Base => "",
             Self::Nginx => include_str!("../../../peers/nginx.conf"),
             Self::HaProxy => include_str!("../../../peers/haproxy.cfg"),
+            Self::StickyHaProxy => include_str!("../../../peers/haproxy-sticky.cfg"),
             Self::Server => include_str!("../../../peers/nginx-server.conf"),
         };
         let connections = websockets_max()? + 100;
@@ -132,22 +136,23 @@ enum Start {
 /// The file that Callgrind writes when the proxy ends.
 const PROFILE: &str = "callgrind.out";
 
-pub(super) struct Proxy {
-    pub(super) kind: Kind,
-    pub(super) address: SocketAddr,
-    pub(super) process: Process,
+pub(crate) struct Proxy {
+    pub(crate) kind: Kind,
+    pub(crate) address: SocketAddr,
+    pub(crate) process: Process,
     file: PathBuf,
+    first_pods: Vec<SocketAddr>,
     _agent: JoinSet<Result<()>>,
 }
 
 impl Proxy {
     /// Starts the proxy as one process, whose CPU and memory are all that the proxy uses.
-    pub(super) async fn single(kind: Kind, pods: &[SocketAddr], run: &RunFolder) -> Result<Self> {
+    pub(crate) async fn single(kind: Kind, pods: &[SocketAddr], run: &RunFolder) -> Result<Self> {
         Self::start(kind, pods, run, Start::Single).await
     }
 
     /// Starts the proxy with a master process, for [`Self::reload`].
-    pub(super) async fn reloadable(
+    pub(crate) async fn reloadable(
         kind: Kind,
         pods: &[SocketAddr],
         run: &RunFolder,
@@ -156,7 +161,7 @@ impl Proxy {
     }
 
     /// Starts the proxy under Callgrind, for [`Self::instructions`].
-    pub(super) async fn counted(kind: Kind, pods: &[SocketAddr], run: &RunFolder) -> Result<Self> {
+    pub(crate) async fn counted(kind: Kind, pods: &[SocketAddr], run: &RunFolder) -> Result<Self> {
         Self::start(kind, pods, run, Start::UnderCallgrind).await
     }
 
@@ -183,7 +188,7 @@ impl Proxy {
                 let router = release.binary("slotmesh-router")?;
                 once(router.into()).chain(flags.map(Into::into)).collect()
             }
-            Kind::HaProxy => {
+            Kind::HaProxy | Kind::StickyHaProxy => {
                 let mode = if has_master { "-W" } else { "-db" };
                 let path = file.to_string_lossy();
                 let words = ["haproxy", mode, "-f", &path];
@@ -222,16 +227,17 @@ impl Proxy {
             address,
             process,
             file,
+            first_pods: pods.to_vec(),
             _agent: agent,
         })
     }
 
-    pub(super) fn pid(&self) -> u32 {
+    pub(crate) fn pid(&self) -> u32 {
         self.process.pid().as_raw().unsigned_abs()
     }
 
     /// Ends the proxy, and returns how many instructions it has run outside the kernel.
-    pub(super) async fn instructions(mut self) -> Result<f64> {
+    pub(crate) async fn instructions(mut self) -> Result<f64> {
         self.process.signal(Signal::SIGINT);
         self.process.wait().await?;
         let profile = std::fs::read_to_string(self.file.with_file_name(PROFILE))?;
@@ -241,12 +247,28 @@ impl Proxy {
         Ok(total.context("Callgrind has written no total")?.parse()?)
     }
 
+    /// Reloads it whenever the Ready pods change, as an Ingress controller does.
+    pub(crate) async fn follow(
+        &self,
+        list: impl AsyncFn() -> Result<Vec<Pod>>,
+    ) -> Result<Infallible> {
+        let mut known = self.first_pods.clone();
+        loop {
+            tokio::time::sleep(Duration::from_millis(250)).await;
+            let pods = ready_addresses(&list().await?);
+            if pods != known {
+                self.reload(&pods)?;
+                known = pods;
+            }
+        }
+    }
+
     /// Changes the upstream pods without dropping a connection.
-    pub(super) fn reload(&self, pods: &[SocketAddr]) -> Result<()> {
+    pub(crate) fn reload(&self, pods: &[SocketAddr]) -> Result<()> {
         let next = self.file.with_extension("next");
         std::fs::write(&next, self.kind.configuration(self.address, pods, true)?)?;
         std::fs::rename(next, &self.file)?;
-        let signal = if self.kind == Kind::HaProxy {
+        let signal = if matches!(self.kind, Kind::HaProxy | Kind::StickyHaProxy) {
             Signal::SIGUSR2
         } else {
             Signal::SIGHUP

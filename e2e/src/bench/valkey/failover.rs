@@ -35,7 +35,7 @@ struct Trial<'a> {
 pub(super) async fn lose_one(report: &mut Report, death: Death, rounds: u32) -> Result<()> {
     with_isolated_nodes(NODES, async |test_cluster, nodes| {
         let trial = Trial::new(test_cluster, nodes, death);
-        let tuned = with_valkey_alone(test_cluster, async || {
+        let tuned = with_valkey_alone(test_cluster, &[], async || {
             let tuned = trial.rounds(report, Coordinator::Tuned, rounds).await?;
             trial
                 .rounds(report, Coordinator::Default, rounds.min(DEFAULT_ROUNDS_MAX))
@@ -62,7 +62,7 @@ pub(super) async fn lose_one(report: &mut Report, death: Death, rounds: u32) -> 
 pub(super) async fn lose_majority(report: &mut Report) -> Result<()> {
     with_isolated_nodes(NODES, async |test_cluster, nodes| {
         let trial = Trial::new(test_cluster, nodes, Death::Process);
-        with_valkey_alone(test_cluster, async || {
+        with_valkey_alone(test_cluster, &[], async || {
             trial.two_of_three(report, Coordinator::Tuned).await
         })
         .await?;

@@ -7,6 +7,7 @@ use slotmesh_map::slot::SLOT_COUNT;
 
 use super::{DEADLINE, NODES};
 use crate::cluster::test_cluster::{NAMESPACE, TestCluster};
+use crate::host::released;
 use crate::wait;
 use crate::workloads::rooms::{self, Pod};
 use crate::workloads::valkey::store::{self, MANIFEST, PODS, PRIMARIES, Shard};
@@ -22,7 +23,7 @@ const CANDIDATE_KEYS: usize = 100;
 
 /// Who replaces a primary.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Coordinator {
+pub(crate) enum Coordinator {
     SlotMesh,
     /// Valkey, with a short time-out and a hand-over at SIGTERM.
     Tuned,
@@ -31,7 +32,7 @@ pub(super) enum Coordinator {
 }
 
 impl Coordinator {
-    pub(super) fn name(self) -> &'static str {
+    pub(crate) fn name(self) -> &'static str {
         match self {
             Self::SlotMesh => "with replicas",
             Self::Tuned => "Valkey alone, tuned",
@@ -39,7 +40,7 @@ impl Coordinator {
         }
     }
 
-    pub(super) fn stateful_set(self) -> &'static str {
+    pub(crate) fn stateful_set(self) -> &'static str {
         if self == Self::SlotMesh {
             store::NAME
         } else {
@@ -47,14 +48,14 @@ impl Coordinator {
         }
     }
 
-    pub(super) async fn pods(self, test_cluster: &TestCluster) -> Result<Vec<Pod>> {
+    pub(crate) async fn pods(self, test_cluster: &TestCluster) -> Result<Vec<Pod>> {
         let label = format!("app={}", self.stateful_set());
         rooms::labelled(&test_cluster.plane.client(), &label, PORT).await
     }
 
     /// Waits until each primary has a replica that could take over. The shards are in the order of
     /// their pods' names, so a fail-over does not change it.
-    pub(super) async fn shards(self, test_cluster: &TestCluster) -> Result<Vec<Shard>> {
+    pub(crate) async fn shards(self, test_cluster: &TestCluster) -> Result<Vec<Shard>> {
         let mut shards = match self {
             Self::SlotMesh => serving(test_cluster, PODS, PRIMARIES).await?,
             Self::Tuned => alone_serving(test_cluster, TUNED_TIMEOUT_MS).await?,
@@ -69,12 +70,14 @@ impl Coordinator {
 }
 
 /// Applies the sample, with some of its text replaced.
-pub(super) async fn apply(test_cluster: &TestCluster, changes: &[(&str, &str)]) -> Result<()> {
+pub(crate) async fn apply(test_cluster: &TestCluster, changes: &[(&str, &str)]) -> Result<()> {
     apply_text(test_cluster, &sample(changes)?).await
 }
 
+/// Where an earlier commit is tested, it is the sample of that commit.
 fn sample(changes: &[(&str, &str)]) -> Result<String> {
-    let mut text = std::fs::read_to_string(MANIFEST)?;
+    let released = released::folder().map(|tree| tree.join("deploy/samples/valkey-replicas.yaml"));
+    let mut text = std::fs::read_to_string(released.unwrap_or_else(|| MANIFEST.into()))?;
     for (old, new) in changes {
         ensure!(text.contains(old), "the sample no longer has `{old}`");
         text = text.replace(old, new);
@@ -92,7 +95,7 @@ async fn apply_text(test_cluster: &TestCluster, text: &str) -> Result<()> {
 }
 
 /// Waits until the servers are in sync, and the operator knows that.
-pub(super) async fn serving(
+pub(crate) async fn serving(
     test_cluster: &TestCluster,
     pods: usize,
     primaries: usize,
@@ -109,12 +112,13 @@ pub(super) async fn serving(
 }
 
 /// Runs `body` with the sample's servers in a cluster that is made by hand, and removes them.
-pub(super) async fn with_valkey_alone<T>(
+pub(crate) async fn with_valkey_alone<T>(
     test_cluster: &TestCluster,
+    changes: &[(&str, &str)],
     body: impl AsyncFnOnce() -> Result<T>,
 ) -> Result<T> {
     let timeout = format!("cluster-node-timeout {TUNED_TIMEOUT_MS}");
-    let text = sample(&[
+    let alone = [
         (store::NAME, ALONE),
         (
             "--cluster-replica-no-failover yes",
@@ -122,7 +126,8 @@ pub(super) async fn with_valkey_alone<T>(
         ),
         ("cluster-node-timeout 1000", &timeout),
         ("cluster-node-timeout 5000", &timeout),
-    ])?;
+    ];
+    let text = sample(&[&alone, changes].concat())?;
     let mut objects = text.split("\n---\n");
     let set = objects.find(|object| object.contains("kind: StatefulSet"));
     let mut set: Value = serde_saphyr::from_str(set.unwrap_or_default())?;
@@ -222,7 +227,7 @@ async fn run(pod: &Pod, command: &str) -> Result<String> {
 }
 
 /// A key that this primary has, and a connection to it.
-pub(super) async fn key_on(primary: &Pod) -> Result<(String, Connection)> {
+pub(crate) async fn key_on(primary: &Pod) -> Result<(String, Connection)> {
     for key in (0..CANDIDATE_KEYS).map(|number| format!("bench-{number}")) {
         let mut connection = Connection::open(primary.address).await?;
         connection

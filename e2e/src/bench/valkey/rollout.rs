@@ -32,7 +32,10 @@ pub(super) async fn small(report: &mut Report) -> Result<()> {
             let case = format!("{}, roll-out", coordinator.name());
             roll_out(report, &case, test_cluster, coordinator, &shards).await
         };
-        with_valkey_alone(test_cluster, async || measure(Coordinator::Tuned).await).await?;
+        with_valkey_alone(test_cluster, &[], async || {
+            measure(Coordinator::Tuned).await
+        })
+        .await?;
         replicated::apply(test_cluster, &[]).await?;
         measure(Coordinator::SlotMesh).await
     })

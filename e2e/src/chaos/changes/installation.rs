@@ -79,22 +79,45 @@ pub async fn release(test_cluster: &TestCluster, values: Option<&str>) -> Result
     test_cluster.release(&["upgrade", &all], &chart).await
 }
 
+/// Installs the release that is tested, and names its images.
+pub async fn install_release(test_cluster: &mut TestCluster) -> Result<()> {
+    let agent = match released::folder() {
+        Some(folder) => folder.join("bin/slotmesh-agent"),
+        None => binary("slotmesh-agent")?,
+    };
+    let image = format!("slotmesh/slotmesh-agent:{VERSION}");
+    test_cluster.add_images(
+        [
+            (format!("docker.io/{image}"), agent.clone()),
+            (image, agent),
+            (workloads::HARNESS_IMAGE.into(), binary("slotmesh-e2e")?),
+        ]
+        .into(),
+    );
+    release(test_cluster, None).await
+}
+
+/// Leaves the test cluster as scenarios expect it. `service` names the workload's own Service.
+pub async fn remove_all(test_cluster: &TestCluster, nodes: Nodes, service: &str) -> Result<()> {
+    let plane = &test_cluster.plane;
+    let kinds = "gossip,deployments,daemonsets,statefulsets,pdb,secrets";
+    workloads::kubectl(plane, &format!("delete {kinds} --all")).await?;
+    let service = format!("delete service {service} --ignore-not-found");
+    workloads::kubectl(plane, &service).await?;
+    wait::slowly_until("all pods to go", DEADLINE, async || {
+        workloads::kubectl(plane, "delete pods --all --force").await?;
+        let left = plane.kubectl(&["get", "pods", "--output=name"]).await?;
+        Ok(left.is_empty().then_some(()))
+    })
+    .await?;
+    workloads::kubectl(plane, "delete pvc --all").await?;
+    nodes.remove().await;
+    test_cluster.release(&["upgrade"], CHART).await
+}
+
 impl<'a> Installation<'a> {
     pub async fn create(test_cluster: &'a mut TestCluster, kind: Workload) -> Result<Self> {
-        let agent = match released::folder() {
-            Some(folder) => folder.join("bin/slotmesh-agent"),
-            None => binary("slotmesh-agent")?,
-        };
-        let image = format!("slotmesh/slotmesh-agent:{VERSION}");
-        test_cluster.add_images(
-            [
-                (format!("docker.io/{image}"), agent.clone()),
-                (image, agent),
-                (workloads::HARNESS_IMAGE.into(), binary("slotmesh-e2e")?),
-            ]
-            .into(),
-        );
-        release(test_cluster, None).await?;
+        install_release(test_cluster).await?;
         // On loopback an agent that terminates would not wait until its clients ask another.
         let count = kind.nodes().count().try_into()?;
         let nodes = test_cluster.add_isolated_nodes(kind.name(), count).await?;
@@ -251,23 +274,9 @@ impl<'a> Installation<'a> {
         Ok(())
     }
 
-    /// Leaves the test cluster as scenarios expect it.
     pub async fn remove(self) -> Result<()> {
         drop(self.observers);
-        let plane = &self.test_cluster.plane;
-        let kinds = "gossip,deployments,daemonsets,statefulsets,pdb,secrets";
-        workloads::kubectl(plane, &format!("delete {kinds} --all")).await?;
-        let service = format!("delete service {} --ignore-not-found", self.kind.name());
-        workloads::kubectl(plane, &service).await?;
-        wait::slowly_until("all pods to go", DEADLINE, async || {
-            workloads::kubectl(plane, "delete pods --all --force").await?;
-            let left = plane.kubectl(&["get", "pods", "--output=name"]).await?;
-            Ok(left.is_empty().then_some(()))
-        })
-        .await?;
-        workloads::kubectl(plane, "delete pvc --all").await?;
-        self.nodes.remove().await;
-        self.test_cluster.release(&["upgrade"], CHART).await
+        remove_all(self.test_cluster, self.nodes, self.kind.name()).await
     }
 }
 

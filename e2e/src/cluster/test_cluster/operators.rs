@@ -9,6 +9,7 @@ use kube::{Api, ResourceExt};
 
 use super::{Operator, TestCluster};
 use crate::cluster::chart::OPERATOR_NAMESPACE;
+use crate::cluster::node::Verbs;
 use crate::wait;
 
 const DEADLINE: Duration = Duration::from_secs(120);
@@ -87,6 +88,12 @@ impl TestCluster {
             Ok(state.starts_with('T').then_some(()))
         })
         .await
+    }
+
+    /// Stops or continues an operator, and does not wait for that.
+    pub(crate) fn set_operator_frozen(&self, pod: &str, is_frozen: bool) -> Result<()> {
+        let set = |verbs: &mut Verbs| verbs.frozen = is_frozen;
+        self.operators.change(OPERATOR_NAMESPACE, pod, set)
     }
 
     /// Starts them again.

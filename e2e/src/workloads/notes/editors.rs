@@ -1,18 +1,23 @@
 //! `examples/hocuspocus/test/editors.js`: clients that resend nothing, and count what is lost.
 
+use std::net::SocketAddr;
+use std::time::Duration;
+
 use anyhow::{Context, Result, ensure};
 use nix::sys::signal::Signal;
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use tokio::time::timeout;
 
+use super::{Database, EXAMPLE};
 use crate::host::process::Process;
+use crate::host::run_folder::RunFolder;
 use crate::wait;
 use crate::workloads::routed::DEADLINE;
 
 /// The running program.
 #[derive(Debug)]
-pub struct Editors(pub(super) Process);
+pub struct Editors(Process);
 
 #[derive(Debug, Deserialize)]
 #[serde(rename_all = "camelCase")]
@@ -38,6 +43,24 @@ pub struct EditCounts {
 }
 
 impl Editors {
+    /// Starts the editors of so many new notes. At their end they wait so long for the last saves.
+    pub(crate) fn start(
+        run: &RunFolder,
+        proxy: SocketAddr,
+        database: &Database,
+        name: &str,
+        count: u32,
+        patience: Duration,
+    ) -> Result<Self> {
+        let mut program = EXAMPLE.program(&format!("ws://{proxy}"), name, None)?;
+        program.environment = vec![
+            ("DATABASE_URL".into(), database.url()),
+            ("NOTES".into(), count.to_string()),
+            ("PATIENCE_SECONDS".into(), patience.as_secs().to_string()),
+        ];
+        Process::start(&program, run).map(Self)
+    }
+
     /// Waits until each editor has had an edit accepted since its connection was last closed.
     /// Returns how many connections were closed so far.
     pub async fn all_edit(&mut self) -> Result<u32> {

@@ -6,6 +6,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result, ensure};
 use bytes::Bytes;
 use http_body_util::{BodyExt, Empty};
+use hyper::{Method, Request};
 use hyper_util::client::legacy::Client;
 use hyper_util::client::legacy::connect::HttpConnector;
 use hyper_util::rt::TokioExecutor;
@@ -88,8 +89,13 @@ async fn count(request: impl Future<Output = Result<String>>) -> Served {
 
 /// One request that may wait through a fail-over.
 pub async fn get(url: String) -> Result<String> {
+    send(Method::GET, url).await
+}
+
+/// The same with any method.
+pub async fn send(method: Method, url: String) -> Result<String> {
     let client = Client::builder(TokioExecutor::new()).build_http();
-    timeout(TIMEOUT, get_by(client, url))
+    timeout(TIMEOUT, send_by(client, method, url))
         .await
         .context("no answer")?
 }
@@ -98,11 +104,23 @@ pub(crate) async fn get_by(
     client: Client<HttpConnector, Empty<Bytes>>,
     url: String,
 ) -> Result<String> {
-    let (head, body) = client.get(url.parse()?).await?.into_parts();
+    send_by(client, Method::GET, url).await
+}
+
+async fn send_by(
+    client: Client<HttpConnector, Empty<Bytes>>,
+    method: Method,
+    url: String,
+) -> Result<String> {
+    let request = Request::builder()
+        .method(&method)
+        .uri(&url)
+        .body(Empty::new())?;
+    let (head, body) = client.request(request).await?.into_parts();
     let body = String::from_utf8_lossy(&body.collect().await?.to_bytes()).into_owned();
     ensure!(
         head.status.is_success(),
-        "GET {url}: {} {body}",
+        "{method} {url}: {} {body}",
         head.status
     );
     Ok(body)
