@@ -54,6 +54,8 @@ pub(crate) struct History {
     /// not. If such a pod is Ready, its kubelet has only been faster than its agent.
     loading: BTreeSet<Uid>,
     terminating: BTreeSet<Uid>,
+    /// Since when pods have been no longer Ready.
+    unready: BTreeMap<Uid, Instant>,
     /// Since when pods that never were Ready own slots.
     never_ready: BTreeMap<Uid, Instant>,
     failures: BTreeMap<Uid, Failures>,
@@ -101,7 +103,11 @@ impl History {
         match pod.readiness {
             _ if pod.ending => PodLifecycle::Terminating,
             Readiness::Lost | Readiness::NotYet => {
-                unready_lifecycle(facts, map, member, owner, pod)
+                let since = match pod.readiness {
+                    Readiness::Lost => self.unready.get(&owner.uid).copied().unwrap_or(facts.now),
+                    _ => Instant::ZERO,
+                };
+                unready_lifecycle(facts, map, member, owner, pod, since)
             }
             Readiness::Ready if !is_probed(map) || is_enough() => PodLifecycle::Ready,
             Readiness::Ready => PodLifecycle::Running,
@@ -157,6 +163,10 @@ impl History {
                     let since = before.restarting.remove(&uid).flatten();
                     self.restarting.insert(uid, since.or(Some(facts.now)));
                 }
+            }
+            if pod.readiness == Readiness::Lost {
+                let since = before.unready.remove(&uid);
+                self.unready.insert(uid, since.unwrap_or(facts.now));
             }
             if pod.readiness == Readiness::NotYet && !judged.owner.slots.is_empty() {
                 let since = before.never_ready.remove(&uid);
