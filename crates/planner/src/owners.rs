@@ -21,7 +21,6 @@ use std::collections::BTreeSet;
 
 use slotmesh_map::map::{Map, Member, Owner};
 use slotmesh_mesh::owners::{OwnerHealth, PodLifecycle, ProbeState};
-use slotmesh_mesh::time::Instant;
 
 use crate::facts::Facts;
 use crate::members::disposition::{Disposition, Dispositions};
@@ -185,22 +184,21 @@ fn is_gated(facts: &Facts<'_>, pod: &SelectedPod) -> bool {
     facts.policy.routed && pod.readiness_is_probed
 }
 
-/// The state of a pod that has not been Ready since that time.
+/// The state of a pod that is not Ready.
 fn unready_lifecycle(
     facts: &Facts<'_>,
     map: &Map,
     member: &Member,
     owner: &Owner,
     pod: &SelectedPod,
-    since: Instant,
 ) -> PodLifecycle {
     // Where no agent's probe vouches for a pod, the loss of readiness may be its death.
     let is_watched = is_probed(map) && !facts.owners_node_is_lost(member, owner.uid);
-    // A server that a client blocks fails its readiness probe too. Its agent may say so only a
-    // moment after the kubelet, and a new leader does not know yet which servers are blocked.
+    // A server that a client blocks fails its readiness probe too. A new leader does not know yet
+    // which those are.
     let observed = facts.observations.of(&map.cell);
     let may_be_blocked = observed.copies.blocked.contains(&owner.uid)
-        || facts.policy.servers_follow && !facts.has_passed(since.max(observed.began) + PROBE_WAIT);
+        || facts.policy.servers_follow && !facts.has_passed(observed.began + PROBE_WAIT);
     match pod.readiness {
         Readiness::Lost if is_watched && may_be_blocked => PodLifecycle::Running,
         Readiness::Lost if !is_watched || !is_gated(facts, pod) => PodLifecycle::NotReady,
@@ -236,10 +234,9 @@ pub(crate) fn is_alive(facts: &Facts<'_>, map: &Map, member: &Member, owner: &Ow
             PodLifecycle::Terminating,
         ),
         Readiness::Ready => (probe, PodLifecycle::Running),
-        Readiness::Lost | Readiness::NotYet => (
-            probe,
-            unready_lifecycle(facts, map, member, owner, pod, Instant::ZERO),
-        ),
+        Readiness::Lost | Readiness::NotYet => {
+            (probe, unready_lifecycle(facts, map, member, owner, pod))
+        }
     };
     match OwnerHealth::of(map, owner, is_in_doubt, probe, state) {
         OwnerHealth::Dead => false,

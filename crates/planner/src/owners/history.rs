@@ -54,8 +54,6 @@ pub(crate) struct History {
     /// not. If such a pod is Ready, its kubelet has only been faster than its agent.
     loading: BTreeSet<Uid>,
     terminating: BTreeSet<Uid>,
-    /// Since when pods have been no longer Ready.
-    unready: BTreeMap<Uid, Instant>,
     /// Since when pods that never were Ready own slots.
     never_ready: BTreeMap<Uid, Instant>,
     failures: BTreeMap<Uid, Failures>,
@@ -103,11 +101,7 @@ impl History {
         match pod.readiness {
             _ if pod.ending => PodLifecycle::Terminating,
             Readiness::Lost | Readiness::NotYet => {
-                let since = match pod.readiness {
-                    Readiness::Lost => self.unready.get(&owner.uid).copied().unwrap_or(facts.now),
-                    _ => Instant::ZERO,
-                };
-                unready_lifecycle(facts, map, member, owner, pod, since)
+                unready_lifecycle(facts, map, member, owner, pod)
             }
             Readiness::Ready if !is_probed(map) || is_enough() => PodLifecycle::Ready,
             Readiness::Ready => PodLifecycle::Running,
@@ -163,10 +157,6 @@ impl History {
                     let since = before.restarting.remove(&uid).flatten();
                     self.restarting.insert(uid, since.or(Some(facts.now)));
                 }
-            }
-            if pod.readiness == Readiness::Lost {
-                let since = before.unready.remove(&uid);
-                self.unready.insert(uid, since.unwrap_or(facts.now));
             }
             if pod.readiness == Readiness::NotYet && !judged.owner.slots.is_empty() {
                 let since = before.never_ready.remove(&uid);
