@@ -144,7 +144,16 @@ fn judge_cell<'a>(
             let probe = observed.probe(owner.uid);
             let pod = history.pod_lifecycle(facts, map, member, owner, probe);
             let is_in_doubt = is_node_in_doubt(facts, map, member, owner);
-            let health = OwnerHealth::of(map, owner, is_in_doubt, probe, pod);
+            let health = match OwnerHealth::of(map, owner, is_in_doubt, probe, pod) {
+                OwnerHealth::Unhealthy
+                    if probe != Some(ProbeState::Silent)
+                        && is_watched(facts, map, member, owner)
+                        && history.may_be_blocked(facts, owner) =>
+                {
+                    OwnerHealth::Starting
+                }
+                health => health,
+            };
             let awaits_agent = || {
                 let manages_without = facts.allows_hosts() && probe == Some(ProbeState::Answers);
                 member.failed && !(manages_without && absences::is_overdue(facts, &member.node))
@@ -184,6 +193,11 @@ fn is_gated(facts: &Facts<'_>, pod: &SelectedPod) -> bool {
     facts.policy.routed && pod.readiness_is_probed
 }
 
+/// Whether an agent's probe can vouch for a pod.
+fn is_watched(facts: &Facts<'_>, map: &Map, member: &Member, owner: &Owner) -> bool {
+    is_probed(map) && !facts.owners_node_is_lost(member, owner.uid)
+}
+
 /// The state of a pod that is not Ready.
 fn unready_lifecycle(
     facts: &Facts<'_>,
@@ -193,14 +207,11 @@ fn unready_lifecycle(
     pod: &SelectedPod,
 ) -> PodLifecycle {
     // Where no agent's probe vouches for a pod, the loss of readiness may be its death.
-    let is_watched = is_probed(map) && !facts.owners_node_is_lost(member, owner.uid);
-    // A server that a client blocks fails its readiness probe too. A new leader does not know yet
-    // which those are.
-    let observed = facts.observations.of(&map.cell);
-    let may_be_blocked = observed.copies.blocked.contains(&owner.uid)
-        || facts.policy.servers_follow && !facts.has_passed(observed.began + PROBE_WAIT);
+    let is_watched = is_watched(facts, map, member, owner);
+    // A server that a client blocks fails its readiness probe too.
+    let blocked = &facts.observations.of(&map.cell).copies.blocked;
     match pod.readiness {
-        Readiness::Lost if is_watched && may_be_blocked => PodLifecycle::Running,
+        Readiness::Lost if is_watched && blocked.contains(&owner.uid) => PodLifecycle::Running,
         Readiness::Lost if !is_watched || !is_gated(facts, pod) => PodLifecycle::NotReady,
         _ if is_gated(facts, pod) => PodLifecycle::Withdrawn,
         _ => PodLifecycle::Running,

@@ -32,7 +32,7 @@ use super::ProbeState;
 /// The health of an owner.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum OwnerHealth {
-    /// Nothing shows yet that it works.
+    /// Nothing shows yet whether it works.
     Starting,
     /// It works.
     Healthy,

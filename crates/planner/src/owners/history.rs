@@ -26,6 +26,9 @@ const STABLE_AFTER: Duration = Duration::from_secs(30);
 pub(crate) const READY_WITHIN: Duration = Duration::from_secs(60);
 /// Time within which a kubelet reports that a container which it has restarted is not Ready.
 const RESTART_REPORTED_WITHIN: Duration = Duration::from_secs(5);
+/// Time from the loss of readiness within which an agent reports that a client blocks its server.
+/// A script lets Valkey answer nothing for 5 s, and a readiness probe can fail after the first.
+const BLOCK_REPORTED_WITHIN: Duration = Duration::from_secs(4).saturating_add(PROBE_WAIT);
 
 #[derive(Clone, Copy, Debug)]
 struct Starting {
@@ -54,6 +57,8 @@ pub(crate) struct History {
     /// not. If such a pod is Ready, its kubelet has only been faster than its agent.
     loading: BTreeSet<Uid>,
     terminating: BTreeSet<Uid>,
+    /// Since when this operator knows that pods have lost their readiness.
+    unready: BTreeMap<Uid, Instant>,
     /// Since when pods that never were Ready own slots.
     never_ready: BTreeMap<Uid, Instant>,
     failures: BTreeMap<Uid, Failures>,
@@ -158,6 +163,10 @@ impl History {
                     self.restarting.insert(uid, since.or(Some(facts.now)));
                 }
             }
+            if pod.readiness == Readiness::Lost {
+                let since = before.unready.remove(&uid);
+                self.unready.insert(uid, since.unwrap_or(facts.now));
+            }
             if pod.readiness == Readiness::NotYet && !judged.owner.slots.is_empty() {
                 let since = before.never_ready.remove(&uid);
                 self.never_ready.insert(uid, since.unwrap_or(facts.now));
@@ -208,6 +217,15 @@ impl History {
             .get(&uid)
             .map(|since| since.unwrap_or(facts.now));
         since.is_some_and(|since| !facts.has_passed(since + RESTART_REPORTED_WITHIN))
+    }
+
+    /// Whether a primary has lost its readiness so recently that its agent may yet report a script
+    /// or a pause as the cause.
+    pub(super) fn may_be_blocked(&self, facts: &Facts<'_>, owner: &Owner) -> bool {
+        let since = self.unready.get(&owner.uid).copied().unwrap_or(facts.now);
+        facts.policy.servers_follow
+            && !owner.slots.is_empty()
+            && !facts.has_passed(since + BLOCK_REPORTED_WITHIN)
     }
 
     pub(super) fn backs_off(&self, facts: &Facts<'_>, uid: Uid) -> bool {

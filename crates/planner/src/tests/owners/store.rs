@@ -19,6 +19,8 @@ struct Store {
     syncs: bool,
     /// Whether the servers can take their keys along.
     migrates: bool,
+    /// The servers that their agents report as blocked by a client.
+    blocked: BTreeSet<Uid>,
 }
 
 fn server(n: u8, node: u8) -> SelectedPod {
@@ -63,6 +65,7 @@ impl Store {
             down: BTreeSet::new(),
             syncs: true,
             migrates: true,
+            blocked: BTreeSet::new(),
         };
         store.change_policy(|policy| {
             (policy.servers_follow, policy.primaries) = (true, primaries);
@@ -120,6 +123,7 @@ impl Store {
                     .cannot_migrate
                     .extend((!self.migrates).then_some(owner.uid));
             }
+            copies.blocked.clone_from(&self.blocked);
             self.cell.states = states;
             self.cell
                 .planner

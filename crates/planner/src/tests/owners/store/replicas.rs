@@ -238,3 +238,26 @@ fn replicas_of_other_applications_are_ready_while_they_are_healthy() {
     store.run(3);
     assert_eq!(store.shards(), "0:1?");
 }
+
+#[test]
+fn a_blocked_primary_stays_although_its_kubelet_speaks_before_its_agent() {
+    let mut store = two_shards();
+    store.cell.pod(100).readiness = Readiness::Lost;
+    store.run(5);
+    store.blocked.insert(uid(100));
+    store.run(20);
+    assert_eq!(store.shards(), "0:2 1:3");
+}
+
+#[test]
+fn an_unready_primary_gives_slots_only_to_its_replica_and_after_a_wait() {
+    let mut store = two_shards();
+    let before = store.slots();
+    store.cell.pod(100).readiness = Readiness::Lost;
+    store.change_policy(|policy| policy.primaries = Some(1));
+    store.run(5);
+    assert_eq!(store.slots(), before);
+    let maps = store.run(2);
+    let handed_over = KeyOutcome::HandedOver("store-2".into());
+    assert_eq!(outcomes(&maps)[0], ("store-0", handed_over));
+}
