@@ -99,6 +99,7 @@ struct View {
     opening_edges: usize,
     conflict: bool,
     silent_for: Duration,
+    is_alone: bool,
     needs_check_in: bool,
     /// This member's leases, and those among them whose slots a newer map gives to other owners.
     permits: (Vec<Permit>, Vec<Permit>),
@@ -222,8 +223,7 @@ impl Member {
                         return Change::Evicted { epoch: view.signed.map().epoch };
                     }
                     self.report_load(view.signed.map()).await;
-                    let others = view.signed.map().active().count() > 1;
-                    if let Some(change) = self.check_alone(view.silent_for, others) {
+                    if let Some(change) = self.check_alone(view.is_alone) {
                         // So clients see at once whether answers may be outdated.
                         self.publish().await;
                         return change;
@@ -305,13 +305,8 @@ impl Member {
     }
 
     /// Checks on each tick whether the member hears others.
-    fn check_alone(&mut self, silent_for: Duration, others: bool) -> Option<Change> {
-        let limit = if others {
-            limits::ALONE_AFTER
-        } else {
-            limits::ALONE_AFTER_AS_THE_ONLY
-        };
-        if silent_for <= limit {
+    fn check_alone(&mut self, is_alone: bool) -> Option<Change> {
+        if !is_alone {
             self.silent_ticks = 0;
             let was_alone = std::mem::take(&mut self.alone);
             return was_alone.then_some(Change::Heard);
@@ -411,6 +406,7 @@ impl Member {
             opening_edges: mesh.opening_edges(),
             conflict: mesh.has_map_conflict(),
             silent_for: clock::now().saturating_since(mesh.heard_anybody_at()),
+            is_alone: mesh.is_alone(clock::now()),
             needs_check_in: mesh.needs_check_in(clock::now()),
             permits: mesh.permits(clock::now()),
         });

@@ -248,6 +248,8 @@ pub const ALONE_AFTER: Duration = Duration::from_secs(5);
 /// Replaces [`ALONE_AFTER`] for the only member of a cell, which can hear nobody but the operator.
 /// It is longer than a change of leaders takes.
 pub const ALONE_AFTER_AS_THE_ONLY: Duration = Duration::from_secs(30);
+/// With slow heartbeats, a member waits for this many of them before it counts as alone.
+pub const ALONE_BEATS: u32 = SILENCE_BEATS_MAX + 2;
 /// A member must be alone at this many consecutive checks, one each second. So a process that was
 /// frozen has a moment to hear its peers again, and a pause of a whole machine does not make all of
 /// its members join again.

@@ -42,6 +42,7 @@ use crate::load::LoadReport;
 use crate::machine::{Event, Input, Machine, Output};
 use crate::owners::provisional::{Findings, HeardTokens};
 use crate::owners::{may_grow, probe_states};
+use crate::pace::alone_after;
 use crate::statement::{Budget, Edge as Link, StatementStore};
 use crate::time::Instant;
 use crate::verdict::{Announced, CachedVerdict, Caution, Verdict};
@@ -300,6 +301,13 @@ impl MemberMachine {
     #[must_use]
     pub fn heard_anybody_at(&self) -> Instant {
         self.heard_anybody
+    }
+
+    /// Whether this member has heard nobody for so long that it may no longer be listed.
+    #[must_use]
+    pub fn is_alone(&self, now: Instant) -> bool {
+        let has_peers = self.map().active().nth(1).is_some();
+        now > self.heard_anybody + alone_after(self.interval(), has_peers)
     }
 
     /// Whether this member saw two different maps of one epoch.

@@ -13,6 +13,19 @@ pub fn at_pace(wait: Duration, interval: Duration) -> Duration {
     wait.saturating_mul(milliseconds(interval).max(usual)) / usual
 }
 
+/// The silence after which a member is alone. It outlasts the time that a member gives its
+/// subjects, because joining again costs the whole cell a map and new connections. On machines that
+/// are short of CPU, that would starve the next member.
+#[must_use]
+pub fn alone_after(interval: Duration, has_peers: bool) -> Duration {
+    let least = if has_peers {
+        limits::ALONE_AFTER
+    } else {
+        limits::ALONE_AFTER_AS_THE_ONLY
+    };
+    least.max(limits::ALONE_BEATS * interval)
+}
+
 /// The time for a handshake. Slow heartbeats are chosen for machines that are short of CPU. If
 /// those gave up the many handshakes after a split, they would begin them again and again.
 #[must_use]

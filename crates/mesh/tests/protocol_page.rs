@@ -37,6 +37,7 @@ fn limits_are_those_of_the_code() {
         IDLE_TIMEOUT,
         ALONE_AFTER,
         ALONE_AFTER_AS_THE_ONLY,
+        ALONE_BEATS,
         ALONE_TICKS,
         CHECK_IN_AFTER,
         CHECK_IN_PAUSE_MAX,

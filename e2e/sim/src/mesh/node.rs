@@ -354,13 +354,7 @@ impl Simulation {
             return;
         };
         let Some(mesh) = &place.mesh else { return };
-        let others = mesh.signed_map().map().active().nth(1).is_some();
-        let limit = if others {
-            limits::ALONE_AFTER
-        } else {
-            limits::ALONE_AFTER_AS_THE_ONLY
-        };
-        if now.saturating_since(mesh.heard_anybody_at()) <= limit {
+        if !mesh.is_alone(now) {
             place.silent_ticks = 0;
             if std::mem::take(&mut place.alone) {
                 place.joining = None;

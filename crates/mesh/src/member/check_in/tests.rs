@@ -83,3 +83,17 @@ fn a_new_incarnation_with_the_same_key_is_another_member() {
         assert_eq!(network.members[&0].is_evicted(), is_evicted);
     }
 }
+
+#[test]
+fn a_member_with_slow_heartbeats_is_not_alone_before_it_has_missed_several() {
+    for (interval_ms, still_heard, alone) in [(200, 4, 6), (5000, 29, 36)] {
+        let mut map = cell("a", 100, 0..3);
+        map.protocol.heartbeat_interval_ms = interval_ms;
+        let mut network = Network::of(&[&map]);
+        network.run(20);
+        let is_alone_after =
+            |seconds: u64| network.members[&0].is_alone(at(network.ms + seconds * 1000));
+        assert!(!is_alone_after(still_heard), "{interval_ms}");
+        assert!(is_alone_after(alone), "{interval_ms}");
+    }
+}

@@ -224,12 +224,8 @@ impl Real {
             self.shut_down(now, id);
             return self.notices.push(Notice::Evicted(uid));
         }
-        let timeout = match map.active().nth(1) {
-            Some(_) => limits::ALONE_AFTER,
-            None => limits::ALONE_AFTER_AS_THE_ONLY,
-        };
-        let timeout = timeout + Duration::from_secs(limits::ALONE_TICKS.into());
-        let alone = now > agent.machine.heard_anybody_at() + timeout;
+        let ticks = Duration::from_secs(limits::ALONE_TICKS.into());
+        let alone = agent.machine.is_alone(now - ticks);
         let notice = match (std::mem::replace(&mut agent.alone, alone), alone) {
             (false, true) => Some(Notice::Alone(uid)),
             (true, false) => Some(Notice::Heard(uid)),
