@@ -154,7 +154,9 @@ impl Snapshot {
         // The agent does not know how the members of a kept map ended. After a split, the missing
         // members live on in another cell.
         let same_cell = previous.map.cell == self.map.cell;
-        if previous.freshness != MapFreshness::Kept && same_cell {
+        // The search below is quadratic, and most snapshots have the map of the one before.
+        let is_new = previous.map.version() != self.map.version();
+        if previous.freshness != MapFreshness::Kept && same_cell && is_new {
             for gone in previous.map.members.iter() {
                 if !self.map.lists(gone.id()) {
                     self.departed.push_front(Departed {
