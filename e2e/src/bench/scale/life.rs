@@ -182,6 +182,9 @@ impl Life<'_> {
                 life.add_pool().await?;
                 let cells = life.settle(life.nodes()).await?.cells.len();
                 println!("  {} members in {cells} cells", life.nodes());
+                if life.max_members == ONE_CELL_MEMBERS_MAX {
+                    life.catch_up().await?;
+                }
             }
             life.settle(life.nodes()).await
         })
