@@ -16,7 +16,7 @@ use slotmesh_fuzz::message::{cookie, headers, tag};
 use slotmesh_fuzz::table::Table;
 use slotmesh_fuzz::visitor::cookies::{Cookies, Served};
 use slotmesh_fuzz::visitor::place::View;
-use slotmesh_fuzz::visitor::{Record, SlotOwner, Visit};
+use slotmesh_fuzz::visitor::{SlotOwner, Visit, VisitorCookie};
 use slotmesh_fuzz::{CONSTANT, within_memory};
 use slotmesh_map::slot::Slot;
 
@@ -67,8 +67,11 @@ fn check(input: &[u8]) {
     let limit = MULTIPLE * text.len() + CONSTANT;
 
     for (_, value) in cookie::all_sent(&request) {
-        if let Some(record) = within_memory(0, || Record::parse(value)) {
-            assert_eq!(Record::parse(record.to_string().as_bytes()), Some(record));
+        if let Some(visitor_cookie) = within_memory(0, || VisitorCookie::parse(value)) {
+            assert_eq!(
+                VisitorCookie::parse(visitor_cookie.to_string().as_bytes()),
+                Some(visitor_cookie)
+            );
         }
         check_tag(value);
     }
@@ -135,9 +138,10 @@ fn check_request(
         visit
     });
     assert!(cookie::all_sent(&request.headers).all(|(name, _)| name != b"id-slotmesh"));
-    // A record may have any name, and all cookies of that name go with it.
-    let records = cookie::all_sent(sent).filter(|(_, value)| Record::parse(value).is_some());
-    let mut own = Vec::from_iter(records.map(|(name, _)| name));
+    // A visitor cookie may have any name, and all cookies of that name go with it.
+    let visitor_cookies =
+        cookie::all_sent(sent).filter(|(_, value)| VisitorCookie::parse(value).is_some());
+    let mut own = Vec::from_iter(visitor_cookies.map(|(name, _)| name));
     own.extend([KEY, "id-slotmesh", "route"].map(str::as_bytes));
     let is_applications = |(name, _): &(&[u8], &[u8])| {
         let of_stream = name.strip_suffix(b"-stream");

@@ -4,24 +4,24 @@
 //! | cookie | contains | why it is apart |
 //! |---|---|---|
 //! | the one in `router.key` | a [tag], alone or before the application's id | routers of 0.3.0 read only this one, and some CDNs forward no other |
-//! | `KEY-slotmesh`, or `router.cookie.name` | the visitor's [`Record`] | those routers would pass anything after the tag to the pod |
-//! | the same with `-stream` | nothing; it says that a stream was opened | a slow answer may overwrite the record with one from before the stream |
+//! | `KEY-slotmesh`, or `router.cookie.name` | the [`VisitorCookie`] | those routers would pass anything after the tag to the pod |
+//! | the same with `-stream` | nothing; it says that a stream was opened | a slow answer may overwrite the visitor cookie with one from before the stream |
 //!
 //! [`cookies`] reads and writes them, and [`place`] decides where a visitor goes. A router
 //! remembers nothing about a visitor, so all routers with the same map decide alike.
 
 pub mod cookies;
 pub mod place;
-mod record;
 #[cfg(test)]
 mod simulation;
+mod visitor_cookie;
 
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use percent_encoding::percent_decode;
 use slotmesh_map::slot::{Slot, slot_of_key};
 
-pub use self::record::{Record, SlotOwner};
+pub use self::visitor_cookie::{SlotOwner, VisitorCookie};
 use crate::hash;
 use crate::message::cookie::Context;
 use crate::message::tag;
@@ -31,8 +31,8 @@ use crate::message::tag;
 pub struct Visit {
     key: Option<TaggedKey>,
     /// Missing if it was made for another key.
-    pub record: Option<Record>,
-    /// That of the record, or else a random one.
+    pub visitor_cookie: Option<VisitorCookie>,
+    /// That of the visitor cookie, or else a random one.
     pub id: u32,
     has_stream_cookie: bool,
     context: Context,
@@ -41,7 +41,9 @@ pub struct Visit {
 impl Visit {
     /// The visitor's slot so far; `None` for a new visitor.
     pub fn slot(&self) -> Option<Slot> {
-        let recorded = self.record.map(|record| record.slot);
+        let recorded = self
+            .visitor_cookie
+            .map(|visitor_cookie| visitor_cookie.slot);
         recorded.or(self.key.map(|key| key.slot))
     }
 }

@@ -39,7 +39,7 @@ impl Routes {
         now: Instant,
         unix_seconds: u64,
     ) -> Option<Route> {
-        let Some(record) = &visit.record else {
+        let Some(visitor_cookie) = &visit.visitor_cookie else {
             return match visit.slot() {
                 Some(slot) => self.get(slot),
                 None => self.for_new_key(visit.id, config, now),
@@ -47,10 +47,10 @@ impl Routes {
         };
         let view = self.view(config);
         let longest_wait = MAP_WAIT.min(Duration::from_secs(config.wait_seconds) / 2);
-        let (slot, former) = match view.place(record, unix_seconds) {
+        let (slot, former) = match view.place(visitor_cookie, unix_seconds) {
             Place::AwaitMap if now < arrived_at + longest_wait => return None,
-            Place::AwaitMap | Place::Same => (record.slot, record.former),
-            Place::New(slot) => (slot, record.left(unix_seconds)),
+            Place::AwaitMap | Place::Same => (visitor_cookie.slot, visitor_cookie.former),
+            Place::New(slot) => (slot, visitor_cookie.left(unix_seconds)),
         };
         let mut route = self.get(slot)?;
         if let Some(address) = former.and_then(|former| view.previous_owner(former, unix_seconds))

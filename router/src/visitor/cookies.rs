@@ -1,6 +1,7 @@
 //! Reads a visitor's cookies from a request, and sets them in the answer.
 
 use std::collections::BTreeSet;
+use std::num::NonZeroU32;
 
 use hyper::HeaderMap;
 use hyper::header::{HeaderValue, SET_COOKIE};
@@ -9,28 +10,28 @@ use parking_lot::Mutex;
 use slotmesh_map::slot::Slot;
 
 use super::place::View;
-use super::record::{Record, SlotOwner};
+use super::visitor_cookie::{Activity, Renewal, SlotOwner, VisitorCookie};
 use super::{TaggedKey, Visit};
 use crate::config::cookie::CookieConfig;
 use crate::message::cookie::{self, Change, Context, Purpose, SameSite};
 use crate::message::{caching, tag};
 
-/// Makes the name of the stream's cookie from that of the record.
+/// Makes the name of the stream's cookie from that of the visitor cookie.
 const STREAM_SUFFIX: &str = "-stream";
-/// A record is renewed this many times within a time-out, and not with each request, because an
-/// answer with a cookie cannot be cached.
+/// A visitor cookie is renewed this many times within a time-out, and not with each request,
+/// because an answer with a cookie cannot be cached.
 const RENEWALS_PER_TIMEOUT: u64 = 10;
-/// So many records of a request are read. Each change of the cookie's name, path or domain can
-/// leave one more in a browser.
-const RECORDS_MAX: usize = 16;
+/// So many visitor cookies of a request are read. Each change of the cookie's name, path or domain
+/// can leave one more in a browser.
+const VISITOR_COOKIES_MAX: usize = 16;
 
 pub struct Cookies {
     /// The name in `router.key`.
     key: String,
-    /// The name under which this router writes the record.
-    record: String,
-    /// The name of the record without `router.cookie.name`.
-    default_record: String,
+    /// The name under which this router writes the visitor cookie.
+    visitor_cookie: String,
+    /// The name of the visitor cookie without `router.cookie.name`.
+    default_visitor_cookie: String,
     config: CookieConfig,
     idle_seconds: Option<u64>,
     evidence: Mutex<Evidence>,
@@ -50,8 +51,8 @@ enum Evidence {
 #[derive(Default)]
 struct Sent {
     key: SentKey,
-    records: Vec<Record>,
-    /// The names of records that routers with another `router.cookie.name` have written.
+    visitor_cookies: Vec<VisitorCookie>,
+    /// The names of visitor cookies that routers with another `router.cookie.name` have written.
     other_names: Vec<Vec<u8>>,
     has_stream_cookie: bool,
     /// There is something to take off the request.
@@ -69,7 +70,7 @@ enum SentKey {
 /// How a visit was answered.
 pub struct Served {
     pub slot: Slot,
-    /// See [`Record::history`].
+    /// See [`VisitorCookie::history`].
     pub history: u32,
     pub owner: SlotOwner,
     pub is_provisional: bool,
@@ -81,20 +82,24 @@ pub struct Served {
 
 impl Cookies {
     pub fn new(key: &str, config: CookieConfig, idle_seconds: Option<u64>) -> Self {
-        let default_record = format!("{key}-slotmesh");
-        let record = config.name.as_ref().unwrap_or(&default_record).clone();
+        let default_visitor_cookie = format!("{key}-slotmesh");
+        let visitor_cookie = config
+            .name
+            .as_ref()
+            .unwrap_or(&default_visitor_cookie)
+            .clone();
         Self {
             key: key.into(),
-            record,
-            default_record,
+            visitor_cookie,
+            default_visitor_cookie,
             config,
             idle_seconds,
             evidence: Mutex::new(Evidence::None),
         }
     }
 
-    /// Takes the records and the streams' cookies off a request. `histories` are those of this
-    /// router's maps.
+    /// Takes the visitor cookies and the streams' cookies off a request. `histories` are those of
+    /// this router's maps.
     ///
     /// Returns `None` if the request has a key without a tag. The client has chosen that, and may
     /// share it with others, so it keeps its slot.
@@ -121,21 +126,21 @@ impl Cookies {
             Some(_) => self.note(Evidence::ClientSentId),
             None => {}
         }
-        let mut record = leading_record(&sent.records, key);
-        if let Some(record) = &mut record {
-            record.has_opened_stream |= sent.has_stream_cookie;
+        let mut visitor_cookie = leading_visitor_cookie(&sent.visitor_cookies, key);
+        if let Some(visitor_cookie) = &mut visitor_cookie {
+            visitor_cookie.has_opened_stream |= sent.has_stream_cookie;
         }
         Some(Visit {
             key,
-            record,
-            id: record.map_or_else(random, |record| record.id),
+            visitor_cookie,
+            id: visitor_cookie.map_or_else(random, |visitor_cookie| visitor_cookie.id),
             has_stream_cookie: sent.has_stream_cookie,
             context: Context::of(request),
         })
     }
 
     /// Routers with another `router.cookie.name` may run beside this one, or have run before it. So
-    /// a record counts under any name if its content shows that it is of this cluster.
+    /// a visitor cookie counts under any name if its content shows that it is of this cluster.
     fn sort(&self, request: &HeaderMap, histories: &BTreeSet<u32>) -> Sent {
         let mut sent = Sent::default();
         let mut key = None;
@@ -151,17 +156,18 @@ impl Cookies {
             }
             let is_own = self.is_own(name, &[]);
             sent.has_own_cookies |= is_own;
-            let record = Record::parse(value).filter(|_| sent.records.len() < RECORDS_MAX);
-            if let Some(record) =
-                record.filter(|record| is_own || histories.contains(&record.history))
+            let visitor_cookie = VisitorCookie::parse(value)
+                .filter(|_| sent.visitor_cookies.len() < VISITOR_COOKIES_MAX);
+            if let Some(visitor_cookie) = visitor_cookie
+                .filter(|visitor_cookie| is_own || histories.contains(&visitor_cookie.history))
             {
-                sent.records.push(record);
+                sent.visitor_cookies.push(visitor_cookie);
                 sent.other_names.extend((!is_own).then(|| name.to_vec()));
             }
         }
         let mut stream_names = stream_names.into_iter();
         sent.has_stream_cookie = stream_names.any(|name| self.is_own(name, &sent.other_names));
-        sent.has_own_cookies |= sent.has_stream_cookie || !sent.records.is_empty();
+        sent.has_own_cookies |= sent.has_stream_cookie || !sent.visitor_cookies.is_empty();
         sent.key = match key {
             None | Some(b"") => SentKey::Missing,
             Some(value) => TaggedKey::parse(value).map_or(SentKey::OfClient, SentKey::Tagged),
@@ -169,10 +175,13 @@ impl Cookies {
         sent
     }
 
-    /// Whether this is the name of a record, or of the stream's cookie beside one.
+    /// Whether this is the name of a visitor cookie, or of the stream's cookie beside one.
     fn is_own(&self, name: &[u8], other_names: &[Vec<u8>]) -> bool {
         let of_stream = name.strip_suffix(STREAM_SUFFIX.as_bytes());
-        let names = [self.record.as_bytes(), self.default_record.as_bytes()];
+        let names = [
+            self.visitor_cookie.as_bytes(),
+            self.default_visitor_cookie.as_bytes(),
+        ];
         let mut names = names
             .into_iter()
             .chain(other_names.iter().map(Vec::as_slice));
@@ -211,13 +220,13 @@ impl Cookies {
     }
 
     fn must_leave_alone(&self, visit: &Visit, served: &Served, response: &HeaderMap) -> bool {
-        if let Some(record) = visit.record {
+        if let Some(visitor_cookie) = visit.visitor_cookie {
             // A router whose map lags must not undo what a better informed one has written.
             let is_next_owner = |session_owner: SlotOwner| {
                 session_owner.pod != served.owner.pod && session_owner.token > served.owner.token
             };
-            let session_owner = record.session_owner_in(served.history);
-            return record.slot == served.slot && session_owner.is_some_and(is_next_owner);
+            let session_owner = visitor_cookie.session_owner_in(served.history);
+            return visitor_cookie.slot == served.slot && session_owner.is_some_and(is_next_owner);
         }
         // The pod has begun a session, so any other that the browser withholds is over.
         if response.contains_key(SET_COOKIE) {
@@ -245,37 +254,44 @@ impl Cookies {
         let may_set_key = from_pod == Change::Untouched && self.may_set_key(visit);
         let is_key_due = may_set_key && visit.key.is_none_or(|key| key.slot != served.slot);
         let new_key = is_key_due.then(|| TaggedKey::parse(tag::tag(served.slot).as_bytes()));
-        let record = self.due_record(visit, served, from_pod, new_key.flatten(), response);
-        // The key's cookie must last as long as the record.
-        let renews_key = may_set_key && record.is_some() && self.config.max_age_seconds.is_some();
-        let can_fall_idle = self.idle_seconds.is_some() && record.or(visit.record).is_some();
+        let visitor_cookie =
+            self.due_visitor_cookie(visit, served, from_pod, new_key.flatten(), response);
+        // The key's cookie must last as long as the visitor cookie.
+        let renews_key =
+            may_set_key && visitor_cookie.is_some() && self.config.max_age_seconds.is_some();
+        let can_fall_idle =
+            self.idle_seconds.is_some() && visitor_cookie.or(visit.visitor_cookie).is_some();
 
         let mut cookies = Vec::new();
         if is_key_due || renews_key {
             cookies.push((self.key.clone(), tag::tag(served.slot)));
         }
-        if let Some(mut record) = record {
+        if let Some(mut visitor_cookie) = visitor_cookie {
             // The id is new, or it is one of 0.4.0, which has nothing to do with the visitor's pod.
-            if record.revision == 1 {
-                record.id = view.id_with_home(record.id, served.owner.pod);
+            if visitor_cookie.revision == Some(NonZeroU32::MIN) {
+                visitor_cookie.id = view.id_with_home(visitor_cookie.id, served.owner.pod);
             }
-            cookies.push((self.record.clone(), record.to_string()));
+            cookies.push((self.visitor_cookie.clone(), visitor_cookie.to_string()));
         }
         if served.is_stream && can_fall_idle && !visit.has_stream_cookie {
-            cookies.push((format!("{}{STREAM_SUFFIX}", self.record), "1".into()));
+            cookies.push((
+                format!("{}{STREAM_SUFFIX}", self.visitor_cookie),
+                "1".into(),
+            ));
         }
         cookies
     }
 
-    /// The record, if the browser needs a new one. `new_key` is the tag that this answer sets.
-    fn due_record(
+    /// The visitor cookie, if the browser needs a new one. `new_key` is the tag that this answer
+    /// sets.
+    fn due_visitor_cookie(
         &self,
         visit: &Visit,
         served: &Served,
         from_pod: Change<TaggedKey>,
         new_key: Option<TaggedKey>,
         response: &HeaderMap,
-    ) -> Option<Record> {
+    ) -> Option<VisitorCookie> {
         let is_own_tag = |key: TaggedKey| key.is_bare_tag_of(served.slot);
         let is_tag_enough = self.timeout_seconds().is_none()
             && from_pod == Change::Untouched
@@ -289,32 +305,35 @@ impl Cookies {
             // domain.
             Change::Untouched | Change::Deleted => visit.key.or(new_key),
         };
-        let mut record = self.next_record(visit, served, known_key);
+        let mut visitor_cookie = self.next_visitor_cookie(visit, served, known_key);
         if from_pod == Change::Deleted && visit.key.is_some() && self.idle_seconds.is_some() {
-            record.seen_at = Record::LOGGED_OUT;
+            visitor_cookie.activity = Activity::LoggedOut;
         }
-        let is_due = match visit.record {
-            Some(before) if self.is_outdated(before, record) => true,
+        let is_due = match visit.visitor_cookie {
+            Some(before) if self.is_outdated(before, visitor_cookie) => true,
             // The first renewal can wait for an answer that no shared cache would store.
-            Some(before) if before.renewal_seconds.is_none() => {
-                record.renewal_seconds.is_some() && !caching::is_for_shared_caches(response)
+            Some(before) if before.renewal == Renewal::Unproven => {
+                visitor_cookie.renewal != Renewal::Unproven
+                    && !caching::is_for_shared_caches(response)
             }
             // Another router has promised another time between two renewals.
-            Some(before) => before.renewal_seconds != record.renewal_seconds,
-            // Behind a CDN that forwards only the key, every request lacks the record. That must
-            // not keep all answers out of its cache.
+            Some(before) => before.renewal != visitor_cookie.renewal,
+            // Behind a CDN that forwards only the key, every request lacks the visitor cookie. That
+            // must not keep all answers out of its cache.
             None => visit.key.is_none() || !caching::is_for_shared_caches(response),
         };
-        is_due.then_some(record)
+        is_due.then_some(visitor_cookie)
     }
 
     /// Whether a bare tag is unlikely to replace a cookie of the application. The browser may keep
     /// one back from another site's request, or get one while this request runs. Where the answer
-    /// is no, the record leads the visitor.
+    /// is no, the visitor cookie leads the visitor.
     fn may_set_key(&self, visit: &Visit) -> bool {
         let is_applications = match visit.key {
             Some(key) => !key.is_bare,
-            None => visit.record.is_some_and(|record| record.key.is_some()),
+            None => visit
+                .visitor_cookie
+                .is_some_and(|visitor_cookie| visitor_cookie.key.is_some()),
         };
         if self.config.name.is_some() || is_applications {
             return false;
@@ -327,14 +346,20 @@ impl Cookies {
         }
     }
 
-    fn next_record(&self, visit: &Visit, served: &Served, key: Option<TaggedKey>) -> Record {
-        let before = visit.record;
+    fn next_visitor_cookie(
+        &self,
+        visit: &Visit,
+        served: &Served,
+        key: Option<TaggedKey>,
+    ) -> VisitorCookie {
+        let before = visit.visitor_cookie;
         let stayed = before.filter(|before| before.slot == served.slot);
         let session_owner = match stayed.and_then(|before| before.session_owner_in(served.history))
         {
             Some(session_owner) if session_owner.token > served.owner.token => Some(session_owner),
             Some(session_owner) if session_owner.pod == served.owner.pod => Some(served.owner),
-            // With no owner on record the visitor follows the slot: back, if the owner is revoked.
+            // With no owner in the cookie the visitor follows the slot: back, if the owner is
+            // revoked.
             _ => (!served.is_provisional).then_some(served.owner),
         };
         let former = match stayed {
@@ -345,32 +370,35 @@ impl Cookies {
             || visit.has_stream_cookie
             || before.is_some_and(|before| before.has_opened_stream);
         let places_anew = self.idle_seconds.is_some();
-        Record {
+        let last_revision = before.and_then(|before| before.revision);
+        VisitorCookie {
             id: visit.id,
             slot: served.slot,
             key: key
                 .map(|key| key.fingerprint)
                 .or(before.and_then(|before| before.key)),
-            seen_at: served.now,
+            activity: Activity::SeenAt(served.now),
             has_opened_stream: has_opened_stream && places_anew,
             history: served.history,
             session_owner: session_owner.filter(|_| places_anew),
             former,
-            revision: before.map_or(1, |before| before.revision.saturating_add(1)),
-            renewal_seconds: self
-                .renewal_seconds()
-                .filter(|_| places_anew && before.is_some()),
+            revision: Some(last_revision.map_or(NonZeroU32::MIN, |last| last.saturating_add(1))),
+            renewal: match self.renewal_seconds() {
+                Some(seconds) if places_anew && before.is_some() => Renewal::Within { seconds },
+                _ => Renewal::Unproven,
+            },
         }
     }
 
-    /// Whether the time for a renewal has come, or the record says something new about the visitor.
-    fn is_outdated(&self, before: Record, next: Record) -> bool {
-        let age = next.seen_at.abs_diff(before.seen_at);
+    /// Whether the time for a renewal has come, or the visitor cookie says something new about the
+    /// visitor.
+    fn is_outdated(&self, before: VisitorCookie, next: VisitorCookie) -> bool {
+        let age = next.activity.seconds_from(before.activity);
         let renewal_seconds = self.renewal_seconds();
-        let without_renewal = Record {
-            seen_at: before.seen_at,
+        let without_renewal = VisitorCookie {
+            activity: before.activity,
             revision: before.revision,
-            renewal_seconds: before.renewal_seconds,
+            renewal: before.renewal,
             ..next
         };
         renewal_seconds.is_some_and(|seconds| age >= seconds.into()) || before != without_renewal
@@ -381,7 +409,7 @@ impl Cookies {
         seconds.try_into().ok()
     }
 
-    /// The shortest time for which it matters that a record is not renewed.
+    /// The shortest time for which it matters that a visitor cookie is not renewed.
     fn timeout_seconds(&self) -> Option<u64> {
         let timeouts = [self.idle_seconds, self.config.max_age_seconds];
         timeouts.into_iter().flatten().min()
@@ -420,27 +448,35 @@ impl Cookies {
     }
 }
 
-/// The record by which a visitor is placed, of those in the order in which the browser sent them.
+/// The visitor cookie by which a visitor is placed, of those in the order in which the browser sent
+/// them.
 ///
 /// After the cookie's path or domain was widened, the first request in the new scope begins a
 /// second visitor in the same browser. Browsers send the cookies of the narrower and older scope
 /// first.
-fn leading_record(sent: &[Record], key: Option<TaggedKey>) -> Option<Record> {
-    // A key that the record does not know is newer: the application has begun a session, or a
-    // router of 0.3.0 has placed the visitor.
-    let fitting = sent.iter().filter(|record| {
-        key.is_none_or(|key| record.key == Some(key.fingerprint) || key.is_bare_tag_of(record.slot))
+fn leading_visitor_cookie(sent: &[VisitorCookie], key: Option<TaggedKey>) -> Option<VisitorCookie> {
+    // A key that the visitor cookie does not know is newer: the application has begun a session, or
+    // a router of 0.3.0 has placed the visitor.
+    let fitting = sent.iter().filter(|visitor_cookie| {
+        key.is_none_or(|key| {
+            visitor_cookie.key == Some(key.fingerprint) || key.is_bare_tag_of(visitor_cookie.slot)
+        })
     });
-    // A record of 0.4.0 has no revision, and its successor has another id.
-    let first = fitting.clone().find(|record| record.revision > 0);
-    let own = fitting.filter(|record| first.is_none_or(|first| first.id == record.id));
-    let mut newest = *own.max_by_key(|record| (record.revision, record.seen_at))?;
-    // The other visitor's record may have replaced the renewals of this one. And the pod may have
+    // A visitor cookie of 0.4.0 has no revision, and its successor has another id.
+    let first = fitting
+        .clone()
+        .find(|visitor_cookie| visitor_cookie.revision.is_some());
+    let own =
+        fitting.filter(|visitor_cookie| first.is_none_or(|first| first.id == visitor_cookie.id));
+    let mut newest =
+        *own.max_by_key(|visitor_cookie| (visitor_cookie.revision, visitor_cookie.activity))?;
+    // The other visitor's cookie may have replaced the renewals of this one. And the pod may have
     // deleted only another copy of the session cookie. Either way, nothing shows that it is idle.
-    let is_overwritten = |other: &Record| other.id != newest.id && other.seen_at > newest.seen_at;
-    let has_session = newest.seen_at == Record::LOGGED_OUT && key.is_some();
+    let is_overwritten =
+        |other: &VisitorCookie| other.id != newest.id && other.activity > newest.activity;
+    let has_session = newest.activity == Activity::LoggedOut && key.is_some();
     if has_session || sent.iter().any(is_overwritten) {
-        newest.renewal_seconds = None;
+        newest.renewal = Renewal::Unproven;
     }
     Some(newest)
 }

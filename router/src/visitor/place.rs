@@ -12,7 +12,7 @@ use std::net::SocketAddr;
 use slotmesh_map::slot::{SLOT_COUNT, Slot};
 use slotmesh_map::slot_use::is_spare;
 
-use super::record::{FormerPlace, Record};
+use super::visitor_cookie::{Activity, FormerPlace, Renewal, VisitorCookie};
 use crate::hash;
 use crate::table::{Assignment, Pod, Table};
 
@@ -29,7 +29,7 @@ const STRIDE: u64 = 10_127;
 const DRAWS: u32 = 8;
 /// The search for an id compares so many pairs of an id and a pod at most.
 const SEARCH_PAIRS_MAX: usize = 4096;
-/// No map that is on its way takes so long. An older record is not worth waiting for.
+/// No map that is on its way takes so long. An older visitor cookie is not worth waiting for.
 const MAP_LAG_SECONDS_MAX: u64 = 60;
 /// As long as maps name the previous owner of a slot.
 const FORMER_PLACE_SECONDS: u64 = 300;
@@ -55,10 +55,10 @@ pub struct View<'a> {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Place {
-    /// In the slot of the record.
+    /// In the slot of the visitor cookie.
     Same,
     New(Slot),
-    /// The record was written by a router with a newer map.
+    /// The visitor cookie was written by a router with a newer map.
     AwaitMap,
 }
 
@@ -94,12 +94,13 @@ impl View<'_> {
         found.unwrap_or(first)
     }
 
-    /// Where a visitor with a record goes at that Unix time. The first row that fits decides:
+    /// Where a visitor with a visitor cookie goes at that Unix time. The first row that fits
+    /// decides:
     ///
-    /// 1. Without `keepSlotsInUse`, or without a pod on record: the visitor follows the slot.
-    /// 2. The record knows a later owner of the slot than the map does: the request waits.
+    /// 1. Without `keepSlotsInUse`, or if the cookie names no pod: the visitor follows the slot.
+    /// 2. The visitor cookie knows a later owner of the slot than the map does: the request waits.
     /// 3. The client has not shown that it stores renewed cookies: it follows the slot. It might
-    ///    never learn of another place, and its record says nothing about its last request.
+    ///    never learn of another place, and its visitor cookie says nothing about its last request.
     /// 4. The slot has a provisional owner: the visitor follows the slot, also back to a pod that
     ///    was not dead after all.
     /// 5. The visitor is idle: it goes to its home.
@@ -107,20 +108,21 @@ impl View<'_> {
     /// 7. Its pod has lost the slot, but takes visitors and may still have the session, as after a
     ///    moment in which it was not Ready: it gets another slot of that pod.
     /// 8. Otherwise the session is lost: it goes to its home.
-    pub fn place(&self, record: &Record, now: u64) -> Place {
+    pub fn place(&self, visitor_cookie: &VisitorCookie, now: u64) -> Place {
         // Row 1.
         let Some((idle_seconds, (assignment, owner))) =
-            self.idle_seconds.zip(self.table.get(record.slot))
+            self.idle_seconds.zip(self.table.get(visitor_cookie.slot))
         else {
             return Place::Same;
         };
-        let Some(session_owner) = record.session_owner_in(assignment.history) else {
+        let Some(session_owner) = visitor_cookie.session_owner_in(assignment.history) else {
             return Place::Same;
         };
         // Row 2.
         let has_same_owner = owner.fingerprint == session_owner.pod;
         if !has_same_owner && session_owner.token > assignment.token {
-            let is_recent = now.abs_diff(record.seen_at) <= MAP_LAG_SECONDS_MAX;
+            let is_recent =
+                visitor_cookie.activity.seconds_from(Activity::SeenAt(now)) <= MAP_LAG_SECONDS_MAX;
             return if is_recent {
                 Place::AwaitMap
             } else {
@@ -128,20 +130,22 @@ impl View<'_> {
             };
         }
         // Rows 3 and 4.
-        if record.renewal_seconds.is_none() || assignment.is_provisional && !has_same_owner {
+        if visitor_cookie.renewal == Renewal::Unproven
+            || assignment.is_provisional && !has_same_owner
+        {
             return Place::Same;
         }
         // Rows 5 to 8.
-        let pod = if is_idle(record, idle_seconds, now) {
-            self.home(record.id)
+        let pod = if is_idle(visitor_cookie, idle_seconds, now) {
+            self.home(visitor_cookie.id)
         } else if has_same_owner {
             Some(assignment.pod)
         } else {
             self.taking_pod(session_owner.pod)
-                .or_else(|| self.home(record.id))
+                .or_else(|| self.home(visitor_cookie.id))
         };
         let other_pod = pod.filter(|pod| *pod != assignment.pod || !has_same_owner);
-        let slot = other_pod.and_then(|pod| self.slot_for(record.id, pod));
+        let slot = other_pod.and_then(|pod| self.slot_for(visitor_cookie.id, pod));
         slot.map_or(Place::Same, Place::New)
     }
 
@@ -205,10 +209,15 @@ impl View<'_> {
 }
 
 /// An open stream renews no cookie, so whoever has opened one may still be there.
-fn is_idle(record: &Record, idle_seconds: u64, now: u64) -> bool {
-    let renewal_seconds = u64::from(record.renewal_seconds.unwrap_or(0));
-    let is_silent = now.saturating_sub(record.seen_at) >= idle_seconds + renewal_seconds;
-    !record.has_opened_stream && (is_silent || record.seen_at == Record::LOGGED_OUT)
+fn is_idle(visitor_cookie: &VisitorCookie, idle_seconds: u64, now: u64) -> bool {
+    match (visitor_cookie.activity, visitor_cookie.renewal) {
+        (_, Renewal::Unproven) => false,
+        (Activity::LoggedOut, _) => !visitor_cookie.has_opened_stream,
+        (Activity::SeenAt(time), Renewal::Within { seconds }) => {
+            let is_silent = now.saturating_sub(time) >= idle_seconds + u64::from(seconds);
+            is_silent && !visitor_cookie.has_opened_stream
+        }
+    }
 }
 
 fn takes_visitors(pod: &Pod) -> bool {

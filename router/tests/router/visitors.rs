@@ -259,18 +259,19 @@ async fn keys_of_an_earlier_release_keep_their_pod_however_a_front_end_writes_th
 async fn idle_browsers_of_0_4_0_keep_their_pod_and_spread_after_a_scale_out() {
     let pods = Pods::start().await;
     let rig = Rig::start(pods.map(1, EVEN), KEEP).await;
-    // Ends a record after its twelfth number, as 0.4.0 does, or only makes it an hour older.
+    // Ends a visitor cookie after its twelfth number, as 0.4.0 does, or only makes it an hour
+    // older.
     let age = |browser: &mut Browser, numbers: usize| {
-        let record = browser.0.get_mut("id-slotmesh").unwrap();
-        let mut fields = Vec::from_iter(record.split('-').map(str::to_owned).take(numbers));
+        let visitor_cookie = browser.0.get_mut("id-slotmesh").unwrap();
+        let mut fields = Vec::from_iter(visitor_cookie.split('-').map(str::to_owned).take(numbers));
         fields[4] = format!("{:x}", u64::from_str_radix(&fields[4], 16).unwrap() - 3600);
-        *record = fields.join("-");
+        *visitor_cookie = fields.join("-");
     };
     let mut browsers = crowd(&rig).await;
     for (id, browser) in (0..).step_by(1000).zip(&mut browsers) {
         age(browser, 12);
-        let record = browser.0.get_mut("id-slotmesh").unwrap();
-        *record = format!("1-{id:x}-{}", record.splitn(3, '-').last().unwrap());
+        let visitor_cookie = browser.0.get_mut("id-slotmesh").unwrap();
+        *visitor_cookie = format!("1-{id:x}-{}", visitor_cookie.splitn(3, '-').last().unwrap());
         assert_eq!(browser.pod(&rig).await, 0);
         age(browser, usize::MAX);
         assert_eq!(browser.pod(&rig).await, 0);

@@ -84,8 +84,8 @@ impl Browser {
         self.visit(router, "").slot().map(Slot::number)
     }
 
-    fn record(&self, router: &Cookies) -> Record {
-        self.visit(router, "").record.unwrap()
+    fn visitor_cookie(&self, router: &Cookies) -> VisitorCookie {
+        self.visit(router, "").visitor_cookie.unwrap()
     }
 
     fn names(&self) -> Vec<&str> {
@@ -139,7 +139,7 @@ fn attributes_follow_the_settings_and_what_browsers_demand() {
 }
 
 #[test]
-fn a_record_is_set_only_where_the_tag_is_not_enough() {
+fn a_visitor_cookie_is_set_only_where_the_tag_is_not_enough() {
     for (flags, from_pod, names) in [
         ("", "", &["id"][..]),
         ("", LOGIN, &["id", "id-slotmesh"]),
@@ -177,10 +177,10 @@ fn a_new_place_changes_the_routers_tag_and_overrides_the_applications() {
         browser.ask(&router, "", &served(1), from_pod);
         browser.ask(&router, "", &served(2), "");
         assert_eq!(browser.slot(&router), Some(2));
-        assert_eq!(browser.record(&router).former.unwrap().pod, 1);
+        assert_eq!(browser.visitor_cookie(&router).former.unwrap().pod, 1);
         assert!(browser.0["id"].starts_with(&tag::tag(served(tagged).slot)));
 
-        // A router of 0.3.0 tags a new session, and knows nothing of the record.
+        // A router of 0.3.0 tags a new session, and knows nothing of the visitor cookie.
         browser
             .0
             .insert("id".into(), tag::tag(served(1).slot) + "bob");
@@ -190,7 +190,7 @@ fn a_new_place_changes_the_routers_tag_and_overrides_the_applications() {
 
 #[test]
 fn a_request_that_lacks_the_login_does_not_replace_it() {
-    for (case, headers, has_record, is_same_router) in [
+    for (case, headers, has_visitor_cookie, is_same_router) in [
         ("a link", LINK, true, false),
         ("a link without TLS", "", true, false),
         ("a link after a login through 0.3.0", LINK, false, false),
@@ -206,7 +206,7 @@ fn a_request_that_lacks_the_login_does_not_replace_it() {
         let (first, second, mut browser) = (router("id", ""), router("id", ""), Browser::default());
         browser.ask(&first, "", &served(1), LOGIN);
         let (login, mut sent) = (browser.0["id"].clone(), browser.clone());
-        sent.0.retain(|name, _| name != "id" && has_record);
+        sent.0.retain(|name, _| name != "id" && has_visitor_cookie);
         let router = if is_same_router { &first } else { &second };
         let visit = sent.visit(router, headers);
         let slot = visit.slot().map_or(2, Slot::number);
@@ -275,7 +275,7 @@ fn routers_with_any_names_take_turns_with_a_visitor() {
 }
 
 #[test]
-fn a_record_counts_under_another_name_only_if_it_is_of_this_cluster() {
+fn a_visitor_cookie_counts_under_another_name_only_if_it_is_of_this_cluster() {
     let (writer, mut browser) = (
         router("id", &format!("{KEEP} --cookie-name=old")),
         Browser::default(),
@@ -285,19 +285,19 @@ fn a_record_counts_under_another_name_only_if_it_is_of_this_cluster() {
         ..served(2)
     };
     browser.ask(&writer, "", &stream, "");
-    let record = &browser.0["old"];
+    let visitor_cookie = &browser.0["old"];
     let reader = router("id", &format!("{KEEP} --cookie-name=route"));
     for (history, slot, passed_on) in [
         (1, Slot::new(2), "a=1; routes=2".to_owned()),
         (
             2,
             None,
-            format!("a=1; old={record}; old-stream=1; routes=2"),
+            format!("a=1; old={visitor_cookie}; old-stream=1; routes=2"),
         ),
     ] {
         let (mut request, ()) = hyper::Request::new(()).into_parts();
         request.headers = text::parse(&format!(
-            "cookie: route=1; a=1; old={record}; id-slotmesh=1; old-stream=1; routes=2"
+            "cookie: route=1; a=1; old={visitor_cookie}; id-slotmesh=1; old-stream=1; routes=2"
         ));
         let visit = reader.take(&mut request, &[history].into(), || 42).unwrap();
         assert_eq!(
@@ -312,14 +312,18 @@ fn a_record_counts_under_another_name_only_if_it_is_of_this_cluster() {
 }
 
 #[test]
-fn a_record_promises_the_renewals_of_the_router_that_has_served_last() {
+fn a_visitor_cookie_promises_the_renewals_of_the_router_that_has_served_last() {
     let (short, long) = (router("id", KEEP), router("id", "--idle-seconds=600"));
     let mut browser = Browser::default();
     let promised = [&short, &short, &long, &short].map(|router| {
         browser.ask(router, "", &served(1), "");
-        browser.record(router).renewal_seconds
+        browser.visitor_cookie(router).renewal
     });
-    assert_eq!(promised, [None, Some(6), Some(60), Some(6)]);
+    let within = |seconds| Renewal::Within { seconds };
+    assert_eq!(
+        promised,
+        [Renewal::Unproven, within(6), within(60), within(6)]
+    );
 }
 
 #[test]
@@ -327,7 +331,7 @@ fn a_slow_answer_does_not_undo_the_note_of_a_stream() {
     let (router, mut browser) = (router("id", KEEP), Browser::default());
     browser.ask(&router, "", &served(1), "");
     let slow = browser.visit(&router, "");
-    assert!(!browser.record(&router).has_opened_stream);
+    assert!(!browser.visitor_cookie(&router).has_opened_stream);
     browser.ask(
         &router,
         "",
@@ -346,18 +350,24 @@ fn a_slow_answer_does_not_undo_the_note_of_a_stream() {
         },
         "",
     );
-    let record = browser.record(&router);
-    assert_eq!((record.seen_at, record.has_opened_stream), (1030, true));
+    let visitor_cookie = browser.visitor_cookie(&router);
+    assert_eq!(
+        (visitor_cookie.activity, visitor_cookie.has_opened_stream),
+        (Activity::SeenAt(1030), true)
+    );
 }
 
 #[test]
-fn a_tag_alone_gets_a_record_but_not_at_the_cost_of_a_cache() {
+fn a_tag_alone_gets_a_visitor_cookie_but_not_at_the_cost_of_a_cache() {
     let router = router("id", KEEP);
     let mut browser = Browser([("id".into(), tag::tag(served(1).slot))].into());
     let public = "cache-control: public, max-age=9";
     assert_eq!(browser.ask(&router, "", &served(1), public), public);
     browser.ask(&router, "", &served(1), "");
-    assert_eq!(browser.record(&router).session_owner, Some(served(1).owner));
+    assert_eq!(
+        browser.visitor_cookie(&router).session_owner,
+        Some(served(1).owner)
+    );
 }
 
 #[test]
@@ -383,9 +393,15 @@ fn a_logout_is_noted_until_the_next_request() {
         browser.ask(&router, "", &served(7), LOGIN);
         browser.ask(&router, "", &served(7), &format!("set-cookie: {logout}"));
         browser.0.remove("id");
-        assert_eq!(browser.record(&router).seen_at, Record::LOGGED_OUT);
+        assert_eq!(
+            browser.visitor_cookie(&router).activity,
+            Activity::LoggedOut
+        );
         browser.ask(&router, "", &served(7), "");
-        assert_eq!(browser.record(&router).seen_at, 1000);
+        assert_eq!(
+            browser.visitor_cookie(&router).activity,
+            Activity::SeenAt(1000)
+        );
     }
 }
 
@@ -396,18 +412,21 @@ fn a_second_visitor_in_a_wider_scope_neither_leads_nor_makes_the_first_one_idle(
     for _ in 0..2 {
         browser.ask(&router, "", &served(7), "");
     }
-    let first = browser.record(&router);
-    assert!(first.renewal_seconds.is_some());
-    let second = Record {
+    let first = browser.visitor_cookie(&router);
+    assert_ne!(first.renewal, Renewal::Unproven);
+    let second = VisitorCookie {
         id: first.id + 1,
         slot: Slot::new(8).unwrap(),
-        seen_at: first.seen_at + 100,
-        revision: 9,
+        activity: Activity::SeenAt(served(7).now + 100),
+        revision: NonZeroU32::new(9),
         ..first
     };
     let visit = browser.visit(&router, &format!("cookie: place={second}"));
-    let leading = visit.record.unwrap();
-    assert_eq!((leading.slot, leading.renewal_seconds), (first.slot, None));
+    let leading = visit.visitor_cookie.unwrap();
+    assert_eq!(
+        (leading.slot, leading.renewal),
+        (first.slot, Renewal::Unproven)
+    );
 }
 
 #[test]
@@ -417,7 +436,7 @@ fn the_deletion_of_another_copy_of_the_session_cookie_is_no_logout() {
     browser.ask(&router, "", &served(7), LOGIN);
     let session = browser.0["id"].clone();
     browser.ask(&router, "", &served(7), "set-cookie: id=; Path=/old");
-    assert!(browser.record(&router).renewal_seconds.is_some());
+    assert_ne!(browser.visitor_cookie(&router).renewal, Renewal::Unproven);
     browser.0.insert("id".into(), session);
-    assert_eq!(browser.record(&router).renewal_seconds, None);
+    assert_eq!(browser.visitor_cookie(&router).renewal, Renewal::Unproven);
 }

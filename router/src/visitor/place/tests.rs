@@ -45,13 +45,13 @@ fn view(table: &Table) -> View<'_> {
 }
 
 /// An active browser whom a router with that table has served in the slot.
-fn visitor(id: u32, slot: Slot, table: &Table) -> Record {
+fn visitor(id: u32, slot: Slot, table: &Table) -> VisitorCookie {
     let (assignment, pod) = table.get(slot).unwrap();
-    Record {
+    VisitorCookie {
         id,
         slot,
         key: None,
-        seen_at: NOW,
+        activity: Activity::SeenAt(NOW),
         has_opened_stream: false,
         history: assignment.history,
         session_owner: Some(SlotOwner {
@@ -59,12 +59,12 @@ fn visitor(id: u32, slot: Slot, table: &Table) -> Record {
             token: assignment.token,
         }),
         former: None,
-        revision: 2,
-        renewal_seconds: Some(6),
+        revision: 2.try_into().ok(),
+        renewal: Renewal::Within { seconds: 6 },
     }
 }
 
-fn visitor_of_pod_0(id: u32) -> Record {
+fn visitor_of_pod_0(id: u32) -> VisitorCookie {
     visitor(id, Slot::new(7).unwrap(), &table(four_pods()))
 }
 
@@ -72,8 +72,8 @@ fn pod(table: &Table, slot: Slot) -> usize {
     table.get(slot).unwrap().0.pod
 }
 
-fn new_slot(view: &View<'_>, record: &Record) -> Slot {
-    match view.place(record, NOW) {
+fn new_slot(view: &View<'_>, visitor_cookie: &VisitorCookie) -> Slot {
+    match view.place(visitor_cookie, NOW) {
         Place::New(slot) => slot,
         other => panic!("{other:?}"),
     }
@@ -94,7 +94,7 @@ fn the_visitors_of_one_lost_slot_are_spread_by_capacity() {
     let mut map = after_loss();
     map["owners"][3]["capacity"] = 200.into();
     let (table, crowd) = (table(map), visitor_of_pod_0(0));
-    let slots = (0..VISITORS).map(|id| new_slot(&view(&table), &Record { id, ..crowd }));
+    let slots = (0..VISITORS).map(|id| new_slot(&view(&table), &VisitorCookie { id, ..crowd }));
     assert_shares(&table, slots, [0, 25, 25, 50]);
 }
 
@@ -177,10 +177,10 @@ fn routers_agree_on_a_new_place_whatever_a_further_pod_gets() {
     let (second, crowd) = (table(second), visitor_of_pod_0(0));
     let mut agreed = 0;
     for id in 0..100 {
-        let record = Record { id, ..crowd };
-        let slot = new_slot(&view(&second), &record);
+        let visitor_cookie = VisitorCookie { id, ..crowd };
+        let slot = new_slot(&view(&second), &visitor_cookie);
         if pod(&second, slot) != 4 {
-            assert_eq!(slot, new_slot(&view(&first), &record));
+            assert_eq!(slot, new_slot(&view(&first), &visitor_cookie));
             agreed += 1;
         }
     }
@@ -195,10 +195,10 @@ fn a_router_whose_map_lags_waits_and_places_nobody() {
         &["8-4095", "4096-8191", "8192-12287", "12288-16383", "0-7"],
     );
     for newer in [after_loss(), with_new_pod] {
-        let mut record = visitor(1, Slot::new(7).unwrap(), &table(newer));
-        assert_eq!(view(&lagging).place(&record, NOW), Place::AwaitMap);
-        record.seen_at -= MAP_LAG_SECONDS_MAX + 1;
-        assert_eq!(view(&lagging).place(&record, NOW), Place::Same);
+        let mut visitor_cookie = visitor(1, Slot::new(7).unwrap(), &table(newer));
+        assert_eq!(view(&lagging).place(&visitor_cookie, NOW), Place::AwaitMap);
+        visitor_cookie.activity = Activity::SeenAt(NOW - MAP_LAG_SECONDS_MAX - 1);
+        assert_eq!(view(&lagging).place(&visitor_cookie, NOW), Place::Same);
     }
 }
 
@@ -250,7 +250,7 @@ fn only_an_idle_visitor_leaves_a_pod_that_drains() {
     let mut map = four_pods();
     map["owners"][0]["draining"] = true.into();
     let table = table(map);
-    // A record is up to `renewal_seconds` older than the last request.
+    // A visitor cookie is up to `renewal_seconds` older than the last request.
     for (case, silence, renewal_seconds, has_opened_stream, leaves) in [
         ("idle", 66, Some(6), false, true),
         ("maybe active", 65, Some(6), false, false),
@@ -265,13 +265,17 @@ fn only_an_idle_visitor_leaves_a_pod_that_drains() {
         ("logged out", NOW, Some(6), false, true),
         ("stream", 9999, Some(6), true, false),
     ] {
-        let record = Record {
-            seen_at: NOW - silence,
-            renewal_seconds,
+        let visitor_cookie = VisitorCookie {
+            activity: match silence {
+                NOW => Activity::LoggedOut,
+                _ => Activity::SeenAt(NOW - silence),
+            },
+            renewal: renewal_seconds
+                .map_or(Renewal::Unproven, |seconds| Renewal::Within { seconds }),
             has_opened_stream,
             ..visitor_of_pod_0(1)
         };
-        let place = view(&table).place(&record, NOW);
+        let place = view(&table).place(&visitor_cookie, NOW);
         let has_left = matches!(place, Place::New(slot) if pod(&table, slot) != 0);
         assert_eq!(has_left, leaves, "{case}");
     }
@@ -287,11 +291,11 @@ fn idle_visitors_change_their_pod_only_to_give_new_pods_their_share() {
         let old_pod = number as usize % 2;
         let fingerprint = two_pods.pods[old_pod].fingerprint;
         let id = view(&two_pods).id_with_home(1000 * number, fingerprint);
-        let record = visitor(id, Slot::new(8192 * old_pod as u16).unwrap(), &two_pods);
-        assert_eq!(view(&two_pods).place(&record, later), Place::Same);
-        match view(&four).place(&record, later) {
+        let visitor_cookie = visitor(id, Slot::new(8192 * old_pod as u16).unwrap(), &two_pods);
+        assert_eq!(view(&two_pods).place(&visitor_cookie, later), Place::Same);
+        match view(&four).place(&visitor_cookie, later) {
             Place::New(slot) if pod(&four, slot) >= 2 => slot,
-            Place::Same => record.slot,
+            Place::Same => visitor_cookie.slot,
             other => panic!("{other:?}"),
         }
     });
@@ -300,12 +304,12 @@ fn idle_visitors_change_their_pod_only_to_give_new_pods_their_share() {
 
 #[test]
 fn a_client_that_has_not_shown_that_it_takes_renewals_follows_its_slot() {
-    let record = Record {
-        renewal_seconds: None,
+    let visitor_cookie = VisitorCookie {
+        renewal: Renewal::Unproven,
         ..visitor_of_pod_0(1)
     };
     for map in [after_loss(), map(6, &["8-4095", "0-7,4096-16383"])] {
-        assert_eq!(view(&table(map)).place(&record, NOW), Place::Same);
+        assert_eq!(view(&table(map)).place(&visitor_cookie, NOW), Place::Same);
     }
 }
 

@@ -2,38 +2,66 @@
 //!
 //! It is written as hexadecimal numbers with `-` between them, which no front end quotes or
 //! encodes. 0 stands for what is missing. Later releases may append numbers. A client can forge a
-//! record as it can choose a key, so nothing in it is passed on to a pod.
+//! visitor cookie as it can choose a key, so nothing in it is passed on to a pod.
 
 use std::fmt;
+use std::num::NonZeroU32;
 
 use slotmesh_map::slot::Slot;
 
 const VERSION: u64 = 1;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Record {
+pub struct VisitorCookie {
     /// Random. Every router derives the visitor's next place from it.
     pub id: u32,
     pub slot: Slot,
-    /// Fingerprint of the key cookie that the browser had when this was written. The record
+    /// Fingerprint of the key cookie that the browser had when this was written. The visitor cookie
     /// overrides the slot of that key, and of no other.
     pub key: Option<u32>,
-    /// Unix time of a recent request, or [`Record::LOGGED_OUT`].
-    pub seen_at: u64,
+    pub activity: Activity,
     pub has_opened_stream: bool,
     /// The [`crate::table::Assignment::history`] of the slot. By it, routers know their cluster's
-    /// records under any name.
+    /// visitor cookies under any name.
     pub history: u32,
     /// The pod that had the visitor's slot, and so has the session. If it is missing, the visitor
     /// stays in the slot whoever owns it.
     pub session_owner: Option<SlotOwner>,
     pub former: Option<FormerPlace>,
-    /// Counts a visitor's records, from 1. A browser has several after a change of the cookie's
-    /// name, path or domain, and the highest revision is the newest. Routers of 0.4.0 write none.
-    pub revision: u32,
-    /// The visitor's last request came at most this long after `seen_at`. A visitor's first record
-    /// lacks it. So a client that sends it has shown that it stores renewed cookies.
-    pub renewal_seconds: Option<u32>,
+    /// Counts a visitor's cookies. A browser has several after a change of the cookie's name, path
+    /// or domain, and the highest revision is the newest. Routers of 0.4.0 write none.
+    pub revision: Option<NonZeroU32>,
+    pub renewal: Renewal,
+}
+
+/// What a visitor did last. A later time is greater.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Activity {
+    /// The pod has deleted its session cookie, so the visitor counts as idle at once.
+    LoggedOut,
+    /// Unix time of a recent request.
+    SeenAt(u64),
+}
+
+impl Activity {
+    /// The time between the two, in either order. A logout is far from every request.
+    pub fn seconds_from(self, other: Self) -> u64 {
+        match (self, other) {
+            (Self::SeenAt(one), Self::SeenAt(other)) => one.abs_diff(other),
+            (Self::LoggedOut, Self::LoggedOut) => 0,
+            _ => u64::MAX,
+        }
+    }
+}
+
+/// Whether the [`Activity`] in a cookie can be relied on.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Renewal {
+    /// Nothing shows that this cookie gets renewed, so its visitor may be active at any time. That
+    /// holds for a visitor's first one: some clients never store another.
+    Unproven,
+    /// The visitor's last request came at most this long after the time in the cookie.
+    Within { seconds: u32 },
 }
 
 /// The owner of a slot, as a cookie names it.
@@ -54,16 +82,14 @@ pub struct FormerPlace {
     pub left_at: u64,
 }
 
-impl Record {
-    /// The pod has deleted its session cookie, so the visitor counts as idle at once.
-    pub const LOGGED_OUT: u64 = 0;
-
-    /// The pod that has the session, unless the record is of another cluster behind the same host.
+impl VisitorCookie {
+    /// The pod that has the session, unless the visitor cookie is of another cluster behind the
+    /// same host.
     pub fn session_owner_in(&self, history: u32) -> Option<SlotOwner> {
         self.session_owner.filter(|_| self.history == history)
     }
 
-    /// The place of this record, for a visitor who leaves it now.
+    /// The place of this visitor cookie, for a visitor who leaves it now.
     pub fn left(&self, now: u64) -> Option<FormerPlace> {
         Some(FormerPlace {
             slot: self.slot,
@@ -91,7 +117,7 @@ impl Record {
         ] = numbers else {
             return None;
         };
-        // The records of 0.4.0 end here.
+        // The visitor cookies of 0.4.0 end here.
         let mut appended = || u32::try_from(fields.next()??).ok();
         let (revision, renewal_seconds) = (appended(), appended());
         let session_owner = SlotOwner {
@@ -107,24 +133,33 @@ impl Record {
             id: id.try_into().ok()?,
             slot: Slot::new(slot.try_into().ok()?)?,
             key: (key != 0).then_some(key.try_into().ok()?),
-            seen_at,
+            activity: match seen_at {
+                0 => Activity::LoggedOut,
+                time => Activity::SeenAt(time),
+            },
             has_opened_stream: has_opened_stream != 0,
             history: history.try_into().ok()?,
             session_owner: (pod != 0).then_some(session_owner),
             former: (former_pod != 0).then_some(former),
-            revision: revision.unwrap_or(0),
-            renewal_seconds: renewal_seconds.filter(|seconds| *seconds > 0),
+            revision: revision.and_then(NonZeroU32::new),
+            renewal: match renewal_seconds {
+                None | Some(0) => Renewal::Unproven,
+                Some(seconds) => Renewal::Within { seconds },
+            },
         })
     }
 }
 
-impl fmt::Display for Record {
+impl fmt::Display for VisitorCookie {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         let visitor = [
             self.id.into(),
             self.slot.number().into(),
             self.key.unwrap_or(0).into(),
-            self.seen_at,
+            match self.activity {
+                Activity::LoggedOut => 0,
+                Activity::SeenAt(time) => time,
+            },
             self.has_opened_stream.into(),
             self.history.into(),
         ];
@@ -134,7 +169,11 @@ impl fmt::Display for Record {
         let former = self.former.map_or([0; 3], |place| {
             [place.slot.number().into(), place.pod.into(), place.left_at]
         });
-        let appended = [self.revision, self.renewal_seconds.unwrap_or(0)].map(u64::from);
+        let renewal_seconds = match self.renewal {
+            Renewal::Unproven => 0,
+            Renewal::Within { seconds } => seconds,
+        };
+        let appended = [self.revision.map_or(0, NonZeroU32::get), renewal_seconds].map(u64::from);
         write!(formatter, "{VERSION:x}")?;
         let numbers = visitor.into_iter().chain(session_owner).chain(former);
         let mut numbers = numbers.chain(appended);
@@ -151,16 +190,16 @@ mod tests {
     const WHOLE: &str = "1-a1-3fff-b2-6b2e0000-1-c3-d4-2a-7-e5-6b2dffff-9-3c";
 
     #[test]
-    fn a_record_is_read_as_it_was_written() {
-        let whole = Record {
+    fn a_visitor_cookie_is_read_as_it_was_written() {
+        let whole = VisitorCookie {
             id: 0xa1,
             slot: Slot::new(16383).unwrap(),
             key: Some(0xb2),
-            seen_at: 0x6b2e_0000,
+            activity: Activity::SeenAt(0x6b2e_0000),
             has_opened_stream: true,
             history: 0xc3,
-            revision: 9,
-            renewal_seconds: Some(60),
+            revision: NonZeroU32::new(9),
+            renewal: Renewal::Within { seconds: 60 },
             session_owner: Some(SlotOwner {
                 pod: 0xd4,
                 token: 42,
@@ -172,29 +211,36 @@ mod tests {
             }),
         };
         assert_eq!(whole.to_string(), WHOLE);
-        let least = Record {
+        let least = VisitorCookie {
             key: None,
             has_opened_stream: false,
             session_owner: None,
             former: None,
-            renewal_seconds: None,
+            activity: Activity::LoggedOut,
+            renewal: Renewal::Unproven,
             ..whole
         };
-        let earlier = Record {
-            revision: 0,
-            renewal_seconds: None,
+        let earlier = VisitorCookie {
+            revision: None,
+            renewal: Renewal::Unproven,
             ..whole
         };
-        assert_eq!(Record::parse(OF_0_4.as_bytes()), Some(earlier));
-        for record in [whole, least] {
-            assert_eq!(Record::parse(record.to_string().as_bytes()), Some(record));
+        assert_eq!(VisitorCookie::parse(OF_0_4.as_bytes()), Some(earlier));
+        for visitor_cookie in [whole, least] {
+            assert_eq!(
+                VisitorCookie::parse(visitor_cookie.to_string().as_bytes()),
+                Some(visitor_cookie)
+            );
         }
         let of_later_release = format!("{WHOLE}-more");
-        assert_eq!(Record::parse(of_later_release.as_bytes()), Some(whole));
+        assert_eq!(
+            VisitorCookie::parse(of_later_release.as_bytes()),
+            Some(whole)
+        );
     }
 
     #[test]
-    fn what_no_router_has_written_is_no_record() {
+    fn what_no_router_has_written_is_no_visitor_cookie() {
         for (part, instead) in [
             (OF_0_4, ""),
             ("1-a1", "2-a1"),
@@ -204,7 +250,7 @@ mod tests {
             ("-6b2dffff", ""),
         ] {
             let value = OF_0_4.replacen(part, instead, 1);
-            assert_eq!(Record::parse(value.as_bytes()), None, "{value}");
+            assert_eq!(VisitorCookie::parse(value.as_bytes()), None, "{value}");
         }
     }
 }
