@@ -105,7 +105,7 @@ fn outage_end(facts: &Facts<'_>) -> Option<Instant> {
 /// Whether all agents were lost, and are not back yet.
 pub(crate) fn is_outage(facts: &Facts<'_>) -> bool {
     let end = facts.absences.outage;
-    end.is_some_and(|end| !facts.has_passed(end))
+    end.is_some_and(|end| !facts.is_due_or_schedule(end))
 }
 
 /// When the agent that a node should have is overdue; `None` if it has one, or is ruled out.
@@ -116,17 +116,17 @@ pub(crate) fn overdue_at(facts: &Facts<'_>, node: &str) -> Option<Instant> {
 }
 
 pub(crate) fn is_overdue(facts: &Facts<'_>, node: &str) -> bool {
-    overdue_at(facts, node).is_some_and(|at| facts.has_passed(at))
+    overdue_at(facts, node).is_some_and(|at| facts.is_due_or_schedule(at))
 }
 
 /// Whether no agent is to come to a node, and its pods have waited for one long enough.
 pub(crate) fn is_ruled_out(facts: &Facts<'_>, node: &str) -> bool {
     let end = facts.absences.ruled_out.get(node);
-    end.is_some_and(|end| facts.has_passed(*end))
+    end.is_some_and(|end| facts.is_due_or_schedule(*end))
 }
 
 /// Whether a cell has long had no agent that could pass its map on, while other cells have some.
 pub(crate) fn is_deserted(facts: &Facts<'_>, map: &Map) -> bool {
     let end = facts.absences.cells.get(&map.cell);
-    end.is_some_and(|end| facts.has_passed(*end))
+    end.is_some_and(|end| facts.is_due_or_schedule(*end))
 }

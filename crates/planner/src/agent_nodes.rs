@@ -125,7 +125,7 @@ pub struct LabelPlan {
 
 impl LabelPlan {
     /// Whether that time has come. If not, the plan is to be made again when it does.
-    fn has_passed(&mut self, now: Instant, at: Instant) -> bool {
+    fn is_due_or_schedule(&mut self, now: Instant, at: Instant) -> bool {
         if now < at {
             self.next_at = Some(self.next_at.map_or(at, |next| next.min(at)));
         }
@@ -151,7 +151,7 @@ impl Since {
         for node in nodes {
             let since = before.get(node).copied().unwrap_or(now);
             self.0.insert(node.to_owned(), since);
-            lasting.extend(plan.has_passed(now, since + time).then_some(node));
+            lasting.extend(plan.is_due_or_schedule(now, since + time).then_some(node));
         }
         lasting
     }
@@ -206,10 +206,11 @@ impl AgentNodes {
         let mut plan = LabelPlan::default();
         let names = || labelled.iter().map(String::as_str);
         self.removed.retain(|node, at| {
-            labelled.contains(node) && !plan.has_passed(now, *at + SHOWN_WITHIN)
+            labelled.contains(node) && !plan.is_due_or_schedule(now, *at + SHOWN_WITHIN)
         });
-        (self.allowed_at)
-            .take_if(|at| demand.is_label_selected || plan.has_passed(now, *at + SHOWN_WITHIN));
+        self.allowed_at.take_if(|at| {
+            demand.is_label_selected || plan.is_due_or_schedule(now, *at + SHOWN_WITHIN)
+        });
         if !demand.is_beside_pods && !demand.is_label_selected {
             (self.without_member, self.labelled_at) = Default::default();
             if self.allowed_at.is_some() {
@@ -217,7 +218,8 @@ impl AgentNodes {
             }
             let over = self.unwanted.lasting(now, names(), SWITCH_DELAY, &mut plan);
             plan.remove = over.into_iter().map(str::to_owned).collect();
-            (self.removed).extend(plan.remove.iter().map(|node| (node.clone(), now)));
+            self.removed
+                .extend(plan.remove.iter().map(|node| (node.clone(), now)));
             return plan;
         }
         let unknown = MemberNodes {
@@ -227,7 +229,9 @@ impl AgentNodes {
         let members = demand.members.as_ref().unwrap_or(&unknown);
 
         let empty = names().filter(|node| !members.living.contains(*node));
-        let overdue = (self.without_member).lasting(now, empty, AGENT_START_TIMEOUT, &mut plan);
+        let overdue = self
+            .without_member
+            .lasting(now, empty, AGENT_START_TIMEOUT, &mut plan);
         let chooser = spares::Chooser {
             cluster: self.cluster,
             nodes,
@@ -243,7 +247,8 @@ impl AgentNodes {
         let missing = wanted.iter().filter(|node| !labelled.contains(**node));
         plan.add = missing.map(|node| (*node).to_owned()).collect();
         plan.new_spares.clone_from(&plan.add);
-        (plan.new_spares).retain(|node| !is_needed(node) && !members.living.contains(node));
+        plan.new_spares
+            .retain(|node| !is_needed(node) && !members.living.contains(node));
         let starting = nodes.iter().filter(|node| {
             demand.pod_nodes.contains(node.name)
                 && node.fits_agents
@@ -255,7 +260,7 @@ impl AgentNodes {
         plan.starting = starting.map(|node| node.name.to_owned()).collect();
         if plan.add.is_empty() && self.removed.is_empty() && !members.are_in_doubt {
             let since = *self.labelled_at.get_or_insert(now);
-            plan.may_select = plan.has_passed(now, since + SWITCH_DELAY);
+            plan.may_select = plan.is_due_or_schedule(now, since + SWITCH_DELAY);
         }
         if plan.may_select && !demand.is_label_selected {
             self.allowed_at = Some(now);
@@ -266,7 +271,9 @@ impl AgentNodes {
         let unwanted = working
             .map(|node| node.name)
             .filter(|node| labelled.contains(*node) && !wanted.contains(node));
-        let over = (self.unwanted).lasting(now, unwanted, LABEL_KEPT_FOR, &mut plan);
+        let over = self
+            .unwanted
+            .lasting(now, unwanted, LABEL_KEPT_FOR, &mut plan);
         let staying = wanted.iter().filter(|node| members.living.contains(**node));
         self.note_unmet(demand, members, labelled);
         if staying.count() >= AGENTS_MIN && !members.are_in_doubt {
@@ -313,7 +320,7 @@ impl AgentNodes {
         let (with_pod, mut leaving): (Vec<&str>, Vec<&str>) =
             idle.partition(|node| demand.agent_pod_nodes.contains(*node));
         if let Some(node) = with_pod.first()
-            && plan.has_passed(now, self.makes_room_at)
+            && plan.is_due_or_schedule(now, self.makes_room_at)
         {
             self.makes_room_at = now + MAKING_ROOM;
             leaving.push(node);
@@ -322,7 +329,8 @@ impl AgentNodes {
     }
 
     fn note_unmet(&mut self, demand: &Demand, members: &MemberNodes, labelled: &BTreeSet<String>) {
-        (self.unmet).retain(|node| labelled.contains(node) && !demand.pod_nodes.contains(node));
+        self.unmet
+            .retain(|node| labelled.contains(node) && !demand.pod_nodes.contains(node));
         self.unmet.extend(&demand.pod_nodes - &members.living);
     }
 }

@@ -99,7 +99,7 @@ impl Sizing {
                 return split::delegate(map, &facts.settings.name, &taken);
             }
         }
-        let waited = self.merge_at.is_some_and(|at| facts.has_passed(at));
+        let waited = self.merge_at.is_some_and(|at| facts.is_due_or_schedule(at));
         let pair = smallest_pair(facts, at_rest.into_iter());
         let pair = pair.filter(|(small, other)| {
             (waited || small.members.is_empty()) && other.knows_cell(&small.cell)
@@ -201,7 +201,7 @@ fn advance_retired(facts: &Facts<'_>, drafts: &mut [Draft]) -> Result<Vec<Write>
         if records.is_succeeded(old) {
             let mut successors = old.delegation.iter();
             let contested = records.contested.get(&old.cell);
-            if contested.is_none_or(|until| facts.has_passed(*until))
+            if contested.is_none_or(|until| facts.is_due_or_schedule(*until))
                 && successors.all(|part| facts.observations.of(&part.cell).arrived)
                 && records.current().all(|map| !map.knows_cell(&old.cell))
             {

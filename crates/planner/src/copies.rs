@@ -167,6 +167,11 @@ impl Copies {
         self.stable = None;
     }
 
+    /// An agent reports that its server waits for a disk.
+    pub(crate) fn on_server_awaiting_disk(&mut self, now: Instant) {
+        self.hold_clock.waited_at = now;
+    }
+
     /// Takes the state of the pods from the judged drafts.
     pub(crate) fn read_pods(
         &mut self,
@@ -203,7 +208,7 @@ impl Copies {
 
     fn has_been_stable(&self, facts: &Facts<'_>, time: Duration) -> bool {
         self.stable
-            .is_some_and(|(_, since)| facts.has_passed(since + time))
+            .is_some_and(|(_, since)| facts.is_due_or_schedule(since + time))
     }
 
     /// Promotes replicas, and begins and ends the waits for disks.

@@ -30,14 +30,14 @@ pub(crate) struct Facts<'a> {
     pub(crate) absences: &'a Absences,
     pub(crate) usage: &'a Usage,
     pub(crate) clock: WallClock,
-    /// The earliest time at which [`Facts::has_passed`] would have answered differently.
+    /// The earliest time that [`Facts::is_due_or_schedule`] has scheduled.
     pub(crate) alarm: Cell<Option<Instant>>,
 }
 
 impl Facts<'_> {
     /// Whether that time has come. If not, the planner runs again when it does, so no stage needs a
     /// timer of its own.
-    pub(crate) fn has_passed(&self, at: Instant) -> bool {
+    pub(crate) fn is_due_or_schedule(&self, at: Instant) -> bool {
         if self.now < at {
             self.alarm
                 .set(Some(self.alarm.get().map_or(at, |set| set.min(at))));

@@ -29,6 +29,7 @@ mod owners;
 mod placement;
 mod planner;
 mod policy;
+mod probes;
 mod records;
 mod report;
 mod roster;

@@ -9,10 +9,11 @@
 //!                                              └─ Kubernetes loses its node ──▶ removed
 //! ```
 //!
-//! [`disposition`] decides what becomes of each member, [`freeze`] when too many have failed, and
-//! [`successors`] which agent takes over on the same node.
+//! [`death`] decides which members are dead, [`disposition`] what becomes of each, [`freeze`] when
+//! too many have failed, and [`successors`] which agent takes over on the same node.
 
 pub(crate) mod admission;
+pub(crate) mod death;
 pub(crate) mod disposition;
 pub(crate) mod freeze;
 pub(crate) mod successors;
@@ -49,7 +50,7 @@ pub(crate) fn remove(
                 !is_frozen
             }
         };
-        let is_dead = disposition::is_dead(facts, observed, member);
+        let is_dead = death::is_dead(facts, observed, member);
         let is_marked = disposition == Disposition::AgentOnlyDead
             || is_frozen && (is_dead || disposition == Disposition::ReplacementOverdue);
         if !is_removed && (member.failed || !is_marked) {

@@ -192,7 +192,9 @@ impl Observations {
                 }
             }
         }
-        (deaths.pop()).filter(|_| deaths.is_empty() && (is_clear || !self.any_failed()))
+        deaths
+            .pop()
+            .filter(|_| deaths.is_empty() && (is_clear || !self.any_failed()))
     }
 
     pub(crate) fn observe(

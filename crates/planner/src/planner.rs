@@ -1,15 +1,15 @@
 //! The planner of one cluster: takes the inputs, and decides when to plan. [`crate::stages`] makes
 //! the plans.
 
+mod polls;
+
 use std::cell::Cell;
-use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
 use slotmesh_map::identity::{MemberId, PublicKey, Uid};
 use slotmesh_map::map::{Map, Member};
 use slotmesh_map::parking::Parking;
-use slotmesh_map::slot::SlotSet;
 use slotmesh_mesh::machine::Event;
 use slotmesh_mesh::server_reports::ServerProblem;
 use slotmesh_mesh::time::Instant;
@@ -19,7 +19,7 @@ use crate::batch::{BATCH, Batch};
 use crate::clock::WallClock;
 use crate::deselected::Deselected;
 use crate::facts::Facts;
-use crate::members::disposition;
+use crate::members::death;
 use crate::observation::Observations;
 use crate::records::Records;
 use crate::roster::Roster;
@@ -29,8 +29,7 @@ use crate::usage::Usage;
 use crate::witnesses::Witnesses;
 use crate::{
     Candidate, Changes, DeselectedPod, Inheritance, Inventory, Joining, MeshObservation, PlanError,
-    PlannerReport, Policy, Record, RotationStep, RotationWait, RouterAnswer, Settings, UsePoll,
-    Write,
+    PlannerReport, Policy, Record, RotationStep, RotationWait, Settings, Write,
 };
 
 /// Pause after a plan that was refused.
@@ -101,19 +100,6 @@ impl Inputs {
     fn in_force(&self, cell: &str) -> Option<Arc<Map>> {
         let map = self.records.get(cell);
         map.filter(|map| map.delegation.is_empty()).cloned()
-    }
-
-    /// Whether the mesh has lost the agent of a node, while Kubernetes still calls that agent
-    /// Ready. Of an agent that has only crashed, or is replaced, its kubelet reports otherwise.
-    fn is_dead(&self, node: &str) -> bool {
-        let mut agents = self.inventory.pods.values();
-        let works_there = |map: &Arc<Map>| {
-            let failed = &self.observations.of(&map.cell).failed;
-            map.active()
-                .any(|member| member.node == node && !failed.contains_key(&member.id()))
-        };
-        agents.any(|agent| agent.node == node && agent.ready && !agent.deleting)
-            && !self.records.current().any(works_there)
     }
 
     /// Whether users may be waiting for a map that removes a member.
@@ -416,10 +402,10 @@ impl Planner {
     #[must_use]
     pub fn unready_members(&self, now: Instant, cell: &str) -> Vec<MemberId> {
         let (facts, map) = (self.inputs.at(now), self.inputs.in_force(cell));
-        let map = map.filter(|_| disposition::kubernetes_is_credible(&facts));
+        let map = map.filter(|_| death::kubernetes_is_credible(&facts));
         let members = map.iter().flat_map(|map| map.active());
         members
-            .filter(|member| disposition::is_lost_or_long_unready(&facts, member))
+            .filter(|member| death::is_lost_or_long_unready(&facts, member))
             .map(Member::id)
             .collect()
     }
@@ -441,7 +427,7 @@ impl Planner {
         if let Some(reports) = observation.loads.take() {
             let mut problems = reports.values().flat_map(|report| &report.problems);
             if problems.any(|(_, problem)| matches!(problem, ServerProblem::AwaitsDisk { .. })) {
-                self.stages.copies.hold_clock.waited_at = now;
+                self.stages.copies.on_server_awaiting_disk(now);
             }
             let has_other_servers = self.stages.servers.observe(cell, &reports);
             if self.stages.observe_loads(&facts, cell, reports) || has_other_servers {
@@ -479,53 +465,6 @@ impl Planner {
         }
     }
 
-    /// The time at which to call [`Planner::begin_use_poll`], unless a poll is under way. It can be
-    /// in the past.
-    #[must_use]
-    pub fn next_use_poll(&self) -> Option<Instant> {
-        let policy = self.inputs.at(Instant::ZERO).use_policy();
-        policy.map(|_| self.inputs.usage.next_poll())
-    }
-
-    /// Whether the next poll parks slots. A pod's deadline may depend on it, so it replaces a poll
-    /// that is under way.
-    #[must_use]
-    pub fn is_parking_due(&self) -> bool {
-        self.next_use_poll().is_some() && self.inputs.usage.is_parking_due()
-    }
-
-    /// Begins to ask all routers which slots are in use, if that is due. Planning goes on
-    /// meanwhile. Do not call it while a write is under way: parked requests would wait for that
-    /// one too.
-    #[must_use]
-    pub fn begin_use_poll(&mut self, now: Instant) -> Option<UsePoll> {
-        let policy = self.inputs.at(now).use_policy()?;
-        let Inputs { usage, records, .. } = &mut self.inputs;
-        (now >= usage.next_poll()).then(|| usage.begin_poll(now, policy, records))
-    }
-
-    /// Takes the outcome of a poll, for every router pod by its UID. A router that is missing here
-    /// is gone.
-    pub fn end_use_poll(
-        &mut self,
-        now: Instant,
-        poll: &UsePoll,
-        answers: BTreeMap<Uid, RouterAnswer>,
-    ) {
-        let silent = answers.values().filter(|answer| answer.report.is_err());
-        let nodes = silent.map(|answer| answer.node.clone());
-        let dead_nodes = nodes.filter(|node| self.inputs.is_dead(node)).collect();
-        self.inputs.usage.end_poll(now, poll, answers, &dead_nodes);
-        let has_parked = poll.parking.is_some();
-        if has_parked || self.stages.slots_in_use.needs_round(&self.inputs.at(now)) {
-            self.alarm = Some(now);
-        }
-        // A window that gathers deaths keeps its time, so that they are judged together.
-        if has_parked && self.batch.ends().is_some() && !self.inputs.has_departures() {
-            self.batch.close_early(now);
-        }
-    }
-
     /// The time at which to call [`Planner::plan`].
     #[must_use]
     pub fn next_deadline(&self) -> Option<Instant> {
@@ -558,28 +497,6 @@ impl Planner {
             Ok(Vec::new())
         };
         writes.inspect_err(|_| self.alarm = Some(now + RETRY))
-    }
-
-    /// Ends the parking that a round has used, and makes the next one due if the round wants it.
-    fn continue_parking(&mut self, writes: &[Write]) {
-        let usage = &mut self.inputs.usage;
-        if let Some(mut parking) = usage.take_answered_parking() {
-            let moved = writes.iter().filter_map(|write| match write {
-                Write::Put { changes, .. } => Some(&changes.rebalanced),
-                Write::Delete { .. } => None,
-            });
-            let (moved, parked): (SlotSet, _) = (moved.collect(), parking.all_slots());
-            parking.retain(&moved);
-            self.has_unrecorded_move = !parking.slots.is_empty();
-            self.call_off = (parking.all_slots() != parked).then_some(parking);
-        }
-        usage.request_parking(self.stages.slots_in_use.take_slots_to_park());
-    }
-
-    /// A parking of which the last plan has not moved all slots, with those that it has moved. Send
-    /// it to all routers without waiting for the writes: the other slots' requests go on then.
-    pub fn take_call_off(&mut self) -> Option<Parking> {
-        self.call_off.take()
     }
 
     /// A write has succeeded.
@@ -616,12 +533,6 @@ impl Planner {
         let records = &self.inputs.records;
         let is_under_way = records.in_transit() || records.retired().next().is_some();
         self.follow_up = (is_under_way || !records.are_trusted()).then_some(now);
-    }
-
-    /// The slots that routers have reported, and that are not idle yet.
-    #[must_use]
-    pub fn slots_in_use(&self) -> &SlotSet {
-        self.inputs.usage.reported()
     }
 
     /// The state of the cluster.

@@ -321,7 +321,7 @@ impl Stages {
             && !self.is_frozen()
             && !in_transit
             && !absences::is_outage(facts)
-            && facts.has_passed(self.failover_settles)
+            && facts.is_due_or_schedule(self.failover_settles)
     }
 
     /// Gives each owner its role, and pools the cells that share their slots.
@@ -438,7 +438,7 @@ impl Stages {
             sequences.follow(facts.now, &draft.map, &draft.changes);
             let is_suspected = sequences
                 .suspected_until()
-                .is_some_and(|until| !facts.has_passed(until));
+                .is_some_and(|until| !facts.is_due_or_schedule(until));
             draft.map.delays_successors = is_suspected || !self.quarantine.slots().is_empty();
         }
     }
@@ -525,12 +525,12 @@ fn first_draft(facts: &Facts<'_>) -> Option<Draft> {
     }
     let (settings, inventory) = (facts.settings, facts.inventory);
     let candidates = facts.roster.candidates.len();
-    let waited = facts.has_passed(facts.roster.first_join? + FIRST_MAP_WAIT);
+    let waited = facts.is_due_or_schedule(facts.roster.first_join? + FIRST_MAP_WAIT);
     let is_due = candidates > 0 && (waited || candidates >= inventory.desired_members);
     let is_due = is_due
         && inventory
             .old_leases_end
-            .is_none_or(|end| facts.has_passed(end));
+            .is_none_or(|end| facts.is_due_or_schedule(end));
     (is_due && inventory.old_pods == 0 && !inventory.had_map).then(|| {
         Draft::of(&Arc::new(Map {
             cluster: settings.cluster,

@@ -19,7 +19,7 @@ use slotmesh_mesh::time::Instant;
 
 use crate::LeaseProblems;
 use crate::facts::Facts;
-use crate::members::disposition::is_dead;
+use crate::members::death::is_dead;
 
 /// The smallest cells with three voters, and with five.
 const MEMBERS_FOR_THREE: usize = 3;
@@ -182,7 +182,7 @@ impl Election {
         let since = self.improvable_since.unwrap_or(facts.now);
         self.improvable_since = worst.map(|_| since);
         let (risk, voter) = worst?;
-        (risk.node_draining || facts.has_passed(since + RELOCATE_AFTER)).then_some(voter)
+        (risk.node_draining || facts.is_due_or_schedule(since + RELOCATE_AFTER)).then_some(voter)
     }
 
     fn with_best(&self, facts: &Facts<'_>, map: &Map, voters: &Set) -> Set {

@@ -62,7 +62,8 @@ impl World {
             fits_agents: !self.unfit.contains(name),
         });
         let nodes: Vec<_> = nodes.collect();
-        (self.rule).plan(self.now, &self.demand, &nodes, &self.labelled)
+        self.rule
+            .plan(self.now, &self.demand, &nodes, &self.labelled)
     }
 
     fn run(&mut self, seconds: u64) {

@@ -32,7 +32,7 @@ impl Directories {
     /// others.
     pub(crate) fn update_due(&mut self, facts: &Facts<'_>, drafts: &mut [Draft]) {
         self.update(facts, drafts, |leads_nowhere, stale_since| {
-            leads_nowhere || facts.has_passed(stale_since + DELAY)
+            leads_nowhere || facts.is_due_or_schedule(stale_since + DELAY)
         });
     }
 

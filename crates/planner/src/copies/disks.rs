@@ -108,7 +108,7 @@ pub(crate) struct HoldClock {
     /// In the last round no pod could have taken the slots that wait.
     pub(crate) lacked_taker: bool,
     /// When the map or a server last waited for a disk.
-    pub(crate) waited_at: Instant,
+    pub(super) waited_at: Instant,
 }
 
 impl HoldClock {
@@ -125,7 +125,7 @@ impl HoldClock {
         // A pod of which no agent speaks takes one wait from the first round that judges it.
         let is_unheard = |pod: &Pod| {
             let began = facts.observations.of(&pod.cell).began;
-            pod.state == CopyState::Starting && !facts.has_passed(began + 2 * PROBE_WAIT)
+            pod.state == CopyState::Starting && !facts.is_due_or_schedule(began + 2 * PROBE_WAIT)
         };
         // And a round does not see the pods of a cell that is being split or merged.
         let knows_all = !pods.all().any(is_unheard) && facts.records.retired().next().is_none();
@@ -135,7 +135,7 @@ impl HoldClock {
     /// Whether a Valkey server of that cell may be waiting for a disk.
     pub(super) fn may_wait(&self, facts: &Facts<'_>, cell: &str) -> bool {
         let since = self.waited_at.max(facts.observations.of(cell).began);
-        facts.policy.servers_follow && !facts.has_passed(since + WAIT_REPORTED_WITHIN)
+        facts.policy.servers_follow && !facts.is_due_or_schedule(since + WAIT_REPORTED_WITHIN)
     }
 
     /// Takes Valkey replicas that were scaled away out of their shards, so that no server will ever
@@ -160,7 +160,7 @@ impl HoldClock {
                 .instant(Duration::from_secs(since) + SCALED_AWAY_AFTER);
             if !exists
                 && pods.state(primary) == CopyState::Healthy
-                && facts.has_passed(gone_at)
+                && facts.is_due_or_schedule(gone_at)
                 && !self.may_wait(facts, &draft.before.cell)
             {
                 disk.replica_of = None;
@@ -405,7 +405,7 @@ pub(super) fn expire(facts: &Facts<'_>, pods: &Pods, draft: &mut Draft) {
             facts.policy.servers_follow || !disk.slots.is_empty() || disk.replica_of.is_some();
         let is_due = |until: Instant| {
             // A new operator first hears whether the pod is back.
-            !is_needed || facts.has_passed(until.max(began + PROBE_WAIT))
+            !is_needed || facts.is_due_or_schedule(until.max(began + PROBE_WAIT))
         };
         is_off
             || disk.slots.intersection(&outgoing).is_empty()

@@ -138,7 +138,7 @@ fn decide<'a>(
 
     // Row 1.
     let is_watched = pods.get(owner.uid).is_some_and(|pod| pod.is_watched);
-    if has_disk && !(is_watched && facts.has_passed(observed.began + PROBE_WAIT)) {
+    if has_disk && !(is_watched && facts.is_due_or_schedule(observed.began + PROBE_WAIT)) {
         return Handover::WaitForDisk;
     }
 
@@ -168,13 +168,13 @@ fn decide<'a>(
         Some(_) => since + DRAIN_WAIT,
     };
     let is_replicated = desired_primaries(facts, map.protocol.wire_version).is_some();
-    if is_replicated && expects_replica(pods, map, owner.uid) && !facts.has_passed(until) {
+    if is_replicated && expects_replica(pods, map, owner.uid) && !facts.is_due_or_schedule(until) {
         return Handover::WaitForReplica { until };
     }
 
     // Row 4. A pod that is deleted by force is listed as terminating for a moment before it
     // vanishes. What becomes of its slots must not depend on whether a round sees that moment.
-    let has_just_vanished = selected.is_none() && !facts.has_passed(until);
+    let has_just_vanished = selected.is_none() && !facts.is_due_or_schedule(until);
     if has_disk && (time_from(since) <= GRACE_TOO_SHORT || has_just_vanished) {
         return Handover::WaitForDisk;
     }

@@ -11,7 +11,8 @@ use slotmesh_mesh::time::Instant;
 
 use crate::facts::Facts;
 use crate::observation::PROBE_WAIT;
-use crate::owners::{Judged, JudgedCell, Role, awaits_probes, is_probed};
+use crate::owners::{Judged, JudgedCell, Role};
+use crate::probes::{awaits_probes, is_probed};
 use crate::{FailureDomain, absences};
 
 /// Time after the arrival of its agent in which a pod becomes Ready, if it has waited for that.
@@ -121,13 +122,17 @@ impl Pods {
                 let zone = zone_of(facts, judged);
                 let has_zone = zones.len() > 1 && !zone.is_empty();
                 let admitted_at = admitted.get(&member.id()).copied();
-                let is_new = admitted_at.is_some_and(|at| !facts.has_passed(at + PROBE_WAIT));
+                let is_new =
+                    admitted_at.is_some_and(|at| !facts.is_due_or_schedule(at + PROBE_WAIT));
                 // A pod gets a host at the latest when its own agent is overdue.
                 let agent_came_at = match hosted {
                     Some(pod) => absences::overdue_at(facts, &pod.node),
                     None => admitted_at,
                 };
-                let is_before_agent = (facts.inventory.selected.as_ref())
+                let is_before_agent = facts
+                    .inventory
+                    .selected
+                    .as_ref()
                     .is_some_and(|selected| selected.before_agents.contains(&owner.uid));
                 let pod = Pod {
                     uid: owner.uid,
@@ -154,7 +159,9 @@ impl Pods {
                         && observed.is_connected()
                         && !observed.unproven.contains(&member.id()),
                     has_young_agent: is_before_agent
-                        && !facts.has_passed(agent_came_at.unwrap_or(observed.began) + AGENT_YOUTH),
+                        && !facts.is_due_or_schedule(
+                            agent_came_at.unwrap_or(observed.began) + AGENT_YOUTH,
+                        ),
                 };
                 pods.by_uid.insert(owner.uid, pod);
             }

@@ -30,15 +30,14 @@ use std::time::Duration;
 use slotmesh_map::identity::MemberId;
 use slotmesh_map::map::{Map, Member};
 
+use super::death::is_dead;
 use crate::facts::Facts;
 use crate::observation::CellObservations;
-use crate::{absences, owners, voters};
+use crate::{absences, probes, voters};
 
 /// For this time a member does not count as failed after its pod has disappeared without notice:
 /// the DaemonSet makes another pod, which takes over on the same node.
 pub(crate) const REPLACEMENT_WAIT: Duration = Duration::from_secs(60);
-/// Time that a kubelet needs at most to find a new member ready.
-const READINESS_WAIT: Duration = Duration::from_secs(15);
 
 /// What becomes of a listed member.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -115,38 +114,6 @@ impl Dispositions {
     }
 }
 
-/// Whether a member is dead: by the verdict of its peers, or, where too few of them are left for
-/// one, because it does not answer the operator *and* Kubernetes finds it unready. One of the two
-/// alone proves nothing: the operator may be cut off, and a kubelet may be slow.
-pub(crate) fn is_dead(facts: &Facts<'_>, observed: &CellObservations, member: &Member) -> bool {
-    if observed.failed.contains_key(&member.id()) {
-        return true;
-    }
-    if facts.roster.unready_since(member).is_none() {
-        return false;
-    }
-    // The last case is the death of a whole cell, which nobody reports.
-    observed.silent.contains(&member.id())
-        || facts.node_is_lost(member) && observed.unproven.contains(&member.id())
-        || observed.unreachable
-            && is_lost_or_long_unready(facts, member)
-            && kubernetes_is_credible(facts)
-}
-
-/// Whether Kubernetes has lost a member's node, or has found its pod unready for longer than a
-/// start takes.
-pub(crate) fn is_lost_or_long_unready(facts: &Facts<'_>, member: &Member) -> bool {
-    let since = facts.roster.unready_since(member);
-    since
-        .is_some_and(|since| facts.node_is_lost(member) || facts.has_passed(since + READINESS_WAIT))
-}
-
-/// Whether the readiness of pods can be trusted. If no agent at all is ready, more likely the
-/// control plane is cut off.
-pub(crate) fn kubernetes_is_credible(facts: &Facts<'_>) -> bool {
-    !facts.roster.candidates.is_empty() || facts.inventory.pods.values().any(|pod| pod.ready)
-}
-
 fn has_stopped(facts: &Facts<'_>, observed: &CellObservations, member: &Member) -> bool {
     member.failed || facts.roster.leaves_since(member).is_some() || is_dead(facts, observed, member)
 }
@@ -195,7 +162,7 @@ fn decide(facts: &Facts<'_>, nodes: &Nodes<'_>, map: &Map, member: &Member) -> D
         return Disposition::Stays;
     }
     // Without an agent on their node, pods have no lease.
-    let survives = |owner| owners::survives_its_agent(facts, map, member, owner);
+    let survives = |owner| probes::survives_its_agent(facts, map, member, owner);
     let pods_survive = facts.settings.lease_ms.is_none() && member.owners.iter().any(survives);
     if leaves && !pods_survive {
         return Disposition::Removed;
@@ -219,7 +186,7 @@ fn decide(facts: &Facts<'_>, nodes: &Nodes<'_>, map: &Map, member: &Member) -> D
         _ if pods_survive => Disposition::AgentOnlyDead,
         None => Disposition::Dead,
         Some(_) if facts.allows_hosts() => Disposition::Removed,
-        Some(since) if !facts.has_passed(since + REPLACEMENT_WAIT) => {
+        Some(since) if !facts.is_due_or_schedule(since + REPLACEMENT_WAIT) => {
             Disposition::AwaitingReplacement
         }
         Some(_) if nodes.living.contains(node) => Disposition::ReplacementOverdue,

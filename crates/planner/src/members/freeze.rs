@@ -148,7 +148,7 @@ impl Freezes {
             self.mass = Some(Mass { calm_since: None });
         } else if let Some(mass) = &mut self.mass {
             let since = *mass.calm_since.get_or_insert(facts.now);
-            if at_once || facts.has_passed(since + MASS_CALM) {
+            if at_once || facts.is_due_or_schedule(since + MASS_CALM) {
                 self.mass = None;
             }
         }
@@ -162,7 +162,7 @@ impl Freezes {
     ) {
         if let Some(sequence) = &self.sequence {
             let dead = dispositions.names(|disposition| disposition == Disposition::Dead);
-            if facts.has_passed(sequence.since + SEQUENCE_PAUSE) && dead.is_empty() {
+            if facts.is_due_or_schedule(sequence.since + SEQUENCE_PAUSE) && dead.is_empty() {
                 self.sequence = None;
             }
         } else if let Some(victims) = third {

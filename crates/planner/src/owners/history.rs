@@ -10,9 +10,10 @@ use slotmesh_mesh::time::Instant;
 
 use crate::facts::Facts;
 use crate::observation::PROBE_WAIT;
+use crate::probes::is_probed;
 use crate::{Changes, Readiness};
 
-use super::{JudgedCell, Role, is_gated, is_probed, unready_lifecycle};
+use super::{JudgedCell, Role, is_gated, unready_lifecycle};
 
 /// A pod counts as flapping after this many failures in a row. It then waits before it gets slots
 /// again, twice as long each time.
@@ -91,8 +92,10 @@ impl History {
         };
         let is_enough = || {
             let starting = self.starting.get(&owner.uid);
-            let waited =
-                || starting.is_some_and(|starting| facts.has_passed(starting.since + PROBE_WAIT));
+            let waited = || {
+                starting
+                    .is_some_and(|starting| facts.is_due_or_schedule(starting.since + PROBE_WAIT))
+            };
             if self.failing.contains(&owner.uid)
                 || starting.is_some_and(|starting| starting.has_failed)
             {
@@ -115,7 +118,7 @@ impl History {
 
     fn awaits_probes(&self, facts: &Facts<'_>) -> bool {
         self.taken_over_at
-            .is_some_and(|at| !facts.has_passed(at + PROBE_WAIT))
+            .is_some_and(|at| !facts.is_due_or_schedule(at + PROBE_WAIT))
     }
 
     /// Whether a pod that the selection lacks is certainly gone.
@@ -148,7 +151,7 @@ impl History {
                 });
                 if judged.health == OwnerHealth::Starting {
                     // Only for its effect: it asks for a round at that time.
-                    facts.has_passed(starting.since + PROBE_WAIT);
+                    facts.is_due_or_schedule(starting.since + PROBE_WAIT);
                 }
                 self.starting.insert(uid, starting);
             }
@@ -179,7 +182,7 @@ impl History {
                     (judged.role == Role::Takes || is_ready_replica).then_some(since);
                 if !failures
                     .takes_since
-                    .is_some_and(|at| facts.has_passed(at + STABLE_AFTER))
+                    .is_some_and(|at| facts.is_due_or_schedule(at + STABLE_AFTER))
                 {
                     self.failures.insert(uid, failures);
                 }
@@ -216,7 +219,7 @@ impl History {
             .restarting
             .get(&uid)
             .map(|since| since.unwrap_or(facts.now));
-        since.is_some_and(|since| !facts.has_passed(since + RESTART_REPORTED_WITHIN))
+        since.is_some_and(|since| !facts.is_due_or_schedule(since + RESTART_REPORTED_WITHIN))
     }
 
     /// Whether a primary has lost its readiness so recently that its agent may yet report a script
@@ -225,12 +228,12 @@ impl History {
         let since = self.unready.get(&owner.uid).copied().unwrap_or(facts.now);
         facts.policy.servers_follow
             && !owner.slots.is_empty()
-            && !facts.has_passed(since + BLOCK_REPORTED_WITHIN)
+            && !facts.is_due_or_schedule(since + BLOCK_REPORTED_WITHIN)
     }
 
     pub(super) fn backs_off(&self, facts: &Facts<'_>, uid: Uid) -> bool {
         let failures = self.failures.get(&uid);
-        failures.is_some_and(|failures| !facts.has_passed(failures.waits_until))
+        failures.is_some_and(|failures| !facts.is_due_or_schedule(failures.waits_until))
     }
 
     pub(crate) fn flaps(&self, uid: Uid) -> bool {

@@ -20,12 +20,13 @@ use slotmesh_mesh::owners::OwnerHealth;
 use crate::draft::Draft;
 use crate::facts::Facts;
 use crate::members::disposition::Dispositions;
+use crate::probes::survives_its_agent;
 use crate::witnesses::is_witness;
 use crate::{Readiness, SelectedPod, absences};
 
 use super::history::History;
 use super::listing::PodsByMember;
-use super::{Judged, judge, survives_its_agent};
+use super::{Judged, judge};
 
 /// Where a pod is listed so far.
 #[derive(Clone, Copy)]

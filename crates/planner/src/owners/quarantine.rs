@@ -115,8 +115,8 @@ impl Quarantine {
                 // The pod terminates or its node is lost, so no key is to blame.
                 _ if judged.role == Role::Ends
                     || facts.owners_node_is_lost(judged.member, owner.uid) => {}
-                Some(since) if facts.has_passed(since + SEQUENCE_WINDOW) => {}
-                None if facts.has_passed(suspects.sequence.last_death + pause) => {
+                Some(since) if facts.is_due_or_schedule(since + SEQUENCE_WINDOW) => {}
+                None if facts.is_due_or_schedule(suspects.sequence.last_death + pause) => {
                     sequences.resume(facts.now, suspects.sequence);
                 }
                 _ => {

@@ -351,7 +351,7 @@ impl SlotsInUse {
             facts, departing, ..
         } = round;
         match &self.overdue {
-            Some((slots, limit)) if facts.has_passed(*limit) => {
+            Some((slots, limit)) if facts.is_due_or_schedule(*limit) => {
                 // Those that another map has moved in the meantime are overdue no longer.
                 let overdue = slots.intersection(&departing.overdue);
                 departing.stopped.union(&overdue)
@@ -376,7 +376,7 @@ impl SlotsInUse {
         }
         if self
             .next_defragmentation
-            .is_some_and(|at| facts.has_passed(at))
+            .is_some_and(|at| facts.is_due_or_schedule(at))
         {
             self.movable_if_idle = SlotSet::full();
         }

@@ -52,7 +52,7 @@ impl Rollout {
         }
         let progressed = *self.progressed.get_or_insert(facts.now);
         let waits_since = self.idle.values().copied().fold(progressed, Instant::min);
-        !is_blocked && !facts.has_passed(waits_since + PROGRESS_TIMEOUT)
+        !is_blocked && !facts.is_due_or_schedule(waits_since + PROGRESS_TIMEOUT)
     }
 }
 

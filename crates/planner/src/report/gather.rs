@@ -12,7 +12,7 @@ use slotmesh_mesh::time::Instant;
 use crate::batch::WINDOW_MAX;
 use crate::cells::{self, transfers};
 use crate::facts::Facts;
-use crate::members::disposition::is_dead;
+use crate::members::death::is_dead;
 use crate::observation::PROBE_WAIT;
 use crate::owners::history::READY_WITHIN;
 use crate::owners::{Judged, JudgedCell, Role};

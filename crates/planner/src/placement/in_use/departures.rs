@@ -70,7 +70,7 @@ impl Departures {
                 if judged.role == Role::Ends && !owners::still_serves(facts, cell.map, judged) {
                     stopped.push(slots);
                 } else if let Some((cause, deadline)) = self.deadline(facts, policy, judged) {
-                    if facts.has_passed(deadline) {
+                    if facts.is_due_or_schedule(deadline) {
                         overdue.push(slots);
                         continue;
                     }
