@@ -143,7 +143,7 @@ impl Task {
             if !input.demand.is_over_quota && self.quota.is_some_and(|quota| quota.refuses_agents) {
                 continue;
             }
-            if !input.is_paused && self.finds_full_spare(&input, &plan).await {
+            if !input.is_paused && self.note_full_spares(&input, &plan).await {
                 continue;
             }
             let additions = plan.add.iter().map(|node| (node.clone(), true));
@@ -198,14 +198,17 @@ impl Task {
         });
     }
 
-    /// Looks at the new spares of a plan. Returns whether one turns out to be full.
-    async fn finds_full_spare(&mut self, input: &Input, plan: &LabelPlan) -> bool {
+    /// Remembers which of a plan's new spares are full. Returns whether any is.
+    async fn note_full_spares(&mut self, input: &Input, plan: &LabelPlan) -> bool {
         let room = FULL_NODES_MAX.saturating_sub(self.full.len());
         let Some(agents) = input.constraints.as_ref().filter(|_| room > 0) else {
             return false;
         };
         let client = &self.context.client;
-        let unknown = (plan.new_spares.iter()).filter(|node| !self.full.contains_key(*node));
+        let unknown = plan
+            .new_spares
+            .iter()
+            .filter(|node| !self.full.contains_key(*node));
         let look = async |node: &String| {
             let is_full = room::is_full(client, node, &agents.requests).await;
             is_full.then(|| (node.clone(), Instant::now()))
@@ -234,11 +237,16 @@ impl Task {
             is_cordoned: node.facts.cordoned,
             is_full: self.full.contains_key(name),
             is_marked_for_removal: node.facts.marked_for_removal,
-            fits_agents: (input.constraints.as_ref()).is_some_and(|agents| agents.allow(node)),
+            fits_agents: input
+                .constraints
+                .as_ref()
+                .is_some_and(|agents| agents.allow(node)),
         });
         let (nodes, none) = (Vec::from_iter(nodes), BTreeSet::new());
         let labelled = labelled.unwrap_or(&none);
-        let plan = (self.rule).plan(clock::now(), &input.demand, &nodes, labelled);
+        let plan = self
+            .rule
+            .plan(clock::now(), &input.demand, &nodes, labelled);
         (plan, seen)
     }
 

@@ -321,7 +321,8 @@ impl Views {
     #[must_use]
     pub fn agents(&self, cluster: &ClusterId) -> Vec<Arc<Pod>> {
         let references = self.agent_index.of(&cluster.namespaced_name());
-        (references.iter())
+        references
+            .iter()
             .filter_map(|pod| self.pods.get(pod))
             .collect()
     }

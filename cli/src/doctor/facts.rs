@@ -135,7 +135,10 @@ impl From<Node> for NodeFacts {
         let mut conditions = conditions.flatten();
         Self {
             name: node.name_any(),
-            agent_labels: (node.labels().clone().into_iter())
+            agent_labels: node
+                .labels()
+                .clone()
+                .into_iter()
                 .filter(|(key, _)| key.starts_with(names::AGENT_LABEL_PREFIX))
                 .collect(),
             is_ready: conditions

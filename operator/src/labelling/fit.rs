@@ -130,7 +130,13 @@ impl Constraints {
 /// Comparisons of numbers count as met. A spare that gets no agent after all is replaced.
 fn meets(labels: &BTreeMap<String, String>, requirement: &NodeSelectorRequirement) -> bool {
     let value = labels.get(&requirement.key);
-    let is_listed = || (requirement.values.iter().flatten()).any(|listed| Some(listed) == value);
+    let is_listed = || {
+        requirement
+            .values
+            .iter()
+            .flatten()
+            .any(|listed| Some(listed) == value)
+    };
     match requirement.operator.as_str() {
         "In" => is_listed(),
         "NotIn" => !is_listed(),

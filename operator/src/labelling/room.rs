@@ -48,7 +48,10 @@ impl Requests {
     }
 
     fn fit(&self, node: &Node, pods: &[Pod]) -> bool {
-        let allocatable = (node.status.as_ref()).and_then(|status| status.allocatable.as_ref());
+        let allocatable = node
+            .status
+            .as_ref()
+            .and_then(|status| status.allocatable.as_ref());
         let others = pods.iter().filter_map(|pod| pod.spec.as_ref());
         let others: Vec<Self> = others.map(Self::of).collect();
         self.0.iter().all(|(resource, wanted)| {

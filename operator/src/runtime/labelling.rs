@@ -78,6 +78,9 @@ pub(super) fn follow(
 
 /// Whether the DaemonSet selects the label, or its controller may still see a version that does.
 fn may_be_selected_by(set: &DaemonSet) -> bool {
-    let observed = (set.status.as_ref()).and_then(|status| status.observed_generation);
+    let observed = set
+        .status
+        .as_ref()
+        .and_then(|status| status.observed_generation);
     selects_label(set) || observed < set.metadata.generation
 }

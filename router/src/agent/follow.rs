@@ -85,8 +85,10 @@ impl Follower {
     /// Prefers the agent on the router's own node: it cannot fail together with the owners of
     /// another node.
     fn choose(&self, last: &str) -> String {
-        let (previous, mut others): (Vec<&Member>, Vec<&Member>) =
-            (self.maps.healthy_members()).partition(|member| self.address(member) == last);
+        let (previous, mut others): (Vec<&Member>, Vec<&Member>) = self
+            .maps
+            .healthy_members()
+            .partition(|member| self.address(member) == last);
         // The whole zone of the last agent may be lost.
         let is_elsewhere = |member: &&Member| previous.iter().all(|last| last.zone != member.zone);
         if others.iter().any(is_elsewhere) {

@@ -138,7 +138,10 @@ impl Case {
         while let Some(line) = self.feed.next(&table) {
             self.send(serde_json::from_slice(&line).unwrap());
         }
-        let (same, changed): (Vec<_>, Vec<_>) = (self.expected.clone().into_iter())
+        let (same, changed): (Vec<_>, Vec<_>) = self
+            .expected
+            .clone()
+            .into_iter()
             .partition(|(slot, claim)| before.get(slot) == Some(claim));
         if self.steps.len() == steps {
             return;
@@ -171,7 +174,8 @@ impl Case {
     }
 
     fn still_holds(&self) -> bool {
-        (self.held).is_some_and(|(slot, token)| self.expected[&slot] == (token, self.me))
+        self.held
+            .is_some_and(|(slot, token)| self.expected[&slot] == (token, self.me))
     }
 
     fn ask_held(&mut self) {

@@ -155,7 +155,11 @@ pub(super) fn summary(facts: &Facts) -> String {
 /// Whether some cluster runs agents on all nodes, or has a pod on this one.
 fn needs_agent(facts: &Facts, node: &str) -> bool {
     let mut clusters = facts.clusters.iter().flatten();
-    let pods = (facts.beside_pods.iter().flatten()).flat_map(|found| &found.owners);
+    let pods = facts
+        .beside_pods
+        .iter()
+        .flatten()
+        .flat_map(|found| &found.owners);
     let mut nodes = pods.filter_map(|pod| pod.spec.as_ref()?.node_name.as_deref());
     clusters.any(|cluster| !cluster.is_beside_pods()) || nodes.any(|name| name == node)
 }

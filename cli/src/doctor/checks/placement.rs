@@ -50,7 +50,12 @@ fn leftover_labels(facts: &Facts) -> Vec<Finding> {
         .flat_map(BTreeMap::into_keys);
     let used: BTreeSet<String> = asked.chain(selected).collect();
     let mut leftovers: BTreeMap<&String, usize> = BTreeMap::new();
-    for (key, namespace) in (facts.nodes.iter().flatten()).flat_map(|node| &node.agent_labels) {
+    for (key, namespace) in facts
+        .nodes
+        .iter()
+        .flatten()
+        .flat_map(|node| &node.agent_labels)
+    {
         if !used.contains(key) && facts.only.as_ref().is_none_or(|only| only == namespace) {
             *leftovers.entry(key).or_default() += 1;
         }
@@ -100,7 +105,9 @@ fn waits_for_agent(pod: &Pod) -> bool {
         .flatten();
     probes.any(|probe: &Probe| {
         let words = probe.exec.iter().flat_map(|exec| &exec.command).flatten();
-        (words.into_iter()).any(|word| SIGNS_OF_AGENT.iter().any(|sign| word.contains(sign)))
+        words
+            .into_iter()
+            .any(|word| SIGNS_OF_AGENT.iter().any(|sign| word.contains(sign)))
     })
 }
 

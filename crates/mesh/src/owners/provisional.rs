@@ -140,8 +140,11 @@ impl ProvisionalOwners {
         }
         let (returned, kept_out) = (self.returned(), self.kept_out.len());
         let late = self.late_owners(now, map, findings);
-        let is_short_of_tokens =
-            !is_new && (self.shown.as_ref()).is_some_and(ShownMap::has_few_tokens_left);
+        let is_short_of_tokens = !is_new
+            && self
+                .shown
+                .as_ref()
+                .is_some_and(ShownMap::has_few_tokens_left);
         if is_short_of_tokens {
             self.kept_out.extend(self.replaced.difference(&late));
         }
@@ -381,7 +384,9 @@ fn tokens_after(seen: &Map, recorded: &Map, next: &Map, change: u32) -> Tokens {
     let above_seen = above_seen.unwrap_or(0);
     let of_change = above_seen.max(token_of_change(recorded, change));
 
-    let as_seen = (seen.owned()).difference(&higher(&tokens(recorded), &seen_tokens));
+    let as_seen = seen
+        .owned()
+        .difference(&higher(&tokens(recorded), &seen_tokens));
     let outranked = recorded.slots.difference(&as_seen);
     let outgoing = as_seen.intersection(&recorded.outgoing());
     let staying = as_seen.difference(&outgoing);

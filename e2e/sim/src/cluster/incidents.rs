@@ -214,7 +214,10 @@ impl Cluster {
         self.signal_agents();
         // The new cluster has a label of its own.
         self.kubernetes.selects_label = self.kubernetes.is_beside_pods;
-        (self.kubernetes.nodes.iter_mut()).for_each(|node| node.is_labelled = false);
+        self.kubernetes
+            .nodes
+            .iter_mut()
+            .for_each(|node| node.is_labelled = false);
         self.labelling.forget();
         self.agenda
             .retain(|due| !matches!(due, Due::Write(_) | Due::Inventory(..) | Due::Labels(_)));
