@@ -1,4 +1,0 @@
-{{- range .Values.extraObjects }}
----
-{{ tpl (kindIs "string" . | ternary . (toYaml .)) $ }}
-{{- end }}
