@@ -16,11 +16,12 @@ const OF_A_MACHINE: [&str; 3] = [
 ];
 
 /// Hidden files that are committed; all others belong to Git, editors and shells.
-const HIDDEN: [&str; 5] = [
+const HIDDEN: [&str; 6] = [
     ".ci",
     ".dockerignore",
     ".editorconfig",
     ".github",
+    ".gitattributes",
     ".gitignore",
 ];
 
