@@ -130,7 +130,11 @@ spec:
                       that no longer matches is deleted at once, and the pods there lose their slots.
                     type: object
                   placement:
-                    description: Which nodes run an agent.
+                    description: |-
+                      Which nodes run an agent. With AllNodes, or unset, every node does. With BesidePods, the nodes
+                      of the pods that `spec.owners` selects do, and spare nodes that fill up to five agents. The
+                      operator labels those nodes, which needs the chart's value `rbac.labelNodes`. A new pod then
+                      waits some seconds for its agent. A change replaces the agents, node by node.
                     enum:
                     - AllNodes
                     - BesidePods
@@ -639,7 +643,10 @@ spec:
                     nullable: true
                     type: integer
                   mode:
-                    description: How it is decided who may act for a slot.
+                    description: |-
+                      How it is decided who may act for a slot. Affinity (the default): best effort, two pods can
+                      believe for a moment that they own a slot. Exclusive: at most one pod acts for a slot, with a
+                      lease and a token that grows.
                     enum:
                     - Affinity
                     - Exclusive
@@ -728,7 +735,10 @@ spec:
                             and what is not ASCII
                           rule: self.matches('^/[!-:<-~]*$')
                       sameSite:
-                        description: Which requests from other sites carry a cookie.
+                        description: |-
+                          The attribute SameSite. It says which requests from other sites carry a cookie; Lax if unset.
+                          Choose None if the application runs in a frame of another site, or if another site posts a form
+                          to it, as in a login by SAML.
                         enum:
                         - Strict
                         - Lax

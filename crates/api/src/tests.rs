@@ -51,6 +51,38 @@ fn every_field_is_documented() {
     }
 }
 
+/// The comment of an enum replaces that of a field with this type. So what a field's comment says
+/// must be in the enum's too, or `kubectl explain` lacks it.
+#[test]
+fn the_comment_of_every_field_reaches_a_crd() {
+    let crds = serde_json::to_string(&crds::all()).unwrap();
+    let crds = crds.replace("\\n", " ").replace("\\\"", "\"");
+    let sources = Path::new(env!("CARGO_MANIFEST_DIR")).join("src");
+    let mut paths = vec![sources];
+    let (mut fields, mut missing) = (0, Vec::new());
+    while let Some(path) = paths.pop() {
+        if let Ok(entries) = path.read_dir() {
+            paths.extend(entries.map(|entry| entry.unwrap().path()));
+            continue;
+        }
+        let source = std::fs::read_to_string(&path).unwrap();
+        for item in source.split("\n}\n").filter(|item| item.contains("Schema")) {
+            let body = item
+                .split_once("\npub struct ")
+                .map_or("", |(_, body)| body);
+            for field in body.split("\n\n") {
+                let lines = field
+                    .lines()
+                    .filter_map(|line| line.strip_prefix("    /// "));
+                fields += usize::from(lines.clone().next().is_some());
+                missing.extend(lines.filter(|line| !crds.contains(line)).map(str::to_owned));
+            }
+        }
+    }
+    assert!(fields > 100, "only {fields} fields were found");
+    assert!(missing.is_empty(), "{missing:#?}");
+}
+
 fn assert_documented(file: &str, path: &str, schema: &serde_json::Value) {
     let Some(properties) = schema["properties"].as_object() else {
         return;

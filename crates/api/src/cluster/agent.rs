@@ -17,10 +17,7 @@ pub const MAX_SURGE_DEFAULT: &str = "10%";
 #[derive(KubeSchema, Serialize, Deserialize, Clone, Debug, Default, PartialEq)]
 #[serde(rename_all = "camelCase")]
 pub struct AgentSpec {
-    /// Which nodes run an agent. With AllNodes, or unset, every node does. With BesidePods, the
-    /// nodes of the pods that `spec.owners` selects do, and spare nodes that fill up to five
-    /// agents. The operator labels those nodes, which needs the chart's value `rbac.labelNodes`. A
-    /// new pod then waits some seconds for its agent. A change replaces the agents, node by node.
+    /// Which nodes run an agent.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub placement: Option<AgentPlacement>,
 
@@ -80,7 +77,10 @@ pub struct AgentSpec {
     pub pod_overrides: Option<serde_json::Value>,
 }
 
-/// Which nodes run an agent.
+/// Which nodes run an agent. With AllNodes, or unset, every node does. With BesidePods, the nodes
+/// of the pods that `spec.owners` selects do, and spare nodes that fill up to five agents. The
+/// operator labels those nodes, which needs the chart's value `rbac.labelNodes`. A new pod then
+/// waits some seconds for its agent. A change replaces the agents, node by node.
 #[derive(Serialize, Deserialize, JsonSchema, Clone, Copy, Debug, PartialEq, Eq)]
 pub enum AgentPlacement {
     /// Every node.

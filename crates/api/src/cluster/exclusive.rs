@@ -11,8 +11,7 @@ pub const LEASE_SECONDS_DEFAULT: i32 = 3;
 #[derive(KubeSchema, Serialize, Deserialize, Clone, Debug, Default, PartialEq, Eq)]
 #[serde(rename_all = "camelCase")]
 pub struct OwnershipSpec {
-    /// Affinity (the default): best effort, two pods can believe for a moment that they own a slot.
-    /// Exclusive: at most one pod acts for a slot, with a lease and a token that grows.
+    /// How it is decided who may act for a slot.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub mode: Option<OwnershipMode>,
 
@@ -23,12 +22,14 @@ pub struct OwnershipSpec {
     #[schemars(range(min = 2, max = 60))]
     pub lease_seconds: Option<i32>,
 
-    /// What the deletion of a Node says about its machine.
+    /// What the deletion of a Node says about its machine; MayRun if unset.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub deleted_nodes: Option<DeletedNodes>,
 }
 
-/// How it is decided who may act for a slot.
+/// How it is decided who may act for a slot. Affinity (the default): best effort, two pods can
+/// believe for a moment that they own a slot. Exclusive: at most one pod acts for a slot, with a
+/// lease and a token that grows.
 #[derive(Serialize, Deserialize, JsonSchema, Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum OwnershipMode {
     /// The map that an agent has applied: best effort.

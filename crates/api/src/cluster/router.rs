@@ -134,8 +134,7 @@ pub struct RouterCookieSpec {
                   port or *"))]
     pub domain: Option<String>,
 
-    /// The attribute SameSite (Lax if unset). Choose None if the application runs in a frame of
-    /// another site, or if another site posts a form to it, as in a login by SAML.
+    /// The attribute SameSite.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub same_site: Option<SameSite>,
 
@@ -157,7 +156,9 @@ pub struct RouterCookieSpec {
     pub max_age_seconds: Option<i32>,
 }
 
-/// Which requests from other sites carry a cookie.
+/// The attribute SameSite. It says which requests from other sites carry a cookie; Lax if unset.
+/// Choose None if the application runs in a frame of another site, or if another site posts a form
+/// to it, as in a login by SAML.
 #[derive(Serialize, Deserialize, JsonSchema, Clone, Copy, Debug, PartialEq, Eq)]
 pub enum SameSite {
     /// No such request does.

@@ -43,7 +43,7 @@ pub struct GossipClusterStatus {
     pub served_slots: Option<i32>,
 
     // In the schema, the description of `CellMode` replaces this one.
-    /// How ownership is decided.
+    /// How ownership is decided, as the record says.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub mode: Option<CellMode>,
 
