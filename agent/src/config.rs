@@ -131,7 +131,8 @@ pub struct Config {
 
     /// Least severe lines that are logged.
     #[arg(long, env = "SLOTMESH_LOG_LEVEL", default_value = "info")]
-    pub log_level: LogLevel,
+    #[arg(value_parser = ["error", "warn", "info", "debug", "trace"])]
+    pub log_level: String,
 }
 
 /// Form of the log.
@@ -141,35 +142,6 @@ pub enum LogFormat {
     Text,
     /// One JSON object each.
     Json,
-}
-
-/// Least severe lines that are logged.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
-pub enum LogLevel {
-    /// Only what failed.
-    Error,
-    /// Also what may need a human's attention.
-    Warn,
-    /// Also one line for each decision.
-    Info,
-    /// Also the causes of each decision.
-    Debug,
-    /// Also each message.
-    Trace,
-}
-
-impl LogLevel {
-    /// As a filter of the logging library.
-    #[must_use]
-    pub fn as_str(self) -> &'static str {
-        match self {
-            Self::Error => "error",
-            Self::Warn => "warn",
-            Self::Info => "info",
-            Self::Debug => "debug",
-            Self::Trace => "trace",
-        }
-    }
 }
 
 impl Config {

@@ -2,11 +2,11 @@
 
 use tracing_subscriber::EnvFilter;
 
-use crate::config::{LogFormat, LogLevel};
+use crate::config::LogFormat;
 
 /// Starts logging; to be called once.
-pub fn start(format: LogFormat, level: LogLevel) {
-    let filter = EnvFilter::new(level.as_str());
+pub fn start(format: LogFormat, level: &str) {
+    let filter = EnvFilter::new(level);
     let builder = tracing_subscriber::fmt()
         .with_env_filter(filter)
         .with_writer(std::io::stderr);

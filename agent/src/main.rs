@@ -17,7 +17,7 @@ fn main() -> ExitCode {
             return ExitCode::from(code);
         }
     };
-    logging::start(config.log_format, config.log_level);
+    logging::start(config.log_format, &config.log_level);
     // One thread is enough: an agent uses less than a hundredth of a core.
     let runtime = match tokio::runtime::Builder::new_current_thread()
         .enable_all()

@@ -194,9 +194,10 @@ pub struct Config {
     )]
     pub log_format: LogFormat,
 
-    /// How much is logged.
-    #[arg(long, env = "SLOTMESH_OPERATOR_LOG_LEVEL", value_enum, default_value_t = LogLevel::Info)]
-    pub log_level: LogLevel,
+    /// Least severe lines that are logged.
+    #[arg(long, env = "SLOTMESH_OPERATOR_LOG_LEVEL", default_value = "info")]
+    #[arg(value_parser = ["error", "warn", "info", "debug", "trace"])]
+    pub log_level: String,
 }
 
 /// Form of the log.
@@ -204,30 +205,6 @@ pub struct Config {
 pub enum LogFormat {
     Text,
     Json,
-}
-
-/// How much is logged.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
-pub enum LogLevel {
-    Error,
-    Warn,
-    Info,
-    Debug,
-    Trace,
-}
-
-impl LogLevel {
-    /// The name that tracing has for it.
-    #[must_use]
-    pub fn as_str(self) -> &'static str {
-        match self {
-            Self::Error => "error",
-            Self::Warn => "warn",
-            Self::Info => "info",
-            Self::Debug => "debug",
-            Self::Trace => "trace",
-        }
-    }
 }
 
 impl Config {
