@@ -29,8 +29,19 @@ SKIP = skip() { echo "skipped: $$1"; echo "$$1" >> "$${SLOTMESH_SKIPS:-/dev/null
 
 .PHONY: help demo test build quick images release deny lint lint-python unit clients rules dashboards scenarios test-upgrade test-versions test-nodes bench-main bench-apps bench-balance bench-valkey bench-ownership bench-operator bench-mesh bench-nodes mesh-sim soak crds chart-docs manifests assets up clean model
 
+# Prints a heading, and the targets whose names fit an expression.
+GROUP = printf '\n%s\n' $(1); awk -F ':.*\#\# ' '/^[a-z-]+:.*\#\# / && $$1 $(2) { printf "  make %-16s %s\n", $$1, $$2 }' $(MAKEFILE_LIST)
+FIRST_TARGETS = demo|install|precheck|test
+PARTS_OF_TEST = checks|lint.*|doc|unit|clients|rules|dashboards|scenarios|test-(node|install|argocd)
+RELEASE_TARGETS = build|images|release.*|deny|crds|chart-docs|manifests
+LONG_TESTS = test-(long|changes|peers|upgrade|versions|nodes|dockerfile|tutorial)|chaos.*|soak|fuzz|model|mesh-sim
 help: ## print this list
-	@awk -F ':.*## ' '/^[a-z-]+:.*## / { printf "  make %-14s %s\n", $$1, $$2 }' $(MAKEFILE_LIST)
+	@$(call GROUP,'Begin here:',~ /^($(FIRST_TARGETS))$$/)
+	@$(call GROUP,'Parts of make test:',~ /^($(PARTS_OF_TEST))$$/)
+	@$(call GROUP,'Longer tests:',~ /^($(LONG_TESTS))$$/)
+	@$(call GROUP,'Benchmarks:',~ /^bench-/)
+	@$(call GROUP,'Generate and release:',~ /^($(RELEASE_TARGETS))$$/)
+	@$(call GROUP,'Others:',!~ /^($(FIRST_TARGETS)|$(PARTS_OF_TEST)|$(LONG_TESTS)|bench-.*|$(RELEASE_TARGETS))$$/)
 
 # The harness needs Linux's namespaces. Elsewhere its build would fail, but only after minutes.
 .PHONY: linux
@@ -83,6 +94,10 @@ images: ## both images as OCI archives for this machine's architecture, without 
 release: ## chart, images and binaries with checksums, for every architecture that this machine can build for
 	@$(FIND_HELM) && $(XTASK) release --helm "$$helm"
 
+.PHONY: release-checks
+release-checks: ## every check of a release that has not yet passed on this code, and a table of all (root; many hours; ONLY="deny fuzz" runs some)
+	@.ci/release-checks "$(TARGET)/release-checks" $(ONLY)
+
 # Not in `make test`: the tool is no part of a toolchain.
 deny: ## what is depended on, beside deny.toml: bans, licenses, sources (needs cargo-deny)
 	@$(CARGO) deny --version >/dev/null 2>&1 || { echo "cargo-deny is missing: cargo install cargo-deny --locked" >&2; exit 1; }
@@ -117,8 +132,8 @@ lint-python: ## ruff and mypy (pip install ruff mypy)
 	else $(SKIP) "lints and types of Python, because ruff or mypy is missing"; fi
 
 .PHONY: lint-shell
-lint-shell: ## ShellCheck, on the scripts of the Valkey chart
-	@if command -v shellcheck >/dev/null; then shellcheck charts/slotmesh-valkey/files/*.sh; \
+lint-shell: ## ShellCheck, on the scripts of the Valkey chart and the release checks
+	@if command -v shellcheck >/dev/null; then shellcheck charts/slotmesh-valkey/files/*.sh .ci/release-checks; \
 	else $(SKIP) "lints of shell scripts, because shellcheck is missing"; fi
 
 .PHONY: lint-js bench-router
