@@ -47,10 +47,11 @@ pub(super) async fn attempt(
     let address = probed_address(owner, http);
     let probed = async {
         let mut stream = connect(address).await?;
-        match http {
-            Some(http) => ask(&mut stream, address, &http.path).await,
-            None => Ok(true),
-        }
+        let Some(http) = http else {
+            tcp_probe::abort(stream);
+            return Ok(true);
+        };
+        ask(&mut stream, address, &http.path).await
     };
     let mut address_answers = false;
     let ask_kernel = async {
@@ -158,6 +159,19 @@ mod tests {
             attempt(address, None, TIMEOUT).await,
             AttemptResult::Refused
         );
+    }
+
+    #[tokio::test]
+    async fn probes_leave_a_busy_process_no_connections_to_accept() {
+        let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+        listener.set_nonblocking(true).unwrap();
+        for _ in 0..20 {
+            let result = attempt(listener.local_addr().unwrap(), None, TIMEOUT).await;
+            assert_eq!(result, AttemptResult::Answered);
+        }
+        // The kernel completes the handshake by itself if a prober pauses for 0.2 s.
+        let queued = listener.incoming().map_while(Result::ok).count();
+        assert!(queued < 10, "{queued}");
     }
 
     #[tokio::test]

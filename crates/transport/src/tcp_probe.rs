@@ -7,11 +7,12 @@
 use std::io;
 use std::net::SocketAddr;
 use std::os::fd::AsRawFd;
+use std::time::Duration;
 
 use nix::errno::Errno;
 use nix::libc::{sock_extended_err, sockaddr_in6};
 use nix::sys::socket::{ControlMessageOwned, MsgFlags, recvmsg, setsockopt, sockopt};
-use socket2::{Domain, Socket, Type};
+use socket2::{Domain, SockRef, Socket, Type};
 use tokio::io::Interest;
 use tokio::net::TcpStream;
 
@@ -28,6 +29,9 @@ pub async fn connect(address: SocketAddr) -> io::Result<TcpStream> {
         SocketAddr::V4(_) => setsockopt(&socket, sockopt::Ipv4RecvErr, &true),
         SocketAddr::V6(_) => setsockopt(&socket, sockopt::Ipv6RecvErr, &true),
     };
+    // This holds back the last packet of the handshake, for `abort`. Without the option, the server
+    // sees the connection.
+    let _ = socket.set_tcp_quickack(false);
     match socket.connect(&address.into()) {
         Err(error) if error.raw_os_error() != Some(Errno::EINPROGRESS as i32) => return Err(error),
         _ => {}
@@ -43,6 +47,14 @@ pub async fn connect(address: SocketAddr) -> io::Result<TcpStream> {
         (_, Some(error)) => Err(error),
         (other, None) => Err(other.unwrap_or(Errno::EHOSTUNREACH).into()),
     }
+}
+
+/// Ends a new connection by a reset, before the server's kernel has queued it for the process.
+/// Node.js accepts one connection in each turn of its event loop, so when that loop is slow, probes
+/// would keep users waiting.
+pub fn abort(stream: TcpStream) {
+    let _ = SockRef::from(&stream).set_linger(Some(Duration::ZERO));
+    drop(stream);
 }
 
 fn icmp_error(stream: &TcpStream) -> Option<Errno> {
