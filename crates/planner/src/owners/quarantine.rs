@@ -110,7 +110,10 @@ impl Quarantine {
                 _ => SEQUENCE_PAUSE,
             };
             let since = suspects.survives_since.unwrap_or(facts.now);
-            suspects.survives_since = (judged.health == OwnerHealth::Healthy).then_some(since);
+            // A pod that has its slots, and of which nothing is known, has not died of them yet.
+            let survives = judged.health == OwnerHealth::Healthy
+                || judged.health == OwnerHealth::Starting && !owner.slots.is_empty();
+            suspects.survives_since = survives.then_some(since);
             match suspects.survives_since {
                 // The pod terminates or its node is lost, so no key is to blame.
                 _ if judged.role == Role::Ends
