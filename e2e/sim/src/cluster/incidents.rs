@@ -221,6 +221,9 @@ impl Cluster {
         self.labelling.forget();
         self.agenda
             .retain(|due| !matches!(due, Due::Write(_) | Due::Inventory(..) | Due::Labels(_)));
+        for pod in self.ledger.awaited_pods() {
+            self.servers.forget_wait_for(pod);
+        }
         (self.records, self.ledger, self.waits) = Default::default();
         (self.ledger.hindered_at, self.ledger.written_at) = (self.now, self.now);
         self.restart_drivers();

@@ -118,6 +118,13 @@ impl Ledger {
         })
     }
 
+    /// The names of the pods for whose disks slots wait.
+    pub(in crate::cluster) fn awaited_pods(&self) -> impl Iterator<Item = &str> {
+        let disks = self.cells.values().flat_map(|cell| &cell.map.disks);
+        let awaited = disks.filter(|disk| !disk.slots.is_empty());
+        awaited.map(|disk| disk.name.as_str())
+    }
+
     /// Each listed owner, with the slots about which its record decides.
     pub(super) fn owners(&self) -> impl Iterator<Item = (&Member, &Owner, &SlotSet)> {
         self.cells.values().flat_map(|cell| {

@@ -14,6 +14,7 @@
 //! | 7 | Its primary has no disk, has restarted and has taken writes. Either those stay, or the replica's copy does |
 //! | 8 | Its server has no pod, and no running server has a record of it |
 //! | 9 | Its primary's folder is gone, and of the replicas that have restarted since, one with more keys takes over (docs/replicas.md, "Disks") |
+//! | 10 | Its slot waited for a disk when the GossipCluster was deleted, and migrates from an older copy before an agent has met that disk's server (docs/replicas.md, "Rarer losses") |
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -51,6 +52,9 @@ pub(super) struct Keys {
     worked_at: BTreeMap<Folder, Instant>,
     /// Those that their cluster has rightly given up, while a server of another one still has them.
     left_to_rivals: BTreeSet<Key>,
+    /// The servers for which slots waited in a map that a person has deleted, until they work
+    /// beside an agent.
+    no_longer_awaited: BTreeSet<Folder>,
     written: u32,
     pub(super) are_promised: bool,
     /// The map has replicas, and has reached every agent that gives commands.
@@ -106,10 +110,15 @@ impl Servers {
             self.agents.follow(process.pod) || is_heard(&server.me().id)
         });
         let present: Vec<Folder> = present.map(|(folder, ..)| folder).collect();
+        let followed = working().filter(|(.., process)| self.agents.follow(process.pod));
+        let followed: Vec<Folder> = followed.map(|(folder, ..)| folder).collect();
         // An agent cannot tell on which side of a cut it is, so the time also runs behind one.
         let is_watched = self
             .running()
             .any(|(.., process)| !process.is_frozen && self.agents.follow(process.pod));
+        self.keys
+            .no_longer_awaited
+            .retain(|folder| !followed.contains(folder));
         for (folder, server) in &mut self.all {
             if present.contains(folder) {
                 (server.worked_at, server.away_for) = (self.now, Duration::ZERO);
@@ -183,7 +192,9 @@ impl Servers {
                 Rule::KeysAreKept.demands(
                     self.may_lose(*key, *home, *arrived_at, change)
                         || matches!(change, Change::Takeover(_))
-                            && self.is_only_in_smaller_copies(*key, *home, owner),
+                            && self.is_only_in_smaller_copies(*key, *home, owner)
+                        || matches!(change, Change::Migration(_))
+                            && self.is_no_longer_awaited(*key),
                     || {
                         format!(
                             "server {folder} has got slot {} without key {} of server {home}",
@@ -230,9 +241,12 @@ impl Servers {
             records.any(|record| record.epoch == owner.epoch)
         };
         let others = self.all.iter().filter(|(other, _)| **other != folder);
-        let owners = others.map(|(_, server)| server.me());
-        let unknown = owners.filter(|owner| Some(owner.epoch) >= epoch && !is_known(owner));
-        unknown.map(|owner| &owner.slots).collect()
+        let unknown = others.filter(|(other, server)| {
+            // In case 10 a lower epoch may win too: Valkey raises one that equals another server's.
+            self.keys.no_longer_awaited.contains(other)
+                || Some(server.me().epoch) >= epoch && !is_known(server.me())
+        });
+        unknown.map(|(_, server)| &server.me().slots).collect()
     }
 
     fn may_lose(&self, key: Key, home: Folder, arrived_at: Instant, change: &Change) -> bool {
@@ -282,6 +296,17 @@ impl Servers {
                 process.is_some_and(|process| process.replication == Replication::NeverSynced)
                     && copy.keys.len() <= owner.keys.len()
             })
+    }
+
+    /// A person deletes the map in which slots wait for the disk of that pod.
+    pub(in crate::cluster) fn forget_wait_for(&mut self, pod: &str) {
+        self.keys.no_longer_awaited.extend(self.volumes.get(pod));
+    }
+
+    /// Case 10.
+    fn is_no_longer_awaited(&self, key: Key) -> bool {
+        let mut copies = self.all.iter().filter(|(_, copy)| copy.keys.contains(&key));
+        copies.all(|(folder, _)| self.keys.no_longer_awaited.contains(folder))
     }
 
     /// Case 8.
