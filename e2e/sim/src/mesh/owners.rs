@@ -103,8 +103,16 @@ impl Simulation {
         for node in self.node_ids() {
             let reached = linked.iter();
             let reached = reached.filter(|other| self.reach_each_other(node, **other));
-            if !working.contains(&node) || reached.count() * 2 <= cell {
-                self.invariants.verdicts.lose_majority(self.now, node);
+            let reached: Vec<NodeId> = reached.copied().collect();
+            let verdicts = &mut self.invariants.verdicts;
+            let is_away = !working.contains(&node) || reached.len() * 2 <= cell;
+            if is_away {
+                verdicts.note_away(self.now, node);
+            }
+            let cleared = reached.iter();
+            let cleared = cleared.filter(|other| !verdicts.was_just_away(self.now, **other));
+            if is_away || cleared.count() * 2 <= cell {
+                verdicts.lose_majority(self.now, node);
             }
         }
         if self.invariants.owners.is_at_rest(self.now) {

@@ -19,6 +19,8 @@ const LAST_WORDS: Duration = Duration::from_secs(1);
 const NEW_OBSERVERS: Duration = Duration::from_secs(4);
 /// Time in which connections return after a cut, and the reports of that time are cleared.
 const HEALING: Duration = Duration::from_secs(15);
+/// Time in which the observers of a member that is back meet it again, and clear their reports.
+const CLEARING: Duration = Duration::from_secs(5);
 
 /// What each member has found, and what would allow it to withdraw that.
 #[derive(Debug, Default)]
@@ -27,6 +29,7 @@ pub struct VerdictsStand {
     ended_at: BTreeMap<MemberId, Instant>,
     observers_changed_at: Option<Instant>,
     lacked_majority_at: BTreeMap<NodeId, Instant>,
+    away_at: BTreeMap<NodeId, Instant>,
 }
 
 impl VerdictsStand {
@@ -39,6 +42,19 @@ impl VerdictsStand {
     /// A map lists other active members than the one before.
     pub fn change_observers(&mut self, now: Instant) {
         self.observers_changed_at = Some(now);
+    }
+
+    /// The member on that node stands still, or is on the smaller side of a cut.
+    pub fn note_away(&mut self, now: Instant, node: NodeId) {
+        self.away_at.insert(node, now);
+    }
+
+    /// Whether its observers may still report that member. It counts for no majority until they
+    /// have stopped ("The verdict" in `crates/mesh/protocol.md`).
+    #[must_use]
+    pub fn was_just_away(&self, now: Instant, node: NodeId) -> bool {
+        let away_at = self.away_at.get(&node);
+        away_at.is_some_and(|at| now < *at + CLEARING)
     }
 
     /// The member on that node does not belong to a majority that works.
