@@ -317,9 +317,15 @@ impl Edge {
             // nothing.
             self.restart_deadline(now);
             self.deaf_beats = 0;
-            self.loss_suspended_until = now + self.silence();
+            self.loss_suspended_until = self.loss_suspended_until.max(now + self.silence());
         }
         observer_is_healthy
+    }
+
+    /// Lets no loss fail the edge until the beats that are missing now have left the window. They
+    /// stay on record, by which the observer notices that it is deaf.
+    pub(crate) fn suspend_loss(&mut self, now: Instant) {
+        self.loss_suspended_until = now + self.interval * limits::LOSS_WINDOW_BEATS;
     }
 
     /// Discards the silence and loss so far. The observer's own process was paused, so they prove

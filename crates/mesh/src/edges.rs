@@ -78,6 +78,11 @@ impl Edges {
         self.change_all(|edge| edge.forget_silence(now));
     }
 
+    /// Calls [`Edge::suspend_loss`] on every edge, after a time in which nobody was heard.
+    pub(crate) fn suspend_loss(&mut self, now: Instant) {
+        self.change_all(|edge| edge.suspend_loss(now));
+    }
+
     /// Calls [`Edge::postpone`] on every edge, after a short pause of the observer's process.
     pub(crate) fn postpone(&mut self, by: Duration) {
         self.change_all(|edge| edge.postpone(by));

@@ -159,6 +159,9 @@ impl MemberMachine {
     fn hear_somebody(&mut self, now: Instant) {
         self.heard_anybody = now;
         if std::mem::take(&mut self.local_health.alone) {
+            // The gaps of that time say nothing about the subjects. If this member reported them
+            // all, no majority would be left for the verdicts on others.
+            self.edges.suspend_loss(now);
             self.update_local_health(now);
         }
     }

@@ -105,7 +105,8 @@ fn a_minority_that_is_cut_off_keeps_no_verdict() {
 #[test]
 fn members_that_saw_different_changes_agree_at_rest() {
     let (mut wrong, mut with_provisional_tokens) = (Vec::new(), 0);
-    for seed in 0..seeds(12) {
+    // In the last seed, a member returns from a cut while two others are found failed.
+    for seed in (0..seeds(12)).chain([136]) {
         let mut rng = Pcg64Mcg::seed_from_u64(seed);
         let members = [3, 4, 5, 6, 8, 12][usize::try_from(seed % 6).unwrap()];
         let mut simulation = settled(seed, members);
