@@ -43,7 +43,7 @@ class Copy {
   /** @type {"claiming" | "loading" | "open" | "saving" | "released" | "gone"} */
   phase = "claiming";
   id = randomUUID();
-  /** The highest token of the requests that came before the claim was sent. */
+  /** The highest token of the requests that came before the store last confirmed the claim. */
   token = 0;
   /** The newest route by which a request for the key has come. */
   route = { token: 0, previousOwner: "" };
@@ -161,6 +161,13 @@ class Copy {
       this.#idleSince = this.#pod.system.now();
       this.#wake();
     };
+  }
+
+  /** A request has come by this route. @param {Copy<State>["route"]} route */
+  follow(route) {
+    const isNewer = route.token > this.route.token;
+    if (route.token >= this.route.token) this.route = route;
+    if (isNewer && this.phase === "open") this.#wake();
   }
 
   changed() {
@@ -356,18 +363,40 @@ class Copy {
   async #keepSaved() {
     const { system, saveMilliseconds } = this.#pod;
     let saveAt = system.now() + saveMilliseconds;
+    let confirmAt = 0;
     while (this.phase === "open") {
       const now = system.now();
+      const isUnconfirmed = this.route.token > this.token;
       const idleAt = this.#uses.size > 0 ? Infinity : this.#idleSince + IDLE_MILLISECONDS;
       if (now >= idleAt) {
         this.release();
+      } else if (isUnconfirmed && now >= confirmAt) {
+        if (!(await this.#confirm())) confirmAt = system.now() + RETRY_MILLISECONDS;
       } else if (now >= saveAt) {
         saveAt = now + saveMilliseconds;
         if (this.isUnsaved) await this.#save();
       } else {
-        await this.sleep(Math.min(saveAt, idleAt) - now);
+        await this.sleep(Math.min(saveAt, idleAt, isUnconfirmed ? confirmAt : Infinity) - now);
       }
     }
+  }
+
+  /**
+   * Before a higher token is served: another pod may have taken the key from this one in between.
+   * @returns {Promise<boolean>} The store has answered.
+   */
+  async #confirm() {
+    const { token } = this.route;
+    try {
+      if ((await this.#swap("", "")) !== this.#claim) this.release();
+    } catch {
+      return false;
+    }
+    if (this.phase !== "open") return true;
+    this.token = token;
+    this.#idleSince = this.#pod.system.now();
+    this.#wake();
+    return true;
   }
 
   /** @returns {Promise<boolean>} The store has answered. */

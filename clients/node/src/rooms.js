@@ -114,16 +114,12 @@ async function startRooms(options, system) {
     const previousOwner = header(request, "slotmesh-previous-owner");
     const deadline = system.now() + OPEN_MILLISECONDS;
     /** @param {Copy<State>} copy */
-    const route = (copy) => {
-      if (token >= copy.route.token) copy.route = { token, previousOwner };
-    };
+    const route = (copy) => copy.follow({ token, previousOwner });
     for (;;) {
       checkRunning(key);
       if (hasEnded(connection)) throw roomError("Left", "the client has left", { key });
       const known = byKey.get(key);
-      // Another pod may have taken the key from this one in between.
-      if (known?.phase === "open" && token > known.token) known.release();
-      if (known?.phase === "open") return use(known, connection);
+      if (known?.phase === "open" && token <= known.token) return use(known, connection);
       const { failure } = await waitFor(key, deadline, route, connection);
       if (failure) throw failure;
     }

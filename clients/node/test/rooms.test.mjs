@@ -227,6 +227,18 @@ describe("rooms", { skip: whyToSkip("PostgreSQL"), concurrency: true }, () => {
     await assert.rejects(pod.open("library"), { code: "Closed" });
   });
 
+  test("a higher token keeps the copy, but only while the store names it", async (context) => {
+    const claim = context.mock.fn(store.claim);
+    const pod = await startPod(context, { store: { ...store, claim } });
+    const job = await pod.open("job");
+    claim.mock.mockImplementationOnce(async () => assert.fail("the store is down"));
+    assert.equal((await pod.open("job", routed(1))).state, job.state);
+    assert.ok(job.change(() => {}));
+    await pool.query("UPDATE slotmesh_rooms SET holder = '', data = 'newer' WHERE key = 'job'");
+    assert.deepEqual((await pod.open("job", routed(2))).state, ["newer"]);
+    assert.deepEqual([job.change(() => {}), pod.codes], [false, ["Lost"]]);
+  });
+
   test("a use ends with its response or socket, and an idle room is let go", async (context) => {
     const pod = await startPod(context);
     const http = createServer(async (request, response) => {
