@@ -56,6 +56,8 @@ class Copy {
   /** @type {RoomError | undefined} Why it could not be loaded. */
   failure;
   state = /** @type {State} */ (undefined);
+  /** The store names this copy, or has not answered a call that would change that. */
+  mayBeNamed = false;
 
   /** @type {Set<() => void>} Each use, as the function that tells it of the release. */
   #uses = new Set();
@@ -122,8 +124,9 @@ class Copy {
     this.#enter("released");
     try {
       if (isClaimed && this.deletion !== "done") await this.#swap(this.#claim, "");
+      if (isClaimed) this.mayBeNamed = false;
     } catch {
-      // Nothing is lost if the claim stays: the next pod asks, and hears that it is free.
+      // While this process runs, the next pod asks, and hears that it is free. `close` tries again.
     }
     // Other pods need not wait for this. The next load here must, and so must `close`.
     this.obstacle = "`unload` has not ended: give what it awaits a time-out";
@@ -238,7 +241,9 @@ class Copy {
       // A pod empties its claims before it ends. So only a read after its end shows that it failed.
       const seemedDead = this.#reasonToForce() !== undefined;
       this.token = this.route.token;
+      this.mayBeNamed = true;
       const holder = await this.#swap(from, this.#claim);
+      this.mayBeNamed = holder === this.#claim;
       if (holder === this.#claim) {
         if (forced) {
           const text =
@@ -476,4 +481,4 @@ function deleteFailed(key, cause) {
   return roomError("DeleteFailed", text, { key, cause });
 }
 
-module.exports = { Copy, deleteFailed };
+module.exports = { Copy, RETRY_MILLISECONDS, deleteFailed };

@@ -3,7 +3,7 @@
 
 const { Buffer } = require("node:buffer");
 const console = require("node:console");
-const { Copy, deleteFailed } = require("./copy.js");
+const { Copy, RETRY_MILLISECONDS, deleteFailed } = require("./copy.js");
 const { roomError } = require("./error.js");
 const { createAsker } = require("./peers.js");
 const { parseToken } = require("./system.js");
@@ -28,8 +28,13 @@ async function startRooms(options, system) {
   const byKey = new Map();
   /** @type {Map<string, Copy<State>>} */
   const byId = new Map();
+  /** @type {Set<string>} Keys for which the store may still name a copy that is gone. */
+  const leftKeys = new Set();
+  /** @type {Set<Promise<void>>} */
+  const withdrawals = new Set();
   let waiting = 0;
   let isClosed = false;
+  let closeDeadline = 0;
 
   /** @param {RoomError} error */
   async function report(error) {
@@ -52,7 +57,49 @@ async function startRooms(options, system) {
   function forget(copy) {
     byKey.delete(copy.key);
     byId.delete(copy.id);
-    if (isClosed && byKey.size === 0) listener.close();
+    if (copy.mayBeNamed) leftKeys.add(copy.key);
+    // In a long outage, each key that is asked for would add one.
+    const [oldest] = leftKeys;
+    if (leftKeys.size > maxRooms) leftKeys.delete(oldest);
+    if (isClosed) windUp([copy.key]);
+  }
+
+  /**
+   * A claim that outlasts the port would look like that of a crash, and hold up the next pod.
+   * @param {string[]} keys
+   */
+  function windUp(keys) {
+    for (const key of keys) {
+      if (byKey.has(key) || !leftKeys.delete(key)) continue;
+      const withdrawal = withdraw(key).then(() => {
+        withdrawals.delete(withdrawal);
+        windUp([]);
+      });
+      withdrawals.add(withdrawal);
+    }
+    if (byKey.size === 0 && withdrawals.size === 0) listener.close();
+  }
+
+  /**
+   * Empties this process's claim of a key that has no copy here. Gives up at `close`'s deadline.
+   * @param {string} key @returns {Promise<void>}
+   */
+  function withdraw(key) {
+    return new Promise((resolve) => {
+      const cancel = system.timer(Math.max(0, closeDeadline - system.now()), resolve);
+      const attempt = async () => {
+        try {
+          const holder = await options.store.claim(key, "", "");
+          if (holder.startsWith(`${address}/`)) await options.store.claim(key, holder, "");
+        } catch {
+          const hasTime = system.now() + RETRY_MILLISECONDS < closeDeadline;
+          if (hasTime) return void system.timer(RETRY_MILLISECONDS, attempt);
+        }
+        cancel();
+        resolve();
+      };
+      void attempt();
+    });
   }
 
   /**
@@ -149,14 +196,16 @@ async function startRooms(options, system) {
     checkSeconds("the argument of `close`", seconds);
     const deadline = system.now() + seconds * 1000;
     isClosed = true;
+    closeDeadline = deadline;
     const copies = [...byKey.values()];
-    if (copies.length === 0) listener.close();
+    windUp([...leftKeys]);
     for (const copy of copies) copy.release();
     for (const copy of copies) {
       while (copy.phase !== "gone" && system.now() < deadline) {
         await copy.sleep(deadline - system.now());
       }
     }
+    await Promise.all(withdrawals);
     const unsaved = copies.filter((copy) => copy.isUnsaved).map((copy) => copy.key);
     if (unsaved.length > 0) {
       const text =

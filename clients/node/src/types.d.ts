@@ -54,7 +54,7 @@ export interface Rooms<State> {
    */
   delete(key: string): Promise<void>;
   /**
-   * Releases and saves all rooms, and then closes the port.
+   * Releases and saves all rooms, empties their claims in the store, and then closes the port.
    *
    * @throws {RoomError} `Unsaved`, if that takes longer than `seconds`, by default 25.
    */

@@ -294,6 +294,23 @@ describe("rooms", { skip: whyToSkip("PostgreSQL"), concurrency: true }, () => {
     assert.deepEqual(next.codes, []);
   });
 
+  test("a process that ends leaves no claim, although a call has failed", async (context) => {
+    for (const failing of ["reply to the claim", "earlier release", "last release"]) {
+      let failures = 0;
+      /** @type {Store["claim"]} */
+      const claim = async (key, from, to) => {
+        if (failing === "reply to the claim") await store.claim(key, from, to);
+        else if (to !== "") return store.claim(key, from, to);
+        return (failures += 1) <= 2 ? assert.fail("cut off") : store.claim(key, from, to);
+      };
+      const load = () => (failing === "earlier release" ? assert.fail("damaged") : []);
+      const pod = await startPod(context, { store: { ...store, claim }, load });
+      await pod.open(failing).catch(() => until("the call to fail", () => failures > 0));
+      await pod.close();
+      assert.equal(await holderOf(failing), "", failing);
+    }
+  });
+
   test("the room of a killed process is taken, and that is reported", async (context) => {
     const { child } = await startHolder(context, "killed");
     child.kill("SIGKILL");
