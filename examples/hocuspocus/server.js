@@ -60,10 +60,14 @@ const rooms = await createRooms({
     document.on("afterTransaction", () => {
       if (document.store.pendingStructs || document.store.pendingDs) changed();
     });
-    return { hocuspocus, document };
+    return { hocuspocus, document, changed };
   },
   serialize: ({ document }) => Y.encodeStateAsUpdate(document),
-  unload: ({ document }) => document.destroy(),
+  unload({ document, changed }) {
+    document.destroy();
+    // That has removed all listeners. A job may still edit, and must be reported as `LateChange`.
+    document.on("update", changed);
+  },
 });
 
 /** @param {string} path */
@@ -119,10 +123,22 @@ server.listen(Number(PORT), POD_IP ?? "127.0.0.1", () => {
   console.log(`listening on http://${POD_IP ?? "127.0.0.1"}:${port}/`);
 });
 
+/** @param {unknown} error */
+function fail(error) {
+  console.error(error);
+  process.exitCode = 1;
+}
+
 // Ctrl-C comes twice, from the terminal and from npm, and the second must not cut the saves short.
-await new Promise((resolve) => process.on("SIGTERM", resolve).on("SIGINT", resolve));
+await new Promise((resolve) => {
+  process.on("SIGTERM", resolve).on("SIGINT", resolve);
+  // A bug that one note meets must not cost the other notes their last edits.
+  process.on("uncaughtException", fail).on("uncaughtException", resolve);
+});
 server.close();
 // If notes stay unsaved, this names them, and the process ends with an error.
-await rooms.close();
-await (database instanceof pg.Pool ? database.end() : database.close());
+await rooms
+  .close()
+  .then(() => (database instanceof pg.Pool ? database.end() : database.close()))
+  .catch(fail);
 process.exit();

@@ -22,6 +22,16 @@ const PROBE = `
 const QUICK_PINGS = `
   const { setInterval } = globalThis;
   globalThis.setInterval = (callback, time) => setInterval(callback, time === 30000 ? 1000 : time);`;
+/** A job that keeps the direct connection of a load, and edits through it on a signal. */
+const JOB = `
+  const { Hocuspocus } = await import(${JSON.stringify(import.meta.resolve("@hocuspocus/server"))});
+  const { openDirectConnection } = Hocuspocus.prototype;
+  Hocuspocus.prototype.openDirectConnection = async function (name) {
+    const direct = await openDirectConnection.call(this, name);
+    process.on("SIGUSR2", () => direct.transact((document) => document.getText().insert(0, "a")));
+    return direct;
+  };`;
+const BUG = `process.on("SIGUSR2", () => { throw new Error("a bug elsewhere"); });`;
 
 describe("the server", { skip: whyToSkip("PostgreSQL"), concurrency: 3 }, () => {
   /** @type {Awaited<ReturnType<typeof startPostgres>>} */
@@ -55,6 +65,8 @@ describe("the server", { skip: whyToSkip("PostgreSQL"), concurrency: 3 }, () => 
     return {
       url: `ws://${/listening on http:\/\/(.+)\//.exec(log)?.[1] ?? assert.fail(log)}`,
       timers: async () => child.send("count") && (await once(child, "message"))[0],
+      child,
+      logs: (/** @type {string} */ text) => until(text, () => log.includes(text)),
       stop: async () => child.kill() && assert.equal((await once(child, "exit"))[0], 0, log),
     };
   }
@@ -111,6 +123,26 @@ describe("the server", { skip: whyToSkip("PostgreSQL"), concurrency: 3 }, () => 
     await locker.query("COMMIT");
     await server.stop();
     assert.equal(await stored("locked"), "kept");
+  });
+
+  test("an uncaught error ends the server, but only after it has saved", async (context) => {
+    const server = await startServer(context, BUG);
+    const { text, confirmed } = await connect(context, `${server.url}/notes/bug`, "bug");
+    text.insert(0, "kept");
+    await confirmed();
+    server.child.kill("SIGUSR2");
+    assert.deepEqual([(await once(server.child, "exit"))[0], await stored("bug")], [1, "kept"]);
+    await server.logs("a bug elsewhere");
+  });
+
+  test("a job's edit of a note that was let go is reported", async (context) => {
+    const server = await startServer(context, JOB);
+    const { provider } = await connect(context, `${server.url}/notes/job`, "job");
+    provider.configuration.websocketProvider.disconnect();
+    const query = "SELECT FROM notes WHERE key = 'job' AND holder = ''";
+    await until("the note to go", async () => (await pool.query(query)).rowCount);
+    server.child.kill("SIGUSR2");
+    await server.logs("LateChange");
   });
 
   test("an editor that answers no ping does not keep its note in memory", async (context) => {
