@@ -24,11 +24,12 @@ const mapLag = time.Second
 type Lease struct {
 	// Token grows with each owner of the key. Send it along with writes, and let the store refuse smaller ones: nothing
 	// else helps when a process is paused between its check of the deadline and the write.
-	Token   uint64
-	leases  *leases
-	term    *term
-	slot    int
-	atLeast time.Duration
+	Token     uint64
+	clientErr func() error // A client that has ended takes its leases away only a moment later.
+	leases    *leases
+	term      *term
+	slot      int
+	atLeast   time.Duration
 }
 
 // Lease returns false if this process may not act for the key now. LeaseErr says why, if that is so for every key.
@@ -40,10 +41,10 @@ func (c *Client) Lease(key string, atLeast time.Duration) (*Lease, bool) {
 	c.leases.mutex.Lock()
 	defer c.leases.mutex.Unlock()
 	term := c.leases.mine[slot]
-	if term == nil || term.left() == 0 {
+	if term == nil || term.left() == 0 || c.ctx.Err() != nil {
 		return nil, false
 	}
-	return &Lease{term.token, &c.leases, term, slot, atLeast}, true
+	return &Lease{term.token, c.ctx.Err, &c.leases, term, slot, atLeast}, true
 }
 
 // WaitForLease waits for a lease with more than atLeast left: after a move, requests for a key come before its lease.
@@ -60,6 +61,9 @@ func (c *Client) WaitForLease(ctx context.Context, key string, atLeast time.Dura
 		wakeup := c.leases.nextWakeup()
 		lease, ok := c.Lease(key, atLeast)
 		if ok && lease.Left() > atLeast {
+			if err := ctx.Err(); err != nil {
+				return nil, fmt.Errorf("slotmesh: no lease for the key: %w", err)
+			}
 			return lease, nil
 		}
 		if isKnown, now := !c.Stale(), c.table.Load(); isKnown && !now.isExclusive {
@@ -114,6 +118,9 @@ func (l *Lease) Do(work func() error) error {
 func (l *Lease) begin() error {
 	l.leases.mutex.Lock()
 	defer l.leases.mutex.Unlock()
+	if l.clientErr() != nil {
+		return fmt.Errorf("%w: the client is closed", ErrLeaseEnding)
+	}
 	if l.leases.mine[l.slot] != l.term {
 		return fmt.Errorf("%w: the key was taken away", ErrLeaseEnding)
 	}
@@ -137,7 +144,7 @@ func (l *Lease) end() {
 func (l *Lease) isMine() bool {
 	l.leases.mutex.Lock()
 	defer l.leases.mutex.Unlock()
-	return l.leases.mine[l.slot] == l.term && l.term.left() > 0
+	return l.clientErr() == nil && l.leases.mine[l.slot] == l.term && l.term.left() > 0
 }
 
 // term is the time in which this process may act for a slot, without a gap.

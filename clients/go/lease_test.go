@@ -136,3 +136,31 @@ func TestEndlessRedirects(t *testing.T) {
 	}
 	untilLeaseErr(t, client, "more than 3 redirects")
 }
+
+func TestNoWorkBeginsAfterAContextHasEnded(t *testing.T) {
+	agent, client := newAgents(t).exclusive()
+	agent.grant("0-16383", 7, time.Minute)
+	lease := untilLease(t, client, 0)
+	ended, cancel := context.WithCancel(context.Background())
+	cancel()
+	if _, err := client.WaitForLease(ended, "foo", 0); !errors.Is(err, context.Canceled) {
+		t.Errorf("WaitForLease returns %v", err)
+	}
+	// A select chooses at random among the channels that are ready.
+	for range 100 {
+		if err := client.Wait(ended); err != nil {
+			t.Fatalf("the map is there, and Wait returns %v", err)
+		}
+	}
+	// As the end of New's context does.
+	client.cancel()
+	if err := lease.Do(func() error { t.Error("the work is begun"); return nil }); !errors.Is(err, ErrLeaseEnding) {
+		t.Errorf("Do returns %v", err)
+	}
+	if _, ok := client.Lease("foo", 0); ok {
+		t.Error("a closed client gives a lease")
+	}
+	if _, err := client.WaitForLease(context.Background(), "foo", 0); err == nil {
+		t.Error("a closed client gives a lease to one who waits")
+	}
+}

@@ -174,9 +174,14 @@ func (c *Client) Close() {
 func (c *Client) Wait(ctx context.Context) error {
 	select {
 	case <-c.ready:
-		return nil
 	case <-ctx.Done():
 	case <-c.ctx.Done():
+	}
+	// Of several channels that are ready, the select above takes any.
+	select {
+	case <-c.ready:
+		return nil
+	default:
 	}
 	reason := cmp.Or(c.Err(), errors.New("the maps of other cells are missing"))
 	return fmt.Errorf("slotmesh: no map yet: %w: %w", cmp.Or(ctx.Err(), c.ctx.Err()), reason)
