@@ -262,6 +262,9 @@ class _Leases:
                     url = urlsplit(response.headers["Location"])
                     agent, path = (url.hostname or "", url.port or 80), f"{url.path}?{url.query}"
                     continue
+                if response.status == 409:
+                    raise ValueError("status 409, HeldByAnother: another process of this pod has the leases. "
+                                     "If that lasts, run one worker in each pod, with threads")
                 if response.status != 200:
                     raise ValueError(f"status {response.status}: {response.read(300)!r}")
                 self._boot_id = _boot_id()
@@ -431,7 +434,7 @@ class SlotMesh:
         self._failed: dict[int, float] = {}  # the costs before, for one more try; older ones are of no use
         self._leases: _Leases | None = None  # only in a cluster of mode Exclusive
         self._leases_lock = threading.RLock()
-        self._waiters: set[threading.Event] = set()  # one for each call of wait_for_lease() under way
+        self._waiters: set[threading.Event] = set()  # one for each call of wait() or wait_for_lease() under way
         self._exclusive = False
         self._has_held = False  # this process has called hold()
         self._has_forked = False  # then only a process that calls hold() asks for leases
@@ -522,10 +525,18 @@ class SlotMesh:
             self._costs[number] = min(MAX_COST, self._costs.get(number, 0) + float(cost))
 
     def wait(self, seconds: float | None = None) -> bool:
-        """Waits until the map is there; False if it did not come in time."""
+        """Waits until the map is there; False if it did not come in time, or before close()."""
         if self._dormant:
             self._wake()
-        return self._ready.wait(seconds)
+        deadline, wakeup = time.monotonic() + (math.inf if seconds is None else seconds), threading.Event()
+        self._waiters.add(wakeup)
+        try:
+            while not self._ready.is_set() and not self._closed.is_set() and (left := deadline - time.monotonic()) > 0:
+                wakeup.wait(min(left, threading.TIMEOUT_MAX))
+                wakeup.clear()
+            return self._ready.is_set()
+        finally:
+            self._waiters.discard(wakeup)
 
     def close(self) -> None:
         """Ends the watch. Owners stay as they were last known. Leases are given back when the work under way ends."""

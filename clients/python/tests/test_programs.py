@@ -110,6 +110,26 @@ class Processes(Case):
         mesh.close()
         until(lambda: leases == [None])
 
+    def test_closing_ends_a_wait_for_the_map(self) -> None:
+        agent = self.agent()
+        agent.turns_away["/v1/map"] = 503, ""
+        mesh, outcomes = slotmesh.SlotMesh(agent.url), []
+        self.addCleanup(mesh.close)
+        threading.Thread(target=lambda: outcomes.append(mesh.wait()), daemon=True).start()
+        self.assertFalse(mesh.wait(0.01))
+        mesh.close()
+        until(lambda: outcomes == [False])
+        self.assertFalse(mesh.wait(math.inf))
+
+    @ON_LINUX
+    def test_a_second_worker_is_told_to_use_threads(self) -> None:
+        agent = self.agent(cluster_map({A: "0-16383"}, mode="Exclusive"))
+        agent.turns_away["/v1/self"] = 409, ""
+        with self.assertLogs("slotmesh", logging.WARNING) as logs:
+            self.mesh(agent, me=A)
+            until(lambda: logs.output)
+        self.assertIn("run one worker", logs.output[0])
+
     @ON_LINUX
     def test_closing_within_the_work_lets_it_end_first(self) -> None:
         agent, mesh = self.exclusive()
