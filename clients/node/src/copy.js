@@ -6,7 +6,7 @@ const { randomUUID } = require("node:crypto");
 const { roomError } = require("./error.js");
 const { reasonToForce } = require("./peers.js");
 
-/** @import { Options, RoomError } from "./types" */
+/** @import { Options, Reclaim, RoomError } from "./types" */
 /** @import { Ask } from "./peers.js" */
 /** @import { Answer, System } from "./system.js" */
 
@@ -30,6 +30,8 @@ const STEP_MILLISECONDS = 60_000;
 const IDLE_MILLISECONDS = 5000;
 const RETRY_MILLISECONDS = 500;
 const SLOW_MILLISECONDS = 5000;
+/** How long a saved copy holds up the next pod to learn whether the store still has its saves. */
+const RECHECK_MILLISECONDS = 5000;
 const CLAIM = /^(?<address>(?<host>[\d.]+|\[[\da-f:.]+\]):(?<port>\d+))\/(?<id>[\w-]+)$/i;
 const WHY_FORCED = {
   refused: "refuses connections",
@@ -67,6 +69,10 @@ class Copy {
   #asked;
   /** The holder that the store named first. A later one has shown just now that it lives. */
   #firstHolder = "";
+  /** The claim that this one has replaced. */
+  #predecessor = "";
+  /** @type {Reclaim | undefined} */
+  #reclaim;
   #hasState = false;
   #idleSince = 0;
   #changes = 0;
@@ -113,6 +119,7 @@ class Copy {
     this.#stopAsking();
     const isClaimed = this.phase !== "claiming";
     await this.#keepSaved();
+    if (this.#version > 0 && this.#savedChanges === this.#changes) await this.#recheck();
     // These edits exist nowhere else, so only a deletion or the end of the process ends the tries.
     while (isClaimed && (this.isUnsaved || this.deletion === "wanted")) {
       if (this.deletion === "wanted") await this.#delete();
@@ -252,6 +259,7 @@ class Copy {
           report(roomError("Forced", text, { key: this.key }));
         }
         this.#stopAsking();
+        this.#predecessor = from;
         return this.#enter("loading");
       }
       if (holder === from && holder !== "") throw new Error("the store's `claim` did not swap");
@@ -330,7 +338,8 @@ class Copy {
   async #load() {
     const { options, system } = this.#pod;
     this.obstacle = STORE_IS_SLOW;
-    const data = await this.#inTime("the store", options.store.load(this.key));
+    const loading = options.store.load(this.key, (reclaim) => (this.#reclaim = reclaim));
+    const data = await this.#inTime("the store", loading);
     this.obstacle = "`load` has not ended: give what it awaits a time-out";
     const state = options.load(data, this.key, () => this.changed());
     this.state = await this.#inTime("`load`", state, (late) => options.unload?.(late));
@@ -404,6 +413,27 @@ class Copy {
     return true;
   }
 
+  /** A fail-over can undo saves, and if no edit follows them, no refusal shows it. */
+  async #recheck() {
+    const { system } = this.#pod;
+    const deadline = system.now() + RECHECK_MILLISECONDS;
+    while (this.#reclaim && this.deletion !== "wanted" && system.now() < deadline) {
+      /** @type {boolean | undefined} Stays undefined if the store does not answer. */
+      const isDue = await new Promise((resolve) => {
+        const cancel = system.timer(deadline - system.now(), () => resolve(undefined));
+        void this.#claimAgain().then(resolve, () => resolve(undefined)).finally(cancel);
+      });
+      if (isDue) this.#changes += 1;
+      if (isDue !== undefined) return;
+      if (system.now() < deadline) await this.sleep(RETRY_MILLISECONDS);
+    }
+  }
+
+  /** @returns {Promise<boolean>} The store has failed over, and names this copy now. */
+  async #claimAgain() {
+    return (await this.#reclaim?.(this.#claim, this.#predecessor)) ?? false;
+  }
+
   /** @returns {Promise<boolean>} The store has answered. */
   async #save() {
     const { system, report } = this.#pod;
@@ -414,12 +444,14 @@ class Copy {
     });
     try {
       if (await this.#write(this.#serialize())) return true;
+      if ((await this.#claimAgain()) && (await this.#write(this.#serialize()))) return true;
       this.release();
       const data = this.#serialize();
-      this.#savedChanges = this.#changes;
+      this.#savedChanges = Infinity;
       const text =
-        "the store no longer names this process, and refuses its last edits: the room was " +
-        "deleted or restored in the store, or another pod logs `Forced`. `error.data` has the room";
+        "the store no longer names this process, and refuses its last edits: the store has " +
+        "failed over, the room was deleted or restored in it, or another pod logs `Forced`. " +
+        "`error.data` has the room";
       report(roomError("Lost", text, { key, data }));
       return true;
     } catch (cause) {

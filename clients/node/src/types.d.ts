@@ -47,8 +47,8 @@ export interface Rooms<State> {
    */
   open(key: string, request?: RoutedRequest, connection?: Connection): Promise<Room<State>>;
   /**
-   * Releases the room's users, in whichever pod they are, and removes it from the store. The next
-   * `open` makes a new room.
+   * Releases the room's users, in whichever pod they are, and removes its data from the store. The
+   * next `open` makes a new room.
    *
    * @throws {RoomError} The room may or may not be deleted: call it again.
    */
@@ -97,7 +97,8 @@ export interface Store {
    * holder afterwards. A new key has an empty holder.
    */
   claim(key: string, from: string, to: string): Promise<string>;
-  load(key: string): Promise<Uint8Array | null>;
+  /** A store that can forget writes in a fail-over may call `offer` before it returns. */
+  load(key: string, offer?: (reclaim: Reclaim) => void): Promise<Uint8Array | null>;
   /** Writes only if the holder is `claim` and its version is not higher. Returns whether it did. */
   save(key: string, claim: string, version: number, data: Uint8Array): Promise<boolean>;
   /**
@@ -106,6 +107,13 @@ export interface Store {
    */
   delete?(key: string, claim: string): Promise<boolean>;
 }
+
+/**
+ * Called after a refused save, and before a saved copy is let go. If the store has failed over
+ * since the load, nobody else has saved or deleted the room, and its holder is empty, `claim` or
+ * `predecessor`, makes `claim` the holder. Returns whether it did; the copy then saves again.
+ */
+export type Reclaim = (claim: string, predecessor: string) => Promise<boolean>;
 
 /** A request of `node:http`, or of the Fetch API. */
 export interface RoutedRequest {

@@ -27,7 +27,7 @@ function eachSeed(name, setting, check, expectedCode) {
     for (let seed = FIRST_SEED; seed < FIRST_SEED + SEEDS; seed += 1) {
       const outcome = await play(setting, seed);
       const name = `seed ${seed}: ${JSON.stringify(outcome)}`;
-      assert.deepEqual([outcome.madeTwice, outcome.cameBack], [0, 0], name);
+      assert.deepEqual([outcome.madeTwice, outcome.cameBack, outcome.overwrites], [0, 0, 0], name);
       check(outcome, name);
       deleted += outcome.deleted;
       accepted += outcome.accepted;
@@ -48,6 +48,7 @@ const HEALTHY = {
   "pods that are no longer selected": { steps: ["deselected"], apart: QUICK },
   "tokens that fall": { steps: [...PLANNED, "fall"], apart: QUICK },
   "rooms that are deleted between moves": { steps: [...PLANNED, "delete"], apart: QUICK },
+  "a store that forgets its last writes": { steps: ["failover"], apart: RARE },
 };
 for (const [name, setting] of Object.entries(HEALTHY)) {
   eachSeed(`nothing is lost or forced: ${name}`, setting, ({ lost, codes }, seed) => {
@@ -112,3 +113,16 @@ eachSeed(
   ({ lost }, seed) => assert.ok(lost.every((edit) => edit.isOfFailedPod && !edit.isSilent), seed),
   "Forced",
 );
+
+// Edits that only the former primary had are lost here. What every case checks must still hold.
+/** @type {Record<string, Omit<Case, "apart">>} */
+const FORGETFUL = {
+  "moves and deletions": { steps: ["failover", "failover", "move", "ends", "rise", "delete"] },
+  "calls that take effect late": { steps: ["failover", "move", "delete"], storeFails: true },
+  "rooms that are taken by force": { steps: ["failover", "pause", "delete"] },
+  "pods that cannot reach each other": { steps: ["failover", "deselected"], isBlocked: true },
+};
+for (const [name, setting] of Object.entries(FORGETFUL)) {
+  const title = `after a fail-over of the store, no copy overwrites another's save: ${name}`;
+  eachSeed(title, { ...setting, apart: QUICK }, () => {}, "Lost");
+}

@@ -180,7 +180,7 @@ describe("rooms", { skip: whyToSkip("PostgreSQL"), concurrency: true }, () => {
       assert.equal(await store.load("deleted"), null);
     }
     await pod.delete("never opened");
-    assert.equal(await holderOf("never opened"), undefined);
+    assert.equal(await holderOf("never opened"), "");
     assert.deepEqual([pod.codes, other.codes], [[], []]);
   });
 
@@ -193,7 +193,9 @@ describe("rooms", { skip: whyToSkip("PostgreSQL"), concurrency: true }, () => {
     await pod.delete("large");
     await pool.query("INSERT INTO slotmesh_rooms VALUES ('damaged', '', 0, 'x')");
     await (await startPod(context, { load: () => assert.fail("damaged") })).delete("damaged");
-    assert.deepEqual([await holderOf("large"), await holderOf("damaged")], [undefined, undefined]);
+    for (const key of ["large", "damaged"]) {
+      assert.deepEqual([await holderOf(key), await store.load(key)], ["", null]);
+    }
   });
 
   test("a deletion that fails loses no edit", async (context) => {

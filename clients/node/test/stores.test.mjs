@@ -162,6 +162,107 @@ for (const [client, name, connect] of CLIENTS) {
       }
     });
 
+    /** @param {string} key @returns {Promise<() => Promise<unknown>>} Undoes later writes. */
+    async function snapshot(key) {
+      if (name === "Valkey") {
+        const client = () => new Redis(join(server.path, "socket"));
+        const [reader, hash] = [client(), `room:${key}`];
+        const dump = await reader.dumpBuffer(hash).finally(() => reader.disconnect());
+        return async () => {
+          const writer = client();
+          await (dump ? writer.restore(hash, 0, dump, "REPLACE") : writer.del(hash));
+          writer.disconnect();
+        };
+      }
+      /** @param {string} text @param {unknown[]} values */
+      async function query(text, values) {
+        const pool = new pg.Pool({ host: server.path, port: 5432, user: "postgres" });
+        return (await pool.query(text, values).finally(() => pool.end())).rows;
+      }
+      const [row] = await query("SELECT * FROM slotmesh_rooms WHERE key = $1", [key]);
+      return () =>
+        row
+          ? query(
+              "UPDATE slotmesh_rooms SET holder = $2, version = $3, data = $4 WHERE key = $1",
+              Object.values(row),
+            )
+          : query("DELETE FROM slotmesh_rooms WHERE key = $1", [key]);
+    }
+
+    test("after a fail-over, a copy saves again unless another has written", async (context) => {
+      /** @param {Store} writer @param {string} key @param {string} claim @param {string} data */
+      async function hold(writer, key, claim, data) {
+        await writer.claim(key, "", claim);
+        await writer.save(key, claim, 1, Buffer.from(data));
+      }
+      /** @type {(writer: Store, claim: string, data: string) => (key: string) => Promise<any>} */
+      const visit = (writer, claim, data) => (key) =>
+        hold(writer, key, claim, data).then(() => writer.claim(key, claim, ""));
+      /** @param {string} key */
+      const remove = (key) => store.claim(key, "", "next").then(() => store.delete?.(key, "next"));
+      const earlier = visit(store, "earlier", "0");
+      /**
+       * What the replica has, what happens there, and what is stored in the end. The first edit is
+       * saved before the fail-over, and the second comes after it.
+       * @type {Record<string, {
+       *   before?(key: string): unknown, after?(key: string): unknown, stored: string }>}
+       */
+      const cases = {
+        "no row": { stored: "12" },
+        "a free row": { before: earlier, stored: "012" },
+        "the last holder": { before: (key) => hold(store, key, "earlier", "0"), stored: "012" },
+        "no second edit": { before: earlier, stored: "01" },
+        "lost: held": { after: (key) => store.claim(key, "", "next"), stored: "null" },
+        "lost: saved": { before: earlier, after: visit(store, "next", "0"), stored: "0" },
+        "lost: 0.5.0": { before: earlier, after: visit(releasedStore, "next", "0"), stored: "0" },
+        "lost: deleted": { after: remove, stored: "null" },
+      };
+      /** @type {string[]} */
+      const lost = [];
+      const rooms = await createRooms({
+        store,
+        load: (data) => ({ text: String(data ?? "") }),
+        serialize: (state) => state.text,
+        onError: ({ code, key }) => void (code === "Lost" && lost.push(String(key))),
+        saveSeconds: 0.05,
+      });
+      context.after(() => rooms.close());
+      /** @param {string} key */
+      async function begin(key) {
+        const undo = await snapshot(key);
+        await store.claim(key, "earlier", "");
+        const room = await rooms.open(key);
+        room.change((state) => (state.text += "1"));
+        await until("a save", async () => (await text(key)).endsWith("1"));
+        return { key, undo, edit: () => room.change((state) => (state.text += "2")) };
+      }
+
+      // Without a fail-over, a row that is missing was removed on purpose.
+      const removed = await begin("removed");
+      await removed.undo();
+      removed.edit();
+      await until("a report", () => lost.pop());
+      assert.equal(await store.load("removed"), null);
+
+      const begun = [];
+      for (const [key, { before }] of Object.entries(cases)) {
+        await before?.(key);
+        begun.push(await begin(key));
+      }
+      await server.stop();
+      await server.start();
+      await until("the stores to answer", () => Promise.all([text("a"), releasedStore.load("a")]));
+      for (const { key, undo, edit } of begun) {
+        await undo();
+        await cases[key].after?.(key);
+        if (key !== "no second edit") edit();
+      }
+      await rooms.close();
+      for (const [key, { stored }] of Object.entries(cases)) {
+        assert.deepEqual([await text(key), lost.includes(key)], [stored, /^lost/.test(key)], key);
+      }
+    });
+
     test("edits outlast an outage, in which the room moves", async (context) => {
       /** @type {string[]} */
       const codes = [];

@@ -3,14 +3,16 @@
 import { Buffer } from "node:buffer";
 import { EventEmitter } from "node:events";
 import { setImmediate } from "node:timers/promises";
+import { isDeepStrictEqual } from "node:util";
 import { startRooms } from "../src/rooms.js";
+import { deletionStamp, reclaimer, stamp } from "../src/stores.js";
 
 /** @import { RoomError, Rooms, Store } from "slotmesh" */
 /** @import { Answer, Listening, Outcome, System } from "../src/system.js" */
 
 /**
  * @typedef {"move" | "ends" | "rise" | "fall" | "deselected" | "crash" | "node" | "pause"
- *   | "delete"} Step
+ *   | "delete" | "failover"} Step
  */
 /**
  * @typedef {object} Case
@@ -36,6 +38,7 @@ import { startRooms } from "../src/rooms.js";
  * @property {Rooms<number[]>} rooms
  * @property {Listening["answer"]} answer
  */
+/** @typedef {{ holder: string, version: bigint, data: Uint8Array | null }} Row */
 /** @typedef {{ number: number, owner: Pod, token: number, previous?: Pod }} Route */
 
 const RUN_MILLISECONDS = 16_000;
@@ -69,8 +72,15 @@ export async function play(setting, seed) {
   let now = 0;
   /** @type {{ at: number, pod?: Pod, callback?: () => void }[]} The next event is the last. */
   const events = [];
-  /** @type {Map<string, { holder: string, version: number, data: Uint8Array | null }>} */
+  /** @type {Map<string, Row>} */
   const rows = new Map();
+  /** @type {{ at: number, key: string, before?: Row }[]} What a fail-over can undo. */
+  const writes = [];
+  let failovers = 0;
+  /** First saves of a room that a fail-over has undone. */
+  let undoneBirths = 0;
+  /** Saves that lacked an edit which the store had. */
+  let overwrites = 0;
   /** @type {{ token: number, pod: Pod }[]} An edit is its index here. */
   const accepted = [];
   /** @type {Set<number>} Each new room begins with a negative number, and users saw these. */
@@ -114,28 +124,72 @@ export async function play(setting, seed) {
     return result;
   };
 
+  /** @param {string} key @returns {Row} */
+  const rowOf = (key) => rows.get(key) ?? { holder: "", version: 0n, data: null };
+  /** @param {string} key @param {Partial<Row>} fields */
+  function write(key, fields) {
+    writes.push({ at: now, key, before: rows.get(key) });
+    rows.set(key, { ...rowOf(key), ...fields });
+    return true;
+  }
+  /** @param {string} key */
+  function read(key) {
+    const { holder, version, data } = rowOf(key);
+    return { holder, version: String(version), hasData: data !== null, server: String(failovers) };
+  }
+
+  /** A replica takes over that lacks the writes of the last seconds. */
+  function failOver() {
+    const since = now - plan(0, 9000);
+    const undone = writes.splice(0).filter(({ at }) => at >= since);
+    for (const { key, before } of undone.reverse()) {
+      if (rowOf(key).data && !before?.data) undoneBirths += 1;
+      if (before) rows.set(key, before);
+      else rows.delete(key);
+    }
+    failovers += 1;
+  }
+
   /** @param {Pod} pod @returns {Store} */
   const storeOf = (pod) => ({
     claim: (key, from, to) =>
       callStore(pod, luck(2, query), () => {
-        const row = rows.get(key) ?? { holder: "", version: 0, data: null };
-        if (["", from].includes(row.holder)) Object.assign(row, { holder: to, version: 0 });
-        rows.set(key, row);
-        return row.holder;
+        const { holder, version } = rowOf(key);
+        const negative = version > 0n ? -version : version;
+        if (["", from].includes(holder)) write(key, { holder: to, version: negative });
+        return rowOf(key).holder;
       }),
-    load: (key) => callStore(pod, luck(2, query), () => rows.get(key)?.data ?? null),
-    save(key, claim, version, data) {
+    load: (key, offer) =>
+      callStore(pod, luck(2, query), () => {
+        const readAgain = () => callStore(pod, luck(2, query), () => read(key));
+        /** @type {Parameters<typeof reclaimer>[2]} */
+        const replace = (found, holder, version) =>
+          callStore(pod, luck(2, query), () => {
+            const isSame = isDeepStrictEqual({ ...read(key), server: found.server }, found);
+            return isSame && write(key, { holder, version: BigInt(version) });
+          });
+        offer?.(reclaimer(read(key), readAgain, replace));
+        return rowOf(key).data;
+      }),
+    save(key, claim, number, data) {
       const time = luck() < 0.9 ? luck(20, 300 + query) : luck(300, 3000 + 3 * query);
       pod.savedAt = Math.max(now, pod.savedAt) + pod.turn;
       return callStore(pod, pod.savedAt - now + time, () => {
-        const row = rows.get(key);
-        if (row?.holder !== claim || row.version > version) return false;
-        Object.assign(row, { version, data });
-        return true;
+        const [row, version] = [rowOf(key), BigInt(stamp(claim, number))];
+        if (row.holder !== claim || row.version > version) return false;
+        const edits = new Set(decode(data));
+        if (!decode(row.data).every((edit) => edits.has(edit))) overwrites += 1;
+        return write(key, { version, data });
       });
     },
     delete: (key, claim) =>
-      callStore(pod, luck(2, 300), () => rows.get(key)?.holder === claim && rows.delete(key)),
+      callStore(pod, luck(2, 300), () => {
+        if (rowOf(key).holder !== claim) return false;
+        write(key, { holder: "", version: BigInt(deletionStamp(claim)), data: null });
+        // A fail-over that undoes a deletion brings the room back, whatever the pods do.
+        writes.length = 0;
+        return true;
+      }),
   });
 
   /** @param {Pod} pod @param {Pod["state"]} state */
@@ -241,6 +295,7 @@ export async function play(setting, seed) {
         pods[pods.indexOf(old)] = await startPod();
       }
       if (step === "delete") await remove();
+      if (step === "failover") failOver();
       if (step === "rise") publish(old, token + 16, previous);
       if (step === "fall") publish(next, token - 40);
       if (step === "deselected") publish(next, token + 16);
@@ -345,7 +400,7 @@ export async function play(setting, seed) {
   const codes = errors.map((error) => error.code);
   const cameBack = deleted.cameBack + [...stored].filter(isGone).length;
   // Each deletion, also one that seemed to fail, allows one new room.
-  const madeTwice = Math.max(0, births.size - keys.length - deleted.tries);
-  const counts = { takenFromUsers, cameBack, madeTwice, deleted: deleted.gone };
+  const madeTwice = Math.max(0, births.size - keys.length - deleted.tries - undoneBirths);
+  const counts = { takenFromUsers, cameBack, madeTwice, overwrites, deleted: deleted.gone };
   return { accepted: accepted.length, lost, codes, ...counts };
 }
