@@ -61,7 +61,8 @@ func (c *Client) WaitForLease(ctx context.Context, key string, atLeast time.Dura
 		wakeup := c.leases.nextWakeup()
 		lease, ok := c.Lease(key, atLeast)
 		if ok && lease.Left() > atLeast {
-			if err := ctx.Err(); err != nil {
+			// A deadline only limits the wait, but a caller who has cancelled wants no work done.
+			if err := ctx.Err(); errors.Is(err, context.Canceled) {
 				return nil, fmt.Errorf("slotmesh: no lease for the key: %w", err)
 			}
 			return lease, nil
