@@ -436,15 +436,12 @@ class Copy {
 
   /** @returns {Promise<boolean>} The store has answered. */
   async #save() {
-    const { system, report } = this.#pod;
+    const { report } = this.#pod;
     const { key } = this;
-    const cancel = system.timer(SLOW_MILLISECONDS, () => {
-      const text = `a save has taken ${SLOW_MILLISECONDS / 1000} s so far: check the store`;
-      report(roomError("SaveSlow", text, { key }));
-    });
+    const write = () => this.#reportIfSlow(this.#write(this.#serialize()));
     try {
-      if (await this.#write(this.#serialize())) return true;
-      if ((await this.#claimAgain()) && (await this.#write(this.#serialize()))) return true;
+      if (await write()) return true;
+      if ((await this.#reportIfSlow(this.#claimAgain())) && (await write())) return true;
       this.release();
       const data = this.#serialize();
       this.#savedChanges = Infinity;
@@ -458,9 +455,16 @@ class Copy {
       const text = "cannot be saved now, so its edits stay in memory: check the store";
       report(roomError("SaveFailed", text, { key, cause }));
       return false;
-    } finally {
-      cancel();
     }
+  }
+
+  /** @param {Promise<boolean>} call */
+  #reportIfSlow(call) {
+    const cancel = this.#pod.system.timer(SLOW_MILLISECONDS, () => {
+      const text = `a save has taken ${SLOW_MILLISECONDS / 1000} s so far: check the store`;
+      this.#pod.report(roomError("SaveSlow", text, { key: this.key }));
+    });
+    return call.finally(cancel);
   }
 
   /** @param {Uint8Array} data The present state. @returns {Promise<boolean>} It was not refused. */
