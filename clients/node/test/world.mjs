@@ -179,6 +179,7 @@ export async function play(setting, seed) {
         if (row.holder !== claim || row.version > version) return false;
         const edits = new Set(decode(data));
         if (!decode(row.data).every((edit) => edits.has(edit))) overwrites += 1;
+        if ([...edits].some(isGone)) deleted.cameBack += 1;
         return write(key, { version, data });
       });
     },
@@ -343,7 +344,8 @@ export async function play(setting, seed) {
       room = await pod.rooms.open(key, { headers }, socket);
       wake();
       births.add(room.state[0]);
-      if (room.state.some(isGone)) deleted.cameBack += 1;
+      // A copy whose claim the store has forgotten learns of a deletion only at its next save.
+      if (failovers === 0 && room.state.some(isGone)) deleted.cameBack += 1;
       room.onRelease(() => {
         if (isOpen && token === map.token) takenFromUsers += 1;
         // Messages still arrive after a socket was told to close.
