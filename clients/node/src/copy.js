@@ -32,6 +32,8 @@ const RETRY_MILLISECONDS = 500;
 const SLOW_MILLISECONDS = 5000;
 /** How long a saved copy holds up the next pod to learn whether the store still has its saves. */
 const RECHECK_MILLISECONDS = 5000;
+/** The store can fail over again between a new claim and its save. */
+const MAX_SAVE_TRIES = 4;
 const CLAIM = /^(?<address>(?<host>[\d.]+|\[[\da-f:.]+\]):(?<port>\d+))\/(?<id>[\w-]+)$/i;
 const WHY_FORCED = {
   refused: "refuses connections",
@@ -440,8 +442,10 @@ class Copy {
     const { key } = this;
     const write = () => this.#reportIfSlow(this.#write(this.#serialize()));
     try {
-      if (await write()) return true;
-      if ((await this.#reportIfSlow(this.#claimAgain())) && (await write())) return true;
+      for (let tries = 1; ; tries += 1) {
+        if (await write()) return true;
+        if (tries === MAX_SAVE_TRIES || !(await this.#reportIfSlow(this.#claimAgain()))) break;
+      }
       this.release();
       const data = this.#serialize();
       this.#savedChanges = Infinity;

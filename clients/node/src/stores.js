@@ -43,7 +43,7 @@ const stampOf = (row) => BigInt(row.version.replace("-", ""));
  */
 function reclaimer(loaded, read, replace) {
   const [loadedStamp, loadedWriter] = [stampOf(loaded), stampOf(loaded) / VERSIONS];
-  return async (claim, predecessor) => {
+  return async function reclaim(claim, predecessor) {
     const row = await read();
     // The same server has forgotten nothing: what has changed there was meant.
     if (row.server === loaded.server || loaded.holder !== claim) return false;
@@ -55,7 +55,8 @@ function reclaimer(loaded, read, replace) {
     const isFree = ["", predecessor].includes(row.holder) || writerOf(row.holder) === loadedWriter;
     if (!isFree || !(isOwn || wasLoaded || isBlank)) return false;
     // Its own stamp stays positive, to refuse its earlier saves that are still on their way.
-    return replace(row, claim, String(isOwn ? last : -last));
+    if (await replace(row, claim, String(isOwn ? last : -last))) return true;
+    return reclaim(claim, predecessor);
   };
 }
 
