@@ -1,11 +1,12 @@
 //! The behaviour of peers, from honest to hostile, chosen at random from a seed.
 
 use std::net::SocketAddr;
+use std::sync::LazyLock;
 use std::time::Duration;
 
 use rand::{RngExt, SeedableRng};
 use rand_pcg::Pcg64Mcg;
-use slotmesh_map::fixture::{keypair, uid};
+use slotmesh_map::fixture::{self, uid};
 use slotmesh_map::identity::{Keypair, MemberId};
 use slotmesh_map::join_address::JoinAddress;
 use slotmesh_map::map::Map;
@@ -21,6 +22,13 @@ pub const OPERATOR: u16 = 999;
 const PEERS: u16 = 16;
 /// Number of maps that are kept, so that old ones can be sent again.
 const MAPS: usize = 8;
+
+/// Nearly every input needs a key pair, and to derive one takes longer than most inputs do.
+pub fn keypair(n: u16) -> Keypair {
+    static ALL: LazyLock<Vec<Keypair>> =
+        LazyLock::new(|| (0..=OPERATOR).map(fixture::keypair).collect());
+    ALL[usize::from(n)].clone()
+}
 
 pub struct Actor {
     rng: Pcg64Mcg,

@@ -18,7 +18,7 @@ use std::collections::BTreeSet;
 use std::panic::AssertUnwindSafe;
 use std::time::Duration;
 
-use slotmesh_map::fixture::{keypair, map, uid};
+use slotmesh_map::fixture::{map, uid};
 use slotmesh_map::identity::{Epoch, MemberId};
 use slotmesh_map::limits::{FRAME_BYTES_MAX, OBSERVERS_MAX};
 use slotmesh_map::map::Map;
@@ -29,7 +29,7 @@ use slotmesh_mesh::member::{MemberConfig, MemberMachine};
 use slotmesh_mesh::operator::{OperatorConfig, OperatorMachine};
 use slotmesh_mesh::time::Instant;
 
-use acts::{Actor, OPERATOR, is_conflict};
+use acts::{Actor, OPERATOR, is_conflict, keypair};
 
 /// Sequences of each test in a short run, and inputs of each sequence.
 const CASES: u64 = 60;
