@@ -90,7 +90,7 @@ async fn run(mut config: Config) -> io::Result<()> {
     }
     tokio::select! {
         _ = terminate.recv() => {}
-        () = telemetry::keys::warn_if_missing(&router.metrics, &router.config.key) => {}
+        () = telemetry::keys::warn_if_missing(&router.metrics, &router.config) => {}
     }
     server::shutdown::drain(&router).await;
     if let Some(log) = &router.access_log {

@@ -6,6 +6,7 @@ use std::time::Duration;
 use tokio::time::{Instant, sleep};
 
 use super::metrics::Metrics;
+use crate::config::{Config, MissingKey};
 use crate::message::key::KeySource;
 
 /// The requests of such a period are judged together, and give at most one warning.
@@ -14,7 +15,19 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(2);
 const REQUESTS_MIN: u64 = 50;
 const MISSING_PERCENT: u64 = 95;
 
-pub async fn warn_if_missing(metrics: &Metrics, key: &KeySource) {
+/// What to do about it, besides looking for a typing error.
+fn other_cause(config: &Config) -> &'static str {
+    match (config.missing_key, &config.key) {
+        (MissingKey::Assign, _) => ". Clients must send back the key that a router has given them",
+        (_, KeySource::Cookie(_) | KeySource::Header(_)) => {
+            ". If the routers are to give each visitor a key, set spec.router.missingKey: Assign"
+        }
+        _ => "",
+    }
+}
+
+pub async fn warn_if_missing(metrics: &Metrics, config: &Config) {
+    let (key, other_cause) = (&config.key, other_cause(config));
     let counts = || (metrics.without_key.get(), metrics.with_key.get());
     loop {
         let before = counts();
@@ -29,7 +42,7 @@ pub async fn warn_if_missing(metrics: &Metrics, key: &KeySource) {
                 has_warned = true;
                 tracing::warn!(
                     "{missing} of {all} requests had no key in {key}; compare spec.router.key \
-                     with what the clients send"
+                     with what the clients send{other_cause}"
                 );
             }
         }

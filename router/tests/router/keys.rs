@@ -170,6 +170,7 @@ async fn the_log_says_if_nearly_all_requests_lack_the_key() {
     }
     rig.logs("50 of 50 requests had no key in the header x_room")
         .await;
+    rig.logs("set spec.router.missingKey: Assign").await;
 }
 
 #[tokio::test]
