@@ -15,7 +15,6 @@ use super::connect::connect;
 use super::exchange::Exchange;
 use super::grpc::Cutoff;
 use super::prepare::{Prepared, broken_body};
-use crate::agent;
 use crate::message::error::{Interruption, Reason, Refusal};
 use crate::message::request::{self, Kind};
 use crate::telemetry::access_log::Entry;
@@ -23,6 +22,7 @@ use crate::upstream::RECONNECT_PAUSE;
 use crate::upstream::connection::{self, Connection, SendError};
 use crate::upstream::idle::Requester;
 use crate::upstream::upload::{Upload, UploadError};
+use crate::{agent, limits};
 
 /// Most attempts of one request that the owner refuses, or that never reach it. Such an attempt has
 /// no effect, so a request of any method is sent again.
@@ -258,6 +258,14 @@ fn failed(exchange: &Exchange, error: &hyper::Error) -> Refusal {
     let pod = &exchange.route.upstream.name;
     if UploadError::is_cause_of(error) {
         return broken_body();
+    }
+    if error.is_parse_too_large() {
+        return Reason::OwnerFailed.because(format!(
+            "the head of the answer of the owner {pod} has more than {} KiB or {} headers; make \
+             it smaller, usually by sending fewer cookies",
+            limits::RESPONSE_HEAD_BYTES >> 10,
+            limits::HEADERS
+        ));
     }
     if error.is_parse() || connection::is_invalid_http2(error) {
         return Reason::OwnerFailed.because(format!(

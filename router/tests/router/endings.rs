@@ -174,11 +174,17 @@ async fn the_reset_of_a_grpc_call_is_passed_on() {
 async fn an_unreadable_answer_is_not_asked_for_again_and_the_log_names_the_pod() {
     let (pod, address) = pod().await;
     let rig = Rig::start(map(1, address), "").await;
-    let client = rig.ask("GET /k").await;
-    let (mut owner, _) = Wire::at(&pod).await;
-    owner.0.write_all(b"SSH-2.0\r\n\r\n").await.unwrap();
-    assert_has(&client.rest().await, &[" 502 ", "spec.owners.port"]);
-    assert!(pod.accept().now_or_never().is_none());
+    let too_large = format!("HTTP/1.1 200 OK\r\n{}\r\n", "a: b\r\n".repeat(1001));
+    for (answer, advice) in [
+        ("SSH-2.0\r\n\r\n", "spec.owners.port"),
+        (&too_large, "more than 128 KiB or 1000 headers"),
+    ] {
+        let client = rig.ask("GET /k").await;
+        let (mut owner, _) = Wire::at(&pod).await;
+        owner.0.write_all(answer.as_bytes()).await.unwrap();
+        assert_has(&client.rest().await, &[" 502 ", advice]);
+        assert!(pod.accept().now_or_never().is_none());
+    }
     rig.logs(&format!("owner pod-{} is no valid", address.port()))
         .await;
 }
