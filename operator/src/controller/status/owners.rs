@@ -42,7 +42,8 @@ pub(super) fn problems(
             .collect();
         let message = format!(
             "{} belong to the cluster {other}, which selects them too and is older; give the two \
-             clusters different selectors: {edit}",
+             clusters different selectors: {edit}. A pod gets its keys from one cluster and at one \
+             port, so for a second port serve both on one, or let a proxy in the pod tell them apart",
             some(&pods)
         );
         problems.push((reasons::OWNERS_SHARED, message));
