@@ -2,7 +2,7 @@
 //! Kubernetes does most of a minute later. A kubelet that lives, or comes back, undoes that.
 //!
 //! ```text
-//!   the mesh finds an agent dead
+//!   the mesh finds an agent dead, or it leaves
 //!     ─▶ few other agents are dead, and the node is in no back-off   (`outages`)
 //!     ─▶ its kubelet has fallen silent, while others answer          (`kubelets`)
 //!     ─▶ its pods are marked as not ready                            (`marks`)

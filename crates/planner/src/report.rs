@@ -30,7 +30,7 @@ pub struct PlannerReport {
     pub failed: Vec<String>,
     /// Names of members that look dead while too few others are left to agree on it.
     pub unproven: Vec<String>,
-    /// Nodes whose agents the mesh has found dead, and on which no other agent works.
+    /// Nodes whose agents have died or left, and on which no other agent works.
     pub dead_nodes: BTreeSet<String>,
     pub dead_owners: DeadOwners,
     pub owners: OwnerProblems,

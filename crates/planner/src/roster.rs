@@ -103,6 +103,8 @@ pub(crate) struct Roster {
     unready: BTreeMap<MemberId, Instant>,
     /// Pods whose member was found failed and removed, until the pod is listed again.
     pub(crate) lost: BTreeSet<Uid>,
+    /// Pods that have been members, for as long as they exist.
+    pub(crate) once_listed: BTreeSet<Uid>,
 }
 
 impl Roster {
@@ -176,6 +178,7 @@ impl Roster {
 
     pub(crate) fn pod_gone(&mut self, now: Instant, uid: Uid) {
         self.lost.remove(&uid);
+        self.once_listed.remove(&uid);
         self.candidates.remove(&uid);
         if self.gone.insert(uid) {
             self.away.insert(uid, now);
@@ -214,6 +217,7 @@ impl Roster {
     pub(crate) fn follow(&mut self, before: Option<&Map>, map: &Map, changes: &Changes) {
         let dead = [changes.dead(), changes.dropped.clone()].concat();
         for member in before.iter().flat_map(|before| &before.members) {
+            self.once_listed.insert(member.uid);
             if dead.contains(&member.name) && !self.gone.contains(&member.uid) {
                 self.lost.insert(member.uid);
             }
@@ -229,11 +233,12 @@ impl Roster {
         self.leaving.retain(|id, _| !is_removed(*id));
     }
 
-    /// Clears `gone` for pods that the API lists again, and `lost` for pods that it no longer
-    /// lists.
+    /// Clears `gone` for pods that the API lists again, and forgets those that it no longer lists.
     pub(crate) fn set_inventory(&mut self, inventory: &Inventory) {
         self.gone.retain(|uid| !inventory.pods.contains_key(uid));
-        self.lost.retain(|uid| inventory.pods.contains_key(uid));
+        for pods in [&mut self.lost, &mut self.once_listed] {
+            pods.retain(|uid| inventory.pods.contains_key(uid));
+        }
     }
 
     /// Notes since when the pods of members are away or unready, and forgets processes that no map

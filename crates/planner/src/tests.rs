@@ -231,6 +231,24 @@ fn leaving_and_vanished_pods_are_removed_without_a_verdict() {
 }
 
 #[test]
+fn a_node_whose_agent_has_left_may_be_dead_until_the_pod_is_gone_or_back() {
+    let mut planner = running(4);
+    // The fifth agent has not joined yet, which says nothing about its node.
+    let pods = [1, 2, 3, 4, 5].map(|n| (n, n, true));
+    planner.set_inventory(at(1500), &inventory(5, &pods));
+    for n in [1, 2] {
+        planner.leave(at(2000), id(&planner, n));
+    }
+    step(&mut planner, 2300);
+    let dead_nodes = Vec::from_iter(planner.state().dead_nodes);
+    assert_eq!(dead_nodes, ["node-1", "node-2"]);
+    planner.set_inventory(at(3000), &inventory(4, &pods[1..]));
+    planner.join(at(3000), candidate(2, 102));
+    step(&mut planner, 3300);
+    assert_eq!(planner.state().dead_nodes, BTreeSet::new());
+}
+
+#[test]
 fn a_withdrawn_verdict_changes_nothing() {
     let mut planner = running(3);
     planner.verdict(at(2000), BTreeSet::from([id(&planner, 1)]));

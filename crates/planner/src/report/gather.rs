@@ -195,13 +195,12 @@ impl PlannerReport {
     }
 }
 
+/// An agent that has left counts like one that has failed: on a node that shuts down it says
+/// goodbye, and the other pods there stay Ready all the same.
 fn dead_nodes(facts: &Facts<'_>) -> BTreeSet<String> {
-    let lost = facts
-        .roster
-        .lost
-        .iter()
-        .filter_map(|uid| facts.inventory.pods.get(uid));
-    let mut dead: BTreeSet<String> = lost.map(|pod| pod.node.clone()).collect();
+    let once_listed = facts.roster.once_listed.iter();
+    let pods = once_listed.filter_map(|uid| facts.inventory.pods.get(uid));
+    let mut dead: BTreeSet<String> = pods.map(|pod| pod.node.clone()).collect();
     let mut alive: Vec<&String> = facts
         .roster
         .candidates

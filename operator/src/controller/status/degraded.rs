@@ -170,7 +170,7 @@ fn missing(
             || causes::see_pods(cluster),
             |pod| {
                 format!(
-                    "pod {} has not joined; next: {}",
+                    "pod {} has not joined, or has left because its node shuts down; next: {}",
                     pod.name,
                     pod.command(place(cluster).0)
                 )
