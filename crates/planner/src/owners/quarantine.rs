@@ -167,8 +167,9 @@ impl Quarantine {
         };
         Some(format!(
             "{} failed one after another, each within {} s after it took over the slots \
-             {shown}{more}: a key in them may kill its owner, so for now only {last} gets them; \
-             all other slots are served. Next: kubectl -n {namespace} logs {last} --previous",
+             {shown}{more}. Either a key in them kills its owner, or all pods crash for another \
+             reason. So only {last} gets these slots, until it survives them or they are tried on \
+             the other pods. Next: kubectl -n {namespace} logs {last} --previous",
             some(&names),
             SEQUENCE_WINDOW.as_secs(),
         ))

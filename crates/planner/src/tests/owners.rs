@@ -616,7 +616,7 @@ fn a_slot_that_kills_its_owners_is_narrowed_down_while_the_others_are_served() {
     struggle(&mut cell, 600, kills);
     let report = cell.planner.report(at(cell.now));
     assert!(report.served_slots() >= 16383);
-    assert!(report.frozen[&FrozenCause::OwnersDyingInSequence].contains("slots 7000:"));
+    assert!(report.frozen[&FrozenCause::OwnersDyingInSequence].contains("slots 7000. "));
     struggle(&mut cell, 400, |_, _| false);
     assert!(cell.planner.state().frozen.is_empty());
     assert!(cell.counts().iter().all(|(_, count)| *count >= 3276));
