@@ -18,6 +18,8 @@ use crate::context::Context;
 use crate::{call, events};
 
 const FIELD_MANAGER: &str = "slotmesh-chart";
+/// Names the ConfigMap. A restore from a backup keeps it, while it drops the cluster's owner.
+const MADE_FROM: &str = "slotmesh.dev/made-from";
 const PERIOD: Duration = Duration::from_secs(10);
 
 /// Creates the cluster of that `name` from a ConfigMap, and updates it when that changes.
@@ -54,10 +56,11 @@ async fn apply(
     let clusters: Api<GossipCluster> = Api::namespaced(context.client.clone(), &context.namespace);
     let owner = source.owner_ref(&()).ok_or("the ConfigMap has no UID")?;
     if let Some(cluster) = call::with_timeout(clusters.get_opt(name)).await? {
-        if !cluster.owner_references().contains(&owner) {
+        let is_owned = cluster.owner_references().contains(&owner);
+        if !is_owned && cluster.annotations().get(MADE_FROM) != Some(&owner.name) {
             return Err("another one has this name; delete it, or turn the value off".into());
         }
-        if *applied == source.resource_version() {
+        if is_owned && *applied == source.resource_version() {
             return Ok(());
         }
     }
@@ -66,7 +69,11 @@ async fn apply(
     let cluster = Patch::Apply(json!({
         "apiVersion": GossipCluster::api_version(&()),
         "kind": GossipCluster::kind(&()),
-        "metadata": {"name": name, "ownerReferences": [owner]},
+        "metadata": {
+            "name": name,
+            "annotations": {MADE_FROM: owner.name},
+            "ownerReferences": [owner],
+        },
         "spec": spec,
     }));
     let parameters = PatchParams::apply(FIELD_MANAGER).force();

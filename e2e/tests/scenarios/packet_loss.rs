@@ -24,6 +24,16 @@ pub async fn run(test_cluster: &mut TestCluster) -> Result<()> {
     test_cluster.release(&enable, CHART).await?;
     let result = name_both(test_cluster, nodes.names()).await;
     test_cluster.fabric()?.end_loss()?;
+    // A restore from a backup drops owners. The cluster must go with its value all the same.
+    let patch = format!("patch gossip {NAME} -n {OPERATOR_NAMESPACE} --type=merge -p");
+    let orphan = r#"{"metadata":{"ownerReferences":null}}"#;
+    kubectl(test_cluster, &format!("{patch} {orphan}")).await?;
+    wait::until("the cluster to be adopted", DEADLINE, async || {
+        let get = format!("get gossip {NAME} -n {OPERATOR_NAMESPACE} -o json");
+        let cluster = kubectl(test_cluster, &get).await?;
+        Ok(cluster.contains("ownerReferences").then_some(()))
+    })
+    .await?;
     let disable = ["upgrade", "--reset-values"];
     test_cluster.release(&disable, CHART).await?;
     wait::until("the cluster and its pods to go", DEADLINE, async || {
