@@ -51,12 +51,12 @@ namespace, labels and annotations. What the chart itself says wins over common v
   "app.kubernetes.io/version" (.root.Chart.AppVersion | replace "+" "_")
   "app.kubernetes.io/managed-by" .root.Release.Service
   "helm.sh/chart" (printf "%s-%s" .root.Chart.Name .root.Chart.Version | replace "+" "_" | trunc 63 | trimAll "-_.") -}}
-{{- $annotations := mergeOverwrite (dict) .root.Values.commonAnnotations (default (dict) .annotations) -}}
+{{- $annotations := mergeOverwrite (dict) (default (dict) .root.Values.commonAnnotations) (default (dict) .annotations) -}}
 name: {{ .name | quote }}
 {{- with .namespace }}
 namespace: {{ . | quote }}
 {{- end }}
-labels: {{- toYaml (mergeOverwrite (dict) .root.Values.commonLabels (default (dict) .labels) $own) | nindent 2 }}
+labels: {{- toYaml (mergeOverwrite (dict) (default (dict) .root.Values.commonLabels) (default (dict) .labels) $own) | nindent 2 }}
 {{- with $annotations }}
 annotations: {{- toYaml . | nindent 2 }}
 {{- end }}

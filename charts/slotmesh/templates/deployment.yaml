@@ -17,13 +17,13 @@ spec:
     metadata:
       {{- /* No version among them: agents let in whatever carries these, and pods restart only for a reason. */}}
       {{- $own := mergeOverwrite (include "slotmesh.selector" . | fromYaml) (dict "app.kubernetes.io/part-of" "slotmesh") }}
-      labels: {{- toYaml (mergeOverwrite (include "slotmesh.outsideServiceMesh" . | fromYaml) .Values.commonLabels .Values.podLabels $own) | nindent 8 }}
+      labels: {{- toYaml (mergeOverwrite (include "slotmesh.outsideServiceMesh" . | fromYaml) (default (dict) .Values.commonLabels) (default (dict) .Values.podLabels) $own) | nindent 8 }}
       {{- $scraped := dict }}
       {{- if ((.Values.metrics).annotations).enabled }}
       {{- $scraped = dict "prometheus.io/scrape" "true" "prometheus.io/port" "8080" "prometheus.io/path" "/metrics" }}
       {{- end }}
       {{- /* A proxy would accept the probes of kubelets, so no node would ever seem silent. */}}
-      {{- with mergeOverwrite (dict "linkerd.io/inject" "disabled") $scraped .Values.commonAnnotations .Values.podAnnotations }}
+      {{- with mergeOverwrite (dict "linkerd.io/inject" "disabled") $scraped (default (dict) .Values.commonAnnotations) (default (dict) .Values.podAnnotations) }}
       annotations: {{- toYaml . | nindent 8 }}
       {{- end }}
     spec:

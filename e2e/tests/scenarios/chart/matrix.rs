@@ -13,7 +13,7 @@ const FILES_MIN: usize = 9;
 const MONITORING: &str =
     "dashboards.enabled=true,metrics.prometheusRule.enabled=true,metrics.podMonitor.enabled=true";
 /// Refused values, and the words that the error message must contain.
-const REFUSED: [(&str, &str); 26] = [
+const REFUSED: [(&str, &str); 28] = [
     ("metrics.clusterLabel=k8s-cluster", "clusterLabel"),
     ("replicas=2", "replicas"),
     ("replicaCount=0", "replicaCount"),
@@ -50,6 +50,8 @@ const REFUSED: [(&str, &str); 26] = [
         "needs rbac.readNodes",
     ),
     ("rbac.secrets=true", "secrets"),
+    ("rbac=null", "missing property 'rbac'"),
+    ("agent.image=null", "missing property 'image'"),
     ("join.service.type=ExternalName", "type"),
     ("extraEnv[0].value=a", "name"),
 ];
