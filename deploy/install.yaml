@@ -2657,13 +2657,19 @@ spec:
             - --log-level=info
           env:
             - name: SLOTMESH_OPERATOR_NAMESPACE
-              valueFrom: {fieldRef: {fieldPath: metadata.namespace}}
+              valueFrom:
+                fieldRef:
+                  fieldPath: metadata.namespace
             - name: SLOTMESH_OPERATOR_POD_NAME
-              valueFrom: {fieldRef: {fieldPath: metadata.name}}
+              valueFrom:
+                fieldRef:
+                  fieldPath: metadata.name
             - name: SLOTMESH_OPERATOR_POD_IP
-              valueFrom: {fieldRef: {fieldPath: status.podIP}}
+              valueFrom:
+                fieldRef:
+                  fieldPath: status.podIP
             - name: SLOTMESH_OPERATOR_AGENT_IMAGE
-              value: "slotmesh/slotmesh-agent:0.5.0"
+              value: slotmesh/slotmesh-agent:0.5.0
             - name: SLOTMESH_OPERATOR_JOIN_SERVICE
               value: slotmesh-join
           ports:

@@ -42,6 +42,7 @@ podLabels: {cost-centre: "42", app.kubernetes.io/component: not-ours-to-change}
 extraArgs: [--metrics-port=8080]
 extraEnv:
   - {name: RUST_BACKTRACE, value: "1"}
+  - {name: SLOTMESH_OPERATOR_AGENT_IMAGE, value: "mirror.example/slotmesh-agent:1"}
   - name: NODE
     valueFrom: {fieldRef: {fieldPath: spec.nodeName}}
 extraObjects:

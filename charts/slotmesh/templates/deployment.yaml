@@ -50,45 +50,13 @@ spec:
             {{- toYaml . | nindent 12 }}
             {{- end }}
           env:
-            - name: SLOTMESH_OPERATOR_NAMESPACE
-              valueFrom: {fieldRef: {fieldPath: metadata.namespace}}
-            - name: SLOTMESH_OPERATOR_POD_NAME
-              valueFrom: {fieldRef: {fieldPath: metadata.name}}
-            - name: SLOTMESH_OPERATOR_POD_IP
-              valueFrom: {fieldRef: {fieldPath: status.podIP}}
-            - name: SLOTMESH_OPERATOR_AGENT_IMAGE
-              value: {{ include "slotmesh.image" (dict "image" .Values.agent.image "root" .) | quote }}
-            {{- with .Values.watchNamespaces }}
-            - name: SLOTMESH_OPERATOR_WATCH_NAMESPACES
-              value: {{ join "," . | quote }}
+            {{- /* A server-side apply refuses a name that stands twice, so extraEnv replaces the chart's variable. */}}
+            {{- $extra := dict }}
+            {{- range .Values.extraEnv }}{{ $_ := set $extra .name true }}{{ end }}
+            {{- range include "slotmesh.environment" . | fromYamlArray }}
+            {{- if not (hasKey $extra .name) }}
+            {{- toYaml (list .) | nindent 12 }}
             {{- end }}
-            {{- if .Values.join.service.enabled }}
-            - name: SLOTMESH_OPERATOR_JOIN_SERVICE
-              value: {{ include "slotmesh.joinService" . }}
-            {{- end }}
-            {{- if include "slotmesh.mayMarkPods" . }}
-            - name: SLOTMESH_OPERATOR_SERVICE_FAILOVER
-              value: "true"
-            {{- end }}
-            {{- if .Values.rbac.labelNodes }}
-            - name: SLOTMESH_OPERATOR_LABEL_NODES
-              value: "true"
-            - name: SLOTMESH_OPERATOR_AGENT_PRIORITY_CLASS
-              value: {{ include "slotmesh.fullname" . }}-agent
-            - name: SLOTMESH_OPERATOR_AGENT_NONPREEMPTING_PRIORITY_CLASS
-              value: {{ include "slotmesh.fullname" . }}-agent-nonpreempting
-            {{- end }}
-            {{- if (.Values.serviceFailover).enabled }}
-            - name: SLOTMESH_OPERATOR_FAILOVER_CONFIG_MAP
-              value: {{ include "slotmesh.fullname" . }}-failover
-            {{- end }}
-            {{- if (.Values.networkHealth).enabled }}
-            - name: SLOTMESH_OPERATOR_NETWORK_HEALTH_CONFIG_MAP
-              value: {{ include "slotmesh.fullname" . }}-network
-            {{- end }}
-            {{- if not .Values.rbac.readNodes }}
-            - name: SLOTMESH_OPERATOR_READ_NODES
-              value: "false"
             {{- end }}
             {{- with .Values.extraEnv }}
             {{- toYaml . | nindent 12 }}
@@ -125,3 +93,46 @@ spec:
       {{- with .Values.priorityClassName }}
       priorityClassName: {{ . | quote }}
       {{- end }}
+
+{{- define "slotmesh.environment" -}}
+- name: SLOTMESH_OPERATOR_NAMESPACE
+  valueFrom: {fieldRef: {fieldPath: metadata.namespace}}
+- name: SLOTMESH_OPERATOR_POD_NAME
+  valueFrom: {fieldRef: {fieldPath: metadata.name}}
+- name: SLOTMESH_OPERATOR_POD_IP
+  valueFrom: {fieldRef: {fieldPath: status.podIP}}
+- name: SLOTMESH_OPERATOR_AGENT_IMAGE
+  value: {{ include "slotmesh.image" (dict "image" .Values.agent.image "root" .) | quote }}
+{{- with .Values.watchNamespaces }}
+- name: SLOTMESH_OPERATOR_WATCH_NAMESPACES
+  value: {{ join "," . | quote }}
+{{- end }}
+{{- if .Values.join.service.enabled }}
+- name: SLOTMESH_OPERATOR_JOIN_SERVICE
+  value: {{ include "slotmesh.joinService" . }}
+{{- end }}
+{{- if include "slotmesh.mayMarkPods" . }}
+- name: SLOTMESH_OPERATOR_SERVICE_FAILOVER
+  value: "true"
+{{- end }}
+{{- if .Values.rbac.labelNodes }}
+- name: SLOTMESH_OPERATOR_LABEL_NODES
+  value: "true"
+- name: SLOTMESH_OPERATOR_AGENT_PRIORITY_CLASS
+  value: {{ include "slotmesh.fullname" . }}-agent
+- name: SLOTMESH_OPERATOR_AGENT_NONPREEMPTING_PRIORITY_CLASS
+  value: {{ include "slotmesh.fullname" . }}-agent-nonpreempting
+{{- end }}
+{{- if (.Values.serviceFailover).enabled }}
+- name: SLOTMESH_OPERATOR_FAILOVER_CONFIG_MAP
+  value: {{ include "slotmesh.fullname" . }}-failover
+{{- end }}
+{{- if (.Values.networkHealth).enabled }}
+- name: SLOTMESH_OPERATOR_NETWORK_HEALTH_CONFIG_MAP
+  value: {{ include "slotmesh.fullname" . }}-network
+{{- end }}
+{{- if not .Values.rbac.readNodes }}
+- name: SLOTMESH_OPERATOR_READ_NODES
+  value: "false"
+{{- end }}
+{{- end }}
