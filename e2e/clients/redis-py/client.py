@@ -5,6 +5,7 @@ With OLD, a try first reads that key, and fails if it is missing.
 - `socket_connect_timeout`: the same for a new connection.
 - `topology_refresh_min_interval`: how soon the client may ask again who owns what, if the first answer came too early
   (1 s by default).
+- `dynamic_startup_nodes`: otherwise it replaces the seeds by the pods' addresses, and is lost when all of those change.
 """
 import sys
 import time
@@ -18,7 +19,8 @@ client = None
 while True:
     try:
         client = client or RedisCluster(
-            startup_nodes=nodes, socket_timeout=1, socket_connect_timeout=0.5, topology_refresh_min_interval=0.25
+            startup_nodes=nodes, socket_timeout=1, socket_connect_timeout=0.5, topology_refresh_min_interval=0.25,
+            dynamic_startup_nodes=False,
         )
         if old and client.get(old[0]) is None:
             raise RedisError(f"{old[0]} is missing")

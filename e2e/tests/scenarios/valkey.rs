@@ -8,6 +8,7 @@ pub mod node_removed;
 mod protected;
 pub mod store;
 
+use std::net::Ipv4Addr;
 use std::time::Instant;
 
 use anyhow::{Result, ensure};
@@ -18,6 +19,8 @@ use slotmesh_e2e::wait;
 use slotmesh_e2e::workloads::rooms::Pod;
 use slotmesh_e2e::workloads::stock_clients::{self, Writers};
 use slotmesh_e2e::workloads::valkey::{self, IMAGE, MANIFEST, NAME, OLDEST, PODS};
+use tokio::io::copy_bidirectional;
+use tokio::net::{TcpListener, TcpStream};
 
 use crate::{DEADLINE, expect, fixture};
 
@@ -56,15 +59,12 @@ pub async fn run(test_cluster: &mut TestCluster) -> Result<()> {
     test_cluster.wait_ready(NAME, NODES.into()).await?;
     valkey::serving(test_cluster, PODS).await?;
 
-    let begun = Instant::now();
-    delete_pods(test_cluster).await?;
-    valkey::serving(test_cluster, PODS).await?;
-    let mut client = valkey::client(test_cluster).await?;
-    valkey::written(&mut client, KEY, 1, Instant::now()).await?;
-    println!(
-        "  all servers were gone at once: served again after {:.1} s",
-        begun.elapsed().as_secs_f64()
-    );
+    let service = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await?;
+    let seed = service.local_addr()?.to_string();
+    tokio::select! {
+        failed = forward_to_a_server(test_cluster, &service) => failed?,
+        outcome = all_replaced(test_cluster, seed) => outcome?,
+    }
 
     secrets(test_cluster).await?;
     let lose = |owner: &Pod| nodes.keep_down(NAMESPACE, &owner.name);
@@ -137,6 +137,35 @@ async fn lost(
         outages.join(", ")
     );
     Ok(owner)
+}
+
+/// Stands for the name of the Service, because process nodes have no DNS.
+async fn forward_to_a_server(test_cluster: &TestCluster, service: &TcpListener) -> Result<()> {
+    loop {
+        let (mut client, _) = service.accept().await?;
+        if let Some(pod) = valkey::pods(test_cluster).await?.pop() {
+            tokio::spawn(async move {
+                let mut server = TcpStream::connect(pod.address).await?;
+                copy_bidirectional(&mut client, &mut server).await
+            });
+        }
+    }
+}
+
+/// Every address that the stock clients have learned is gone, so only their seed leads back.
+async fn all_replaced(test_cluster: &TestCluster, seed: String) -> Result<()> {
+    let clients = stock_clients::prepared();
+    let writers = Writers::start(&clients, &[seed], KEY, test_cluster.run()).await?;
+    let begun = Instant::now();
+    delete_pods(test_cluster).await?;
+    valkey::serving(test_cluster, PODS).await?;
+    let mut client = valkey::client(test_cluster).await?;
+    valkey::written(&mut client, KEY, 1, Instant::now()).await?;
+    println!(
+        "  all servers were gone at once: served again after {:.1} s",
+        begun.elapsed().as_secs_f64()
+    );
+    writers.outages(Instant::now()).await.map(drop)
 }
 
 /// Some slots of one server get all the work. The servers themselves report what their slots cost,
