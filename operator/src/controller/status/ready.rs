@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 
+use jiff::{SignedDuration, Timestamp};
 use slotmesh_api::conditions::{reasons, types};
 use slotmesh_api::{GossipCluster, GossipClusterStatus};
 use slotmesh_map::slot::SLOT_COUNT;
@@ -9,10 +10,15 @@ use slotmesh_planner::{DeadOwners, Readiness};
 
 use crate::interface::{CellPhase, CellStatus, Degraded};
 
-use super::{ConditionState, Known, causes, degraded, frozen_reason, holds, leases, owners};
+use super::{
+    ConditionState, Known, causes, condition_of, degraded, frozen_reason, holds, leases, owners,
+};
 
 /// Names that a message lists.
 const NAMES_MAX: usize = 5;
+/// Time in which the operator hears that a Valkey server has not taken its slots: an agent says so
+/// after 30 s at the latest, and is asked at least every 20 s.
+const SERVERS_REPORTED_WITHIN: SignedDuration = SignedDuration::from_secs(60);
 
 pub(super) fn ready(
     cluster: &GossipCluster,
@@ -106,9 +112,37 @@ fn slots_served(
                 );
                 return ConditionState::no(reasons::NO_OWNERS, message);
             }
+            let unserved = unserved.or_else(|| unconfirmed(cluster, cell));
             served(cluster, unserved, members)
         }
     }
+}
+
+/// Why Valkey servers may not have the slots that the map gives them.
+///
+/// A server keeps the slots that it has taken, also while it refuses its agent. So this doubts only
+/// a cluster that is about to become `Ready`, or has just done so. The condition itself remembers
+/// that for the next operator.
+fn unconfirmed(cluster: &GossipCluster, cell: &CellStatus) -> Option<String> {
+    let before = cluster.status.as_ref();
+    let ready_since = before
+        .and_then(|status| condition_of(status, types::READY))
+        .filter(|ready| ready.status == "True")
+        .map(|ready| ready.last_transition_time.0);
+    let has_lasted = |since| Timestamp::now().duration_since(since) >= SERVERS_REPORTED_WITHIN;
+    if ready_since.is_some_and(has_lasted) {
+        return None;
+    }
+    owners::servers::without_slots(cluster, cell).or_else(|| {
+        let is_too_early = ready_since.is_none() && owners::servers::are_all_unknown(cell);
+        is_too_early.then(|| {
+            format!(
+                "no agent has reported its server yet, which takes up to 20 s after the server's \
+                 start; next: kubectl -n {} get pods -o wide",
+                super::place(cluster).0
+            )
+        })
+    })
 }
 
 fn served(cluster: &GossipCluster, unserved: Option<String>, members: i32) -> ConditionState {

@@ -1,12 +1,16 @@
 //! Valkey servers that do not follow the map: what the agents on their nodes say about them, and
 //! what to do.
 
+use std::collections::BTreeMap;
 use std::mem::discriminant;
 use std::net::{IpAddr, SocketAddr};
 
 use slotmesh_api::conditions::reasons;
 use slotmesh_api::{GossipCluster, SecretKeyRef};
+use slotmesh_map::slot::SLOT_COUNT;
 use slotmesh_mesh::server_reports::ServerProblem;
+
+use crate::interface::CellStatus;
 
 use super::{Problem, place, some};
 
@@ -47,6 +51,65 @@ pub(in crate::controller::status) fn is_wait(problem: &ServerProblem) -> bool {
             | ServerProblem::ConflictingKeys(_)
             | ServerProblem::Loading
     )
+}
+
+/// Whether a server with this problem gets no slot from its agent. The other problems are those of
+/// replication, of a move whose source goes on serving, or of a server that is only blocked.
+fn takes_no_slots(problem: &ServerProblem) -> bool {
+    matches!(
+        problem,
+        ServerProblem::PasswordMissing
+            | ServerProblem::CaMissing
+            | ServerProblem::PasswordRefused
+            | ServerProblem::CommandRefused
+            | ServerProblem::TlsFailed
+            | ServerProblem::TlsRefused(_)
+            | ServerProblem::NotInClusterMode
+            | ServerProblem::Replica
+            | ServerProblem::Unreachable
+            | ServerProblem::Differs
+            | ServerProblem::OfAnotherCluster
+            | ServerProblem::TooOldForReplicas
+    )
+}
+
+/// The slots that the maps give to servers which take none, and why these do not.
+pub(in crate::controller::status) fn without_slots(
+    cluster: &GossipCluster,
+    cell: &CellStatus,
+) -> Option<String> {
+    let maps = cell.planner.cells.iter().map(|report| &report.map);
+    let owners = maps.flat_map(|map| map.owners());
+    let slots_of: BTreeMap<&str, u16> = owners
+        .filter(|(_, owner)| !owner.slots.is_empty())
+        .map(|(_, owner)| (owner.name.as_str(), owner.slots.len()))
+        .collect();
+    let problems = cell.server_problems.iter();
+    let kinds = by_kind(
+        problems.filter(|(pod, problem)| takes_no_slots(problem) && slots_of.contains_key(&**pod)),
+    );
+    let (gravest, others) = kinds.split_first()?;
+    let slots: u32 = slots_of
+        .iter()
+        .filter(|(pod, _)| kinds.iter().any(|kind| kind.pods.contains(pod)))
+        .map(|(_, slots)| u32::from(*slots))
+        .sum();
+    Some(format!(
+        "{} of {SLOT_COUNT} slots are not known to be served, because {}{}",
+        slots.min(SLOT_COUNT.into()),
+        gravest.describe(cluster),
+        also(others)
+    ))
+}
+
+/// Whether the servers have disks, so that the maps record their IDs, and no ID is recorded yet.
+pub(in crate::controller::status) fn are_all_unknown(cell: &CellStatus) -> bool {
+    let maps = cell.planner.cells.iter().map(|report| &report.map);
+    let mut folders = maps
+        .filter(|map| !map.disks.is_empty())
+        .filter_map(|map| map.folders.as_ref())
+        .peekable();
+    folders.peek().is_some() && folders.all(|folders| folders.known.is_empty())
 }
 
 /// Whether the server has returned with its keys and without its `nodes.conf`, after it was

@@ -1,7 +1,11 @@
 //! The status of clusters with replicas and disks.
 
-use jiff::Timestamp;
+use std::sync::Arc;
+
+use jiff::{SignedDuration, Timestamp};
 use serde_json::json;
+use slotmesh_map::map::{Disk, Folder, Folders, ServerId};
+use slotmesh_map::slot::SlotSet;
 use slotmesh_mesh::server_reports::ServerProblem;
 use slotmesh_mesh::time::Instant;
 use slotmesh_planner::FailureDomain::{self, Node, Zone};
@@ -289,6 +293,92 @@ fn each_wait_of_a_server_names_a_harmless_command_and_then_the_one_that_ends_it(
             kind == "Degraded",
             "{shown}"
         );
+    }
+}
+
+/// The condition `Ready` for that cell, if the cluster has been Ready for so many seconds.
+fn ready_after(seconds: Option<i64>, now_reported: &CellStatus) -> String {
+    let (rollout, now) = (Rollout::default(), Timestamp::now());
+    let mut cluster = GossipCluster::new("sessions", GossipClusterSpec::default());
+    cluster.status = seconds.map(|seconds| {
+        let since = now - SignedDuration::from_secs(seconds);
+        build(&cluster, &known(Some(&cell()), None, &rollout), since)
+    });
+    let reported = known(Some(now_reported), None, &rollout);
+    let status = build(&cluster, &reported, now);
+    let ready = said(&status, "Ready");
+    cluster.status = Some(status);
+    assert_eq!(said(&build(&cluster, &reported, now), "Ready"), ready);
+    ready
+}
+
+#[test]
+fn servers_that_take_no_slots_keep_a_new_cluster_from_being_ready_and_not_one_that_runs() {
+    let owner = cell().planner.cells[0].map.members[0].owners[0]
+        .name
+        .clone();
+    let owner = owner.as_str();
+    for (pod, problem, is_doubted) in [
+        (owner, ServerProblem::PasswordRefused, true),
+        (owner, ServerProblem::PasswordMissing, true),
+        (owner, ServerProblem::TlsRefused("expired".into()), true),
+        (owner, ServerProblem::CommandRefused, true),
+        (owner, ServerProblem::NotInClusterMode, true),
+        (owner, ServerProblem::Unreachable, true),
+        (owner, ServerProblem::Differs, true),
+        (owner, ServerProblem::Busy, false),
+        (owner, ServerProblem::FailsOverItself, false),
+        (owner, ServerProblem::MoveFailed("OOM".into()), false),
+        ("a-replica", ServerProblem::PasswordRefused, false),
+    ] {
+        let mut cell = cell();
+        cell.server_problems = vec![(pod.to_owned(), problem)];
+        for (seconds, is_new) in [(None, true), (Some(5), true), (Some(3600), false)] {
+            let expected = match is_doubted && is_new {
+                true => "SlotsUnserved: 16384 of 16384 slots are not known to be served",
+                false => "AllSlotsServed",
+            };
+            let ready = ready_after(seconds, &cell);
+            assert!(
+                ready.starts_with(expected),
+                "{:?} after {seconds:?} s: {ready}",
+                cell.server_problems
+            );
+        }
+    }
+}
+
+#[test]
+fn a_new_store_is_not_ready_before_an_agent_has_reported_a_server() {
+    for (has_disk, is_known, seconds, expected) in [
+        (true, false, None, "SlotsUnserved: no agent has reported"),
+        (true, true, None, "AllSlotsServed"),
+        (false, false, None, "AllSlotsServed"),
+        // The servers of a running cache have got disks.
+        (true, false, Some(5), "AllSlotsServed"),
+    ] {
+        let mut cell = cell();
+        let map = Arc::make_mut(&mut cell.planner.cells[0].map);
+        let owner = map.members[0].owners[0].clone();
+        map.disks.extend(has_disk.then(|| Disk {
+            name: owner.name.clone(),
+            uid: owner.uid,
+            address: owner.address,
+            away_since: None,
+            slots: SlotSet::empty(),
+            replica_of: None,
+        }));
+        let folder = Folder {
+            pod: owner.name,
+            server: ServerId(1),
+            lost: None,
+        };
+        map.folders = Some(Folders {
+            known: Vec::from_iter(is_known.then_some(folder)),
+            ..Folders::default()
+        });
+        let ready = ready_after(seconds, &cell);
+        assert!(ready.starts_with(expected), "{ready}");
     }
 }
 
