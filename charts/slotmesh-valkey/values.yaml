@@ -10,7 +10,7 @@ primaries: 3
 
 # The memory for the keys of one server, in Valkey's units.
 maxmemory: 200mb
-# Keep the limit of memory above twice `maxmemory`: a server forks to sync a replica and to rewrite its file.
+# A limit of memory must be above twice `maxmemory`: a server forks to sync a replica and to rewrite its file.
 resources:
   requests: {cpu: 100m, memory: 256Mi}
   limits: {memory: 512Mi}

@@ -14,8 +14,11 @@
 {{- end -}}
 {{- $maxmemory := include "store.setting" .Values.maxmemory -}}
 {{- $limit := dig "limits" "memory" "" (default dict .Values.resources) | toString -}}
-{{- if and $limit (ge (include "store.bytes" $maxmemory | float64) (include "store.bytes" $limit | float64)) -}}
-{{- fail (printf "maxmemory %s does not fit into resources.limits.memory %s: raise that to more than twice maxmemory" $maxmemory $limit) -}}
+{{- $bytes := include "store.bytes" $maxmemory | float64 -}}
+{{- if and $limit (eq $bytes 0.0) -}}
+{{- fail (printf "with maxmemory 0 a server grows until resources.limits.memory %s kills it: set maxmemory to less than half of that, or remove the limit" $limit) -}}
+{{- else if and $limit (ge (mulf $bytes 2) (include "store.bytes" $limit | float64)) -}}
+{{- fail (printf "maxmemory %s does not fit into resources.limits.memory %s, because a server forks to sync a replica and to rewrite its file: raise the limit to more than twice maxmemory" $maxmemory $limit) -}}
 {{- end -}}
 {{- $ours := "^(port|dir|maxmemory|requirepass|user|aclfile|(primary|master)(user|auth)|tls-(port|cluster|replication)|cluster-(enabled|port|config-file|node-timeout|(replica|slave)-no-failover|allow-replica-migration|require-full-coverage))$" -}}
 {{- range $name, $_ := .Values.settings -}}

@@ -121,6 +121,8 @@ async fn store_chart(test_cluster: &TestCluster) -> Result<()> {
             "needs password.secretName",
         ),
         ("store", "password.none=true,maxmemory=1gb", "does not fit"),
+        ("store", "password.none=true,maxmemory=300mb", "than twice"),
+        ("store", "password.none=true,maxmemory=0", "less than half"),
         ("store", "password.none=true,pods=2", "lower primaries"),
         (
             "store",
