@@ -78,13 +78,14 @@ pub async fn from_the_sample(test_cluster: &mut TestCluster) -> Result<()> {
     store.under_writes("the chart took it over", adopt).await?;
 
     store
-        .set_secret("store-password", "password", "first")
+        .set_secret("store-password", "password", "first\n")
         .await?;
     let agent = ["acl", "setuser", "slotmesh", "on", "nopass", "+@all"];
     store.on_each_server(&agent).await?;
     let values = ["password.secretName=store-password"];
     store.helm("upgrade", &[], &values).await?;
     ensure!(count_keys(&store, &["-a", "first"]).await? == KEYS);
+    ensure!(count_keys(&store, &["-a", "first\n"]).await? == KEYS);
     ensure!(count_keys(&store, &[]).await? == 0, "it needs no password");
 
     for user in ["default", "slotmesh", &format!("{NAME}.{NAMESPACE}")] {
@@ -115,7 +116,7 @@ pub async fn protected(test_cluster: &mut TestCluster) -> Result<()> {
     let users = |password: &str| {
         format!("\u{feff}# Ours.\r\nuser default off\r\nuser shop on >{password} ~* +@all\r\n")
     };
-    let saved = format!("\u{feff}{PASSWORD}\r\n");
+    let saved = format!("\u{feff}{PASSWORD}\r\n\r\n");
     store
         .set_secret("store-password", "password", &saved)
         .await?;
