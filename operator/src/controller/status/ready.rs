@@ -232,11 +232,11 @@ fn owners_missing(cluster: &GossipCluster, known: &Known<'_>, cell: &CellStatus)
         .filter(|pod| pod.readiness == Readiness::Ready);
     let why = match ready.clone().count() {
         0 if pods.len() == 0 && cluster.is_beside_pods() && cluster.needs_own_agents() => {
-            "none of them runs on a node yet. If they come and go, their agents preempt them on \
-             full nodes: leave room for the agent, or set agent.placement: AllNodes"
+            "none of them has started yet. If they come and go, their agents preempt them on full \
+             nodes: leave room for the agent, or set agent.placement: AllNodes"
                 .to_owned()
         }
-        0 if pods.len() == 0 => "none of them runs on a node yet".to_owned(),
+        0 if pods.len() == 0 => "none of them has started yet".to_owned(),
         0 if staying.clone().count() == 0 => "all that run are terminating".to_owned(),
         0 if cluster.spec.router.is_some() && staying.any(|pod| pod.readiness_is_probed) => {
             "none of them is Ready, which a pod behind a router must be to get slots".to_owned()
