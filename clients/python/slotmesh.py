@@ -133,7 +133,7 @@ class _Leases:
     """Follows what this process may act for. The agent on its node grants that to one process of a pod at a time."""
 
     def __init__(self, mesh: SlotMesh) -> None:
-        self._mesh, self._agent = mesh, mesh._agents[0]
+        self._mesh, self._agent, self._pid = mesh, mesh._agents[0], os.getpid()
         self.holder = f"{socket.gethostname()[:80]}/{os.urandom(16).hex()}"  # a secret: it ends the leases
         self.lock = threading.RLock()
         self.mine: dict[int, _Term] = {}  # replaced whole, so readers need no lock
@@ -147,8 +147,8 @@ class _Leases:
         self._acknowledge_at: tuple[str, int] | None = None
         self._closed, self._unacknowledged = threading.Event(), threading.Event()
         self._ends_with_work = False
-        threading.Thread(target=self._watch, name="slotmesh-leases", daemon=True).start()
-        threading.Thread(target=self._acknowledge, name="slotmesh-acknowledge", daemon=True).start()
+        _start_thread("slotmesh-leases", self._watch)
+        _start_thread("slotmesh-acknowledge", self._acknowledge)
 
     def finish(self, number: int, term: _Term) -> None:
         """A piece of work has ended."""
@@ -174,7 +174,7 @@ class _Leases:
                     term.given_back = True
                     stopped.setdefault((term.token, term.agent), []).append(number)
         if stopped:  # an agent that is gone must not hold up renewals
-            threading.Thread(target=self._tell_all, args=(stopped,), name="slotmesh-stopped", daemon=True).start()
+            _start_thread("slotmesh-stopped", self._tell_all, stopped)
 
     def _tell_all(self, stopped: dict[tuple[int, tuple[str, int]], list[int]]) -> None:
         for (token, agent), slots in stopped.items():
@@ -204,6 +204,7 @@ class _Leases:
         """In a forked child, where another thread may have held any lock."""
         self.ended, self.mine, self._lost = True, {}, {}
         self.lock, self._closed = threading.RLock(), threading.Event()
+        self._closed.set()  # gevent's threads survive a fork, and would ask for leases in the parent's name
         _close_inherited(self._socket)
 
     def _tell(self, agent: tuple[str, int], **stopped: Any) -> None:
@@ -226,6 +227,9 @@ class _Leases:
 
     def _post(self, agent: tuple[str, int], path: str, body: dict[str, Any]) -> None:
         with contextlib.closing(http.client.HTTPConnection(*agent, timeout=1)) as connection:
+            connection.connect()
+            if self._pid != os.getpid():  # the parent sends this itself
+                return
             connection.request("POST", path, json.dumps({"holder": self.holder, **body}),
                                {"Content-Type": "application/json", "Connection": "close"})
             connection.getresponse().read()
@@ -328,6 +332,22 @@ class _Leases:
         self.mine, self._agent, self._renewable = mine, agent, {}
         if all(granted.values()) and len(mine) == sum(map(len, granted.values())):
             self._renewable = {lease: [mine[number] for number in numbers] for lease, numbers in granted.items()}
+
+
+def _start_thread(name: str, target: Callable[..., None], *args: object) -> None:
+    pid = os.getpid()
+
+    def run() -> None:
+        target(*args)
+        if pid != os.getpid():
+            _park()
+
+    threading.Thread(target=run, name=name, daemon=True).start()
+
+
+def _park() -> None:
+    """`threading` forgets the threads that survive a fork, as gevent's do, and prints a KeyError if one returns."""
+    threading.Event().wait()
 
 
 def _shut_down(connection: socket.socket | None) -> None:
@@ -449,7 +469,7 @@ class SlotMesh:
                 raise TypeError(_NO_LOOP)
         _meshes.add(self)
         self._start_reports()
-        threading.Thread(target=self._watch, name="slotmesh-watch", daemon=True).start()
+        _start_thread("slotmesh-watch", self._watch, os.getpid())
 
     def owner(self, key: str | bytes) -> str | None:
         """`ip:port` of the pod that owns the key; None while that is unknown."""
@@ -520,7 +540,7 @@ class SlotMesh:
         number = slot(key)
         with self._costs_lock:
             if self._costs is None:
-                threading.Thread(target=self._send_load, name="slotmesh-load", daemon=True).start()
+                _start_thread("slotmesh-load", self._send_load, os.getpid())
                 self._costs = {}
             self._costs[number] = min(MAX_COST, self._costs.get(number, 0) + float(cost))
 
@@ -563,11 +583,11 @@ class SlotMesh:
         with self._leases_lock:
             self._has_forked = True
             if self._leases and not self._has_held:
-                threading.Thread(target=self._leases.close, name="slotmesh-stopped", daemon=True).start()
+                _start_thread("slotmesh-stopped", self._leases.close)
                 self._leases = None
 
     def _after_fork_in_child(self) -> None:
-        """The threads are gone, and may have held any lock. Connections, leases and costs are the parent's."""
+        """The parent's threads may have held any lock. Connections, leases and costs are the parent's."""
         if self._leases:
             self._leases.leave_to_parent()
         _close_inherited(self._socket)
@@ -581,8 +601,21 @@ class SlotMesh:
             self._ready.set()
         if closed:
             self._closed.set()
-        else:
-            threading.Thread(target=self._watch, name="slotmesh-watch", daemon=True).start()
+
+    def _has_ended(self, pid: int) -> bool:
+        """Whether a thread that this process ID started must end. Those of gevent survive a fork."""
+        return self._closed.is_set() or pid != os.getpid()
+
+    def _start_watch_in_child(self) -> None:
+        def watch(pid: int) -> None:
+            # gevent runs this before fork() has returned and repaired its resolver, where a look-up would hang for
+            # good. Each wait gives the forking thread a turn, however slow the machine is.
+            for _ in range(10):
+                self._closed.wait(0.001)
+            self._watch(pid)
+
+        if not self._closed.is_set():
+            _start_thread("slotmesh-watch", watch, os.getpid())
 
     def _wake(self) -> None:
         """on_change may start work, so it is not called in children that have nothing to do with keys."""
@@ -593,33 +626,37 @@ class SlotMesh:
 
     def _start_reports(self) -> None:
         if on_change := self._on_change:
-            threading.Thread(target=self._report, args=(on_change,), name="slotmesh-on-change", daemon=True).start()
+            _start_thread("slotmesh-on-change", self._report, on_change, os.getpid())
 
     def _need_me(self) -> None:
         if not self.me:
             raise ValueError("SlotMesh cannot tell which pod this is: set POD_UID by the downward API, or give me=")
 
-    def _watch(self) -> None:
+    def _watch(self, pid: int) -> None:
         pause = 0.1
-        while not self._closed.is_set():
+        while not self._has_ended(pid):
             members = _random.sample(self._members, min(3, len(self._members)))
             for host, port in self._agents + [(member, self._agents[0][1]) for member in members]:
                 began, ended = time.monotonic(), False
                 try:
-                    self._follow(host, port)
+                    self._follow(host, port, pid)
                     ended = True  # by the agent: the first address now leads to another one
                 except Exception as error:  # whatever one agent sends, the next one may do better
+                    if pid != os.getpid():  # the child has closed the parent's connection, and has its own watch
+                        return
                     self.stale = True
                     log.log(logging.WARNING if pause < 2 else logging.DEBUG,  # a long outage does not fill the log
                             "no map from %s port %d, trying all known agents: %r", host, port, error)
                 pause = 0.1 if time.monotonic() - began > 5 else min(2, pause * 2)
-                if self._closed.wait(pause * _random.uniform(0.5, 1)) or ended:
+                if self._closed.wait(pause * _random.uniform(0.5, 1)) or ended or self._has_ended(pid):
                     break
 
-    def _follow(self, host: str, port: int) -> None:
+    def _follow(self, host: str, port: int, pid: int) -> None:
         connection = http.client.HTTPConnection(host, port, timeout=min(2, self._timeout))
         with contextlib.closing(connection):
             connection.connect()
+            if pid != os.getpid():  # a fork came meanwhile, so this connection is the parent's
+                return
             self._socket, self._sent = connection.sock, set()
             self._socket.settimeout(self._timeout)  # an agent sends a line at least every 15 s
             connection.request("GET", "/v1/map?watch=true&cells=all&follower=true")
@@ -628,7 +665,7 @@ class SlotMesh:
                 raise ValueError(f"status {response.status}: {response.read(300)!r}")
             if response.getheader("Slotmesh-Follower"):
                 self._socket.settimeout(min(FOLLOWER_SILENCE_SECONDS, self._timeout))
-            while not self._closed.is_set() and (line := response.readline(MAX_LINE_BYTES)):
+            while not self._has_ended(pid) and (line := response.readline(MAX_LINE_BYTES)):
                 if not line.endswith(b"\n"):
                     raise ValueError(f"a line broke off, or exceeds {MAX_LINE_BYTES} bytes")
                 event = json.loads(line)
@@ -721,12 +758,14 @@ class SlotMesh:
                 elsewhere |= (1 << span.stop) - (1 << span.start)
         return _Cell((int(news["era"]), int(news["epoch"])), claims, healthy, others, elsewhere)
 
-    def _report(self, on_change: Callable[[set[int], set[int], int], object]) -> None:
+    def _report(self, on_change: Callable[[set[int], set[int], int], object], pid: int) -> None:
         known, failures, on_loop = self._reported, 0, False
         gained: set[int] = set()  # both keep what a failed call was told, which it may have done in part
         lost: set[int] = set()
         while True:
             self._changed.wait(0.05 * 2 ** failures if failures else None)
+            if pid != os.getpid():  # before the clear, which would take a change from the child's own thread
+                return
             self._changed.clear()
             if self._closed.is_set():
                 return
@@ -766,8 +805,10 @@ class SlotMesh:
         if not future.cancelled():  # as all tasks are when the program ends
             future.result()
 
-    def _send_load(self) -> None:
+    def _send_load(self, pid: int) -> None:
         while not self._closed.wait(LOAD_SECONDS * _random.uniform(0.8, 1.2)):  # pods that start together spread out
+            if self._has_ended(pid):
+                return
             self._send_batch()
 
     def _send_batch(self) -> None:
@@ -804,7 +845,13 @@ def _after_fork(adapt: Callable[[SlotMesh], None]) -> None:
         adapt(mesh)
 
 
+def _enter_child() -> None:
+    # With gevent, starting a thread lets the inherited ones run. So all clients let go of the parent's sockets first.
+    _after_fork(SlotMesh._after_fork_in_child)
+    _after_fork(SlotMesh._start_watch_in_child)
+
+
 _meshes: weakref.WeakSet[SlotMesh] = weakref.WeakSet()
 if hasattr(os, "register_at_fork"):
     os.register_at_fork(after_in_parent=lambda: _after_fork(SlotMesh._after_fork_in_parent),
-                        after_in_child=lambda: _after_fork(SlotMesh._after_fork_in_child))
+                        after_in_child=_enter_child)

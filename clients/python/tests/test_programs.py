@@ -6,6 +6,7 @@ import contextlib
 import logging
 import math
 import multiprocessing
+import os
 import pathlib
 import sys
 import threading
@@ -13,6 +14,7 @@ import unittest
 import uuid
 from collections.abc import Callable
 from typing import Any
+from unittest import mock
 
 sys.path.insert(0, str(pathlib.Path(__file__).resolve().parents[1]))
 from fake_agent import cluster_map
@@ -94,6 +96,34 @@ class Processes(Case):
         self.in_child(lambda: until(lambda: mesh.hold(KEY) and mesh._leases.holder != master))
         until(lambda: agent.loads == [("/v1/self/stopped", {"holder": master})])
         until(lambda: mesh.hold(KEY))  # it may still begin to act
+
+    @ON_LINUX
+    @mock.patch.object(slotmesh, "LOAD_SECONDS", 0.05)
+    def test_threads_that_survive_a_fork_end_quietly(self) -> None:
+        """Those of gevent do. To keep real ones alive, this process plays its own child."""
+        earlier = set(threading.enumerate())
+        agent, mesh = self.exclusive()
+        no_parking = mock.patch.object(slotmesh, "_park", lambda: None)
+        no_parking.start()
+        self.addCleanup(no_parking.stop)
+        self.addCleanup(until, lambda: all("slotmesh" not in new.name for new in set(threading.enumerate()) - earlier))
+        self.addCleanup(mesh.close)
+        until(mesh._leases.answered.is_set)
+        mesh.record(KEY)
+        parent, names = mesh._leases.holder, ("slotmesh-watch", "slotmesh-leases", "slotmesh-load")
+        survivors = [thread for thread in set(threading.enumerate()) - earlier if thread.name in names]
+        self.assertEqual(len(survivors), 3)
+        self.addCleanup(mesh._leases._unacknowledged.set)
+        with mock.patch("os.getpid", return_value=os.getpid() + 1), mock.patch.object(slotmesh, "_meshes", {mesh}):
+            slotmesh._enter_child()
+            agent.publish(cluster_map({A: "0-16383"}, epoch=2, mode="Exclusive"))
+            agent.lend({"0-16383": (8, 600)}, slotmesh._boot_id())
+            until(lambda: not any(thread.is_alive() for thread in survivors))
+            until(lambda: len(agent.requests) > 1)
+            self.assertEqual(mesh.wait_for_lease(KEY, timeout=50).token, 8)
+            self.assertEqual(sum(path.endswith(parent.rpartition("/")[2]) for path in agent.asked), 1)
+            self.assertEqual((len(agent.requests), mesh.stale), (2, False))
+            mesh.close()
 
     @ON_LINUX
     def test_a_worker_that_waits_for_a_lease_asks_for_leases_itself(self) -> None:
