@@ -737,7 +737,8 @@ data:
             self._has_forked = False  # then only a process that calls hold() asks for leases
             self._on_change, self._loop = on_change, _running_loop()
             self._reported: dict[int, tuple[str, int]] = {}  # what on_change knows
-            self._dormant = False  # a forked child that has not used this yet
+            self._dormant = False  # a forked child that has not used this yet, or the loop was closed since the last use
+            self._has_lost_loop = False  # on_change needs an event loop that is closed
             self._spared = 0  # batches that are dropped before an agent that takes none is asked again
             self._ready, self._changed, self._closed = threading.Event(), threading.Event(), threading.Event()
             if on_change:
@@ -871,6 +872,7 @@ data:
             self._leases, self._socket, self._costs, self._failed = None, None, None, {}
             self._leases_lock, self._costs_lock = threading.RLock(), threading.Lock()
             self._has_held, self._has_forked, self._dormant, self._waiters = False, True, True, set()
+            self._has_lost_loop = False
             ready, closed = self._ready.is_set(), self._closed.is_set()
             self._ready, self._changed, self._closed = threading.Event(), threading.Event(), threading.Event()
             self._changed.set()
@@ -897,7 +899,11 @@ data:
         def _wake(self) -> None:
             """on_change may start work, so it is not called in children that have nothing to do with keys."""
             with self._leases_lock:
-                if self._dormant:
+                if self._dormant and self._has_lost_loop:
+                    self._dormant = False
+                    log.warning("on_change is no longer called, because its event loop is closed: "
+                                "create SlotMesh on the loop that lasts")
+                elif self._dormant:
                     self._dormant, self._loop = False, _running_loop()
                     self._start_reports()
 
@@ -1051,8 +1057,12 @@ data:
                 lost |= {number for number, since in known.items() if mine.get(number) != since}
                 known = mine
                 try:
-                    if gained or lost:
-                        self._call(functools.partial(on_change, set(gained), set(lost), epoch), on_loop)
+                    change = functools.partial(on_change, set(gained), set(lost), epoch)
+                    if (gained or lost) and not self._call(change, on_loop):
+                        # Most likely the program is ending. If it goes on to use the client, _wake() warns.
+                        with self._leases_lock:
+                            self._has_lost_loop = self._dormant = True
+                        return
                 except Exception as error:
                     failures += 1
                     log.exception("on_change failed, try %d of %d", failures, CHANGE_TRIES)
@@ -1062,25 +1072,41 @@ data:
                         continue
                 self._reported, gained, lost, failures, on_loop = mine, set(), set(), 0, False
 
-        def _call(self, change: Callable[[], object], on_loop: bool) -> None:
+        def _call(self, change: Callable[[], object], on_loop: bool) -> bool:
+            """False if the call needs the event loop, and that is closed."""
+            is_async = inspect.iscoroutinefunction(change)
+            on_loop = on_loop or is_async  # a coroutine that is made here might never be awaited
             result = None if on_loop else change()
             if not on_loop and not inspect.iscoroutine(result):
-                return
-            if not self._loop:
+                return True
+            if not (loop := self._loop):
                 raise TypeError(_NO_LOOP)
+            tasks: list[asyncio.Task[None]] = []  # the loop keeps only a weak reference
+            ended: concurrent.futures.Future[asyncio.Task[None]] = concurrent.futures.Future()
 
             async def call() -> None:
                 pending = change() if on_loop else result
                 if inspect.iscoroutine(pending):
                     await pending
 
-            future = asyncio.run_coroutine_threadsafe(call(), self._loop)
-            while not future.done():
-                if self._closed.is_set() or self._loop.is_closed():
-                    return
-                concurrent.futures.wait([future], 1)
-            if not future.cancelled():  # as all tasks are when the program ends
-                future.result()
+            def start() -> None:
+                if not self._closed.is_set() and ended.set_running_or_notify_cancel():
+                    tasks.append(loop.create_task(call()))
+                    tasks[0].add_done_callback(ended.set_result)
+
+            with contextlib.suppress(RuntimeError):  # the loop is closed
+                loop.call_soon_threadsafe(start)
+            while not (ended.done() or self._closed.is_set() or loop.is_closed()):
+                concurrent.futures.wait([ended], 1)
+            if ended.cancel():  # the call has not begun, and now never will
+                if inspect.iscoroutine(result):
+                    result.close()
+                if self._closed.is_set():
+                    return True
+                return on_loop and not is_async and self._call(change, False)  # a plain function can do without the loop
+            if ended.done() and not tasks[0].cancelled():  # as all tasks are when the program ends
+                tasks[0].result()
+            return True
 
         def _send_load(self, pid: int) -> None:
             while not self._closed.wait(LOAD_SECONDS * _random.uniform(0.8, 1.2)):  # pods that start together spread out

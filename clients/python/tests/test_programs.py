@@ -3,6 +3,8 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import functools
+import gc
 import logging
 import math
 import multiprocessing
@@ -12,6 +14,7 @@ import sys
 import threading
 import unittest
 import uuid
+import warnings
 from collections.abc import Callable
 from typing import Any
 from unittest import mock
@@ -205,6 +208,48 @@ class Changes(Case):
         self.serve(lambda *change: on_change(*change), lambda: threads == [threading.main_thread()] * 2)
         with self.assertRaisesRegex(TypeError, "create SlotMesh in a coroutine"):
             slotmesh.SlotMesh(self.agent().url, A, on_change)
+
+    def test_a_closed_loop_ends_the_calls_and_only_further_use_brings_a_warning(self) -> None:
+        async def on_change(*_: object) -> None:
+            pass
+
+        async def start(callback: Callable[..., object]) -> Any:
+            mesh = self.mesh(agent, me=A, on_change=callback)
+            await asyncio.to_thread(until, lambda: mesh._reported)
+            return mesh
+
+        def has_ended(earlier: set[threading.Thread]) -> bool:
+            return "slotmesh-on-change" not in [thread.name for thread in set(threading.enumerate()) - earlier]
+
+        for callback in on_change, lambda *change: on_change(*change):
+            agent, earlier = self.agent(cluster_map({A: ("1", 1)})), set(threading.enumerate())
+            with self.assertLogs("slotmesh", logging.WARNING) as logs, warnings.catch_warnings(record=True) as caught:
+                warnings.simplefilter("always", RuntimeWarning)
+                mesh = asyncio.run(start(callback))
+                agent.publish(cluster_map({A: ("2", 2)}, epoch=2))
+                until(functools.partial(lambda known, output: output or has_ended(known), earlier, logs.output))
+                gc.collect()
+                self.assertEqual((logs.output, [each for each in caught if each.category is RuntimeWarning]), ([], []))
+                mesh.hold(KEY)
+                mesh.hold(KEY)
+            self.assertEqual(["event loop is closed" in line for line in logs.output], [True])
+
+    def test_a_call_that_waits_for_the_loop_does_not_begin_after_close(self) -> None:
+        calls = []
+
+        async def on_change(*change: object) -> None:
+            calls.append(change)
+
+        async def program() -> None:
+            agent, loop = self.agent(cluster_map({A: "0-16383"})), asyncio.get_running_loop()
+            with mock.patch.object(loop, "call_soon_threadsafe", wraps=loop.call_soon_threadsafe) as schedule:
+                mesh = self.mesh(agent, me=A, on_change=on_change)
+                until(lambda: schedule.called)
+            mesh.close()
+            await asyncio.to_thread(until, lambda: mesh._reported)
+
+        asyncio.run(program())
+        self.assertEqual(calls, [])
 
     def test_a_function_that_collides_with_tasks_is_called_on_their_loop(self) -> None:
         rooms = {0: "room"}
