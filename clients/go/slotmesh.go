@@ -164,7 +164,7 @@ func New(ctx context.Context, config Config) (*Client, error) {
 }
 
 // Close ends the client and gives leases back. It waits for a running OnChange, and for work on leases while they last, so
-// do not call it from there. Owner keeps its last answers.
+// do not call it from there. Owner keeps its last answers, but no key is held any more.
 func (c *Client) Close() {
 	c.cancel()
 	c.running.Wait()
@@ -242,12 +242,13 @@ func (c *Client) Hold(key string) (Hold, bool) {
 	return hold, hold.Valid()
 }
 
-// Valid says whether this pod has owned the key ever since, without a gap.
+// Valid says whether this pod has owned the key ever since, without a gap. It is false once the client has ended, which
+// would not learn of a move.
 func (h Hold) Valid() bool {
 	if h.lease != nil {
 		return h.lease.isMine()
 	}
-	if h.client == nil {
+	if h.client == nil || h.client.ctx.Err() != nil {
 		return false
 	}
 	now := h.client.table.Load()

@@ -47,7 +47,14 @@ func TestFirstMap(t *testing.T) {
 	agent.send(line("BOOKMARK", object{"cell": "a", "epoch": 7, "stale": true}), "")
 	until(t, "the map is stale", client.Stale)
 	untilOwner(t, client, "2")
+	hold, _ := client.Hold("bar")
+	if !hold.Valid() {
+		t.Error("a stale map ends a hold")
+	}
 	client.Close()
+	if _, ok := client.Hold("bar"); ok || hold.Valid() {
+		t.Error("a closed client holds a key")
+	}
 	if owner, ok := client.Owner("foo"); !ok || !client.Stale() {
 		t.Errorf("after Close the last answer stays, as stale: %q", owner)
 	}

@@ -311,7 +311,8 @@ data:
             self._mesh, self._slot, self._since, self.token = mesh, number, since, since[1]
 
         def __call__(self) -> bool:
-            return self._mesh._mine[0].get(self._slot) == self._since
+            # A closed client would not learn of a move.
+            return not self._mesh._closed.is_set() and self._mesh._mine[0].get(self._slot) == self._since
 
 
     class LeaseEnding(Exception):
@@ -732,7 +733,8 @@ data:
             number, self._has_held = slot(key), True
             since = self._mine[0].get(number)
             if not self._exclusive:
-                return Hold(self, number, since) if since and since[0] == self._cluster else None
+                is_open = not self._closed.is_set()
+                return Hold(self, number, since) if is_open and since and since[0] == self._cluster else None
             leases = self._leases
             if not leases and (leases := self._ask_for_leases()):
                 leases.answered.wait(1)

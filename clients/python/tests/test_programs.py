@@ -143,6 +143,13 @@ class Processes(Case):
         mesh.close()
         until(lambda: leases == [None])
 
+    def test_a_closed_client_holds_nothing_and_keeps_the_owners(self) -> None:
+        mesh = self.mesh(self.agent(cluster_map({A: "0-16383"})), me=A)
+        held = mesh.hold(KEY)
+        self.assertTrue(held())
+        mesh.close()
+        self.assertEqual((held(), mesh.hold(KEY), mesh.owner(KEY)), (False, None, A))
+
     def test_closing_ends_a_wait_for_the_map(self) -> None:
         agent = self.agent()
         agent.turns_away["/v1/map"] = 503, ""
