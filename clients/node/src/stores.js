@@ -168,11 +168,25 @@ const DELETE = `
 /** The byte with which a string begins in the protocol. */
 const BULK_STRING = "$".charCodeAt(0);
 
+/** @param {any} client @returns {client is { pipeline(): any }} */
+const isPipeliningCluster = (client) =>
+  Boolean(client?.isCluster && client.options?.enableAutoPipelining);
+
 /** @type {typeof import("./types").valkeyStore} */
 function valkeyStore(client, prefix = "room:") {
   /** @type {(script: string, key: string, ...values: (string | Buffer)[]) => Promise<any>} */
   let run;
-  if (client && "callBuffer" in client) {
+  if (isPipeliningCluster(client)) {
+    // iovalkey takes the script for the key, and so mixes shards in a pipeline, which then fails.
+    // `defineCommand` would avoid that too, but it needs the right to EVALSHA, and pipelines that
+    // the application has already begun do not know the new command.
+    run = async (script, key, ...values) => {
+      const pipeline = client.pipeline().evalBuffer(script, 1, prefix + key, ...values);
+      const [[error, reply]] = await pipeline.exec();
+      if (error) throw error;
+      return reply;
+    };
+  } else if (client && "callBuffer" in client) {
     // With auto-pipelining, `callBuffer` of ioredis 5 and iovalkey drops the command's name.
     const evaluate = client.evalBuffer?.bind(client) ?? client.callBuffer.bind(client, "eval");
     run = (script, key, ...values) => evaluate(script, 1, prefix + key, ...values);

@@ -6,7 +6,7 @@ import { once } from "node:events";
 import { appendFileSync } from "node:fs";
 import { mkdtemp, rm } from "node:fs/promises";
 import { createRequire } from "node:module";
-import { connect } from "node:net";
+import { connect, createServer } from "node:net";
 import { homedir, tmpdir } from "node:os";
 import { join } from "node:path";
 import process from "node:process";
@@ -85,6 +85,17 @@ async function run(command, probe) {
   return { path, start, stop, remove: () => stop().then(() => rm(path, { recursive: true })) };
 }
 
+/** @param {number} count @returns {Promise<string[]>} Different ports of the loopback address. */
+export async function freePorts(count) {
+  const servers = Array.from({ length: count }, () => createServer().listen(0, "127.0.0.1"));
+  await Promise.all(servers.map((server) => once(server, "listening")));
+  const ports = servers.map(
+    (server) => /** @type {import("node:net").AddressInfo} */ (server.address()).port,
+  );
+  await Promise.all(servers.map((server) => once(server.close(), "close")));
+  return ports.map(String);
+}
+
 export const startPostgres = () =>
   run(
     (folder) => [POSTGRES, folder],
@@ -95,12 +106,14 @@ export const startPostgres = () =>
     },
   );
 
-export const startValkey = () =>
+/** @param {string[]} options */
+export const startValkey = (...options) =>
   run(
     (folder) => [
       String(VALKEY),
       ...["--port", "0", "--unixsocket", join(folder, "socket")],
       ...["--dir", folder, "--appendonly", "yes"],
+      ...options,
     ],
     async (folder) => {
       const socket = connect(join(folder, "socket"));

@@ -3,12 +3,14 @@ import assert from "node:assert/strict";
 import { Buffer } from "node:buffer";
 import { join } from "node:path";
 import { after, before, describe, test } from "node:test";
-import { Redis } from "ioredis";
-import { Valkey } from "iovalkey";
+import { Cluster as RedisCluster, Redis } from "ioredis";
+import { Cluster as ValkeyCluster, Valkey } from "iovalkey";
 import pg from "pg";
 import { createClient } from "redis";
 import * as slotmesh from "slotmesh";
-import { importReleased, startPostgres, startValkey, until, whyToSkip } from "./servers.mjs";
+import {
+  freePorts, importReleased, startPostgres, startValkey, until, whyToSkip,
+} from "./servers.mjs";
 
 /** @import { Store } from "slotmesh" */
 /** @typedef {(version: typeof released) => Store | Promise<Store>} MakeStore */
@@ -292,6 +294,47 @@ for (const [client, name, connect] of CLIENTS) {
     });
   });
 }
+
+test("rooms on two shards are saved at once", { skip: whyToSkip("Valkey") }, async (context) => {
+  /** @param {string[]} slots */
+  async function startShard(...slots) {
+    const [port, bus] = await freePorts(2);
+    const server = await startValkey(
+      ...["--bind", "127.0.0.1", "--port", port, "--cluster-port", bus, "--cluster-enabled", "yes"],
+    );
+    const admin = new Redis(join(server.path, "socket")).on("error", ignore);
+    context.after(() => {
+      admin.disconnect();
+      return server.remove();
+    });
+    await admin.call("CLUSTER", "ADDSLOTSRANGE", ...slots);
+    return { admin, port, bus };
+  }
+  const [low, high] = [await startShard("0", "8191"), await startShard("8192", "16383")];
+  await low.admin.call("CLUSTER", "MEET", "127.0.0.1", high.port, high.bus);
+  for (const { admin } of [low, high]) {
+    await until("the cluster", async () => /cluster_state:ok/.test(await admin.cluster("INFO")));
+  }
+  const keys = Array.from({ length: 16 }, (_, number) => `board-${number}`);
+  const seeds = [{ host: "127.0.0.1", port: Number(low.port) }];
+  for (const [name, Cluster] of Object.entries({ RedisCluster, ValkeyCluster })) {
+    for (const enableAutoPipelining of [false, true]) {
+      const keyPrefix = `${name}-${enableAutoPipelining}:`;
+      await context.test(`${name}, auto-pipelining ${enableAutoPipelining}`, async (subtest) => {
+        const client = new Cluster(seeds, { enableAutoPipelining, keyPrefix }).on("error", ignore);
+        subtest.after(() => client.disconnect());
+        const store = valkeyStore(client);
+        await Promise.all(keys.map((key) => store.claim(key, "", "claim")));
+        await Promise.all(keys.map((key) => store.save(key, "claim", 1, Buffer.from(key))));
+        assert.deepEqual((await Promise.all(keys.map((key) => store.load(key)))).map(String), keys);
+        const stored = await Promise.all([low, high].map(({ admin }) => admin.keys("*")));
+        assert.ok(stored.flat().includes(`${keyPrefix}room:board-0`));
+        await client.set("room:no hash", "text");
+        await assert.rejects(store.load("no hash"), /WRONGTYPE/);
+      });
+    }
+  }
+});
 
 test("what is no client or no name of a table is refused", async () => {
   const wrong = /** @type {any} */ ({});
