@@ -1,6 +1,7 @@
 //! The clusters: whether an operator serves them, and what it says about them.
 
 use kube::ResourceExt;
+use slotmesh_api::conditions::reasons;
 use slotmesh_api::{EventDetails, GossipCluster};
 use slotmesh_planner::some;
 
@@ -49,18 +50,18 @@ pub(super) fn all(facts: &Facts) -> Vec<Check> {
             return checks;
         }
     };
-    let place = match &facts.only {
+    let scope = match &facts.only {
         Some(namespace) => format!(" in {namespace}, the only namespace that was examined"),
         None => String::new(),
     };
     if found.is_empty() {
         let why = format!(
-            "there is no GossipCluster{place}; to create one: kubectl apply -f \
+            "there is no GossipCluster{scope}; to create one: kubectl apply -f \
              deploy/samples/minimal.yaml"
         );
         return left_out(&why);
     }
-    let summary = format!("{}{place}", count(found.len(), "GossipCluster"));
+    let summary = format!("{}{scope}", count(found.len(), "GossipCluster"));
     let with =
         |check: &dyn Fn(&GossipCluster) -> Vec<Finding>| found.iter().flat_map(check).collect();
     // Conditions are up to date only while an operator works.
@@ -71,9 +72,16 @@ pub(super) fn all(facts: &Facts) -> Vec<Check> {
         }
         let current = found.iter().filter(|cluster| works(facts, cluster));
         let current = current.map(|cluster| apart_from_scaling(facts, cluster));
-        let findings =
-            current.flat_map(|cluster| findings_of_conditions(&cluster, about, facts.now));
-        Check::new(name, findings.collect(), summary)
+        let findings: Vec<Finding> = current
+            .flat_map(|cluster| findings_of_conditions(&cluster, about, facts.now))
+            .collect();
+        // Before the first map, no condition can report what these checks look for.
+        match found.iter().find(|cluster| awaits_first_map(cluster)) {
+            Some(new) if findings.is_empty() => {
+                Check::left_out(name, format!("{} has no map yet", place(new)))
+            }
+            _ => Check::new(name, findings, summary),
+        }
     };
     let mut checks = vec![
         Check::new(clusters, with(&|cluster| served(facts, cluster)), summary),
@@ -119,6 +127,13 @@ pub(super) fn all(facts: &Facts) -> Vec<Check> {
     ));
     checks.push(says(slots, Subject::Slots, &slots_summary(facts)));
     checks
+}
+
+fn awaits_first_map(cluster: &GossipCluster) -> bool {
+    let conditions = cluster.status.iter().flat_map(|status| &status.conditions);
+    conditions
+        .map(|condition| condition.reason.as_str())
+        .any(|reason| [reasons::BOOTSTRAPPING, reasons::WAITING_FOR_OLD_PODS].contains(&reason))
 }
 
 fn slots_summary(facts: &Facts) -> String {

@@ -39,6 +39,9 @@ pub(super) fn routers(facts: &Facts) -> Option<Check> {
     }
     findings.extend(facts.policies.as_ref().err().map(Finding::from));
     let number = all.iter().map(|routed| routed.routers.len()).sum();
+    if number == 0 && findings.is_empty() {
+        return Some(Check::left_out(NAME, "no router runs yet"));
+    }
     Some(Check::new(
         NAME,
         findings,

@@ -307,6 +307,17 @@ fn each_condition_is_shown_where_it_belongs() {
 }
 
 #[test]
+fn nothing_is_called_healthy_that_only_a_map_would_show() {
+    let mut facts = facts();
+    let cluster = cluster_with("Ready", "Bootstrapping", "0 of 3 agents have joined");
+    facts.clusters = Ok(vec![cluster]);
+    for check in ["mesh", "certificates", "records", "slots"] {
+        let why = "default/sessions has no map yet".to_owned();
+        assert_eq!(result(&facts, check), CheckResult::LeftOut(why));
+    }
+}
+
+#[test]
 fn a_workload_that_is_scaled_to_zero_is_not_wrong() {
     let mut facts = facts();
     let mut cluster = cluster_with("Degraded", "NoPodsSelected", "no pod matches");
