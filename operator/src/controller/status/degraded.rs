@@ -130,9 +130,15 @@ fn members_failed(
     let first = names.first().map_or("", String::as_str);
     let mut absent = known.missing.absent.pods.iter();
     let cause = absent.find_map(|pod| pod.cause.as_ref().filter(|_| pod.name == first));
-    let cause = cause.map(|cause| format!(" ({cause})")).unwrap_or_default();
+    // The others know only that they do not hear it, which need not be the pod's fault.
+    let cause = cause.cloned().unwrap_or_else(|| {
+        format!(
+            "if it runs on, its node pauses, or {}/UDP between the nodes is dropped",
+            names::PORT_MESH
+        )
+    });
     let message = format!(
-        "{} failed: {}{cause}; {slots}; look at the pods: kubectl -n {} describe pod {first}",
+        "{} failed: {} ({cause}); {slots}; look at the pods: kubectl -n {} describe pod {first}",
         names.len(),
         some(names),
         place(cluster).0

@@ -282,6 +282,8 @@ fn a_change_of_leader_hides_no_failure() {
         names: vec!["b".into()],
     });
     let now = jiff::Timestamp::UNIX_EPOCH;
+    let reported = shown(types::DEGRADED, &known(Some(&failed), None, &rollout), 0);
+    assert!(reported.contains("7400/UDP"), "{reported}");
     cluster.status = Some(build(&cluster, &known(Some(&failed), None, &rollout), now));
     let starting = CellStatus::default();
     let next = build(&cluster, &known(Some(&starting), None, &rollout), now);
