@@ -44,6 +44,7 @@ metadata:
     app.kubernetes.io/version: 0.5.0
 spec:
   maxUnavailable: 1
+  unhealthyPodEvictionPolicy: AlwaysAllow
   selector:
     matchLabels:
       app.kubernetes.io/name: "slotmesh"

@@ -4,6 +4,8 @@ kind: PodDisruptionBudget
 metadata: {{- include "slotmesh.metadata" (dict "root" . "name" (include "slotmesh.operator" .) "namespace" .Release.Namespace) | nindent 2 }}
 spec:
   maxUnavailable: {{ .Values.podDisruptionBudget.maxUnavailable }}
+  {{- /* An operator that does not run protects nothing, and must not hold up a drain. */}}
+  unhealthyPodEvictionPolicy: AlwaysAllow
   selector:
     matchLabels: {{- include "slotmesh.selector" . | nindent 6 }}
 {{- end }}
