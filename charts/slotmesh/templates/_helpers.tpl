@@ -40,7 +40,8 @@ app.kubernetes.io/component: operator
 
 {{/*
 Name, namespace, labels and annotations of an object, from a dict of root, name and, where there are any,
-namespace, labels and annotations. What the chart itself says wins over common values.
+namespace, labels and annotations. What the chart itself says wins over common values, and
+the labels of that one object win over both, because others select it by them.
 */}}
 {{- define "slotmesh.metadata" -}}
 {{- $own := dict
@@ -56,7 +57,7 @@ name: {{ .name | quote }}
 {{- with .namespace }}
 namespace: {{ . | quote }}
 {{- end }}
-labels: {{- toYaml (mergeOverwrite (dict) (default (dict) .root.Values.commonLabels) (default (dict) .labels) $own) | nindent 2 }}
+labels: {{- toYaml (mergeOverwrite (dict) (default (dict) .root.Values.commonLabels) $own (default (dict) .labels)) | nindent 2 }}
 {{- with $annotations }}
 annotations: {{- toYaml . | nindent 2 }}
 {{- end }}

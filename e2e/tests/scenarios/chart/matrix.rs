@@ -95,7 +95,27 @@ pub async fn run(test_cluster: &TestCluster) -> Result<()> {
     names_stay_text(test_cluster).await?;
     unusual_names_and_versions(test_cluster).await?;
     own_runbooks(test_cluster).await?;
+    selected_and_evicted(test_cluster).await?;
     another_cluster_label(test_cluster).await
+}
+
+/// Prometheus finds the rules by a label that the chart sets too, and a drain evicts an operator
+/// that does not run.
+async fn selected_and_evicted(test_cluster: &TestCluster) -> Result<()> {
+    let label = r"metrics.prometheusRule.labels.app\.kubernetes\.io/part-of=watchers";
+    let all = objects(&render(test_cluster, None, &[MONITORING, label], &[]).await?)?;
+    let of_kind = |kind| all.iter().find(|object| object["kind"] == kind);
+    let labels = &of_kind("PrometheusRule").context("no rules")?["metadata"]["labels"];
+    ensure!(
+        labels["app.kubernetes.io/part-of"] == "watchers",
+        "{labels}"
+    );
+    let budget = &of_kind("PodDisruptionBudget").context("no budget")?["spec"];
+    ensure!(
+        budget["unhealthyPodEvictionPolicy"] == "AlwaysAllow",
+        "{budget}"
+    );
+    Ok(())
 }
 
 /// YAML takes some valid names for numbers, unless they are quoted.
