@@ -24,6 +24,8 @@
 {{- range $name, $_ := .Values.settings -}}
 {{- if regexMatch $ours $name -}}
 {{- fail (printf "settings.%s is the chart's own: remove it; memory, passwords, users and TLS have values of their own" $name) -}}
+{{- else if regexMatch "^(repl-diskless-sync(-delay)?|cluster-announce-(ip|client-.*))$" $name -}}
+{{- fail (printf "settings.%s must keep Valkey's default: remove it; agents know servers by their pods' addresses, and need the delay before a sync to protect a replica" $name) -}}
 {{- end -}}
 {{- end -}}
 {{- end -}}

@@ -129,6 +129,11 @@ async fn store_chart(test_cluster: &TestCluster) -> Result<()> {
             "password.none=true,settings.requirepass=a",
             "the chart's own",
         ),
+        (
+            "store",
+            "password.none=true,settings.repl-diskless-sync-delay=0",
+            "Valkey's default",
+        ),
         ("store", "password.none=true,replicas=2", "replicas"),
         ("1st.store", "password.none=true", "a letter first"),
     ] {
