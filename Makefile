@@ -34,7 +34,7 @@ GROUP = printf '\n%s\n' $(1); awk -F ':.*\#\# ' '/^[a-z-]+:.*\#\# / && $$1 $(2) 
 FIRST_TARGETS = demo|install|precheck|test
 PARTS_OF_TEST = checks|lint.*|doc|unit|clients|rules|dashboards|scenarios|test-(node|install|argocd)
 RELEASE_TARGETS = build|images|release.*|deny|crds|chart-docs|manifests
-LONG_TESTS = test-(long|changes|peers|upgrade|versions|nodes|dockerfile|tutorial)|chaos.*|soak|fuzz|model|mesh-sim
+LONG_TESTS = test-(long|changes|peers|upgrade|versions|nodes|dockerfile|registry|tutorial)|chaos.*|soak|fuzz|model|mesh-sim
 help: ## print this list
 	@$(call GROUP,'Begin here:',~ /^($(FIRST_TARGETS))$$/)
 	@$(call GROUP,'Parts of make test:',~ /^($(PARTS_OF_TEST))$$/)
@@ -75,12 +75,15 @@ quick:
 	@$(FIRST_RUN)
 	@$(CARGO) build --locked $(PROGRAMS)
 
-.PHONY: install test-install test-dockerfile test-tutorial
+.PHONY: install test-install test-dockerfile test-registry test-tutorial
 install: ## build the images, and install or upgrade SlotMesh in kubectl's current context (REGISTRY=registry.example unless that is kind, k3d, minikube or a desktop tool's; BUILDER=docker; PLATFORMS=linux/amd64; ARGS go to Helm)
 	@deploy/install.sh $(ARGS)
 
 test-dockerfile: ## build deploy/Dockerfile with buildah, on base images made from Debian's packages (root; not in CI)
 	@deploy/buildah.sh "$(TARGET)/buildah" $(ARGS)
+
+test-registry: build-scenarios ## `make install` into a registry on this machine and onto real nodes, the tutorial, and an upgrade (root; needs docker-registry and skopeo; not in CI)
+	$(CARGO) test --locked --workspace --all-features --test real_nodes -- registry
 
 test-install: ## tests of `make install`, against mocks of kubectl, Helm, Docker and the others
 	@deploy/install.test.sh

@@ -49,8 +49,10 @@ use stock_images::StockImage;
 pub use clients::Clients;
 pub use failover::{Outage, covering_all};
 pub use fixture::{CLUSTER, Fixture, run, run_with};
-pub use needs::missing;
+pub use needs::{missing, which};
 
+/// Nodes pull from a registry at this address of the harness without TLS.
+pub const REGISTRY: &str = "10.255.255.1:5000";
 /// Longest wait for a node to be Ready.
 const READY: Duration = Duration::from_secs(180);
 

@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context, Result};
 use serde_json::json;
 
-use super::{dns, needs};
+use super::{REGISTRY, dns, needs};
 use crate::cluster::certificates::Pair;
 use crate::cluster::images::PAUSE;
 use crate::host::boot::{SOCKET, Service};
@@ -52,6 +52,11 @@ pub(super) fn write(folder: &Path, desired: &Desired<'_>) -> Result<Vec<Service>
     let list = json!({"cniVersion": "1.0.0", "name": "pods", "plugins": [bridge]});
     fs::write(network.join("pods.conflist"), list.to_string())?;
 
+    let registries = folder.join("registries");
+    fs::create_dir_all(registries.join(REGISTRY))?;
+    let hosts = format!("[host.\"http://{REGISTRY}\"]\n");
+    fs::write(registries.join(REGISTRY).join("hosts.toml"), hosts)?;
+
     let containerd = folder.join("containerd.toml");
     let text = format!(
         r#"version = 2
@@ -66,6 +71,8 @@ pub(super) fn write(folder: &Path, desired: &Desired<'_>) -> Result<Vec<Service>
 [plugins."io.containerd.grpc.v1.cri".cni]
   bin_dir = {plugins:?}
   conf_dir = {network:?}
+[plugins."io.containerd.grpc.v1.cri".registry]
+  config_path = {registries:?}
 "#
     );
     fs::write(&containerd, text)?;

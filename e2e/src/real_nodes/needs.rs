@@ -77,7 +77,8 @@ pub(super) fn plugins() -> Option<&'static Path> {
 }
 
 /// A program on PATH.
-pub(super) fn which(program: &str) -> Option<PathBuf> {
+#[must_use]
+pub fn which(program: &str) -> Option<PathBuf> {
     let path = std::env::var_os("PATH")?;
     let mut found = std::env::split_paths(&path).map(|folder| folder.join(program));
     found.find(|path| path.is_file())
