@@ -18,7 +18,7 @@ metadata:
     app.kubernetes.io/instance: slotmesh
     app.kubernetes.io/name: slotmesh
     app.kubernetes.io/part-of: slotmesh
-    app.kubernetes.io/version: 0.5.0
+    app.kubernetes.io/version: 0.6.0
 spec:
   podSelector:
     matchLabels:
@@ -41,7 +41,7 @@ metadata:
     app.kubernetes.io/instance: slotmesh
     app.kubernetes.io/name: slotmesh
     app.kubernetes.io/part-of: slotmesh
-    app.kubernetes.io/version: 0.5.0
+    app.kubernetes.io/version: 0.6.0
 spec:
   maxUnavailable: 1
   unhealthyPodEvictionPolicy: AlwaysAllow
@@ -61,7 +61,7 @@ metadata:
     app.kubernetes.io/instance: slotmesh
     app.kubernetes.io/name: slotmesh
     app.kubernetes.io/part-of: slotmesh
-    app.kubernetes.io/version: 0.5.0
+    app.kubernetes.io/version: 0.6.0
 automountServiceAccountToken: false
 ---
 apiVersion: apiextensions.k8s.io/v1
@@ -2438,7 +2438,7 @@ metadata:
     app.kubernetes.io/instance: slotmesh
     app.kubernetes.io/name: slotmesh
     app.kubernetes.io/part-of: slotmesh
-    app.kubernetes.io/version: 0.5.0
+    app.kubernetes.io/version: 0.6.0
 rules:
   - apiGroups: [slotmesh.dev]
     resources: [gossipclusters]
@@ -2491,7 +2491,7 @@ metadata:
     app.kubernetes.io/instance: slotmesh
     app.kubernetes.io/name: slotmesh
     app.kubernetes.io/part-of: slotmesh
-    app.kubernetes.io/version: 0.5.0
+    app.kubernetes.io/version: 0.6.0
     rbac.authorization.k8s.io/aggregate-to-admin: "true"
     rbac.authorization.k8s.io/aggregate-to-edit: "true"
     rbac.authorization.k8s.io/aggregate-to-view: "true"
@@ -2509,7 +2509,7 @@ metadata:
     app.kubernetes.io/instance: slotmesh
     app.kubernetes.io/name: slotmesh
     app.kubernetes.io/part-of: slotmesh
-    app.kubernetes.io/version: 0.5.0
+    app.kubernetes.io/version: 0.6.0
     rbac.authorization.k8s.io/aggregate-to-admin: "true"
     rbac.authorization.k8s.io/aggregate-to-edit: "true"
 rules:
@@ -2526,7 +2526,7 @@ metadata:
     app.kubernetes.io/instance: slotmesh
     app.kubernetes.io/name: slotmesh
     app.kubernetes.io/part-of: slotmesh
-    app.kubernetes.io/version: 0.5.0
+    app.kubernetes.io/version: 0.6.0
 roleRef:
   apiGroup: rbac.authorization.k8s.io
   kind: ClusterRole
@@ -2547,7 +2547,7 @@ metadata:
     app.kubernetes.io/instance: slotmesh
     app.kubernetes.io/name: slotmesh
     app.kubernetes.io/part-of: slotmesh
-    app.kubernetes.io/version: 0.5.0
+    app.kubernetes.io/version: 0.6.0
 rules:
   - apiGroups: [""]
     resources: [secrets]
@@ -2577,7 +2577,7 @@ metadata:
     app.kubernetes.io/instance: slotmesh
     app.kubernetes.io/name: slotmesh
     app.kubernetes.io/part-of: slotmesh
-    app.kubernetes.io/version: 0.5.0
+    app.kubernetes.io/version: 0.6.0
 roleRef:
   apiGroup: rbac.authorization.k8s.io
   kind: Role
@@ -2597,7 +2597,7 @@ metadata:
     app.kubernetes.io/instance: slotmesh
     app.kubernetes.io/name: slotmesh
     app.kubernetes.io/part-of: slotmesh
-    app.kubernetes.io/version: 0.5.0
+    app.kubernetes.io/version: 0.6.0
 spec:
   type: ClusterIP
   selector:
@@ -2617,7 +2617,7 @@ metadata:
     app.kubernetes.io/instance: slotmesh
     app.kubernetes.io/name: slotmesh
     app.kubernetes.io/part-of: slotmesh
-    app.kubernetes.io/version: 0.5.0
+    app.kubernetes.io/version: 0.6.0
 spec:
   replicas: 2
   selector:
@@ -2647,7 +2647,7 @@ spec:
           type: RuntimeDefault
       containers:
         - name: operator
-          image: slotmesh/slotmesh-operator:0.5.0
+          image: slotmesh/slotmesh-operator:0.6.0
           imagePullPolicy: IfNotPresent
           args:
             - --leader-elect-lease-name=slotmesh-operator
@@ -2670,7 +2670,7 @@ spec:
                 fieldRef:
                   fieldPath: status.podIP
             - name: SLOTMESH_OPERATOR_AGENT_IMAGE
-              value: slotmesh/slotmesh-agent:0.5.0
+              value: slotmesh/slotmesh-agent:0.6.0
             - name: SLOTMESH_OPERATOR_JOIN_SERVICE
               value: slotmesh-join
           ports:
@@ -2723,7 +2723,7 @@ metadata:
     app.kubernetes.io/instance: slotmesh
     app.kubernetes.io/name: slotmesh
     app.kubernetes.io/part-of: slotmesh
-    app.kubernetes.io/version: 0.5.0
+    app.kubernetes.io/version: 0.6.0
 spec:
   failurePolicy: Fail
   matchConstraints:
@@ -2763,7 +2763,7 @@ metadata:
     app.kubernetes.io/instance: slotmesh
     app.kubernetes.io/name: slotmesh
     app.kubernetes.io/part-of: slotmesh
-    app.kubernetes.io/version: 0.5.0
+    app.kubernetes.io/version: 0.6.0
   annotations:
     slotmesh.dev/release-namespace: slotmesh-system
 spec:
