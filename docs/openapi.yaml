@@ -81,6 +81,7 @@ paths:
         - {name: owner, in: query, schema: {type: string}, description: "UID, name or address. By default that of the request."}
         - {name: holder, in: query, schema: {$ref: "#/components/schemas/Holder"}, description: Asks for leases. Needs watch and the mode Exclusive.}
         - {name: longestStepMilliseconds, in: query, schema: {type: integer, minimum: 0, maximum: 60000}, description: The holder gets short grants.}
+        - {name: follower, in: query, schema: {type: boolean}, description: "Asks for a line each second. The response header Slotmesh-Follower promises that."}
       responses:
         "200":
           description: Lines with watch, otherwise one answer.

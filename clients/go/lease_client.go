@@ -73,7 +73,7 @@ func (c *Client) followLeases(holder, boot string) (grantor *url.URL) {
 	for attempt := 0; c.ctx.Err() == nil; attempt++ {
 		agent, began := c.urls[attempt%len(c.urls)], time.Now()
 		watch := agent.JoinPath("v1/self")
-		watch.RawQuery = "watch=true&owner=" + url.QueryEscape(c.config.Me) + "&holder=" + url.QueryEscape(holder)
+		watch.RawQuery = "watch=true&owner=" + url.QueryEscape(c.config.Me) + "&holder=" + url.QueryEscape(holder) + "&follower=true"
 		if step := c.config.LongestStep; step > 0 {
 			watch.RawQuery += fmt.Sprintf("&longestStepMilliseconds=%d", (step + time.Millisecond - 1).Milliseconds())
 		}

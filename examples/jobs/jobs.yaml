@@ -471,7 +471,7 @@ data:
 
         def _watch(self) -> None:
             pause = 0.05
-            path = f"/v1/self?watch=true&owner={quote(self._mesh.me)}&holder={quote(self.holder)}"
+            path = f"/v1/self?watch=true&owner={quote(self._mesh.me)}&holder={quote(self.holder)}&follower=true"
             if step := self._mesh._longest_step:
                 path += f"&longestStepMilliseconds={math.ceil(step * 1000)}"
             while not self._closed.is_set():
@@ -506,6 +506,8 @@ data:
                                          "If that lasts, run one worker in each pod, with threads")
                     if response.status != 200:
                         raise ValueError(f"status {response.status}: {response.read(300)!r}")
+                    if response.getheader("Slotmesh-Follower"):
+                        self._socket.settimeout(min(FOLLOWER_SILENCE_SECONDS, self._mesh._timeout))
                     self._boot_id = _boot_id()
                     while not self._closed.is_set() and (line := response.readline(MAX_LINE_BYTES)):
                         event = json.loads(line)

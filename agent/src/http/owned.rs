@@ -33,6 +33,7 @@ pub(super) async fn owned(
     let query = query.unwrap_or_default();
     let wrong = |message: String| Problem::BadParameter.because(message);
     let watch = query::flag(&query, "watch").map_err(wrong)?;
+    let is_follower = query::flag(&query, "follower").map_err(wrong)?;
     let seconds = query::number(&query, "timeoutSeconds", SECONDS_MAX).map_err(wrong)?;
     let connection = connection.map(|Extension(connection)| connection);
     let caller = || {
@@ -89,7 +90,11 @@ pub(super) async fn owned(
         sent: None,
         acting,
     };
-    Ok(Watch::new(&api, permit, subject, (0, 0), timeout).into_response())
+    let watch = Watch::new(&api, permit, subject, (0, 0), timeout);
+    if is_follower {
+        return Ok(watch.for_follower(false).into_response());
+    }
+    Ok(watch.into_response())
 }
 
 /// Waits briefly for the maps of other cells, if the answer depends on them.

@@ -55,6 +55,16 @@ async fn an_owner_gets_a_line_only_when_its_slots_change() {
 }
 
 #[tokio::test]
+async fn an_owner_that_follows_gets_lines_while_nothing_changes() {
+    let server = Server::start(long_limits()).await;
+    server.publish(sign(with_tokens(7, 5)));
+    let path = "/v1/self?owner=sessions-agent-a&watch=true&follower=true";
+    let mut lines = ask(&server, path).await;
+    assert_eq!(lines.next().await.unwrap()["type"], "MODIFIED");
+    assert_eq!(lines.next().await.unwrap()["type"], "BOOKMARK");
+}
+
+#[tokio::test]
 async fn an_owner_is_found_by_uid_name_and_address_and_led_to_its_agent() {
     let server = Server::start(long_limits()).await;
     let uid = "01010101-0101-0101-0101-010101010101";

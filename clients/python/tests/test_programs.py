@@ -124,7 +124,7 @@ class Processes(Case):
             until(lambda: not any(thread.is_alive() for thread in survivors))
             until(lambda: len(agent.requests) > 1)
             self.assertEqual(mesh.wait_for_lease(KEY, timeout=50).token, 8)
-            self.assertEqual(sum(path.endswith(parent.rpartition("/")[2]) for path in agent.asked), 1)
+            self.assertEqual(sum(parent.rpartition("/")[2] in path for path in agent.asked), 1)
             self.assertEqual((len(agent.requests), mesh.stale), (2, False))
             mesh.close()
 

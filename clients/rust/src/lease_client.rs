@@ -73,7 +73,7 @@ impl LeaseClient {
             return Err(io::Error::new(io::ErrorKind::InvalidInput, WHICH_POD));
         }
         let (owner, holder) = (encoded(&options.me), encoded(shared.leases.holder()));
-        let mut path = format!("/v1/self?watch=true&owner={owner}&holder={holder}");
+        let mut path = format!("/v1/self?watch=true&owner={owner}&holder={holder}&follower=true");
         if let Some(step) = shared.longest_step {
             let milliseconds = step.as_micros().div_ceil(1000);
             path = format!("{path}&longestStepMilliseconds={milliseconds}");
