@@ -279,6 +279,7 @@ data:
     from __future__ import annotations
 
     import asyncio
+    import atexit
     import binascii
     import concurrent.futures
     import contextlib
@@ -1158,7 +1159,15 @@ data:
         _after_fork(SlotMesh._start_watch_in_child)
 
 
+    def _give_leases_back() -> None:
+        """Otherwise the process that follows, such as gunicorn's next worker, would wait until they have run out."""
+        for mesh in list(_meshes):
+            if mesh._leases:
+                mesh.close()
+
+
     _meshes: weakref.WeakSet[SlotMesh] = weakref.WeakSet()
+    atexit.register(_give_leases_back)
     if hasattr(os, "register_at_fork"):
         os.register_at_fork(after_in_parent=lambda: _after_fork(SlotMesh._after_fork_in_parent),
                             after_in_child=_enter_child)

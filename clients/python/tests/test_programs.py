@@ -10,6 +10,7 @@ import math
 import multiprocessing
 import os
 import pathlib
+import subprocess
 import sys
 import threading
 import unittest
@@ -169,6 +170,25 @@ class Processes(Case):
             self.mesh(agent, me=A)
             until(lambda: logs.output)
         self.assertIn("run one worker", logs.output[0])
+
+    @ON_LINUX
+    def test_a_program_that_exits_gives_its_leases_back_after_the_work_under_way(self) -> None:
+        agent = self.agent(cluster_map({A: "0-16383"}, mode="Exclusive"))
+        agent.lend({"0-16383": (7, 600)}, slotmesh._boot_id())
+        program = f"""
+import threading, time, slotmesh
+lease, begun = slotmesh.SlotMesh({agent.url!r}, me={A!r}).wait_for_lease("key", timeout=30), threading.Event()
+def work():
+    with lease:
+        begun.set()
+        time.sleep(0.3)
+        print(lease())
+threading.Thread(target=work, daemon=True).start()
+begun.wait()
+"""
+        folder = pathlib.Path(slotmesh.__file__).parent
+        output = subprocess.check_output([sys.executable, "-c", program], cwd=folder, text=True, timeout=60)
+        self.assertEqual((output, [list(body) for _, body in agent.loads]), ("True\n", [["holder"]]))
 
     @ON_LINUX
     def test_closing_within_the_work_lets_it_end_first(self) -> None:
