@@ -3,6 +3,7 @@ import console from "node:console";
 import { readFileSync } from "node:fs";
 import { createServer } from "node:http";
 import process from "node:process";
+import { clearTimeout, setTimeout } from "node:timers";
 import { URL } from "node:url";
 import { Hocuspocus } from "@hocuspocus/server";
 import pg from "pg";
@@ -12,6 +13,8 @@ import * as Y from "yjs";
 
 const { DATABASE_URL, POD_IP, PORT = "1234" } = process.env;
 const MAX_MESSAGE_BYTES = 8 * 1024 * 1024;
+// Hocuspocus sends a ping every 30 s.
+const MAX_SILENCE_MILLISECONDS = 70_000;
 
 async function connect() {
   if (DATABASE_URL) {
@@ -42,9 +45,6 @@ const rooms = await createRooms({
       async onConnect({ documentName }) {
         if (documentName !== name) throw new Error("each note needs a WebSocket of its own");
       },
-      // Hocuspocus drops an editor that answers no ping, but leaves its socket open, and that
-      // would keep the note in memory.
-      onDisconnect: async ({ context }) => context?.webSocket?.close(),
     });
     // This connection keeps Hocuspocus from unloading the document when its editors leave.
     const document = /** @type {Y.Doc} */ ((await hocuspocus.openDirectConnection(name)).document);
@@ -108,8 +108,11 @@ server.on("upgrade", async (request, socket, head) => {
   if (!room) return;
   sockets.handleUpgrade(request, socket, head, (webSocket) => {
     webSocket.on("error", (error) => console.error(`${JSON.stringify(name)}: ${error.message}`));
+    // Hocuspocus leaves a socket open that answers no ping, and that would keep the note in memory.
+    const silence = setTimeout(() => webSocket.terminate(), MAX_SILENCE_MILLISECONDS);
+    webSocket.on("pong", () => silence.refresh()).on("close", () => clearTimeout(silence));
     // This needs Hocuspocus 3. Version 4 does not listen to the socket, and would never sync.
-    room.state.hocuspocus.handleConnection(webSocket, request, { webSocket });
+    room.state.hocuspocus.handleConnection(webSocket, request);
     room.onRelease(() => {
       // A closing WebSocket still delivers messages, and Hocuspocus would apply them.
       webSocket.removeAllListeners("message");

@@ -21,7 +21,11 @@ const PROBE = `
   process.on("message", () => process.send(count())).on("disconnect", () => process.exit(1));`;
 const QUICK_PINGS = `
   const { setInterval } = globalThis;
-  globalThis.setInterval = (callback, time) => setInterval(callback, time === 30000 ? 1000 : time);`;
+  globalThis.setInterval = (callback, time) => setInterval(callback, time === 30000 ? 1000 : time);
+  const { default: timers } = await import("node:timers");
+  const { setTimeout } = timers;
+  timers.setTimeout = (callback, time) => setTimeout(callback, time === 70000 ? 9000 : time);
+  (await import("node:module")).syncBuiltinESMExports();`;
 /** A job that keeps the direct connection of a load, and edits through it on a signal. */
 const JOB = `
   const { Hocuspocus } = await import(${JSON.stringify(import.meta.resolve("@hocuspocus/server"))});
@@ -147,9 +151,15 @@ describe("the server", { skip: whyToSkip("PostgreSQL"), concurrency: 3 }, () => 
 
   test("an editor that answers no ping does not keep its note in memory", async (context) => {
     const server = await startServer(context, QUICK_PINGS);
+    const awake = new WebSocket(`${server.url}/notes/awake`);
+    await once(awake, "open");
     await connect(context, `${server.url}/notes/asleep`, "asleep", { autoPong: false });
-    const query = "SELECT FROM notes WHERE key = 'asleep' AND holder = ''";
-    await until("the note to go", async () => (await pool.query(query)).rowCount);
+    const mute = new WebSocket(`${server.url}/notes/mute`, { autoPong: false });
+    await once(mute, "open");
+    const query = "SELECT FROM notes WHERE key IN ('asleep', 'mute') AND holder = ''";
+    await until("both notes to go", async () => (await pool.query(query)).rowCount === 2);
+    assert.equal(awake.readyState, WebSocket.OPEN);
+    awake.close();
   });
 
   test("a damaged note stays as it is, and tries to load it leave nothing", async (context) => {
