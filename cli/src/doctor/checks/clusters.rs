@@ -66,6 +66,9 @@ pub(super) fn all(facts: &Facts) -> Vec<Check> {
         |check: &dyn Fn(&GossipCluster) -> Vec<Finding>| found.iter().flat_map(check).collect();
     // Conditions are up to date only while an operator works.
     let is_any_current = found.iter().any(|cluster| works(facts, cluster));
+    // Before the first map, no condition can report what these checks look for.
+    let without_map = found.iter().filter(|cluster| awaits_first_map(cluster));
+    let without_map: Vec<String> = without_map.map(place).collect();
     let says = |name, about, summary: &str| {
         if !is_any_current {
             return Check::left_out(name, "only an operator that works can tell");
@@ -75,12 +78,13 @@ pub(super) fn all(facts: &Facts) -> Vec<Check> {
         let findings: Vec<Finding> = current
             .flat_map(|cluster| findings_of_conditions(&cluster, about, facts.now))
             .collect();
-        // Before the first map, no condition can report what these checks look for.
-        match found.iter().find(|cluster| awaits_first_map(cluster)) {
-            Some(new) if findings.is_empty() => {
-                Check::left_out(name, format!("{} has no map yet", place(new)))
-            }
-            _ => Check::new(name, findings, summary),
+        let unknown = format!("no map yet for {}", some(&without_map));
+        if without_map.is_empty() {
+            Check::new(name, findings, summary)
+        } else if without_map.len() == found.len() && findings.is_empty() {
+            Check::left_out(name, unknown)
+        } else {
+            Check::new(name, findings, format!("{summary}; {unknown}"))
         }
     };
     let mut checks = vec![

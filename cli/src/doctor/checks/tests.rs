@@ -309,12 +309,17 @@ fn each_condition_is_shown_where_it_belongs() {
 #[test]
 fn nothing_is_called_healthy_that_only_a_map_would_show() {
     let mut facts = facts();
+    let mut old = facts.clusters.as_ref().unwrap()[0].clone();
     let cluster = cluster_with("Ready", "Bootstrapping", "0 of 3 agents have joined");
     facts.clusters = Ok(vec![cluster]);
     for check in ["mesh", "certificates", "records", "slots"] {
-        let why = "default/sessions has no map yet".to_owned();
+        let why = "no map yet for default/sessions".to_owned();
         assert_eq!(result(&facts, check), CheckResult::LeftOut(why));
     }
+    old.metadata.name = Some("old".to_owned());
+    facts.clusters.as_mut().unwrap().push(old);
+    let summary = "each slot has a live owner; no map yet for default/sessions".to_owned();
+    assert_eq!(result(&facts, "slots"), CheckResult::Healthy(summary));
 }
 
 #[test]
