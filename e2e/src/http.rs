@@ -29,6 +29,14 @@ pub async fn get(url: &str) -> Result<(u16, String)> {
 /// # Errors
 /// When no answer comes in time.
 pub async fn post(url: &str, body: &Value) -> Result<(u16, String)> {
+    post_within(url, body, TIMEOUT).await
+}
+
+/// Like [`post`], for a request that takes longer.
+///
+/// # Errors
+/// When no answer comes within `limit`.
+pub async fn post_within(url: &str, body: &Value, limit: Duration) -> Result<(u16, String)> {
     let client = Client::builder(TokioExecutor::new()).build_http::<Full<Bytes>>();
     let request = Request::post(url).body(Full::new(Bytes::from(body.to_string())))?;
     let answer = async {
@@ -37,7 +45,7 @@ pub async fn post(url: &str, body: &Value) -> Result<(u16, String)> {
         let body = response.into_body().collect().await?.to_bytes();
         Ok((status, String::from_utf8_lossy(&body).into_owned()))
     };
-    let answer = tokio::time::timeout(TIMEOUT, answer).await;
+    let answer = tokio::time::timeout(limit, answer).await;
     answer.with_context(|| format!("POST {url}: no answer"))?
 }
 

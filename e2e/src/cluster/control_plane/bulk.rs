@@ -1,6 +1,8 @@
 //! Writes pods straight into etcd. Through the API, tens of thousands with a status take minutes.
 //! The API server reads JSON there as well as its own encoding, and serves them like any others.
 
+use std::time::Duration;
+
 use anyhow::{Result, ensure};
 use base64::prelude::{BASE64_STANDARD, Engine};
 use serde_json::{Value, json};
@@ -10,6 +12,8 @@ use crate::http;
 
 /// etcd's limit for one transaction.
 const OPERATIONS_MAX: usize = 128;
+/// On a busy machine, etcd needs seconds to delete 50,000 pods.
+const CALL_TIME_MAX: Duration = Duration::from_secs(60);
 
 impl ControlPlane {
     /// Stores pods, each with its namespace and name.
@@ -47,7 +51,8 @@ impl ControlPlane {
     }
 
     async fn call_etcd(&self, method: &str, body: &Value) -> Result<()> {
-        let (status, answer) = http::post(&format!("{}/v3/kv/{method}", self.etcd), body).await?;
+        let url = format!("{}/v3/kv/{method}", self.etcd);
+        let (status, answer) = http::post_within(&url, body, CALL_TIME_MAX).await?;
         ensure!(status == 200, "etcd: {status} {answer}");
         Ok(())
     }
