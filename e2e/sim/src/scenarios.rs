@@ -41,7 +41,7 @@ built_in!(
     "local-health",
     "one-way",
     "join-1000",
-    "half-of-2000",
+    "half-of-1000",
     "hostile",
     "hostile-crash",
     "hostile-hellos",
