@@ -4,8 +4,10 @@
 //! evict all its own keys, and then fails.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use slotmesh_map::slot::SlotSet;
+use slotmesh_mesh::time::Instant;
 
 use super::attempts::Attempts;
 use super::commands::Memory;
@@ -40,9 +42,18 @@ pub(super) struct Handover {
     /// Estimated bytes of the last portion, and the limit derived from failed portions.
     last_bytes: u64,
     bytes_max: Option<u64>,
+    /// Since when no migration has run with which this one would collide.
+    clear_since: Option<Instant>,
 }
 
 impl Handover {
+    /// Whether the next portion may begin. `collides`: the source receives, or the target sends.
+    pub(super) fn has_turn(&mut self, now: Instant, collides: bool, yields_for: Duration) -> bool {
+        self.clear_since = (!collides).then(|| self.clear_since.unwrap_or(now));
+        self.clear_since
+            .is_some_and(|since| now >= since + yields_for)
+    }
+
     fn budget(&self, target: Memory, sources: u64) -> u64 {
         self.bytes_max
             .unwrap_or(u64::MAX)
@@ -111,6 +122,22 @@ mod tests {
             at_start: 0,
             libraries: 0,
             evicts: false,
+        }
+    }
+
+    #[test]
+    fn a_move_yields_anew_after_each_migration_that_collides() {
+        let mut handover = Handover::default();
+        for (second, collides, yields_for, expected) in [
+            (0, false, 3, false),
+            (1, true, 0, false),
+            (4, false, 3, false),
+            (5, false, 0, true),
+            (7, false, 3, true),
+        ] {
+            let now = Instant::from_micros(second * 1_000_000);
+            let has_turn = handover.has_turn(now, collides, Duration::from_secs(yields_for));
+            assert_eq!(has_turn, expected, "in second {second}");
         }
     }
 

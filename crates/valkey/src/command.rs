@@ -1,6 +1,7 @@
 //! The changes that an agent makes to servers.
 
 use std::net::SocketAddr;
+use std::time::Duration;
 
 use slotmesh_map::slot::SlotSet;
 
@@ -79,4 +80,6 @@ pub struct SlotMigration {
     pub address: SocketAddr,
     /// Servers that have slots for this target, and so share its memory.
     pub sources: u64,
+    /// How long it waits for another migration that has precedence, and does not begin.
+    pub yields_for: Duration,
 }

@@ -40,6 +40,7 @@ mod steps;
 mod survey;
 pub mod sync;
 mod topology;
+mod turns;
 mod twins;
 
 pub use command::{Claim, Command, SlotMigration};

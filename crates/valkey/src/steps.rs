@@ -17,6 +17,7 @@ use crate::desired::Desired;
 use crate::roles::awaits_switchover;
 use crate::survey::ServerAnswer;
 use crate::topology::{Node, Topology};
+use crate::turns;
 
 /// Servers that are introduced in one poll. The others hear of them from each other.
 const MEET_MAX: usize = 4;
@@ -362,6 +363,7 @@ fn migrations(
             target: target.id.clone(),
             address: *address,
             sources: 1 + others.count() as u64,
+            yields_for: turns::yields_for(desired, observed, target),
         }))
     };
     peers.iter().filter_map(part).collect()

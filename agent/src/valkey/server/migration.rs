@@ -1,5 +1,5 @@
-//! Prepares the next portion of a move: the last one must be over, and the target must have room
-//! and the source's functions.
+//! Prepares the next portion of a move: the last one must be over, the target must have room and
+//! the source's functions, and no server may send and receive at once.
 
 use redis::RedisResult;
 use slotmesh_map::slot::SlotSet;
@@ -23,8 +23,7 @@ impl Server {
     ) -> RedisResult<Option<SlotSet>> {
         let handover = self.handovers.entry(moved.target.clone()).or_default();
         let mut running = migrations.iter().filter(|migration| migration.is_running);
-        let is_busy =
-            running.any(|migration| [&moved.target, &own.me().id].contains(&&migration.target));
+        let is_busy = running.any(|migration| migration.target == moved.target);
         if is_busy || !handover.attempts.is_due(clock::now()) {
             return Ok(None);
         }
@@ -39,6 +38,10 @@ impl Server {
             );
             return Ok(None);
         };
+        let is_colliding = collides(server, &own.me().id, &mut target, &moved.target).await?;
+        if !handover.has_turn(clock::now(), is_colliding, moved.yields_for) {
+            return Ok(None);
+        }
         // A cache soon takes the slots without their keys, which spares those of the target.
         of_target.evicts &= !is_cache;
         // A target that was a replica a moment ago still has its old keys in its log.
@@ -90,7 +93,9 @@ impl Server {
             self.note_failed_move(moved, &cause);
             return Ok(None);
         }
-        Ok(Some(portion))
+        // Another agent may have begun a migration while this one counted keys.
+        let is_colliding = collides(server, &own.me().id, &mut target, &moved.target).await?;
+        Ok((!is_colliding).then_some(portion))
     }
 
     /// Logs the cause, keeps it for the status, and delays the next attempt.
@@ -102,6 +107,24 @@ impl Server {
             .attempts
             .failed(clock::now(), format!("to {target}: {cause}"));
     }
+}
+
+/// Whether the source receives keys or the target sends some. Valkey 9.1 can crash if it does both.
+async fn collides(
+    source: &mut Connection,
+    source_id: &str,
+    target: &mut Connection,
+    target_id: &str,
+) -> RedisResult<bool> {
+    let (of_source, of_target) = tokio::join!(source.migrations(), target.migrations());
+    let is_import = |migration: &Migration| migration.is_running && migration.target == source_id;
+    let is_export = |migration: &Migration| migration.is_running && migration.target != target_id;
+    let target_sends = match of_target {
+        Ok(migrations) => migrations.iter().any(is_export),
+        // An older server refuses the question, and the migration then fails with a clearer cause.
+        Err(error) => error.code().is_none(),
+    };
+    Ok(target_sends || of_source?.iter().any(is_import))
 }
 
 /// Why a migration has failed, if it has.

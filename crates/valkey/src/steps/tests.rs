@@ -106,6 +106,7 @@ fn handed(slots: &str, to: u8) -> Command {
         target: id(to),
         address: address(to),
         sources: 1,
+        yields_for: Duration::ZERO,
     })
 }
 

@@ -1,0 +1,93 @@
+//! Which of two migrations goes first, if one would make a server send while the other makes it
+//! receive.
+//!
+//! A source pauses writes at the end of a migration. If an import of its own ends during that
+//! pause, Valkey 9.1 crashes. So an agent begins no migration while its server receives or the
+//! target sends. But all agents get a map at the same moment, and would all see that nothing runs
+//! yet. Therefore the source with the lower ID has precedence, which each agent can work out alone.
+
+use std::time::Duration;
+
+use crate::desired::Desired;
+use crate::topology::{Node, Topology};
+
+/// A source with precedence may be unable to begin, for example until the other has made room. So
+/// the other waits this long at least, and less than a cache waits for its keys.
+const YIELD_MIN: Duration = Duration::from_secs(2);
+/// Sources wait for different numbers of further seconds, up to this, so that they do not give up
+/// at the same moment.
+const YIELD_STEPS: u64 = 8;
+
+/// How long the migration from this server to the target waits for those that have precedence.
+pub(crate) fn yields_for(desired: &Desired, observed: &Topology, target: &Node) -> Duration {
+    let has_slots_to_send = |node: &&Node| {
+        let share = node.address.and_then(|address| desired.peers.get(&address));
+        share.is_some_and(|share| !node.slots.difference(share).is_empty())
+    };
+    let lower = observed.others.iter();
+    let lower = lower.filter(|node| node.is_up && node.id < observed.me.id);
+    let earlier_sources: Vec<&Node> = lower.filter(has_slots_to_send).collect();
+    let collides = |source: &&Node| source.id == target.id || source.has_any_of(&desired.slots);
+    if earlier_sources.iter().any(collides) {
+        YIELD_MIN + Duration::from_secs(earlier_sources.len() as u64 % YIELD_STEPS)
+    } else {
+        Duration::ZERO
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeMap;
+
+    use slotmesh_map::slot::SlotSet;
+
+    use super::*;
+    use crate::fixture::{address, node};
+
+    /// Server N has slot N, and the map gives that to `targets[N - 1]`. Returns the seconds for
+    /// which each source yields.
+    fn seconds(targets: [u8; 3]) -> Vec<u64> {
+        let servers = || (1..=3).zip(targets);
+        let server = |number: u8| node(number, &number.to_string());
+        let share = |number: u8| -> SlotSet {
+            let sources = servers().filter(|(_, target)| *target == number);
+            let sources: Vec<Node> = sources.map(|(source, _)| server(source)).collect();
+            sources.iter().map(|source| &source.slots).collect()
+        };
+        let sources = servers().filter(|(source, target)| source != target);
+        let wait = |(source, target): (u8, u8)| {
+            let others = || (1..=3).filter(|number| *number != source);
+            let desired = Desired {
+                address: address(source),
+                slots: share(source),
+                in_transit: SlotSet::empty(),
+                peers: others().map(|peer| (address(peer), share(peer))).collect(),
+                is_stale: false,
+                awaits_maps: false,
+                servers: BTreeMap::new(),
+                disks: BTreeMap::new(),
+                folders: None,
+            };
+            let observed = Topology {
+                me: server(source),
+                others: others().map(server).collect(),
+            };
+            yields_for(&desired, &observed, &server(target)).as_secs()
+        };
+        sources.map(wait).collect()
+    }
+
+    #[test]
+    fn of_two_migrations_that_make_a_server_send_and_receive_one_yields() {
+        assert_eq!(seconds([2, 1, 3]), [0, 3], "a swap");
+        assert_eq!(seconds([2, 3, 3]), [0, 3], "a chain");
+        assert_eq!(seconds([3, 1, 3]), [0, 3], "a chain the other way");
+        assert_eq!(seconds([2, 3, 1]), [0, 3, 4], "a circle");
+    }
+
+    #[test]
+    fn migrations_to_a_server_that_only_receives_run_at_once() {
+        assert_eq!(seconds([3, 3, 3]), [0, 0]);
+        assert_eq!(seconds([1, 1, 1]), [0, 0]);
+    }
+}
