@@ -408,27 +408,33 @@ fn all() -> impl Iterator<Item = Scenario> {
     BUSY.iter().chain(QUIET).copied()
 }
 
-/// The scenarios whose names contain one of the words.
+/// The scenarios that one of the words selects; without words, those of CI.
 fn select(words: &[String]) -> Vec<Scenario> {
     let mut scenarios = Vec::from_iter(all());
     scenarios.retain(|(name, _, _)| from_commit::applies(name));
-    let is_named = |word: &str| scenarios.iter().any(|(name, _, _)| name.contains(word));
+    let is_named = |word: &str| scenarios.iter().any(|(name, _, _)| selects(word, name));
     // A misspelt name must be an error: it would select nothing, and the run would pass.
     if let Some(word) = words.iter().find(|word| !is_named(word)) {
-        let error_text =
-            format!("no scenario of this run has `{word}` in its name; --list shows them");
+        let error_text = format!(
+            "`{word}` selects no scenario of this run; --list shows them, and a long one needs \
+             its whole name"
+        );
         Arguments::command()
             .error(ErrorKind::InvalidValue, error_text)
             .exit();
     }
     scenarios.retain(|(name, _, _)| {
-        if let Some(entry) = ONLY_BY_NAME.iter().find(|entry| name.starts_with(**entry)) {
-            words.iter().any(|word| word == name || word == entry)
-        } else {
-            words.is_empty() || words.iter().any(|word| name.contains(word))
-        }
+        // Every name contains the empty word.
+        words.is_empty() && selects("", name) || words.iter().any(|word| selects(word, name))
     });
     scenarios
+}
+
+fn selects(word: &str, name: &str) -> bool {
+    match ONLY_BY_NAME.iter().find(|entry| name.starts_with(**entry)) {
+        Some(entry) => word == name || word == *entry,
+        None => name.contains(word),
+    }
 }
 
 /// Runs those of the named scenarios that no other worker has claimed.
