@@ -277,7 +277,9 @@ impl StepPlanner {
         } else {
             missing.clone()
         };
-        let is_worth_waiting = own.info.migrates_keys || !activity.is_writable;
+        let is_worth_waiting = own.info.migrates_keys
+            || !activity.is_writable
+            || turns::claims_second(desired, observed);
         let before = self.wait.take();
         if is_worth_waiting && !coming.is_empty() {
             let idle = match before

@@ -1,12 +1,11 @@
-//! Which of two migrations goes first, if one would make a server send while the other makes it
-//! receive.
+//! Which of two commands goes first, if the servers cannot bear both at once.
 //!
-//! A source pauses writes at the end of a migration. If an import of its own ends during that
-//! pause, Valkey 9.1 crashes. So an agent begins no migration while its server receives or the
-//! target sends. But all agents get a map at the same moment, and would all see that nothing runs
-//! yet. Therefore the source with the lower ID has precedence, which each agent can work out alone.
+//! All agents get a map at the same moment, and would all see that nothing runs yet. So the server
+//! with the lower ID has precedence, which each agent can work out alone.
 
 use std::time::Duration;
+
+use slotmesh_map::slot::SLOT_COUNT;
 
 use crate::desired::Desired;
 use crate::topology::{Node, Topology};
@@ -19,6 +18,9 @@ const YIELD_MIN: Duration = Duration::from_secs(2);
 const YIELD_STEPS: u64 = 8;
 
 /// How long the migration from this server to the target waits for those that have precedence.
+///
+/// A source pauses writes at the end of a migration. If an import of its own ends during that
+/// pause, Valkey 9.1 crashes. So no server may send and receive at once.
 pub(crate) fn yields_for(desired: &Desired, observed: &Topology, target: &Node) -> Duration {
     let has_slots_to_send = |node: &&Node| {
         let share = node.address.and_then(|address| desired.peers.get(&address));
@@ -33,6 +35,19 @@ pub(crate) fn yields_for(desired: &Desired, observed: &Topology, target: &Node) 
     } else {
         Duration::ZERO
     }
+}
+
+/// Whether the only two servers swap all their slots, and the other has precedence.
+///
+/// If they claimed at once, each would have all slots for a moment. Redis 7.0 takes the loss of all
+/// 16384 slots for a fail-over, and makes the loser a replica.
+pub(crate) fn claims_second(desired: &Desired, observed: &Topology) -> bool {
+    let me = &observed.me;
+    let is_swap = !me.slots.is_empty()
+        && !me.has_any_of(&desired.slots)
+        && me.slots.union(&desired.slots).len() == SLOT_COUNT;
+    let has_precedence = |node: &Node| node.id < me.id && node.has_any_of(&desired.slots);
+    is_swap && observed.others.iter().any(has_precedence)
 }
 
 #[cfg(test)]

@@ -111,6 +111,25 @@ fn handed(slots: &str, to: u8) -> Command {
 }
 
 #[test]
+fn of_two_servers_that_swap_all_slots_the_lower_claims_first() {
+    let rest = "8000-16383";
+    let claims = |others_id: u8, mine: &str| {
+        let mut case = Case::new();
+        let other = Node {
+            id: id(others_id),
+            ..node(2, FIRST)
+        };
+        case.steps(0, &topology(mine, vec![other.clone()]), OLD);
+        let steps = case.steps(1, &topology(mine, vec![heard(other)]), OLD);
+        steps.iter().any(|step| matches!(step, Command::Claim(_)))
+    };
+    assert!(claims(2, rest), "this one has the lower ID");
+    assert!(!claims(0, rest), "the other has");
+    assert!(claims(0, ""), "the other has claimed");
+    assert!(claims(0, SECOND), "a third server has slots");
+}
+
+#[test]
 fn a_server_that_follows_gets_no_command() {
     let observed = topology(FIRST, vec![node(2, SECOND)]);
     assert_eq!(Case::new().steps(0, &observed, NEW), []);
