@@ -151,6 +151,8 @@ pub struct PlannerDriver<Reply> {
     joiners: BTreeMap<Uid, (PublicKey, Reply)>,
     /// Cells to observe before any other action.
     unobserved: VecDeque<String>,
+    /// When all cells were last observed.
+    observed_at: Instant,
     /// Actions that come before the next step.
     actions: VecDeque<Action<Reply>>,
     step: Step,
@@ -173,6 +175,7 @@ impl<Reply> PlannerDriver<Reply> {
             meshes: BTreeSet::new(),
             joiners: BTreeMap::new(),
             unobserved: VecDeque::new(),
+            observed_at: Instant::ZERO,
             actions: VecDeque::new(),
             step: Step::List,
             report_at: None,
@@ -207,7 +210,7 @@ impl<Reply> PlannerDriver<Reply> {
 
     /// Call it once in each [`TICK`].
     pub fn tick(&mut self, now: Instant) {
-        self.unobserved.extend(self.meshes.iter().cloned());
+        self.observe_all(now);
         self.read_unwatched_pods();
         let is_old = matches!(self.listing, Listing::Done(at) if now >= at + FROZEN_RETRY);
         if is_old && self.planner.has_record_faults() {
@@ -331,6 +334,7 @@ impl<Reply> PlannerDriver<Reply> {
 
     /// Takes the answer to [`Action::List`]: `None` if the call has failed.
     pub fn listed(&mut self, now: Instant, records: Option<RecordList>) {
+        self.catch_up(now);
         if !self.has_listed {
             // Before the first input there is nothing to plan or to report.
             self.step = Step::PollRouters;
@@ -353,6 +357,7 @@ impl<Reply> PlannerDriver<Reply> {
 
     /// Takes the answer to [`Action::Write`].
     pub fn written(&mut self, now: Instant, outcomes: Vec<WriteOutcome>) {
+        self.catch_up(now);
         for WriteOutcome { write, result } in outcomes {
             match result {
                 Ok(version) => {
@@ -444,6 +449,19 @@ impl<Reply> PlannerDriver<Reply> {
         let has_turn = !moment.is_polling || self.planner.is_parking_due();
         let may_begin = self.has_listed && moment.knows_routers && has_turn;
         self.planner.next_use_poll().filter(|_| may_begin)
+    }
+
+    fn observe_all(&mut self, now: Instant) {
+        self.unobserved = self.meshes.iter().cloned().collect();
+        self.observed_at = now;
+    }
+
+    /// No input is taken during a call to the API server, but the planner's waits run on. After a
+    /// slow call it would take agents for silent whose answers it has only not read yet.
+    fn catch_up(&mut self, now: Instant) {
+        if now >= self.observed_at + TICK {
+            self.observe_all(now);
+        }
     }
 
     /// Lists the records again, at least that long after the last time.

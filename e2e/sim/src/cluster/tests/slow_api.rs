@@ -139,3 +139,20 @@ fn a_late_write_does_not_list_an_agent_twice() {
     cluster.inflict(Incident::SetLink([idle.unwrap()].into(), Link::Off));
     assert_eq!(cluster.settle(), Ok(()));
 }
+
+/// Other agents report that the pods answer while the operator waits for a write. Its wait for
+/// that report ends during the next write.
+#[test]
+fn pods_outlast_agents_that_leave_between_slow_writes() {
+    for seed in 1..=20 {
+        let mut cluster = slow_cluster(two_cells(seed));
+        let moves = cluster.ledger.moves;
+        for node in 0..5 {
+            cluster.inflict(Incident::LateAgents((0..=node).collect()));
+            cluster.inflict(Incident::DeletePods(cluster.pods_on(&[node].into(), true)));
+            cluster.run_for(Duration::from_millis(4500)).unwrap();
+        }
+        cluster.run_for(MINUTE / 2).unwrap();
+        assert_eq!(cluster.ledger.moves, moves, "seed {seed}");
+    }
+}
