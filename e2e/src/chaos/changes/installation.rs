@@ -67,8 +67,12 @@ pub fn usual_spec(kind: Workload) -> Result<Value> {
 pub async fn release(test_cluster: &TestCluster, values: Option<&str>) -> Result<()> {
     let mut all = format!("--set=rbac.serviceFailover=true,agent.image.tag={VERSION}");
     all.extend(values.map(|values| format!(",{values}")));
-    let Some(folder) = released::folder() else {
+    // Older charts do not know this value.
+    let template = "charts/slotmesh/templates/labelnodes.yaml";
+    if released::folder().is_none_or(|folder| folder.join(template).exists()) {
         all.push_str(",rbac.labelNodes=true");
+    }
+    let Some(folder) = released::folder() else {
         return test_cluster.release(&["upgrade", &all], CHART).await;
     };
     let all = format!(
