@@ -160,6 +160,10 @@ async fn script(stage: Stage<'_>, site: &impl Site, row: Row, victim: &Pod) -> R
         if begun.await.is_ok() {
             sleep(LEAD).await;
             make_change(stage, site, row.change).await?;
+            if row.change == Change::ScaleOut {
+                // Slots move once the new pod is Ready, so its time-outs begin only now.
+                sleep(HINDRANCE_MIN).await;
+            }
         }
         anyhow::Ok(())
     };
