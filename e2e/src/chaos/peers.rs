@@ -32,8 +32,9 @@ use rows::{Change, Row};
 pub use web::{missing, prepare};
 
 const DEADLINE: Duration = Duration::from_secs(180);
-/// A hindrance lasts until the change is complete, within these limits. The first is longer than
-/// any time-out of SlotMesh that decides about life and death.
+/// A hindrance lasts until the change is complete, and after a scale-out for the minimum once more,
+/// all within these limits. The minimum is longer than any time-out of SlotMesh that decides about
+/// life and death.
 const HINDRANCE_MIN: Duration = Duration::from_secs(13);
 const HINDRANCE_MAX: Duration = Duration::from_secs(30);
 /// From the beginning of a hindrance to that of the change.
@@ -161,7 +162,7 @@ async fn script(stage: Stage<'_>, site: &impl Site, row: Row, victim: &Pod) -> R
             sleep(LEAD).await;
             make_change(stage, site, row.change).await?;
             if row.change == Change::ScaleOut {
-                // Slots move once the new pod is Ready, so its time-outs begin only now.
+                // Slots move once the new pod is Ready, so it begins to wait for the victim now.
                 sleep(HINDRANCE_MIN).await;
             }
         }
