@@ -30,7 +30,12 @@ pub async fn cut_off(fixture: &mut Fixture) -> Result<()> {
 pub async fn cut_off_and_leader(fixture: &mut Fixture) -> Result<()> {
     let node = fixture.node_without_leader().await?;
     cut(fixture, &node, async |fixture| {
-        let leader = fixture.test_cluster.leader().await?.name;
+        // An operator that was cut off by an earlier scenario takes the Lease when it is back. So
+        // the leader may just have moved to this node, and then the other one takes over again.
+        let leader = wait::until("a reachable operator to lead", DEADLINE, async || {
+            Ok(Some(fixture.test_cluster.leader().await?.name))
+        })
+        .await?;
         let delete = ["delete", "pod", &leader, "-n", OPERATOR_NAMESPACE];
         fixture.test_cluster.plane.kubectl(&delete).await.map(drop)
     })
