@@ -307,6 +307,8 @@ async fn run_on((family, nodes): (Family, u8), selected: &[&Scenario]) -> Result
                     println!("scenario {name}: FAILED after {seconds:.1} s: {error:#}");
                     failed.push(*name);
                     if !is_bare {
+                        // It may have failed in the middle of a cut.
+                        fixture.nodes.heal()?;
                         let whole = fixture.whole().await;
                         whole.with_context(|| format!("not whole again after {name}"))?;
                     }
