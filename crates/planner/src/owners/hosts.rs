@@ -38,6 +38,16 @@ struct Listing<'a> {
     is_removed: bool,
 }
 
+impl Listing<'_> {
+    /// Whether the pod has died with its member. Like the member's disposition, that is judged from
+    /// the record. The draft has just marked the member as failed, and a new leader would take that
+    /// mark for an old one and presume its pods alive.
+    fn has_died(self, facts: &Facts<'_>, draft: &Draft) -> bool {
+        let recorded = draft.before.member(self.member.uid).unwrap_or(self.member);
+        self.member.failed && !survives_its_agent(facts, &draft.before, recorded, self.owner)
+    }
+}
+
 /// Adds the pods without an agent to `pods`, which has those with one. `removed` has the members
 /// that each draft has removed.
 pub(super) fn assign<'a>(
@@ -65,9 +75,8 @@ pub(super) fn assign<'a>(
         let listing = listing.and_then(|listing| Some((listing, drafts.get(listing.place)?)));
         let host = match listing {
             Some((listing, draft)) if draft.map.is_in_service(listing.owner) => {
-                let has_died = listing.member.failed
-                    && !survives_its_agent(facts, &draft.before, listing.member, listing.owner);
-                let host = (!has_died).then(|| hosts.in_place_of(listing)).flatten();
+                let host = (!listing.has_died(facts, draft)).then(|| hosts.in_place_of(listing));
+                let host = host.flatten();
                 host.or((!listing.is_removed).then(|| listing.member.id())) // Row 2.
             }
             _ if dead_nodes.contains(pod.node.as_str()) => None, // Row 3.

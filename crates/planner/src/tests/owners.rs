@@ -327,6 +327,17 @@ fn the_slots_of_a_dead_node_move() {
 }
 
 #[test]
+fn a_new_leader_finds_no_host_for_the_pods_of_a_dead_node() {
+    let mut cell = Cell::new(8);
+    cell.run();
+    cell.take_over();
+    die(&mut cell.planner, cell.now, [2]);
+    let maps = cell.run();
+    assert_eq!(maps[0].owners_failed, ["rooms-102", "rooms-106"]);
+    assert_eq!(cell.slots().len(), 6);
+}
+
+#[test]
 fn pods_of_a_dead_agent_lose_their_slots_when_they_stop_answering() {
     let mut cell = Cell::new(8);
     cell.run();
