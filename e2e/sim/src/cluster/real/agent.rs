@@ -32,6 +32,8 @@ pub(super) struct Agent {
     pub(super) node: usize,
     pub(super) key: PublicKey,
     results: Vec<ProbeResult>,
+    /// The pods listed on this agent that its probes have reached at some time.
+    heard: BTreeSet<Uid>,
     probing: bool,
     alone: bool,
     provisional_owners: ProvisionalOwners,
@@ -51,6 +53,7 @@ impl Agent {
             node,
             key,
             results: Vec::new(),
+            heard: BTreeSet::new(),
             probing: false,
             alone: false,
             provisional_owners: ProvisionalOwners::default(),
@@ -69,7 +72,7 @@ impl Agent {
         (is_new && shown.revision > 0).then_some(Notice::Shows(shown.map))
     }
 
-    fn probe(&self, kubernetes: &Kubernetes) -> Vec<ProbeResult> {
+    fn probe(&mut self, kubernetes: &Kubernetes) -> Vec<ProbeResult> {
         let (map, me) = (self.machine.signed_map().map(), self.machine.id().uid);
         let members = self.machine.members().into_iter();
         let suspected = members.filter(|member| member.health != Health::Alive);
@@ -83,11 +86,21 @@ impl Agent {
                 .map(|owner| (owner, kubernetes.probe(link, owner.uid)));
             let result = |(owner, state): (&Owner, _)| ProbeResult::Owner(state, owner.uid);
             if member.uid == me {
-                results.extend(
-                    found
-                        .filter(|(owner, state)| is_reported(map, owner, *state))
-                        .map(result),
-                );
+                let heard = std::mem::take(&mut self.heard);
+                for (owner, mut state) in found {
+                    let pod = kubernetes.pods.get(&owner.uid);
+                    if heard.contains(&owner.uid)
+                        || pod.is_some_and(|pod| kubernetes.link(pod.node) == link)
+                    {
+                        self.heard.insert(owner.uid);
+                    } else {
+                        // A firewall would look the same, so the agent does not call it silent.
+                        state = ProbeState::Unheard;
+                    }
+                    if is_reported(map, owner, state) {
+                        results.push(result((owner, state)));
+                    }
+                }
             } else if suspected.contains(&member.uid)
                 && found.clone().any(|(_, state)| state == ProbeState::Answers)
                 && indirect_probers(map, member.uid, |uid| suspected.contains(&uid)).contains(&me)

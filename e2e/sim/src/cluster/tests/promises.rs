@@ -18,6 +18,38 @@ fn other_cells_take_over_within_three_seconds_after_a_cells_last_pod_dies() {
 }
 
 #[test]
+fn the_slots_of_a_dead_node_move_within_seconds_at_any_moment_of_another_change() {
+    let new_leader = Incident::Handover {
+        after_writes: 0,
+        how: Handover::Dies(SECOND / 2),
+    };
+    for (change, max_members) in [
+        (&new_leader, 250),
+        (&new_leader, 8),
+        (&Incident::AddNodes(1), 8),
+        (&Incident::RotateKeys, 250),
+        (&Incident::RollAgents, 250),
+        (&Incident::RollPods { partition: 0 }, 250),
+    ] {
+        for step in 0..8 {
+            // One more node splits a cell of eight.
+            let nodes = 9 - usize::from(matches!(change, Incident::AddNodes(_)));
+            let mut cluster = settled(Setup {
+                nodes,
+                max_members,
+                ..two_cells(1)
+            });
+            cluster.inflict(change.clone());
+            cluster.run_for(step * SECOND / 2).unwrap();
+            cluster.inflict(Incident::SetLink([3].into(), Link::Off));
+            assert!(cluster.unserved() > 0, "{change:?}, step {step}");
+            let took = cluster.time_until(|cluster| cluster.unserved() == 0);
+            assert!(took <= 5 * SECOND, "{change:?}, step {step}: {took:?}");
+        }
+    }
+}
+
+#[test]
 fn slots_move_within_five_seconds_after_kubernetes_confirms_a_mass_failure() {
     for pods in [None, Some(18)] {
         for (nodes, max_members, dead) in [
