@@ -456,8 +456,8 @@ impl<Reply> PlannerDriver<Reply> {
         self.observed_at = now;
     }
 
-    /// No input is taken during a call to the API server, but the planner's waits run on. After a
-    /// slow call it would take agents for silent whose answers it has only not read yet.
+    /// Observes all meshes anew after a slow call to the API server. No input is read during a
+    /// call, so the planner would otherwise mistake unread answers of agents for silence.
     fn catch_up(&mut self, now: Instant) {
         if now >= self.observed_at + TICK {
             self.observe_all(now);
