@@ -3,6 +3,7 @@
 use slotmesh_planner::FrozenCause;
 
 use super::*;
+use crate::cluster::operators::Handover;
 
 /// A cluster in which one pod has a defect from its start, and that pod's name.
 fn with_defect(setup: Setup, defect: Defect) -> (Cluster, Vec<String>) {
@@ -23,6 +24,22 @@ fn deleting_an_agent_moves_no_slot_of_the_pods_beside_it() {
         cluster.settle().unwrap();
     }
     assert_eq!(cluster.ledger.moves, moves);
+}
+
+#[test]
+fn an_agent_that_crashes_while_the_leader_changes_moves_no_slot() {
+    for step in 0..16 {
+        let mut cluster = settled(two_cells(1));
+        let moves = cluster.ledger.moves;
+        cluster.inflict(Incident::Handover {
+            after_writes: 0,
+            how: Handover::Dies(SECOND),
+        });
+        cluster.run_for(step * SECOND / 5).unwrap();
+        cluster.inflict(Incident::Kill(cluster.pods_on(&[3].into(), true)));
+        cluster.settle().unwrap();
+        assert_eq!(cluster.ledger.moves, moves, "step {step}");
+    }
 }
 
 #[test]
