@@ -271,9 +271,14 @@ fn members_of<'a>(map: &'a Map, voters: &Set) -> Vec<&'a Member> {
 
 /// Whether a member that leaves is a voter, and others are there to take its place.
 pub(crate) fn has_to_be_replaced(facts: &Facts<'_>, map: &Map, member: &Member) -> bool {
+    // The mesh gives no verdict on a member that leaves. If its successor is dead, their node may
+    // be, and then the node's slots must not wait for the change of voters.
+    let observed = facts.observations.of(&map.cell);
+    let is_dead_beside = |other| is_dead(facts, observed, other) && other.node == member.node;
     let leases = map.leases.as_ref();
     leases.is_some_and(|leases| leases.voters.contains(&member.id()))
         && runs(facts, map, member)
+        && !map.members.iter().any(is_dead_beside)
         && map.active().any(|other| stays(facts, map, other))
 }
 

@@ -50,6 +50,31 @@ fn the_slots_of_a_dead_node_move_within_seconds_at_any_moment_of_another_change(
 }
 
 #[test]
+fn the_slots_of_a_dead_node_do_not_wait_for_its_voter_that_was_leaving() {
+    let node_of_leaving_voter = |cluster: &Cluster| {
+        let maps = cluster.records.maps.values();
+        let voters = maps.flat_map(|map| &map.leases.as_ref().unwrap().voters);
+        let mut pods = voters.filter_map(|voter| cluster.kubernetes.pods.get(&voter.uid));
+        pods.find(|pod| pod.terminating).map(|pod| pod.node)
+    };
+    for pods in [Some(9), None] {
+        let mut cluster = settled(Setup {
+            pods,
+            max_members: 250,
+            exclusive: true,
+            ..two_cells(1)
+        });
+        cluster.inflict(Incident::RollAgents);
+        cluster.time_until(|cluster| node_of_leaving_voter(cluster).is_some());
+        let node = node_of_leaving_voter(&cluster).unwrap();
+        cluster.run_for(SECOND / 2).unwrap();
+        cluster.inflict(Incident::SetLink([node].into(), Link::Off));
+        let took = cluster.time_until(|cluster| !cluster.first_cell().contains(&node));
+        assert!(took <= 2 * SECOND, "{pods:?}: {took:?}");
+    }
+}
+
+#[test]
 fn slots_move_within_five_seconds_after_kubernetes_confirms_a_mass_failure() {
     for pods in [None, Some(18)] {
         for (nodes, max_members, dead) in [
