@@ -15,7 +15,7 @@ use crate::host::run_folder::RunFolder;
 use crate::wait;
 use crate::workloads::rooms::Pod;
 
-const WITH_TABLE: &str = include_str!("../../../../peers/haproxy-sticky.cfg");
+const WITH_TABLE: &str = include_str!("../../../../peers/haproxy-table.cfg");
 const WITH_COOKIE: &str = include_str!("../../../../peers/haproxy-cookies.cfg");
 /// More than all pods of one run. No place is used twice, because the table may still name it.
 const PLACES: usize = 32;
