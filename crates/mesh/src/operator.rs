@@ -22,7 +22,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 
 use awaited::Awaited;
-use claims::Claim;
+use claims::{Claim, FirstClaim};
 use join_address::Announcement;
 use publishing::Publications;
 use roll_call::RollCall;
@@ -81,6 +81,7 @@ pub struct OperatorMachine {
     caution: Caution,
     verdict_delay: VerdictDelay,
     conflict: bool,
+    first_claim: Option<FirstClaim>,
 
     peers: BTreeMap<Uid, Peer>,
     dials: Dials,
@@ -158,6 +159,7 @@ impl OperatorMachine {
             caution: Caution::default(),
             verdict_delay: VerdictDelay::default(),
             conflict: false,
+            first_claim: None,
             peers: BTreeMap::new(),
             dials: Dials::default(),
             edges: Edges::with_grace(limits::OPERATOR_EDGE_GRACE),

@@ -23,6 +23,8 @@ const SILENT_AFTER: Duration = Duration::from_secs(5);
 pub struct MeshObservation {
     /// (era, epoch) of the map that the snapshot refers to.
     pub version: (u32, Epoch),
+    /// A member claims a map that is not on record, so the rest may describe that other map.
+    pub is_map_in_doubt: bool,
     /// Members that failed by the verdict of their peers.
     pub failed: BTreeSet<MemberId>,
     /// Nothing hints at more failures of members than these.
@@ -55,6 +57,7 @@ impl MeshObservation {
         let map = mesh.signed_map().map();
         Self {
             version: map.version(),
+            is_map_in_doubt: mesh.is_map_in_doubt(now),
             failed: mesh.found_failed().clone(),
             verdict_is_complete: !mesh.verdict_may_grow(),
             owners: mesh.probe_states(),

@@ -434,7 +434,7 @@ impl Planner {
                 self.batch.begin(now);
             }
         }
-        if observation.version != map.version() {
+        if observation.version != map.version() || observation.is_map_in_doubt {
             return;
         }
         let changed = self.inputs.observations.observe(now, cell, &observation);

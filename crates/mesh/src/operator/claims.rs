@@ -2,7 +2,8 @@
 //!
 //! In its Hello a peer may claim to have a newer map, or another map of the same epoch. Either
 //! would stop the operator from making maps, because the record may have been restored from a
-//! backup. So the operator asks for a proof, and only a signed map counts as one.
+//! backup. So the operator asks for a proof, and only a signed map counts as one. The peer's
+//! statements arrive before that proof, and the operator must not make a map from them meanwhile.
 //!
 //! ```text
 //!   None ── Hello: newer, or another hash ──▶ Asked ── a signed map proves it ──▶ event
@@ -19,7 +20,7 @@ use slotmesh_map::signed::SignedMap;
 
 use super::OperatorMachine;
 use crate::limits;
-use crate::machine::Event;
+use crate::machine::{Event, Machine};
 use crate::time::Instant;
 use crate::wire::Frame;
 
@@ -32,7 +33,25 @@ pub(super) enum Claim {
     Asked(Instant),
 }
 
+/// The first claim that the operator hears. A new leader finds a restored record by it.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct FirstClaim {
+    at: Instant,
+    /// It is proved. The event that says so may reach the planner later than an observation.
+    is_proved: bool,
+}
+
 impl OperatorMachine {
+    /// Whether the published map may be outdated, because a member claims another one. This holds
+    /// only for a moment after the first claim, or false claims could delay every fail-over.
+    #[must_use]
+    pub fn is_map_in_doubt(&self, now: Instant) -> bool {
+        self.first_claim.is_some_and(|first| {
+            let is_open = self.peers.values().any(|peer| peer.claim != Claim::None);
+            now < first.at + self.handshake_timeout() && (is_open || first.is_proved)
+        })
+    }
+
     pub(super) fn on_hello(
         &mut self,
         now: Instant,
@@ -65,6 +84,10 @@ impl OperatorMachine {
     fn ask_for_proof(&mut self, now: Instant, uid: Uid) {
         if let Some(peer) = self.peers.get_mut(&uid) {
             peer.claim = Claim::Asked(now);
+            self.first_claim.get_or_insert(FirstClaim {
+                at: now,
+                is_proved: false,
+            });
             let connection = peer.connection;
             self.send(connection, &Frame::MapRequest);
         }
@@ -122,7 +145,10 @@ impl OperatorMachine {
                 self.event(Event::MapConflict { epoch: version.1 });
             }
             // The record has caught up in the meantime.
-            Ordering::Equal | Ordering::Less => {}
+            Ordering::Equal | Ordering::Less => return,
+        }
+        if let Some(first) = &mut self.first_claim {
+            first.is_proved = true;
         }
     }
 }

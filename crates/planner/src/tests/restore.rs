@@ -42,3 +42,18 @@ fn two_agents_that_are_ahead_freeze_the_cell_until_its_record_is_written_anew() 
     let admitted = |n| map.member(uid(n)).unwrap().incarnation > restored;
     assert_eq!([1, 2, 3].map(admitted), [true, true, false]);
 }
+
+/// Agents greet a new leader with the deaths that they know of, and prove their map only later.
+#[test]
+fn a_verdict_makes_no_map_while_a_member_claims_a_newer_one() {
+    let mut planner = running(4);
+    let failed = BTreeSet::from([id(&planner, 2)]);
+    planner.show(at(2000), |observed| {
+        observed.failed = failed;
+        observed.is_map_in_doubt = true;
+    });
+    assert_eq!(planner.propose(at(3000)), Ok(None));
+
+    planner.show(at(4000), |observed| observed.is_map_in_doubt = false);
+    assert_eq!(step(&mut planner, 4300).map.active().count(), 3);
+}

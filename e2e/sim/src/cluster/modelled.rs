@@ -444,6 +444,7 @@ impl Gossip for Modelled {
         Some(MeshObservation {
             copies: servers::copy_reports(&watch.map, heard, kubernetes),
             version: watch.map.version(),
+            is_map_in_doubt: false,
             failed: watch.announced.failed().clone(),
             verdict_is_complete: watch.silent_since.len() <= 1
                 && watch.silent_since.keys().eq(watch.announced.failed()),

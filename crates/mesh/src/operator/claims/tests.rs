@@ -136,6 +136,28 @@ fn a_claim_without_proof_is_no_alarm_however_often_it_is_repeated() {
 }
 
 #[test]
+fn the_map_is_in_doubt_from_a_claim_until_after_its_proof() {
+    let (mut machine, newer) = (machine(), signed(5, &operator()));
+    assert!(!machine.is_map_in_doubt(at(1)));
+    hear(&mut machine, 1, &hello(&newer));
+    assert!(machine.is_map_in_doubt(at(1000)));
+    hear(&mut machine, 1000, &whole(&newer));
+    assert!(machine.is_map_in_doubt(at(1000)));
+}
+
+#[test]
+fn false_claims_put_the_map_in_doubt_only_once_and_briefly() {
+    let (mut machine, newer) = (machine(), signed(5, &operator()));
+    hear(&mut machine, 1, &hello(&newer));
+    hear(&mut machine, 2, &whole(&signed(0, &operator())));
+    assert!(!machine.is_map_in_doubt(at(2)));
+    let end = 1 + limits::HANDSHAKE_TIMEOUT.as_millis() as u64;
+    hear(&mut machine, end - 1, &hello(&newer));
+    assert!(machine.is_map_in_doubt(at(end - 1)));
+    assert!(!machine.is_map_in_doubt(at(end)));
+}
+
+#[test]
 fn a_member_that_has_the_published_map_is_no_longer_asked() {
     let (mut machine, newer) = (machine(), signed(5, &operator()));
     hear(&mut machine, 1, &hello(&newer));
