@@ -3,7 +3,6 @@
 use std::fs;
 
 use anyhow::{Context, Result, ensure};
-use nix::sys::resource::{Resource, getrlimit, setrlimit};
 use tokio::time::Instant;
 
 /// Ticks per second in /proc: the same on every Linux that Rust supports, whatever the kernel's
@@ -46,13 +45,6 @@ impl Usage {
         let used = self.cpu_seconds - before.cpu_seconds;
         Ok(used / self.seconds_since(before) * 100.0)
     }
-}
-
-/// Raises the limit of open files as far as this user may, also for children. Returns it.
-pub(super) fn allow_all_files() -> Result<u64> {
-    let (_, files) = getrlimit(Resource::RLIMIT_NOFILE)?;
-    setrlimit(Resource::RLIMIT_NOFILE, files, files)?;
-    Ok(files)
 }
 
 fn read(pid: u32, file: &str) -> Result<String> {

@@ -25,7 +25,7 @@ use crate::cluster::control_plane::{ControlPlane, Options};
 use crate::cluster::images::{self, Images};
 use crate::cluster::node::{Nodes, NodesOptions};
 use crate::host::network::{Entered, Fabric, Form, Place, UPLINK_HARNESS};
-use crate::host::process::{Process, Program};
+use crate::host::process::{Process, Program, allow_all_files};
 use crate::host::programs::binary;
 use crate::host::run_folder::{Network, RunFolder};
 use crate::wait;
@@ -103,6 +103,8 @@ impl TestCluster {
         form: &Form,
         operator_nodes: u8,
     ) -> Result<Self> {
+        // A login shell allows 1,024, and the Services need two for each visitor's connection.
+        allow_all_files()?;
         let fabric = match form {
             Form::Namespaces(entered) => Ok(Fabric::create(entered)?),
             Form::Loopback(why) => Err(why.clone()),

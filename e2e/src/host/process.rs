@@ -13,6 +13,7 @@ use std::process::{ExitStatus, Stdio};
 use anyhow::{Context, Result, bail};
 use nix::sched::{CloneFlags, setns};
 use nix::sys::prctl;
+use nix::sys::resource::{Resource, getrlimit, setrlimit};
 use nix::sys::signal::{Signal, kill, killpg};
 use nix::unistd::{Pid, getppid};
 use tokio::process::{Child, Command};
@@ -214,6 +215,13 @@ pub fn exit_code(status: ExitStatus) -> i32 {
     status
         .code()
         .unwrap_or_else(|| 128 + status.signal().unwrap_or(0))
+}
+
+/// Raises the limit of open files as far as this user may, also for children. Returns it.
+pub(crate) fn allow_all_files() -> Result<u64> {
+    let (_, files) = getrlimit(Resource::RLIMIT_NOFILE)?;
+    setrlimit(Resource::RLIMIT_NOFILE, files, files)?;
+    Ok(files)
 }
 
 /// Returns None when Ctrl-C or SIGTERM comes before the work is done: the work is then dropped, and

@@ -17,8 +17,7 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::task::JoinSet;
 
 use crate::bench::fixture::Release;
-use crate::bench::resources::allow_all_files;
-use crate::host::process::{Process, Program};
+use crate::host::process::{Process, Program, allow_all_files};
 use crate::host::run_folder::RunFolder;
 use crate::wait;
 use crate::workloads::rooms::Pod;

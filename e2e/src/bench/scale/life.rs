@@ -21,7 +21,7 @@ use crate::bench::figures::count;
 use crate::bench::fixture::{Death, with_test_cluster};
 use crate::bench::operator::at_rest;
 use crate::bench::outage::{Operators, SEQUENCE_WINDOW};
-use crate::bench::resources::{Usage, allow_all_files};
+use crate::bench::resources::Usage;
 use crate::cluster::chart::{OPERATOR_NAMESPACE, RELEASE};
 use crate::cluster::control_plane::Options;
 use crate::cluster::node::Nodes;
@@ -118,7 +118,6 @@ async fn with_life(
     max_members: usize,
     body: impl AsyncFnOnce(&mut Life<'_>) -> Result<()>,
 ) -> Result<()> {
-    allow_all_files()?;
     let options = Options {
         audit: true,
         has_quiet_nodes: true,

@@ -13,7 +13,7 @@ use tokio::time::sleep;
 
 use super::workload::at_rest;
 use crate::bench::fixture::with_test_cluster;
-use crate::bench::resources::{Usage, allow_all_files};
+use crate::bench::resources::Usage;
 use crate::cluster::control_plane::Options;
 use crate::cluster::test_cluster::TestCluster;
 
@@ -27,7 +27,6 @@ const PAUSE: Duration = Duration::from_millis(300);
 const AIM_RATIO: f64 = 12.0;
 
 pub(super) async fn measure(report: &mut Report) -> Result<()> {
-    allow_all_files()?;
     let options = Options {
         has_quiet_nodes: true,
         ..Options::default()

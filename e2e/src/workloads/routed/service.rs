@@ -62,7 +62,8 @@ impl Service {
         .await?;
         tasks.spawn(async move {
             let (mut connections, mut turn) = (JoinSet::new(), 0);
-            while let Ok((client, _)) = listener.accept().await {
+            let report = |error: &_| println!("  the Service at {address} has ended: {error}");
+            while let Ok((client, _)) = listener.accept().await.inspect_err(report) {
                 while connections.try_join_next().is_some() {}
                 let endpoints = endpoints.borrow();
                 turn = (turn + 1) % endpoints.len().max(1);
