@@ -47,12 +47,16 @@ pub async fn moves(test_cluster: &mut TestCluster) -> Result<()> {
     let mut closed = editors.all_edit().await?;
     for (name, change) in CHANGES {
         let between = notes.change(change).await?;
-        let moved = editors.all_edit().await? - closed;
+        // Busy editors may notice only seconds later that their connections were closed.
+        let moved = wait::until(&format!("{name} to move a note"), DEADLINE, async || {
+            let moved = editors.all_edit().await? - closed;
+            Ok((moved > 0).then_some(moved))
+        })
+        .await?;
         closed += moved;
         let apart = between.map(|time| format!(", {:.2} s apart", time.as_secs_f64()));
         let apart = apart.unwrap_or_default();
         println!("  {name}{apart}: {moved} connections were moved");
-        ensure!(moved > 0, "{name} has moved no note");
     }
     let outcome = editors.finish().await?;
     let summary = format!(
