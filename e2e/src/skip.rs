@@ -3,6 +3,7 @@
 
 use std::fs::File;
 use std::io::Write;
+use std::path::Path;
 
 use anyhow::{Context, Result, ensure};
 
@@ -24,10 +25,14 @@ pub fn skip(what: &str, why: &str) -> Result<()> {
     // Not println, whose output a test that passes would swallow.
     writeln!(std::io::stdout(), "skipped: {what}: {why}")?;
     if let Some(path) = std::env::var_os(SKIPS) {
-        let mut skips = File::options().append(true).open(path).context(SKIPS)?;
-        skips.write_all(format!("{what}: {why}\n").as_bytes())?;
+        append(Path::new(&path), what, why).context(SKIPS)?;
     }
     Ok(())
+}
+
+fn append(path: &Path, what: &str, why: &str) -> std::io::Result<()> {
+    let mut skips = File::options().create(true).append(true).open(path)?;
+    skips.write_all(format!("{what}: {why}\n").as_bytes())
 }
 
 /// Whether a program could not be started because it is not installed. One that ran and failed is
@@ -44,7 +49,17 @@ fn is_allowed(what: &str, ci: &str, may_skip: &str) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use super::is_allowed;
+    use super::{append, is_allowed};
+
+    #[test]
+    fn the_first_skip_creates_the_list() {
+        let folder = tempfile::tempdir().unwrap();
+        let path = folder.path().join("skips");
+        append(&path, "real nodes", "no root").unwrap();
+        append(&path, "page", "no browser").unwrap();
+        let list = std::fs::read_to_string(path).unwrap();
+        assert_eq!(list, "real nodes: no root\npage: no browser\n");
+    }
 
     #[test]
     fn ci_skips_only_what_is_named() {
