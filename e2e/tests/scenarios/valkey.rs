@@ -9,7 +9,7 @@ mod protected;
 pub mod store;
 
 use std::net::Ipv4Addr;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use anyhow::{Result, ensure};
 use redis::cluster_async::ClusterConnection;
@@ -21,6 +21,7 @@ use slotmesh_e2e::workloads::stock_clients::{self, Writers};
 use slotmesh_e2e::workloads::valkey::{self, IMAGE, MANIFEST, NAME, OLDEST, PODS};
 use tokio::io::copy_bidirectional;
 use tokio::net::{TcpListener, TcpStream};
+use tokio::sync::watch;
 
 use crate::{DEADLINE, expect, fixture};
 
@@ -28,6 +29,7 @@ const NODES: u8 = 3;
 const KEYS: usize = 2000;
 const KEY: &str = "key-1";
 const HOT_KEYS: usize = 20;
+const ENDPOINT_REFRESH: Duration = Duration::from_millis(250);
 
 pub async fn run(test_cluster: &mut TestCluster) -> Result<()> {
     let nodes = test_cluster.add_nodes("servers", NODES).await?;
@@ -140,15 +142,31 @@ async fn lost(
 }
 
 /// Stands for the name of the Service, because process nodes have no DNS.
+///
+/// As with kube-proxy, no connection waits for the API server. If it did, clients would time out
+/// on a busy machine, and their retries would keep the listener's backlog full.
 async fn forward_to_a_server(test_cluster: &TestCluster, service: &TcpListener) -> Result<()> {
-    loop {
-        let (mut client, _) = service.accept().await?;
-        if let Some(pod) = valkey::pods(test_cluster).await?.pop() {
-            tokio::spawn(async move {
-                let mut server = TcpStream::connect(pod.address).await?;
-                copy_bidirectional(&mut client, &mut server).await
-            });
+    let (publish, endpoint) = watch::channel(valkey::pods(test_cluster).await?.pop());
+    let follow_pods = async {
+        loop {
+            tokio::time::sleep(ENDPOINT_REFRESH).await;
+            publish.send_replace(valkey::pods(test_cluster).await?.pop());
         }
+    };
+    let accept = async {
+        loop {
+            let (mut client, _) = service.accept().await?;
+            if let Some(pod) = endpoint.borrow().clone() {
+                tokio::spawn(async move {
+                    let mut server = TcpStream::connect(pod.address).await?;
+                    copy_bidirectional(&mut client, &mut server).await
+                });
+            }
+        }
+    };
+    tokio::select! {
+        failed = follow_pods => failed,
+        failed = accept => failed,
     }
 }
 
