@@ -82,7 +82,7 @@ pub(in crate::bench) async fn at_rest(
     test_cluster: &TestCluster,
     cpu_aim_percent: Option<f64>,
 ) -> Result<()> {
-    wait_for_silence(test_cluster).await;
+    wait_for_silence(test_cluster, SILENCE).await;
     let pid = test_cluster.pid_of(&test_cluster.leader().await?.name)?;
     let (before, known) = (Usage::of(pid)?, test_cluster.plane.writes()?.len());
     println!("  {case}, for {LENGTH:?}");
@@ -108,15 +108,15 @@ pub(in crate::bench) async fn at_rest(
 }
 
 /// A timeout is no error here: writes that never end are what the measurement has to show.
-async fn wait_for_silence(test_cluster: &TestCluster) {
+pub(super) async fn wait_for_silence(test_cluster: &TestCluster, length: Duration) {
     let (mut last, mut since) = (0, Instant::now());
-    let silence = wait::until("the writes to end", 3 * LENGTH, async || {
+    let silence = wait::until("the writes to end", 3 * LENGTH.max(length), async || {
         let writes = test_cluster.plane.writes()?;
         let now = writes.into_iter().filter(is_unexpected).count();
         if now != last {
             (last, since) = (now, Instant::now());
         }
-        Ok((since.elapsed() >= SILENCE).then_some(()))
+        Ok((since.elapsed() >= length).then_some(()))
     });
     if let Err(error) = silence.await {
         eprintln!("  {error:#}; measuring anyway");

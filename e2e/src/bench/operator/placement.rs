@@ -9,9 +9,10 @@ use kube::Api;
 use kube::api::PostParams;
 use serde_json::{from_value, json};
 use slotmesh_api::{GossipCluster, names};
+use slotmesh_planner::agent_nodes::LABEL_KEPT_FOR;
 use slotmesh_report::Report;
 
-use super::idle::at_rest;
+use super::idle::{at_rest, wait_for_silence};
 use crate::bench::figures::count;
 use crate::bench::fixture::with_test_cluster;
 use crate::cluster::chart::CHART;
@@ -46,6 +47,9 @@ pub(super) async fn measure(report: &mut Report, case: Case) -> Result<()> {
         let _groups = test_cluster.add_quiet_nodes(case.nodes).await?;
         create(test_cluster, case).await?;
         let cells = formed(test_cluster, case).await?;
+        // Spares stand in for agents that are slow to start, and no condition says that they have
+        // yet to go.
+        wait_for_silence(test_cluster, LABEL_KEPT_FOR).await;
         let name = format!(
             "{} x {} pods on {} nodes",
             case.workloads, case.pods, case.nodes
