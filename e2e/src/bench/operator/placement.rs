@@ -47,8 +47,8 @@ pub(super) async fn measure(report: &mut Report, case: Case) -> Result<()> {
         let _groups = test_cluster.add_quiet_nodes(case.nodes).await?;
         create(test_cluster, case).await?;
         let cells = formed(test_cluster, case).await?;
-        // Spares stand in for agents that are slow to start, and no condition says that they have
-        // yet to go.
+        // The operator adds spares while agents are slow to start, and removes them later. The
+        // status does not show that a removal is pending.
         wait_for_silence(test_cluster, LABEL_KEPT_FOR).await;
         let name = format!(
             "{} x {} pods on {} nodes",
