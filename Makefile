@@ -267,7 +267,7 @@ bench-valkey: build ## measure what stock clients of a Valkey cluster notice, wi
 bench-ownership: build ## measure how long no pod acts for a slot in mode Exclusive, about 20 min (ARGS as above; BASE=0.3.0 measures faults and roll-outs for that version too)
 	@$(WITH_BASE) $(E2E) bench ownership $(ARGS)
 
-bench-operator: build ## measure the operator on Kubernetes, about 12 min (ARGS as above; BASE=0.3.0 measures the part clusters for that version too)
+bench-operator: build ## measure the operator on Kubernetes, about 25 min (ARGS as above; BASE=0.3.0 measures the part clusters for that version too)
 	@$(WITH_BASE) $(E2E) bench operator $(ARGS)
 
 .PHONY: bench-scale
@@ -282,7 +282,7 @@ bench-mesh: build ## measure failure detection, live beside its peers (about 70 
 	@trap 'exit 130' INT; code=0; $(WITH_BASE) $(E2E) bench mesh $(ARGS) || code=$$?; \
 	$(if $(ARGS),,$(SIM) bench || code=$$?;) exit $$code
 
-bench-nodes: build ## measure power cuts of real nodes, about 10 min (root; ARGS as above)
+bench-nodes: build ## measure power cuts of real nodes, about 30 min (root; ARGS as above)
 	@$(E2E) bench nodes $(ARGS)
 
 model: ## explore what members can do with leases: at most one may act for a slot (STATES=5000000 of each setting, SEEDS=10000 of random faults)
