@@ -30,6 +30,8 @@ const STEP_MILLISECONDS = 60_000;
 const IDLE_MILLISECONDS = 5000;
 const RETRY_MILLISECONDS = 500;
 const SLOW_MILLISECONDS = 5000;
+/** How often a room repeats that its saves still fail. */
+const REMIND_MILLISECONDS = 30_000;
 /** How long a saved copy holds up the next pod to learn whether the store still has its saves. */
 const RECHECK_MILLISECONDS = 5000;
 /** The store can fail over again between a new claim and its save. */
@@ -75,6 +77,8 @@ class Copy {
   #predecessor = "";
   /** @type {Reclaim | undefined} */
   #reclaim;
+  /** @type {Map<string, number>} When each code was last reported since a save succeeded. */
+  #reportedAt = new Map();
   #hasState = false;
   #idleSince = 0;
   #changes = 0;
@@ -375,17 +379,24 @@ class Copy {
     });
   }
 
+  get #idleAt() {
+    return this.#uses.size > 0 ? Infinity : this.#idleSince + IDLE_MILLISECONDS;
+  }
+
   /** Returns when the copy is not open any more. */
   async #keepSaved() {
     const { system, saveMilliseconds } = this.#pod;
     let saveAt = system.now() + saveMilliseconds;
     let confirmAt = 0;
+    let retryAt = 0;
     while (this.phase === "open") {
       const now = system.now();
       const isUnconfirmed = this.route.token > this.token;
-      const idleAt = this.#uses.size > 0 ? Infinity : this.#idleSince + IDLE_MILLISECONDS;
+      const idleAt = Math.max(this.#idleAt, retryAt);
       if (now >= idleAt) {
-        this.release();
+        // A release cannot be undone, and would lock editors out for as long as saves fail.
+        if (this.isUnsaved && !(await this.#save())) retryAt = system.now() + RETRY_MILLISECONDS;
+        else if (now >= this.#idleAt) this.release();
       } else if (isUnconfirmed && now >= confirmAt) {
         if (!(await this.#confirm())) confirmAt = system.now() + RETRY_MILLISECONDS;
       } else if (now >= saveAt) {
@@ -457,16 +468,24 @@ class Copy {
       return true;
     } catch (cause) {
       const text = "cannot be saved now, so its edits stay in memory: check the store";
-      report(roomError("SaveFailed", text, { key, cause }));
+      this.#reportDelay("SaveFailed", text, cause);
       return false;
     }
+  }
+
+  /** @param {"SaveFailed" | "SaveSlow"} code @param {string} text @param {unknown} [cause] */
+  #reportDelay(code, text, cause) {
+    const now = this.#pod.system.now();
+    if (now < (this.#reportedAt.get(code) ?? -Infinity) + REMIND_MILLISECONDS) return;
+    this.#reportedAt.set(code, now);
+    this.#pod.report(roomError(code, text, { key: this.key, cause }));
   }
 
   /** @param {Promise<boolean>} call */
   #reportIfSlow(call) {
     const cancel = this.#pod.system.timer(SLOW_MILLISECONDS, () => {
       const text = `a save has taken ${SLOW_MILLISECONDS / 1000} s so far: check the store`;
-      this.#pod.report(roomError("SaveSlow", text, { key: this.key }));
+      this.#reportDelay("SaveSlow", text);
     });
     return call.finally(cancel);
   }
@@ -478,7 +497,10 @@ class Copy {
     // a later one.
     this.#version += 1;
     const isSaved = await this.#pod.options.store.save(this.key, this.#claim, this.#version, data);
-    if (isSaved) this.#savedChanges = changes;
+    if (isSaved) {
+      this.#savedChanges = changes;
+      this.#reportedAt.clear();
+    }
     return isSaved;
   }
 

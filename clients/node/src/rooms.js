@@ -13,6 +13,7 @@ const { parseToken } = require("./system.js");
 
 /** Longer than the patience with a holder that gives no answer. */
 const OPEN_MILLISECONDS = 12_000;
+const LOG_PAUSE_MILLISECONDS = 10_000;
 const MAX_WAITING = 10_000;
 const MAX_KEY_BYTES = 1024;
 const MAX_SECONDS = 86_400;
@@ -35,12 +36,13 @@ async function startRooms(options, system) {
   let waiting = 0;
   let isClosed = false;
   let closeDeadline = 0;
+  const log = createLog(system);
 
   /** @param {RoomError} error */
   async function report(error) {
     try {
       if (options.onError) await options.onError(error);
-      else console.error(`slotmesh: ${error.code}: ${error.message}`);
+      else log(error);
     } catch (thrown) {
       console.error("slotmesh: `onError` has thrown", thrown, "for", error);
     }
@@ -216,6 +218,24 @@ async function startRooms(options, system) {
   }
 
   return { open, delete: remove, close };
+}
+
+/**
+ * The default of `onError`. An outage delays the saves of all rooms, so those share a line.
+ * @param {System} system @returns {(error: RoomError) => void}
+ */
+function createLog(system) {
+  /** @type {Map<string, { until: number, omitted: number }>} */
+  const pauses = new Map();
+  return ({ code, message }) => {
+    const pause = pauses.get(code);
+    if (pause && system.now() < pause.until) return void (pause.omitted += 1);
+    if (code === "SaveFailed" || code === "SaveSlow") {
+      pauses.set(code, { until: system.now() + LOG_PAUSE_MILLISECONDS, omitted: 0 });
+    }
+    const more = pause?.omitted ? ` [${pause.omitted} similar omitted since the last line]` : "";
+    console.error(`slotmesh: ${code}: ${message}${more}`);
+  };
 }
 
 /**

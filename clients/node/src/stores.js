@@ -3,6 +3,7 @@
 const { Buffer } = require("node:buffer");
 const { createHash } = require("node:crypto");
 const { roomError } = require("./error.js");
+const { postgresPrimary, valkeyPrimary } = require("./primary.js");
 
 /** @import { Reclaim } from "./types" */
 
@@ -68,8 +69,10 @@ async function postgresStore(client, table = "slotmesh_rooms") {
   if (!/^[a-z_]\w*(\.[a-z_]\w*)?$/i.test(table)) {
     throw roomError("BadOption", "name the table with letters, digits and _, as in `app.rooms`");
   }
+  const onPrimary = postgresPrimary(client);
   /** @param {string} text @param {unknown[]} values */
-  const row = async (text, ...values) => (await client.query(text, values)).rows[0];
+  const row = async (text, ...values) =>
+    (await onPrimary((primary) => primary.query(text, values))).rows[0];
   // Asked first, because even IF NOT EXISTS needs the right to create tables.
   if (!(await row("SELECT to_regclass($1) IS NOT NULL AS yes", table)).yes) {
     await row(`CREATE TABLE ${table} (
@@ -133,35 +136,46 @@ async function postgresStore(client, table = "slotmesh_rooms") {
   };
 }
 
-const CLAIM = `
+/**
+ * A replica runs a script until its first write, and its data can be stale. So a script that has
+ * not written ends with a write that has no effect. At the start, that would exempt the script
+ * from `maxmemory`. An ACL may forbid HDEL.
+ */
+const IF_PRIMARY = `
+  local function ifPrimary(result)
+    local reply = redis.pcall('HDEL', KEYS[1], '')
+    return type(reply) == 'table' and reply.err:find('READONLY') and reply or result
+  end`;
+const CLAIM = `${IF_PRIMARY}
   local holder = redis.call('HGET', KEYS[1], 'holder') or ''
-  if holder ~= '' and holder ~= ARGV[1] then return holder end
+  if holder ~= '' and holder ~= ARGV[1] then return ifPrimary(holder) end
   local version = redis.call('HGET', KEYS[1], 'version') or '0'
   redis.call('HSET', KEYS[1], 'holder', ARGV[2], 'version', (version:gsub('^[1-9]', '-%0')))
   return ARGV[2]`;
 /** A script too, because no client sends that to a replica. An ACL may forbid INFO. */
-const READ = `
+const READ = `${IF_PRIMARY}
   local room = redis.call('HMGET', KEYS[1], 'holder', 'version')
   local info = redis.pcall('INFO', 'server')
   local server = type(info) == 'string' and info:match('run_id:(%x+)') or ''
   local data = ARGV[1] == 'with data' and redis.call('HGET', KEYS[1], 'data')
-  return {room[1] or '', room[2] or '0', redis.call('HEXISTS', KEYS[1], 'data'), server, data}`;
-const REPLACE = `
+  local hasData = redis.call('HEXISTS', KEYS[1], 'data')
+  return ifPrimary({room[1] or '', room[2] or '0', hasData, server, data})`;
+const REPLACE = `${IF_PRIMARY}
   local room = redis.call('HMGET', KEYS[1], 'holder', 'version')
-  if (room[1] or '') ~= ARGV[1] or (room[2] or '0') ~= ARGV[2] then return 0 end
-  if redis.call('HEXISTS', KEYS[1], 'data') ~= tonumber(ARGV[3]) then return 0 end
+  if (room[1] or '') ~= ARGV[1] or (room[2] or '0') ~= ARGV[2] then return ifPrimary(0) end
+  if redis.call('HEXISTS', KEYS[1], 'data') ~= tonumber(ARGV[3]) then return ifPrimary(0) end
   redis.call('HSET', KEYS[1], 'holder', ARGV[4], 'version', ARGV[5])
   return 1`;
 /** A whole stamp is too long for Lua's numbers. A positive one is the holder's own. */
-const SAVE = `
+const SAVE = `${IF_PRIMARY}
   local room = redis.call('HMGET', KEYS[1], 'holder', 'version')
-  if room[1] ~= ARGV[1] then return 0 end
+  if room[1] ~= ARGV[1] then return ifPrimary(0) end
   local isOwn = tonumber(room[2]) > 0
-  if isOwn and tonumber(room[2]:sub(-10)) > tonumber(ARGV[2]:sub(-10)) then return 0 end
+  if isOwn and tonumber(room[2]:sub(-10)) > tonumber(ARGV[2]:sub(-10)) then return ifPrimary(0) end
   redis.call('HSET', KEYS[1], 'version', ARGV[2], 'data', ARGV[3])
   return 1`;
-const DELETE = `
-  if redis.call('HGET', KEYS[1], 'holder') ~= ARGV[1] then return 0 end
+const DELETE = `${IF_PRIMARY}
+  if redis.call('HGET', KEYS[1], 'holder') ~= ARGV[1] then return ifPrimary(0) end
   redis.call('DEL', KEYS[1])
   redis.call('HSET', KEYS[1], 'holder', '', 'version', ARGV[2])
   return 1`;
@@ -172,31 +186,35 @@ const BULK_STRING = "$".charCodeAt(0);
 const isPipeliningCluster = (client) =>
   Boolean(client?.isCluster && client.options?.enableAutoPipelining);
 
-/** @type {typeof import("./types").valkeyStore} */
-function valkeyStore(client, prefix = "room:") {
-  /** @type {(script: string, key: string, ...values: (string | Buffer)[]) => Promise<any>} */
-  let run;
+/**
+ * @param {any} client @param {string} script @param {string} key
+ * @param {(string | Buffer)[]} values @returns {Promise<any>}
+ */
+async function evaluate(client, script, key, values) {
   if (isPipeliningCluster(client)) {
     // iovalkey takes the script for the key, and so mixes shards in a pipeline, which then fails.
     // `defineCommand` would avoid that too, but it needs the right to EVALSHA, and pipelines that
     // the application has already begun do not know the new command.
-    run = async (script, key, ...values) => {
-      const pipeline = client.pipeline().evalBuffer(script, 1, prefix + key, ...values);
-      const [[error, reply]] = await pipeline.exec();
-      if (error) throw error;
-      return reply;
-    };
-  } else if (client && "callBuffer" in client) {
-    // With auto-pipelining, `callBuffer` of ioredis 5 and iovalkey drops the command's name.
-    const evaluate = client.evalBuffer?.bind(client) ?? client.callBuffer.bind(client, "eval");
-    run = (script, key, ...values) => evaluate(script, 1, prefix + key, ...values);
-  } else if (typeof client?.withTypeMapping === "function") {
-    const binary = client.withTypeMapping({ [BULK_STRING]: Buffer });
-    run = (script, key, ...values) =>
-      binary.eval(script, { keys: [prefix + key], arguments: values });
-  } else {
+    const [[error, reply]] = await client.pipeline().evalBuffer(script, 1, key, ...values).exec();
+    if (error) throw error;
+    return reply;
+  }
+  // With auto-pipelining, `callBuffer` of ioredis 5 and iovalkey drops the command's name.
+  if (client.evalBuffer) return client.evalBuffer(script, 1, key, ...values);
+  if (client.callBuffer) return client.callBuffer("eval", script, 1, key, ...values);
+  const binary = client.withTypeMapping({ [BULK_STRING]: Buffer });
+  return binary.eval(script, { keys: [key], arguments: values });
+}
+
+/** @type {typeof import("./types").valkeyStore} */
+function valkeyStore(client, prefix = "room:") {
+  if (!client || !("callBuffer" in client || typeof client.withTypeMapping === "function")) {
     throw roomError("BadOption", "pass a client of `ioredis`, or of `redis` 5 or later");
   }
+  const onPrimary = valkeyPrimary(client);
+  /** @type {(script: string, key: string, ...values: (string | Buffer)[]) => Promise<any>} */
+  const run = (script, key, ...values) =>
+    onPrimary((primary) => evaluate(primary, script, prefix + key, values));
   /** @param {string} key @returns {Promise<Row & { data: Buffer | null }>} */
   async function read(key, what = "without data") {
     const [holder, version, hasData, server, data] = await run(READ, key, what);

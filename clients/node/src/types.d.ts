@@ -24,7 +24,10 @@ export interface Options<State> {
    * pods do not.
    */
   unload?(state: NoInfer<State>): unknown;
-  /** Hears of all that fails in the background, and is not awaited. By default `console.error`. */
+  /**
+   * Hears of all that fails in the background, and is not awaited. While a room's saves keep
+   * failing, it hears of that every 30 s. By default `console.error`, with a rate limit.
+   */
   onError?(error: RoomError): void;
   /** Time between two saves of a room that has changed. By default 2. */
   saveSeconds?: number;

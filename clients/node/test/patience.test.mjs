@@ -1,5 +1,6 @@
 // For how long one pod waits, in virtual time, beside a holder that each test scripts.
 import assert from "node:assert/strict";
+import console from "node:console";
 import { test } from "node:test";
 import { setImmediate } from "node:timers/promises";
 import { reasonToForce } from "../src/peers.js";
@@ -78,7 +79,7 @@ async function startPod(options = {}) {
       (room) => room.state,
       (/** @type {RoomError} */ error) => `${error.code}: ${error.message}`,
     );
-  return Object.assign(pod, { open });
+  return Object.assign(pod, { open, rooms });
 }
 
 test("each row of the decision to force goes before the later ones", () => {
@@ -206,3 +207,53 @@ for (const step of ["claim", "load", "save", "unload"]) {
     assert.equal(await pod.open("key", request), "state");
   });
 }
+
+/** Each of its rooms has an unsaved edit and no user. @param {Partial<Options<string>>} options */
+async function startOutage(options, count = 1) {
+  const outage = { isOver: true };
+  const pod = await startPod({
+    store: {
+      claim: async (_key, _from, to) => to,
+      load: async () => null,
+      save: async () => outage.isOver || assert.fail("the store is down"),
+    },
+    ...options,
+  });
+  for (let number = 0; number < count; number += 1) {
+    const room = await pod.rooms.open(`key-${number}`);
+    room.change(() => {});
+    room.leave();
+  }
+  outage.isOver = false;
+  return { pod, outage };
+}
+
+test("while saves fail an editor can return, and the room leaves once saved", async (context) => {
+  const unload = context.mock.fn();
+  const { pod, outage } = await startOutage({ unload, saveSeconds: 3600 });
+  await pod.pass(20_000);
+  const [room] = await Promise.all([pod.rooms.open("key-0"), pod.pass(12_000)]);
+  assert.ok(room.change(() => {}));
+  room.leave();
+  await pod.pass(20_000);
+  assert.equal(unload.mock.callCount(), 0);
+  outage.isOver = true;
+  await pod.pass(500);
+  assert.equal(unload.mock.callCount(), 1);
+});
+
+test("while saves fail, `onError` hears of each room every 30 s", async () => {
+  /** @type {unknown[]} */
+  const keys = [];
+  const { pod } = await startOutage({ onError: ({ key }) => keys.push(key) }, 2);
+  await pod.pass(60_000);
+  assert.deepEqual(keys, ["key-0", "key-1", "key-0", "key-1"]);
+});
+
+test("while saves fail, the log does not grow with the number of rooms", async (context) => {
+  const { mock } = context.mock.method(console, "error", () => {});
+  const { pod } = await startOutage({ onError: undefined }, 20);
+  await pod.pass(60_000);
+  assert.equal(mock.callCount(), 2);
+  assert.match(mock.calls[1].arguments[0], /SaveFailed: .*store is down.*19 similar/);
+});

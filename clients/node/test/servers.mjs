@@ -63,10 +63,12 @@ export function whyToSkip(name) {
 /**
  * @param {(folder: string) => string[]} command
  * @param {(folder: string) => Promise<unknown>} probe
+ * @param {(folder: string) => Promise<unknown>} [prepare]
  * @returns {Promise<Server & { remove(): Promise<void> }>}
  */
-async function run(command, probe) {
+async function run(command, probe, prepare) {
   const path = await mkdtemp(join(tmpdir(), "slotmesh-"));
+  await prepare?.(path);
   const [program, ...words] = command(path);
   /** @type {import("node:child_process").ChildProcess} */
   let child;
@@ -96,7 +98,8 @@ export async function freePorts(count) {
   return ports.map(String);
 }
 
-export const startPostgres = () =>
+/** @param {(folder: string) => Promise<unknown>} [prepare] May provide the folder `data`. */
+export const startPostgres = (prepare) =>
   run(
     (folder) => [POSTGRES, folder],
     async (host) => {
@@ -104,6 +107,7 @@ export const startPostgres = () =>
       await client.connect();
       return client.end().then(() => true);
     },
+    prepare,
   );
 
 /** @param {string[]} options */

@@ -57,6 +57,7 @@ pub const EXAMPLE: StockClient = StockClient {
         "clients/node/src/error.js",
         "clients/node/src/index.js",
         "clients/node/src/peers.js",
+        "clients/node/src/primary.js",
         "clients/node/src/rooms.js",
         "clients/node/src/stores.js",
         "clients/node/src/system.js",
