@@ -7,6 +7,7 @@ pub mod framing;
 pub mod grpc;
 pub mod headers;
 pub mod key;
+pub mod login;
 pub mod request;
 pub mod response;
 pub mod tag;

@@ -7,6 +7,7 @@ mod connect;
 mod deliver;
 mod exchange;
 mod grpc;
+mod login;
 mod park;
 mod prepare;
 mod respond;
@@ -27,6 +28,7 @@ use self::client::Client;
 use self::deliver::Delivery;
 use self::prepare::Destination;
 use crate::message::error::Refusal;
+use crate::message::login::Step;
 use crate::message::request::{self, Kind};
 use crate::router::Phase;
 use crate::telemetry::access_log::Entry;
@@ -123,12 +125,13 @@ fn close_http2_if_due(client: &Client) {
 }
 
 /// If the answer comes before the request has ended, its rest may never be read. The client must
-/// know that in advance, or an Ingress would put another user's request on this connection.
+/// know that in advance, or an Ingress would put another user's request on this connection. Only
+/// a login in progress keeps it open, because the login cannot continue on another one.
 fn close_http1_if_due(client: &Client, upload: &Upload, response: &mut Response<ResponseBody>) {
     let is_due = client.is_beyond_limit
         || upload.progress().is_sending()
         || *client.router.phase.borrow() != Phase::Serving;
-    if is_due {
+    if is_due && !Step::of(response.status(), response.headers()).is_some_and(Step::continues) {
         let close = HeaderValue::from_static("close");
         response.headers_mut().insert(CONNECTION, close);
     }

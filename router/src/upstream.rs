@@ -104,6 +104,10 @@ impl Upstream {
         self.state.lock().crashed_at.get_or_insert(now);
     }
 
+    pub fn awaits_successor(&self, now: Instant) -> bool {
+        self.state.lock().awaits_successor(now)
+    }
+
     pub fn is_usable(&self, now: Instant) -> bool {
         let state = self.state.lock();
         state.unhealthy_since.is_none()
@@ -179,6 +183,9 @@ impl Upstream {
             return None;
         }
         if version == Version::HTTP_2 {
+            if requester.logs_in {
+                return None;
+            }
             state
                 .multiplexed
                 .retain(|connection| !connection.is_retired());
@@ -239,6 +246,10 @@ impl Upstream {
             self.state.lock().idle.make_room();
             let connection = Http1::open(self.dial().await?, &self.tasks).await?;
             return Ok(Connection::Http1(Pooled::new(connection, requester)));
+        }
+        if requester.logs_in {
+            let connection = Http2::open(self.dial().await?, &self.tasks).await?;
+            return Ok(Connection::Http2(connection.into_private_stream()));
         }
         let _turn = self.connecting.lock().await;
         if let Some(connection) = self.reuse(version, requester, Instant::now()) {

@@ -11,6 +11,7 @@ use tokio::sync::Notify;
 use tokio::time::Instant;
 
 use super::cancels::{EARLY, EarlyCancels};
+use super::login::Login;
 use crate::message::error::{Reason, Refusal};
 use crate::router::Router;
 use crate::telemetry::metrics::Counted;
@@ -32,6 +33,7 @@ pub struct Client {
     pub is_beyond_limit: bool,
     /// Set while the next bytes of the connection can only be the head of a request.
     pub expects_head: AtomicBool,
+    pub login: Login,
     running: AtomicU32,
     was_used: AtomicBool,
     is_http2: AtomicBool,
@@ -51,6 +53,7 @@ impl Client {
             address: peer.ip().to_canonical().to_string().try_into().ok()?,
             is_beyond_limit: open.get() >= limit.into(),
             expects_head: AtomicBool::new(true),
+            login: Login::default(),
             running: AtomicU32::new(0),
             was_used: AtomicBool::new(false),
             is_http2: AtomicBool::new(false),

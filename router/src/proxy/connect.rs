@@ -6,6 +6,7 @@ use std::time::Duration;
 use hyper::Version;
 use tokio::time::{Instant, sleep, timeout};
 
+use super::client::Client;
 use super::park;
 use super::prepare::{Destination, Prepared};
 use crate::agent;
@@ -20,14 +21,26 @@ use crate::upstream::idle::Requester;
 use crate::visitor::unix_seconds;
 
 pub async fn connect(
-    router: &Router,
+    client: &Client,
     prepared: &Prepared,
     version: Version,
     requester: Requester,
     now: Instant,
 ) -> Result<(Connection, Route), Refusal> {
-    let destination = prepared.destination;
-    let route = unparked(router, destination, pick(router, destination, now)).await;
+    let (router, destination) = (&*client.router, prepared.destination);
+    // All steps of a login must reach the same pod, also if they have no key.
+    let route = match destination.is_open().then(|| client.login.slot()).flatten() {
+        Some(slot) => router.routes.borrow().get(slot),
+        None => pick(router, destination, now),
+    };
+    let route = unparked(router, destination, route).await;
+    if let Some(route) = &route
+        && let Some(private) = client.login.take(route, version)
+        && !route.upstream.awaits_successor(now)
+        && let Some(private) = Box::pin(private.ready()).await
+    {
+        return Ok((private, route.clone()));
+    }
     if let Some(connection) = route
         .as_ref()
         .and_then(|route| route.upstream.reuse(version, requester, now))

@@ -89,9 +89,9 @@ pub async fn deliver(
         let requester = Requester {
             client: client.number,
             can_repeat: retries.may_repeat,
+            logs_in: prepared.logs_in,
         };
-        let (mut connection, route) =
-            connect(&client.router, prepared, version, requester, now).await?;
+        let (mut connection, route) = connect(client, prepared, version, requester, now).await?;
         let mut exchange = Box::new(Exchange::begin(client, route, prepared));
         if exchange.has_key {
             let (slot, assignment) = (exchange.route.slot, &exchange.route.assignment);

@@ -8,6 +8,7 @@ use hyper::body::{Body, Incoming};
 use tokio::time::{Instant, sleep};
 
 use super::client::{Admission, Client};
+use super::login::Login;
 use super::prepare::{Destination, Prepared};
 use crate::message::error::{Interruption, Reason};
 use crate::random;
@@ -25,7 +26,7 @@ const SPREAD_A_STREAM: Duration = Duration::from_millis(20);
 
 /// While it exists, its pod and its slot count as used.
 pub struct Exchange {
-    client: Arc<Client>,
+    pub client: Arc<Client>,
     pub route: Route,
     /// Without a key, the route's slot was picked at random and means nothing.
     pub has_key: bool,
@@ -156,7 +157,7 @@ pub struct Running {
     pub body: Incoming,
     pub exchange: Box<Exchange>,
     pub connection: Option<Connection>,
-    /// Whether a connection of HTTP/1.1 may carry another request afterwards.
+    /// Whether a private or HTTP/1.1 connection may carry another request afterwards.
     pub is_reusable: bool,
     pub _admission: Admission,
 }
@@ -164,6 +165,9 @@ pub struct Running {
 impl Drop for Running {
     fn drop(&mut self) {
         match self.connection.take() {
+            Some(connection) if connection.is_private() && self.is_reusable => {
+                Login::keep(&self.exchange.client, &self.exchange.route, connection);
+            }
             Some(Connection::Http1(connection)) if self.is_reusable => {
                 let upstream = &self.exchange.route.upstream;
                 upstream.release(connection, Instant::now());

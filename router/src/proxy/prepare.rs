@@ -13,7 +13,7 @@ use super::client::Client;
 use crate::config::{MissingKey, OwnerProtocol};
 use crate::message::error::{Reason, Refusal};
 use crate::message::request::{self, Kind};
-use crate::message::tag;
+use crate::message::{login, tag};
 use crate::random;
 use crate::router::Router;
 use crate::upstream::upload::Upload;
@@ -36,11 +36,24 @@ pub enum Destination {
     },
 }
 
+impl Destination {
+    /// Whether the router may choose the pod.
+    pub fn is_open(&self) -> bool {
+        match self {
+            Self::Slot(_) => false,
+            Self::AnyOwner | Self::NewKey => true,
+            Self::Visitor { visit, .. } => visit.slot().is_none(),
+        }
+    }
+}
+
 /// What the later steps need to know of a request.
 pub struct Prepared {
     pub kind: Kind,
     pub destination: Destination,
     pub is_get: bool,
+    /// See [`login::has_credentials`].
+    pub logs_in: bool,
     is_health_check: bool,
     /// The client's end of a WebSocket.
     pub upgrade: Option<OnUpgrade>,
@@ -76,6 +89,7 @@ pub async fn prepare(
         kind,
         destination,
         is_get: head.method == Method::GET,
+        logs_in: login::has_credentials(&head.headers),
         is_health_check: request::is_health_check(head),
         upgrade: if kind.is_websocket() {
             head.extensions.remove()

@@ -14,16 +14,28 @@ use super::prepare::{Destination, Prepared};
 use super::{grpc, websocket};
 use crate::config::MissingKey;
 use crate::message::error::{Reason, Refusal};
+use crate::message::login::Step;
 use crate::message::{headers, response, tag};
 use crate::visitor::unix_seconds;
 
 pub fn respond(
     prepared: Prepared,
-    answer: Answer,
+    mut answer: Answer,
     had_body: bool,
     admission: Admission,
 ) -> Result<Response<ResponseBody>, Refusal> {
     let (mut head, body) = answer.response.into_parts();
+    let login = Step::of(head.status, &head.headers);
+    if prepared.logs_in || login.is_some() {
+        answer.connection.note_login();
+    }
+    // The streams of one HTTP/2 connection can be those of many users behind an Ingress, so a
+    // login there lasts for one request.
+    let ends_login = answer.connection.is_private() && answer.exchange.client.is_http2();
+    if ends_login && login == Some(Step::Challenge) {
+        return Err(needs_http1());
+    }
+    let continues_login = login.is_some_and(Step::continues);
     response::pass_back(&mut head, prepared.kind).map_err(|what| {
         let pod = &answer.exchange.route.upstream.name;
         Reason::OwnerFailed.because(format!("the owner {pod} {what}"))
@@ -34,7 +46,7 @@ pub fn respond(
         body,
         exchange: answer.exchange,
         connection: Some(answer.connection),
-        is_reusable: is_reusable(head.status, had_body),
+        is_reusable: !ends_login && (continues_login || is_reusable(head.status, had_body)),
         _admission: admission,
     };
     let body = if let Some(client_end) = prepared.upgrade
@@ -54,6 +66,14 @@ pub fn respond(
         ResponseBody::Plain(Box::new(Plain::new(running)))
     };
     Ok(Response::from_parts(head, body))
+}
+
+fn needs_http1() -> Refusal {
+    let refusal = Reason::BadRequest.because(
+        "an NTLM or Negotiate handshake cannot be completed over HTTP/2; connect to the router \
+         with HTTP/1.1, and use a separate connection for each user",
+    );
+    refusal.with_status(StatusCode::HTTP_VERSION_NOT_SUPPORTED)
 }
 
 /// Whether the next request, which behind an Ingress is that of another user, can trust the

@@ -12,7 +12,7 @@ use futures::future::Either;
 use hyper::body::Incoming;
 use hyper::client::conn::{TrySendError, http1, http2};
 use hyper::rt::Executor;
-use hyper::{Request, Response};
+use hyper::{Request, Response, Version};
 use hyper_util::rt::TokioIo;
 use tokio::task::AbortHandle;
 use tokio::time::timeout;
@@ -58,11 +58,44 @@ impl Connection {
         };
         response.map_err(Box::new)
     }
+
+    pub fn version(&self) -> Version {
+        match self {
+            Self::Http1(_) => Version::HTTP_11,
+            Self::Http2(_) => Version::HTTP_2,
+        }
+    }
+
+    /// Whether a client may be logged in on it, so that it must never serve another one.
+    pub fn is_private(&self) -> bool {
+        match self {
+            Self::Http1(pooled) => pooled.connection.is_private,
+            Self::Http2(stream) => stream.is_private,
+        }
+    }
+
+    /// Notes that a login has appeared on it. Credentials are never sent over a shared HTTP/2
+    /// connection, so nobody is logged in there, and it stays shared.
+    pub fn note_login(&mut self) {
+        if let Self::Http1(pooled) = self {
+            pooled.connection.is_private = true;
+        }
+    }
+
+    /// Waits until it can take the next request; `None` if it is closed.
+    pub async fn ready(mut self) -> Option<Self> {
+        let ready = match &mut self {
+            Self::Http1(pooled) => pooled.connection.sender.ready().await,
+            Self::Http2(stream) => stream.connection.sender.ready().await,
+        };
+        ready.is_ok().then_some(self)
+    }
 }
 
 pub struct Http1 {
     pub sender: http1::SendRequest<RequestBody>,
     task: AbortHandle,
+    is_private: bool,
 }
 
 impl Http1 {
@@ -79,7 +112,11 @@ impl Http1 {
             .await
             .map_err(io::Error::other)?;
         let task = tasks.spawn(connection.with_upgrades());
-        Ok(Self { sender, task })
+        Ok(Self {
+            sender,
+            task,
+            is_private: false,
+        })
     }
 
     /// Closes the connection, also if the pod has not taken the whole request.
@@ -152,6 +189,16 @@ impl Http2 {
         Stream {
             connection: self.clone(),
             has_ended: false,
+            is_private: false,
+        }
+    }
+
+    /// The only stream of a connection that is in no pool.
+    pub fn into_private_stream(self) -> Stream {
+        Stream {
+            connection: self,
+            has_ended: false,
+            is_private: true,
         }
     }
 }
@@ -160,6 +207,7 @@ impl Http2 {
 pub struct Stream {
     connection: Http2,
     pub has_ended: bool,
+    is_private: bool,
 }
 
 impl Stream {

@@ -23,6 +23,8 @@ pub struct Requester {
     /// The number of the client's connection.
     pub client: u64,
     pub can_repeat: bool,
+    /// The request may log in its connection, which then becomes private.
+    pub logs_in: bool,
 }
 
 pub struct Pooled<C> {
@@ -107,7 +109,11 @@ mod tests {
 
     /// Makes one request, and returns whether it got an idle connection.
     fn reuses(idle: &mut Idle<()>, client: u64, can_repeat: bool, now: Instant) -> bool {
-        let requester = Requester { client, can_repeat };
+        let requester = Requester {
+            client,
+            can_repeat,
+            logs_in: false,
+        };
         let found = idle.take(requester, now);
         let is_reused = found.is_some();
         if !is_reused {

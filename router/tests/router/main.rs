@@ -13,6 +13,7 @@ mod http;
 mod keys;
 mod leftovers;
 mod limits;
+mod logins;
 mod neighbours;
 mod parking;
 mod peers;

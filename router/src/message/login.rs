@@ -1,0 +1,90 @@
+//! Recognizes the authentication schemes that log in a connection instead of a request (RFC 4559).
+//! The server takes every later request on that connection to be from the same user.
+
+use hyper::header::{
+    AUTHORIZATION, HeaderName, PROXY_AUTHENTICATE, PROXY_AUTHORIZATION, WWW_AUTHENTICATE,
+};
+use hyper::{HeaderMap, StatusCode};
+
+use super::headers;
+
+const SCHEMES: [&[u8]; 4] = [b"NTLM", b"Negotiate", b"Nego2", b"Kerberos"];
+
+/// What a response says about such a login.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Step {
+    /// The server names a scheme, but does not refuse the request for lack of a login.
+    Mention,
+    /// The server asks the client to log in.
+    Offer,
+    /// The server expects the client's next token, on the same connection.
+    Challenge,
+}
+
+impl Step {
+    pub fn of(status: StatusCode, headers: &HeaderMap) -> Option<Self> {
+        let (name, is_refusal) = match status {
+            StatusCode::PROXY_AUTHENTICATION_REQUIRED => (PROXY_AUTHENTICATE, true),
+            _ => (WWW_AUTHENTICATE, status == StatusCode::UNAUTHORIZED),
+        };
+        Some(match (is_refusal, has_token(headers, name)?) {
+            (false, _) => Self::Mention,
+            (true, false) => Self::Offer,
+            (true, true) => Self::Challenge,
+        })
+    }
+
+    /// Whether the client is expected to send its request again, with a token.
+    pub fn continues(self) -> bool {
+        self != Self::Mention
+    }
+}
+
+/// Whether a request may log in the connection that carries it.
+pub fn has_credentials(request: &HeaderMap) -> bool {
+    has_token(request, AUTHORIZATION).is_some() || has_token(request, PROXY_AUTHORIZATION).is_some()
+}
+
+/// Whether a token follows one of the schemes in this header; `None` if it names none of them.
+fn has_token(headers: &HeaderMap, name: HeaderName) -> Option<bool> {
+    // Nearly all messages end here.
+    headers.get(&name)?;
+    let tokens = headers::items(headers, name).filter_map(|item| {
+        let mut words = item.splitn(2, u8::is_ascii_whitespace);
+        let scheme = words.next()?;
+        let is_known = |known: &&[u8]| scheme.eq_ignore_ascii_case(known);
+        SCHEMES.iter().any(is_known).then(|| words.next().is_some())
+    });
+    tokens.max()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::message::headers::text::parse;
+
+    #[test]
+    fn a_scheme_is_found_in_any_line_position_and_case() {
+        for (status, lines, expected) in [
+            (401, "www-authenticate: Basic realm=\"NTLM\"", None),
+            (
+                401,
+                "www-authenticate: Basic realm=a, ntlm",
+                Some(Step::Offer),
+            ),
+            (
+                401,
+                "www-authenticate: NTLM\nwww-authenticate: Negotiate YQ==",
+                Some(Step::Challenge),
+            ),
+            (407, "proxy-authenticate: NTLM\tYQ==", Some(Step::Challenge)),
+            (200, "www-authenticate: Negotiate YQ==", Some(Step::Mention)),
+        ] {
+            let status = StatusCode::from_u16(status).unwrap();
+            assert_eq!(Step::of(status, &parse(lines)), expected, "{lines}");
+        }
+        assert!(has_credentials(&parse("authorization: NEGOTIATE YQ==")));
+        assert!(has_credentials(&parse("proxy-authorization: NTLM YQ==")));
+        assert!(!has_credentials(&parse("authorization: Bearer NTLM")));
+    }
+}

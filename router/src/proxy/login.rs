@@ -1,0 +1,60 @@
+//! The private connection on which a client has [logged in](crate::message::login) to a pod.
+//!
+//! Between requests it belongs to the client instead of the pod's pool. So no other client can get
+//! it, it has no idle timeout, and it is closed with the client's connection. A client has at most
+//! one, which bounds the router's open files. Any other pod asks the client to log in again.
+
+use std::sync::Arc;
+
+use hyper::Version;
+use parking_lot::Mutex;
+use slotmesh_map::slot::Slot;
+use tokio_util::task::AbortOnDropHandle;
+
+use super::client::Client;
+use crate::routes::Route;
+use crate::upstream::connection::Connection;
+
+#[derive(Default)]
+pub struct Login(Mutex<Option<Box<Kept>>>);
+
+struct Kept {
+    connection: Connection,
+    /// The route of its last request.
+    route: Route,
+    _closes_on_move: AbortOnDropHandle<()>,
+}
+
+impl Login {
+    /// Keeps a connection for the client's next request, until the route's slot moves.
+    pub fn keep(client: &Arc<Client>, route: &Route, connection: Connection) {
+        let (router, watched) = (client.router.clone(), route.clone());
+        // A strong reference would keep the client and this connection alive until the move.
+        let weak = Arc::downgrade(client);
+        let closes_on_move = tokio::spawn(async move {
+            watched.moved(&router.routes).await;
+            if let Some(client) = weak.upgrade() {
+                client.login.0.lock().take();
+            }
+        });
+        *client.login.0.lock() = Some(Box::new(Kept {
+            connection,
+            route: route.clone(),
+            _closes_on_move: AbortOnDropHandle::new(closes_on_move),
+        }));
+    }
+
+    /// A slot of the pod that has the login.
+    pub fn slot(&self) -> Option<Slot> {
+        self.0.lock().as_ref().map(|kept| kept.route.slot)
+    }
+
+    /// The connection, if it leads to this route's pod in this version of HTTP.
+    pub fn take(&self, route: &Route, version: Version) -> Option<Connection> {
+        let kept = self.0.lock().take_if(|kept| {
+            Arc::ptr_eq(&kept.route.upstream, &route.upstream)
+                && kept.connection.version() == version
+        })?;
+        Some(kept.connection)
+    }
+}
