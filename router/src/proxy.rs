@@ -105,7 +105,7 @@ async fn forward(
     let had_body = upload.length() != Some(0);
     match deliver::deliver(client, &prepared, head, upload, now, entry).await? {
         Delivery::Answered(answer) => respond::respond(prepared, *answer, had_body, admission),
-        Delivery::Interrupted(why) => Ok(grpc::interrupted(why).map(Into::into)),
+        Delivery::Interrupted(response) => Ok(response.map(Into::into)),
     }
 }
 

@@ -1,12 +1,101 @@
-//! The status with which a gRPC call ends.
+//! gRPC and its variants for browsers, and the status with which a call ends in each.
 
+pub mod reader;
+
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
+use hyper::body::Frame;
 use hyper::header::{CONTENT_TYPE, HeaderValue};
 use hyper::{HeaderMap, Response};
 use percent_encoding::{AsciiSet, CONTROLS, utf8_percent_encode};
 
+use super::error::Interruption;
+use super::headers;
+
 pub const INVALID_ARGUMENT: u16 = 3;
 pub const UNAVAILABLE: u16 = 14;
+
+/// The flags of the frames that contain the status.
+const WEB_TRAILERS: u8 = 0x80;
+const CONNECT_END_STREAM: u8 = 0x02;
+
+/// All of these frame their messages alike. Browsers cannot read trailers, so all but gRPC send
+/// the status as the last frame of the body.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Protocol {
+    Grpc,
+    Web,
+    /// gRPC-Web in base64.
+    WebText,
+    /// A Connect stream. Its unary calls are plain HTTP.
+    Connect,
+}
+
+impl Protocol {
+    pub fn of(headers: &HeaderMap) -> Option<Self> {
+        let found = headers::media_type(headers, CONTENT_TYPE)?;
+        [
+            ("application/grpc", Self::Grpc),
+            ("application/grpc-web", Self::Web),
+            ("application/grpc-web-text", Self::WebText),
+            ("application/connect", Self::Connect),
+        ]
+        .into_iter()
+        .find_map(|(name, protocol)| {
+            found
+                .eq_ignore_ascii_case(name.as_bytes())
+                .then_some(protocol)
+        })
+    }
+
+    /// Whether a frame with these flags contains the status instead of a message.
+    fn is_status(self, flags: u8) -> bool {
+        match self {
+            Self::Grpc => false,
+            Self::Web | Self::WebText => flags & WEB_TRAILERS != 0,
+            Self::Connect => flags & CONNECT_END_STREAM != 0,
+        }
+    }
+
+    /// The last piece of a response that the router ends.
+    pub fn unavailable(self, why: Interruption) -> Frame<Bytes> {
+        let message = why.as_str();
+        let web = || {
+            let status = format!("grpc-status:{UNAVAILABLE}\r\ngrpc-message:{message}\r\n");
+            frame(WEB_TRAILERS, &status)
+        };
+        match self {
+            Self::Grpc => Frame::trailers(trailers(UNAVAILABLE, message)),
+            Self::Web => Frame::data(web()),
+            Self::WebText => Frame::data(STANDARD.encode(web()).into()),
+            Self::Connect => {
+                let end = serde_json::json!({"error": {"code": "unavailable", "message": message}});
+                Frame::data(frame(CONNECT_END_STREAM, &end.to_string()))
+            }
+        }
+    }
+}
+
+fn frame(flags: u8, payload: &str) -> Bytes {
+    let length = (payload.len() as u32).to_be_bytes();
+    [[flags].as_slice(), &length, payload.as_bytes()]
+        .concat()
+        .into()
+}
+
+/// The response to a call of this content type that the router ends before the owner has responded.
+pub fn interrupted(content_type: Option<HeaderValue>, why: Interruption) -> Response<Bytes> {
+    let headers = HeaderMap::from_iter(content_type.map(|value| (CONTENT_TYPE, value)));
+    match Protocol::of(&headers).map(|protocol| protocol.unavailable(why).into_data()) {
+        Some(Ok(body)) => {
+            let mut response = Response::new(body);
+            *response.headers_mut() = headers;
+            response
+        }
+        _ => response(UNAVAILABLE, why.as_str()),
+    }
+}
 
 pub fn trailers(code: u16, message: &str) -> HeaderMap {
     const ESCAPED: &AsciiSet = &CONTROLS.add(b'%');

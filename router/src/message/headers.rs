@@ -1,24 +1,19 @@
 //! Reading and editing headers, in requests and responses alike.
 
 use hyper::HeaderMap;
-use hyper::header::{
-    CONNECTION, CONTENT_TYPE, Entry, HeaderName, HeaderValue, TRANSFER_ENCODING, UPGRADE,
-};
+use hyper::header::{CONNECTION, Entry, HeaderName, HeaderValue, TRANSFER_ENCODING, UPGRADE};
 
-/// Not gRPC-Web, which is plain HTTP.
-pub fn is_grpc(headers: &HeaderMap) -> bool {
-    has_media_type(headers, CONTENT_TYPE, "application/grpc")
+/// The media type with which the header begins, without its suffix and parameters.
+pub fn media_type(headers: &HeaderMap, name: HeaderName) -> Option<&[u8]> {
+    let value = headers.get(name)?.as_bytes();
+    value
+        .split(|byte| matches!(byte, b';' | b'+' | b' '))
+        .next()
 }
 
 /// Whether the header begins with this media type.
 pub fn has_media_type(headers: &HeaderMap, name: HeaderName, expected: &str) -> bool {
-    let value = headers.get(name).map(HeaderValue::as_bytes);
-    let found = value.and_then(|bytes| {
-        bytes
-            .split(|byte| matches!(byte, b';' | b'+' | b' '))
-            .next()
-    });
-    found.is_some_and(|found| found.eq_ignore_ascii_case(expected.as_bytes()))
+    media_type(headers, name).is_some_and(|found| found.eq_ignore_ascii_case(expected.as_bytes()))
 }
 
 /// Whether only the router may set this header. CGI and WSGI read `_` as `-`.

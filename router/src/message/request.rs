@@ -16,6 +16,7 @@ use hyper::{HeaderMap, Method, StatusCode, Uri, Version};
 use slotmesh_map::slot::Slot;
 
 use super::error::{ErrorForm, Reason, Refusal};
+use super::grpc;
 use super::headers::{self, lists};
 use crate::limits;
 
@@ -31,6 +32,8 @@ pub enum Kind {
     /// A GET that accepts only server-sent events.
     EventSource,
     Grpc,
+    /// A streaming call of the Connect protocol.
+    ConnectStream,
     /// By `Upgrade` in HTTP/1.1.
     WebSocket,
     /// By `CONNECT` on a stream of HTTP/2.
@@ -41,6 +44,7 @@ impl Kind {
     pub fn of(request: &Parts) -> Self {
         let headers = &request.headers;
         let is_get = request.method == Method::GET;
+        let is_call_of = |protocol| grpc::Protocol::of(headers) == Some(protocol);
         match request.version {
             Version::HTTP_2 if request.method == Method::CONNECT => {
                 match request.extensions.get::<Protocol>() {
@@ -50,7 +54,8 @@ impl Kind {
                     _ => Self::Plain,
                 }
             }
-            Version::HTTP_2 if headers::is_grpc(headers) => Self::Grpc,
+            Version::HTTP_2 if is_call_of(grpc::Protocol::Grpc) => Self::Grpc,
+            _ if !is_get && is_call_of(grpc::Protocol::Connect) => Self::ConnectStream,
             // No other upgrade is passed on: through one to h2c, requests for any key would reach
             // one pod unchecked.
             Version::HTTP_11
@@ -80,7 +85,9 @@ impl Kind {
             Self::EventSource => ErrorForm::EventSource {
                 origin: request.headers.get(ORIGIN).cloned(),
             },
-            Self::Plain | Self::WebSocket | Self::WebSocketStream => ErrorForm::Json,
+            Self::Plain | Self::ConnectStream | Self::WebSocket | Self::WebSocketStream => {
+                ErrorForm::Json
+            }
         }
     }
 }

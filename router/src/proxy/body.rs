@@ -12,21 +12,9 @@ use http_body_util::Full;
 use hyper::body::{Body, Frame, SizeHint};
 use tokio::time::{Instant, sleep_until};
 
-use super::exchange::{CountedStream, Running};
+use super::exchange::{BodyError, CountedStream, Piece, Running};
 use super::grpc;
 use crate::message::error::{Interruption, Reason};
-
-/// Makes the client see that a body is incomplete.
-#[derive(Debug, thiserror::Error)]
-pub enum BodyError {
-    /// In HTTP/2, hyper finds the owner's reset code in the source, and passes it on.
-    #[error("{0}")]
-    Owner(#[from] hyper::Error),
-    #[error("its key has moved, and spec.router.drainSeconds have passed")]
-    KeyMoved,
-}
-
-type Piece = Result<Frame<Bytes>, BodyError>;
 
 /// Its variants are boxed, because hyper copies a response several times on its way.
 pub enum ResponseBody {
@@ -64,7 +52,7 @@ impl Body for ResponseBody {
             Self::Failing(error) => return Poll::Ready(error.take().map(Err)),
             Self::Plain(plain) => ready!(plain.poll(context)),
             Self::Events(events) => ready!(events.poll(context)).map(Ok),
-            Self::Grpc(messages) => ready!(messages.poll(context)).map(|frame| Ok(frame?)),
+            Self::Grpc(messages) => ready!(messages.poll(context)),
         };
         match piece {
             Some(Ok(frame)) if frame.is_data() => Poll::Ready(Some(Ok(frame))),

@@ -5,6 +5,7 @@ use std::future::pending;
 use std::sync::Arc;
 use std::time::Duration;
 
+use bytes::Bytes;
 use hyper::body::Incoming;
 use hyper::http::request::Parts;
 use hyper::{Request, Response, Version};
@@ -16,6 +17,7 @@ use super::exchange::Exchange;
 use super::grpc::Cutoff;
 use super::prepare::{Prepared, broken_body};
 use crate::message::error::{Interruption, Reason, Refusal};
+use crate::message::grpc;
 use crate::message::request::{self, Kind};
 use crate::telemetry::access_log::Entry;
 use crate::upstream::RECONNECT_PAUSE;
@@ -30,8 +32,8 @@ const UNPROCESSED_MAX: u32 = 10;
 
 pub enum Delivery {
     Answered(Box<Answer>),
-    /// A gRPC call that the router has ended before the owner answered.
-    Interrupted(Interruption),
+    /// The router has ended a gRPC or Connect call before the owner responded.
+    Interrupted(Box<Response<Bytes>>),
 }
 
 pub struct Answer {
@@ -101,7 +103,7 @@ pub async fn deliver(
         if let Some(entry) = &mut entry {
             entry.sent(&exchange.route, exchange.has_key);
         }
-        let mut cutoff = (prepared.kind == Kind::Grpc)
+        let mut cutoff = matches!(prepared.kind, Kind::Grpc | Kind::ConnectStream)
             .then(|| Box::new(Cutoff::new(&exchange, &head, upload.progress())));
         let request = Request::from_parts(*head, upload.begin_attempt(version == Version::HTTP_2));
         let outcome = tokio::select! {
@@ -123,7 +125,8 @@ pub async fn deliver(
             }
             Err(Failure::Interrupted(why)) => {
                 exchange.count_closed(why);
-                return Ok(Delivery::Interrupted(why));
+                let response = grpc::interrupted(cutoff.and_then(|call| call.content_type), why);
+                return Ok(Delivery::Interrupted(Box::new(response)));
             }
             Err(Failure::Overdue) => retries
                 .after_move(&exchange)

@@ -4,7 +4,8 @@ use std::future::pending;
 use std::sync::Arc;
 use std::time::Duration;
 
-use hyper::body::{Body, Incoming};
+use bytes::Bytes;
+use hyper::body::{Body, Frame, Incoming};
 use tokio::time::{Instant, sleep};
 
 use super::client::{Admission, Client};
@@ -151,6 +152,20 @@ async fn turn_to_close(router: &Router) {
     let spread = (SPREAD_A_STREAM * streams).min(STREAMS_SPREAD);
     sleep(spread.mul_f64(f64::from(random::number()) / f64::from(u32::MAX))).await;
 }
+
+/// Makes the client see that a body is incomplete.
+#[derive(Debug, thiserror::Error)]
+pub enum BodyError {
+    /// In HTTP/2, hyper finds the owner's reset code in the source, and passes it on.
+    #[error("{0}")]
+    Owner(#[from] hyper::Error),
+    #[error("its key has moved, and spec.router.drainSeconds have passed")]
+    KeyMoved,
+    #[error("the call was ended in the middle of a message")]
+    MidMessage,
+}
+
+pub type Piece = Result<Frame<Bytes>, BodyError>;
 
 /// The body of an owner's response, with all that the response occupies while it runs.
 pub struct Running {

@@ -2,6 +2,9 @@
 //! as `INTERNAL`, on which clients do not reconnect. Unary calls must finish. Nothing on the wire
 //! says which is which, so a call counts as a stream once it behaves like one: the client goes on
 //! sending, or the owner has sent a message and no status.
+//!
+//! Connect streams follow the same rules. A gRPC-Web call is a plain request until the owner has
+//! sent a message.
 
 use std::future::poll_fn;
 use std::pin::Pin;
@@ -11,15 +14,15 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures::FutureExt;
 use futures::future::BoxFuture;
-use hyper::Response;
-use hyper::body::{Body, Frame};
+use hyper::body::Body;
+use hyper::header::{CONTENT_TYPE, HeaderValue};
 use hyper::http::request::Parts;
 use tokio::time::{Instant, Sleep, sleep};
 
-use super::exchange::{CountedStream, Exchange, Running};
+use super::exchange::{BodyError, CountedStream, Exchange, Piece, Running};
 use crate::message::error::Interruption;
-use crate::message::framing::Framing;
-use crate::message::grpc::{self, UNAVAILABLE};
+use crate::message::grpc::Protocol;
+use crate::message::grpc::reader::Reader;
 use crate::upstream::connection::reset_code;
 use crate::upstream::upload::Progress;
 
@@ -32,16 +35,14 @@ const ANSWER_WAIT: Duration = Duration::from_secs(5);
 /// have.
 const ANSWER_WAIT_WITH_DEADLINE: Duration = Duration::from_secs(60);
 
-/// The response to a call that is ended before the owner has answered.
-pub fn interrupted(why: Interruption) -> Response<Bytes> {
-    grpc::response(UNAVAILABLE, why.as_str())
-}
-
 /// Says when to end a call.
 pub struct Cutoff {
     state: State,
-    request: Progress,
+    /// `None` for a plain request, which without a message ends only after a move.
+    request: Option<Progress>,
     answer_wait: Duration,
+    /// That of the request, for a response that the router makes.
+    pub content_type: Option<HeaderValue>,
 }
 
 enum State {
@@ -57,12 +58,27 @@ impl Cutoff {
     pub fn new(exchange: &Exchange, head: &Parts, request: Progress) -> Self {
         Self {
             state: State::Undisturbed(exchange.interrupted().boxed()),
-            request,
-            answer_wait: if head.headers.contains_key("grpc-timeout") {
+            request: Some(request),
+            content_type: head.headers.get(CONTENT_TYPE).cloned(),
+            answer_wait: if head.headers.contains_key("grpc-timeout")
+                || head.headers.contains_key("connect-timeout-ms")
+            {
                 ANSWER_WAIT_WITH_DEADLINE
             } else {
                 ANSWER_WAIT
             },
+        }
+    }
+
+    /// Gives the first message what is left of `drainSeconds`.
+    pub fn of_plain_request(exchange: &Exchange) -> Self {
+        let drain = Duration::from_secs(exchange.router().config.drain_seconds);
+        let used = exchange.moved_at.map(|moved_at| moved_at.elapsed());
+        Self {
+            state: State::Undisturbed(exchange.interrupted().boxed()),
+            request: None,
+            content_type: None,
+            answer_wait: drain.saturating_sub(used.unwrap_or_default()),
         }
     }
 
@@ -97,10 +113,11 @@ impl Cutoff {
         let State::Interrupted { why, at, timer } = &mut self.state else {
             return Poll::Pending;
         };
-        let end = match answered_at {
-            Some(answered_at) => answered_at + END_WAIT,
-            None if self.request.is_sending() => *at + END_WAIT,
-            None => *at + self.answer_wait,
+        let end = match (answered_at, &self.request) {
+            (Some(answered_at), _) => answered_at + END_WAIT,
+            (None, Some(request)) if request.is_sending() => *at + END_WAIT,
+            (None, None) if *why == Interruption::Shutdown => return Poll::Pending,
+            (None, _) => *at + self.answer_wait,
         };
         if timer.deadline() != end {
             timer.as_mut().reset(end);
@@ -111,21 +128,24 @@ impl Cutoff {
 
 /// The body of a response.
 pub struct Messages {
-    framing: Framing,
+    reader: Reader,
     answered_at: Option<Instant>,
     /// Set when data was withheld, so that nothing may follow but the router's status.
     cut: Option<Interruption>,
+    /// The router has sent its status.
+    has_ended: bool,
     cutoff: Cutoff,
     running: Running,
     _counted: CountedStream,
 }
 
 impl Messages {
-    pub fn new(running: Running, cutoff: Cutoff) -> Self {
+    pub fn new(running: Running, protocol: Protocol, cutoff: Cutoff) -> Self {
         Self {
-            framing: Framing::grpc(),
+            reader: Reader::new(protocol),
             answered_at: None,
             cut: None,
+            has_ended: false,
             cutoff,
             _counted: running.exchange.count_stream(),
             running,
@@ -136,15 +156,18 @@ impl Messages {
         self.cut.is_none() && self.running.body.is_end_stream()
     }
 
-    /// The error is a reset by the owner. The client gets the same reset, and derives the status
-    /// from its code.
-    pub fn poll(&mut self, context: &mut Context<'_>) -> Poll<Option<hyper::Result<Frame<Bytes>>>> {
+    /// If the owner resets the call, the client gets the same reset, and derives the status from
+    /// its code.
+    pub fn poll(&mut self, context: &mut Context<'_>) -> Poll<Option<Piece>> {
+        if self.has_ended {
+            return Poll::Ready(None);
+        }
         if let Some(why) = self.cut {
             return self.end(why);
         }
         let interruption = self.cutoff.poll_interruption(context);
         let Poll::Ready(piece) = Pin::new(&mut self.running.body).poll_frame(context) else {
-            let answered_at = self.answered_at.filter(|_| self.framing.is_at_boundary());
+            let answered_at = self.answered_at.filter(|_| self.reader.is_at_boundary());
             let why = ready!(self.cutoff.poll(context, answered_at));
             return self.end(why);
         };
@@ -156,35 +179,41 @@ impl Messages {
                 }
                 Poll::Ready(Some(Ok(frame)))
             }
-            other => Poll::Ready(other),
+            other => Poll::Ready(other.map(|piece| Ok(piece?))),
         }
     }
 
-    fn end(&self, why: Interruption) -> Poll<Option<hyper::Result<Frame<Bytes>>>> {
+    fn end(&mut self, why: Interruption) -> Poll<Option<Piece>> {
         self.running.exchange.count_closed(why);
-        let trailers = grpc::trailers(UNAVAILABLE, why.as_str());
-        Poll::Ready(Some(Ok(Frame::trailers(trailers))))
+        self.has_ended = true;
+        let status = self.reader.protocol.unavailable(why);
+        // Inside a message, the client would read a status in the body as part of that message.
+        let fits = status.is_trailers() || self.reader.is_at_boundary();
+        Poll::Ready(Some(fits.then_some(status).ok_or(BodyError::MidMessage)))
     }
 
-    /// After an interruption, only the first message passes, or the rest of one that has begun.
+    /// After an interruption, only the first message passes, the rest of one that has begun, and
+    /// the owner's status.
     fn pass(&mut self, data: &mut Bytes, interruption: Option<Interruption>) {
         // The first message was paid for with the request.
-        let counted = self.framing.frames().max(1);
+        let counted = self.reader.messages().max(1);
         let mut rest = &data[..];
         while !rest.is_empty() {
-            if interruption.is_some() && self.answered_at.is_some() && self.framing.is_at_boundary()
+            if interruption.is_some()
+                && self.answered_at.is_some()
+                && self.reader.begins_message(rest)
             {
                 self.cut = interruption;
                 break;
             }
-            rest = self.framing.pass_one(rest);
-            if self.framing.is_at_boundary() {
+            rest = self.reader.pass_some(rest);
+            if self.reader.is_at_boundary() {
                 self.answered_at.get_or_insert_with(Instant::now);
             }
         }
         data.truncate(data.len() - rest.len());
         self.running
             .exchange
-            .add_cost(self.framing.frames().saturating_sub(counted));
+            .add_cost(self.reader.messages().saturating_sub(counted));
     }
 }

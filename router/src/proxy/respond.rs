@@ -1,7 +1,7 @@
 //! The last step of a request: makes the client's response from the owner's.
 
 use hyper::body::Body;
-use hyper::header::CONTENT_TYPE;
+use hyper::header::{CONTENT_ENCODING, CONTENT_TYPE};
 use hyper::http::response::Parts;
 use hyper::upgrade::OnUpgrade;
 use hyper::{Response, StatusCode};
@@ -10,11 +10,14 @@ use super::body::{Events, Plain, ResponseBody};
 use super::client::Admission;
 use super::deliver::Answer;
 use super::exchange::{Exchange, Running};
+use super::grpc::{Cutoff, Messages};
 use super::prepare::{Destination, Prepared};
-use super::{grpc, websocket};
+use super::websocket;
 use crate::config::MissingKey;
 use crate::message::error::{Reason, Refusal};
+use crate::message::grpc::Protocol;
 use crate::message::login::Step;
+use crate::message::request::Kind;
 use crate::message::{headers, response, tag};
 use crate::visitor::unix_seconds;
 
@@ -54,8 +57,12 @@ pub fn respond(
     {
         tokio::spawn(websocket::relay((client_end, owner_end), running));
         ResponseBody::default()
-    } else if let Some(cutoff) = answer.cutoff.filter(|_| headers::is_grpc(&head.headers)) {
-        ResponseBody::Grpc(Box::new(grpc::Messages::new(running, *cutoff)))
+    } else if let Some(protocol) = call_protocol(&head, prepared.kind, has_length) {
+        let cutoff = match answer.cutoff {
+            Some(cutoff) => *cutoff,
+            None => Cutoff::of_plain_request(&running.exchange),
+        };
+        ResponseBody::Grpc(Box::new(Messages::new(running, protocol, cutoff)))
     } else if prepared.is_get
         && !has_length
         && headers::has_media_type(&head.headers, CONTENT_TYPE, "text/event-stream")
@@ -66,6 +73,18 @@ pub fn respond(
         ResponseBody::Plain(Box::new(Plain::new(running)))
     };
     Ok(Response::from_parts(head, body))
+}
+
+/// The protocol of a response that the router can end with a status.
+fn call_protocol(head: &Parts, kind: Kind, has_length: bool) -> Option<Protocol> {
+    if has_length && kind != Kind::Grpc {
+        return None;
+    }
+    Protocol::of(&head.headers).filter(|protocol| match protocol {
+        Protocol::Grpc => kind == Kind::Grpc,
+        // A body that is compressed as a whole hides its frames.
+        _ => headers::items(&head.headers, CONTENT_ENCODING).all(|coding| coding == b"identity"),
+    })
 }
 
 fn needs_http1() -> Refusal {

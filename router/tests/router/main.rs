@@ -4,6 +4,7 @@
 
 mod access_log;
 mod agents;
+mod browser_calls;
 mod conformance;
 mod differential;
 mod endings;
