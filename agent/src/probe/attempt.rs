@@ -3,8 +3,10 @@
 use std::convert::Infallible;
 use std::io;
 use std::net::SocketAddr;
+use std::pin::pin;
 use std::time::Duration;
 
+use futures::FutureExt;
 use slotmesh_map::map::HttpProbe;
 use slotmesh_transport::tcp_probe;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -19,6 +21,8 @@ const REFUSAL_TIMEOUT: Duration = Duration::from_millis(50);
 const DISCARD_PORT: u16 = 9;
 /// Bytes of an answer up to its status: `HTTP/1.1 200`.
 const STATUS_LINE: usize = 12;
+/// The most of a response that is read.
+const RESPONSE_BYTES_MAX: u64 = 1 << 20;
 
 /// The outcome of one attempt.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -46,12 +50,13 @@ pub(super) async fn attempt(
 ) -> AttemptResult {
     let address = probed_address(owner, http);
     let probed = async {
-        let mut stream = connect(address).await?;
         let Some(http) = http else {
-            tcp_probe::abort(stream);
-            return Ok(true);
+            return knock(address).await.map(|()| true);
         };
-        ask(&mut stream, address, &http.path).await
+        let mut stream = connect(address).await?;
+        let is_healthy = ask(&mut stream, address, &http.path).await?;
+        tokio::spawn(tokio::time::timeout(timeout, read_to_end(stream)));
+        Ok(is_healthy)
     };
     let mut address_answers = false;
     let ask_kernel = async {
@@ -92,6 +97,26 @@ fn probed_address(owner: SocketAddr, http: Option<&HttpProbe>) -> SocketAddr {
     SocketAddr::new(owner.ip(), port)
 }
 
+/// Only a success counts from a fixed port. Every failure comes from a new port, so a collision
+/// with an earlier flow cannot look like a dead pod. Connection tables soon forget a flow that was
+/// refused or unanswered.
+async fn knock(address: SocketAddr) -> io::Result<()> {
+    let mut fixed = pin!(tcp_probe::knock_from_fixed_port(address).fuse());
+    if tokio::time::timeout(SECOND_TRY, &mut fixed).await == Ok(true) {
+        return Ok(());
+    }
+    tokio::select! {
+        biased;
+        true = fixed => Ok(()),
+        outcome = tcp_probe::knock(address) => outcome,
+    }
+}
+
+/// Closing a socket with unread bytes would reset the flow, which Cilium then tracks for hours.
+async fn read_to_end(stream: TcpStream) {
+    let _ = tokio::io::copy(&mut stream.take(RESPONSE_BYTES_MAX), &mut tokio::io::sink()).await;
+}
+
 async fn connect(address: SocketAddr) -> io::Result<TcpStream> {
     let second = async {
         tokio::time::sleep(SECOND_TRY).await;
@@ -120,6 +145,9 @@ async fn ask(stream: &mut TcpStream, address: SocketAddr, path: &str) -> io::Res
 
 #[cfg(test)]
 mod tests {
+    use std::collections::BTreeSet;
+
+    use socket2::{SockFilter, SockRef};
     use tokio::net::TcpListener;
 
     use super::*;
@@ -172,6 +200,74 @@ mod tests {
         // The kernel completes the handshake by itself if a prober pauses for 0.2 s.
         let queued = listener.incoming().map_while(Result::ok).count();
         assert!(queued < 10, "{queued}");
+    }
+
+    /// The source port of a probe, as the server sees it. The prober is paused until the kernel has
+    /// completed the handshake by itself.
+    async fn port_of_a_probe(listener: &std::net::TcpListener) -> u16 {
+        let mut probe = pin!(attempt(listener.local_addr().unwrap(), None, TIMEOUT));
+        assert!(futures::poll!(&mut probe).is_pending());
+        let (_connection, source) = listener.accept().unwrap();
+        assert_eq!(probe.await, AttemptResult::Answered);
+        source.port()
+    }
+
+    #[tokio::test]
+    async fn successive_probes_of_an_owner_are_one_flow() {
+        let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+        let mut flows = BTreeSet::new();
+        for _ in 0..10 {
+            flows.insert(port_of_a_probe(&listener).await);
+        }
+        assert_eq!(flows.len(), 1, "{flows:?}");
+    }
+
+    #[tokio::test]
+    async fn a_port_collision_does_not_fail_a_probe() {
+        let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+        let (address, port) = (
+            listener.local_addr().unwrap(),
+            port_of_a_probe(&listener).await,
+        );
+        let too_many = (0..3 * tcp_probe::FIXED_PORTS).map(|_| attempt(address, None, TIMEOUT));
+        for result in futures::future::join_all(too_many).await {
+            assert_eq!(result, AttemptResult::Answered);
+        }
+
+        // Like a firewall that remembers the flow, this drops all packets from the fixed port.
+        let (load_port, jump_if_equal, accept_bytes) = (0x28, 0x15, 0x06);
+        let filter = [
+            SockFilter::new(load_port, 0, 0, 0),
+            SockFilter::new(jump_if_equal, 0, 1, port.into()),
+            SockFilter::new(accept_bytes, 0, 0, 0),
+            SockFilter::new(accept_bytes, 0, 0, u32::MAX),
+        ];
+        SockRef::from(&listener).attach_filter(&filter).unwrap();
+        let dropped = tokio::time::timeout(SECOND_TRY, tcp_probe::knock_from_fixed_port(address));
+        assert!(dropped.await.is_err());
+        assert_eq!(
+            attempt(address, None, TIMEOUT).await,
+            AttemptResult::Answered
+        );
+    }
+
+    #[tokio::test]
+    async fn an_http_probe_ends_without_a_reset() {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let http = HttpProbe {
+            path: "/".into(),
+            port: None,
+        };
+        let server = async {
+            let (mut stream, _) = listener.accept().await?;
+            stream.write_all(b"HTTP/1.1 200 OK\r\n\r\nhealthy").await?;
+            stream.shutdown().await?;
+            stream.read_to_end(&mut Vec::new()).await
+        };
+        let probe = attempt(listener.local_addr().unwrap(), Some(&http), TIMEOUT);
+        let (result, end) = tokio::join!(probe, server);
+        assert_eq!(result, AttemptResult::Answered);
+        end.unwrap();
     }
 
     #[tokio::test]

@@ -3,18 +3,31 @@
 //! `connect` fails with ECONNREFUSED for both. But a closed port answers with a TCP reset, and
 //! iptables' REJECT, with which k3s enforces NetworkPolicies, with the ICMP message "port
 //! unreachable". Since Linux 5.8 a socket that asks for it finds that message in its error queue.
+//!
+//! Cilium tracks a flow that was reset after both SYNs for 8,000 s, so a new source port for each
+//! probe would fill the node's connection table. [`knock_from_fixed_port`] reuses a few ports.
 
 use std::io;
-use std::net::SocketAddr;
+use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::os::fd::AsRawFd;
+use std::sync::OnceLock;
 use std::time::Duration;
 
 use nix::errno::Errno;
 use nix::libc::{sock_extended_err, sockaddr_in6};
 use nix::sys::socket::{ControlMessageOwned, MsgFlags, recvmsg, setsockopt, sockopt};
-use socket2::{Domain, SockRef, Socket, Type};
+use socket2::{Domain, Socket, Type};
 use tokio::io::Interest;
 use tokio::net::TcpStream;
+
+/// The number of fixed source ports, and so of flows to one address. Only simultaneous probes of
+/// the same address need more than the first.
+pub const FIXED_PORTS: usize = 4;
+
+/// Bound sockets that reserve the fixed ports, so that the kernel assigns them to nothing else.
+type Reservations = [OnceLock<Socket>; FIXED_PORTS];
+static IPV4_PORTS: Reservations = [const { OnceLock::new() }; FIXED_PORTS];
+static IPV6_PORTS: Reservations = [const { OnceLock::new() }; FIXED_PORTS];
 
 /// Connects to an address.
 ///
@@ -22,6 +35,51 @@ use tokio::net::TcpStream;
 /// [`io::ErrorKind::ConnectionRefused`] if no process uses the port, and
 /// [`io::ErrorKind::PermissionDenied`] if a firewall rejects the connection.
 pub async fn connect(address: SocketAddr) -> io::Result<TcpStream> {
+    established(begin(socket(address)?, address)?).await
+}
+
+/// Begins a connection, and resets it before the server's kernel has queued it for the process.
+/// Node.js accepts one connection in each turn of its event loop, so when that loop is slow, probes
+/// would keep users waiting.
+///
+/// # Errors
+/// As [`connect`].
+pub async fn knock(address: SocketAddr) -> io::Result<()> {
+    established(begin(knocking_socket(address)?, address)?)
+        .await
+        .map(drop)
+}
+
+/// Like [`knock`], and returns whether the port is open. A failure proves nothing: the server or a
+/// firewall may still remember the previous flow, and reset or drop this one.
+pub async fn knock_from_fixed_port(address: SocketAddr) -> bool {
+    let (reservations, any_port) = match address {
+        SocketAddr::V4(_) => (&IPV4_PORTS, (Ipv4Addr::UNSPECIFIED, 0).into()),
+        SocketAddr::V6(_) => (&IPV6_PORTS, (Ipv6Addr::UNSPECIFIED, 0).into()),
+    };
+    let bound_to = |source: SocketAddr| {
+        let socket = knocking_socket(address).ok()?;
+        socket.set_reuse_address(true).ok()?;
+        socket.bind(&source.into()).is_ok().then_some(socket)
+    };
+    let stream = reservations.iter().find_map(|reservation| {
+        if reservation.get().is_none() {
+            let _ = reservation.set(bound_to(any_port)?);
+        }
+        let source = reservation.get()?.local_addr().ok()?.as_socket()?;
+        // On the same host, the socket would connect to itself.
+        if source.port() == address.port() {
+            return None;
+        }
+        begin(bound_to(source)?, address).ok()
+    });
+    match stream {
+        Some(stream) => established(stream).await.is_ok(),
+        None => false,
+    }
+}
+
+fn socket(address: SocketAddr) -> io::Result<Socket> {
     let kind = Type::STREAM.nonblocking();
     let socket = Socket::new(Domain::for_address(address), kind, None)?;
     // A sandbox such as gVisor may lack the option. Then a rejection looks like a closed port.
@@ -29,15 +87,28 @@ pub async fn connect(address: SocketAddr) -> io::Result<TcpStream> {
         SocketAddr::V4(_) => setsockopt(&socket, sockopt::Ipv4RecvErr, &true),
         SocketAddr::V6(_) => setsockopt(&socket, sockopt::Ipv6RecvErr, &true),
     };
-    // This holds back the last packet of the handshake, for `abort`. Without the option, the server
-    // sees the connection.
+    // This holds back the last packet of the handshake. Without the option, the server sees the
+    // connection of a knock.
     let _ = socket.set_tcp_quickack(false);
+    Ok(socket)
+}
+
+/// A socket that ends with a reset, which leaves no TIME_WAIT to block its port.
+fn knocking_socket(address: SocketAddr) -> io::Result<Socket> {
+    let socket = socket(address)?;
+    let _ = socket.set_linger(Some(Duration::ZERO));
+    Ok(socket)
+}
+
+fn begin(socket: Socket, address: SocketAddr) -> io::Result<TcpStream> {
     match socket.connect(&address.into()) {
-        Err(error) if error.raw_os_error() != Some(Errno::EINPROGRESS as i32) => return Err(error),
-        _ => {}
+        Err(error) if error.raw_os_error() != Some(Errno::EINPROGRESS as i32) => Err(error),
+        _ => TcpStream::from_std(socket.into()),
     }
-    let stream = TcpStream::from_std(socket.into())?;
-    // A message that arrives during the call above only enters the queue, and ends nothing.
+}
+
+async fn established(stream: TcpStream) -> io::Result<TcpStream> {
+    // A message that arrives during `begin` only enters the queue, and ends nothing.
     let ready = stream.ready(Interest::WRITABLE | Interest::ERROR).await?;
     if !ready.is_error() {
         return Ok(stream);
@@ -47,14 +118,6 @@ pub async fn connect(address: SocketAddr) -> io::Result<TcpStream> {
         (_, Some(error)) => Err(error),
         (other, None) => Err(other.unwrap_or(Errno::EHOSTUNREACH).into()),
     }
-}
-
-/// Ends a new connection by a reset, before the server's kernel has queued it for the process.
-/// Node.js accepts one connection in each turn of its event loop, so when that loop is slow, probes
-/// would keep users waiting.
-pub fn abort(stream: TcpStream) {
-    let _ = SockRef::from(&stream).set_linger(Some(Duration::ZERO));
-    drop(stream);
 }
 
 fn icmp_error(stream: &TcpStream) -> Option<Errno> {
