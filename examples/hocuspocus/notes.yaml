@@ -54,7 +54,7 @@ spec:
     - from:
         - podSelector:
             matchExpressions: [{key: app.kubernetes.io/name, operator: In, values: [slotmesh-router, slotmesh-agent]}]
-      ports: [{port: 1234}]
+      ports: [{port: 1234}, {port: 9}] # agents try port 9 to tell a busy pod from a dead one
     # The pods ask each other to save. In a blue/green release, select both colours here.
     - from:
         - podSelector:

@@ -23,4 +23,6 @@ spec:
             matchLabels: {slotmesh.dev/cluster: {{ quote .Release.Name }}}
       ports:
         - {port: 6379}
+        # Agents try this port to tell a busy pod from a dead one.
+        - {port: 9}
     {{- end }}

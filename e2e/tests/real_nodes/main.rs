@@ -10,6 +10,7 @@
 
 mod all_namespaces;
 mod apps;
+mod busy_pod;
 mod cells;
 mod deleted_node;
 mod failures;
@@ -81,7 +82,7 @@ impl Form {
 
 /// In the order in which they run. Each must leave a cluster in which every agent is a member.
 #[rustfmt::skip]
-const SCENARIOS: [Scenario; 35] = [
+const SCENARIOS: [Scenario; 36] = [
     ("look_ups", "pods and nodes look keys up by the Service's address", Short, |s| Box::pin(first_day::look_ups(s))),
     ("port_forward", "kubectl port-forward to an agent, the Service, an operator and a router", Short, |s| Box::pin(first_day::port_forward(s))),
     ("helm_test", "helm test --logs", Short, |s| Box::pin(first_day::helm_test(s))),
@@ -120,11 +121,12 @@ const SCENARIOS: [Scenario; 35] = [
     ("ipv6", "the router, mode Exclusive and Valkey through a power cut", Ipv6, |s| Box::pin(ipv6::run(s))),
     ("network_policies", "kube-router enforces them: the tutorial, mode Exclusive and Valkey pass, \
         and a pod of another namespace is refused", Alone, |s| Box::pin(network_policies::run(s))),
+    ("busy_pod", "behind the documented NetworkPolicies, a pod with a full backlog keeps its slots", Alone, |s| Box::pin(busy_pod::run(s))),
     ("registry", "make install pushes to a registry, the tutorial passes, and a second make \
         install upgrades", Bare, |s| Box::pin(registry::run(s))),
 ];
 /// The images that scenarios need, by the beginning of their names.
-const IMAGES: [(&str, &[&StockImage]); 9] = [
+const IMAGES: [(&str, &[&StockImage]); 10] = [
     ("yjs", &[&NODE]),
     ("ingress", &[&TRAEFIK, &NODE]),
     ("mcp", &[&PYTHON]),
@@ -133,6 +135,7 @@ const IMAGES: [(&str, &[&StockImage]); 9] = [
     ("firewall_", &[&PYTHON]),
     ("ipv6", &[&PYTHON]),
     ("network_policies", &[&PYTHON]),
+    ("busy_pod", &[&PYTHON]),
     ("streamlit", &[&TRAEFIK, &PYTHON]),
 ];
 const NODES: u8 = 3;
@@ -248,7 +251,9 @@ async fn download(scenario: &str) -> Result<()> {
     if scenario == "registry" {
         registry::prepare().await?;
     }
-    if scenario == "network_policies" && real_nodes::network_policies::missing().is_none() {
+    if ["network_policies", "busy_pod"].contains(&scenario)
+        && real_nodes::network_policies::missing().is_none()
+    {
         real_nodes::network_policies::prepare().await?;
     }
     for image in images_of(scenario)

@@ -203,24 +203,24 @@ async fn allow_as_the_manual_says(fixture: &Fixture) -> Result<()> {
         json!({"podSelector": {"matchLabels": {"app.kubernetes.io/name": "slotmesh-agent"}}});
     let rules = json!([
         {"from": [{"podSelector": {"matchLabels": servers}}], "ports": [{"port": 6379}, {"port": 16379}]},
-        {"from": [agents, harness()], "ports": [{"port": 6379}]},
+        {"from": [agents, harness()], "ports": [{"port": 6379}, {"port": 9}]},
     ]);
     allow(fixture, "cache", servers, rules).await
 }
 
 /// The first block of YAML after these words of a page.
-fn yaml_after(page: &str, words: &str) -> Result<Value> {
+pub fn yaml_after(page: &str, words: &str) -> Result<Value> {
     let rest = page.split_once(words).map(|(_, rest)| rest);
     let block = rest.and_then(|rest| rest.split_once("```yaml\n")?.1.split("```").next());
     let block = block.with_context(|| format!("the manual has no YAML after `{words}`"))?;
     Ok(serde_saphyr::from_str(block)?)
 }
 
-fn harness() -> Value {
+pub fn harness() -> Value {
     json!({"ipBlock": {"cidr": format!("{UPLINK_HARNESS}/32")}})
 }
 
-async fn allow(fixture: &Fixture, name: &str, labels: Value, ingress: Value) -> Result<()> {
+pub async fn allow(fixture: &Fixture, name: &str, labels: Value, ingress: Value) -> Result<()> {
     let policy = json!({
         "apiVersion": "networking.k8s.io/v1", "kind": "NetworkPolicy", "metadata": {"name": name},
         "spec": {"podSelector": {"matchLabels": labels}, "ingress": ingress},
