@@ -9,6 +9,7 @@ mod network;
 mod operator;
 mod placement;
 mod policies;
+mod probes;
 mod routers;
 mod sessions;
 
@@ -31,6 +32,7 @@ pub fn examine(facts: &Facts) -> Vec<Check> {
     checks.extend(clusters::all(facts));
     checks.extend(placement::placement(facts));
     checks.extend(network::network(facts));
+    checks.extend(probes::probes(facts));
     checks.extend(routers::routers(facts));
     checks.extend(sessions::sessions(facts));
     checks.extend(data::data(facts));

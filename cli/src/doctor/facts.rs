@@ -52,6 +52,8 @@ pub struct Facts {
     pub policies: Read<Vec<NetworkPolicy>>,
     /// What is scaled to zero, by namespace and name of the cluster that therefore has no pods.
     pub scaled_to_zero: BTreeMap<(String, String), String>,
+    /// The clusters that probe by TCP, each with the pods that it selects.
+    pub tcp_probed: Read<Vec<(GossipCluster, Vec<Pod>)>>,
     /// The clusters that ask for routers.
     pub routed: Read<Vec<Routed>>,
     /// The clusters that ask for replicas or for a hold, each with the pods that it selects.

@@ -19,7 +19,7 @@ use kube::{Api, Resource, ResourceExt};
 use serde::de::DeserializeOwned;
 use slotmesh_api::conditions::events;
 use slotmesh_api::pods::is_finished;
-use slotmesh_api::{GROUP, GossipCluster, VERSION, names};
+use slotmesh_api::{GROUP, GossipCluster, OwnerProbeType, VERSION, names};
 
 use super::facts::{Agent, BesidePods, Facts, NodeFacts, Read, Release, Routed, setting};
 use super::rbac::{self, Permission};
@@ -77,11 +77,13 @@ pub async fn gather(connection: &Connection) -> Read<Facts> {
         found.retain(|event| event.reason.as_deref() == Some(reason));
         Ok(found)
     };
+    let listed = clusters.as_deref().unwrap_or_default();
     Ok(Facts {
-        routed: routed(connection, clusters.as_deref().unwrap_or_default()).await,
-        stateful: stateful(connection, clusters.as_deref().unwrap_or_default()).await,
-        beside_pods: beside_pods(connection, clusters.as_deref().unwrap_or_default()).await,
-        scaled_to_zero: scaled_to_zero(connection, clusters.as_deref().unwrap_or_default()).await,
+        tcp_probed: with_owners(connection, listed, probes_by_tcp).await,
+        routed: routed(connection, listed).await,
+        stateful: with_owners(connection, listed, is_stateful).await,
+        beside_pods: beside_pods(connection, listed).await,
+        scaled_to_zero: scaled_to_zero(connection, listed).await,
         now,
         kubernetes,
         kinds,
@@ -317,23 +319,32 @@ async fn routed(connection: &Connection, clusters: &[GossipCluster]) -> Read<Vec
     Ok(found)
 }
 
-async fn stateful(
+/// The wanted clusters, each with the pods that it selects.
+async fn with_owners(
     connection: &Connection,
     clusters: &[GossipCluster],
+    is_wanted: fn(&GossipCluster) -> bool,
 ) -> Read<Vec<(GossipCluster, Vec<Pod>)>> {
     let mut found = Vec::new();
-    for cluster in clusters {
-        let hold_seconds = cluster
-            .spec
-            .owners
-            .as_ref()
-            .and_then(|owners| owners.hold_seconds);
-        if cluster.primaries().is_some() || hold_seconds > Some(0) {
-            let pods = owners(connection, cluster).await?;
-            found.extend(pods.map(|pods| (cluster.clone(), pods)));
-        }
+    for cluster in clusters.iter().filter(|cluster| is_wanted(cluster)) {
+        let pods = owners(connection, cluster).await?;
+        found.extend(pods.map(|pods| (cluster.clone(), pods)));
     }
     Ok(found)
+}
+
+fn is_stateful(cluster: &GossipCluster) -> bool {
+    let owners = cluster.spec.owners.as_ref();
+    cluster.primaries().is_some() || owners.and_then(|owners| owners.hold_seconds) > Some(0)
+}
+
+fn probes_by_tcp(cluster: &GossipCluster) -> bool {
+    let probe = cluster
+        .spec
+        .owners
+        .as_ref()
+        .map(|owners| owners.probe.as_ref());
+    probe.is_some_and(|probe| probe.is_none_or(|probe| probe.type_ == OwnerProbeType::Tcp))
 }
 
 async fn beside_pods(connection: &Connection, clusters: &[GossipCluster]) -> Read<Vec<BesidePods>> {

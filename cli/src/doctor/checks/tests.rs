@@ -1,6 +1,7 @@
 //! One test for each finding: a healthy installation, and what is different where it fails.
 
 mod fixture;
+mod probes;
 mod routers;
 
 use fixture::{agent, cluster_with, event, facts, finding, from_yaml, operator_pod, result};

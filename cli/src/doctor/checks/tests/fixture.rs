@@ -84,6 +84,7 @@ pub fn facts() -> Facts {
         late_maps: Ok(Vec::new()),
         policies: Ok(Vec::new()),
         scaled_to_zero: [].into(),
+        tcp_probed: Ok(Vec::new()),
         routed: Ok(Vec::new()),
         stateful: Ok(Vec::new()),
         beside_pods: Ok(Vec::new()),

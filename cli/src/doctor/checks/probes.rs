@@ -1,0 +1,60 @@
+//! Whether NetworkPolicies let the TCP probe tell a busy pod from a dead one. No condition can
+//! report this, because the probe works until a pod's backlog is full.
+
+use k8s_openapi::api::core::v1::Pod;
+use kube::ResourceExt;
+use slotmesh_api::{GossipCluster, names};
+
+use super::conditions::place;
+use super::policies::{Connection, Direction};
+use crate::doctor::facts::Facts;
+use crate::doctor::report::{Check, Finding};
+
+/// The port that agents try when the probed port does not respond.
+const DISCARD_PORT: i32 = 9;
+
+/// `None` unless a policy is known to block the probe.
+pub(super) fn probes(facts: &Facts) -> Option<Check> {
+    let clusters = facts.tcp_probed.iter().flatten();
+    let findings =
+        Vec::from_iter(clusters.filter_map(|(cluster, owners)| blocked(facts, cluster, owners)));
+    (!findings.is_empty()).then(|| Check::new("probes", findings, ""))
+}
+
+fn blocked(facts: &Facts, cluster: &GossipCluster, owners: &[Pod]) -> Option<Finding> {
+    let (from, port) = (&agent(facts, cluster)?, DISCARD_PORT);
+    let policies = facts.policies.as_deref().ok()?;
+    owners.iter().find_map(|to| {
+        let connection = Connection { from, to, port };
+        let mut ends = [Direction::Ingress, Direction::Egress].into_iter();
+        let policy = ends
+            .find_map(|end| connection.blocked_by(policies, end))?
+            .name_any();
+        let what = format!(
+            "{}: the NetworkPolicy {policy} blocks agents from port {port} of {}, so a busy pod \
+             can look dead and lose its slots",
+            place(cluster),
+            to.name_any()
+        );
+        let next = format!(
+            "kubectl -n {} edit networkpolicy {policy}, and allow {port}/TCP from pods with the \
+             label app.kubernetes.io/name={}",
+            cluster.namespace()?,
+            names::APP_NAME
+        );
+        Some(Finding::wrong(what, next))
+    })
+}
+
+/// A pod with the namespace and labels of the cluster's agents.
+fn agent(facts: &Facts, cluster: &GossipCluster) -> Option<Pod> {
+    let name = names::agent(&cluster.name_any());
+    let mut sets = facts.daemon_sets.iter().flatten();
+    let set = sets.find(|set| set.namespace() == cluster.namespace() && set.name_any() == name)?;
+    let mut metadata = set.spec.as_ref()?.template.metadata.clone()?;
+    metadata.namespace = cluster.namespace();
+    Some(Pod {
+        metadata,
+        ..Pod::default()
+    })
+}
