@@ -40,6 +40,8 @@ use crate::host::process::{Process, Program, exit_code};
 const BACKOFF_MIN: Duration = Duration::from_secs(10);
 const BACKOFF_MAX: Duration = Duration::from_secs(300);
 const BACKOFF_OF_OPERATORS: Duration = Duration::from_secs(1);
+/// A Secret may be created after its pod, or the API server may be too busy to return it.
+const SECRET_RETRY_PERIOD: Duration = Duration::from_secs(2);
 const NEVER: Duration = Duration::from_secs(3600);
 
 struct PodWorker {
@@ -145,9 +147,12 @@ impl PodWorker {
         if !self.mounted().await {
             return;
         }
-        if let Err(error) = self.read_secrets(pod).await {
-            let message = format!("{error:#}");
-            return self.refuse("CreateContainerConfigError", &message).await;
+        while let Err(error) = self.read_secrets(pod).await {
+            self.wait_for("CreateContainerConfigError", &format!("{error:#}"));
+            tokio::select! {
+                () = deleted(&mut self.pod) => return,
+                () = tokio::time::sleep(SECRET_RETRY_PERIOD) => {}
+            }
         }
         if let Err(error) = self.run_container(pod, &binary).await {
             tracing::warn!(
