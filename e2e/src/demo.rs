@@ -92,7 +92,7 @@ impl Demo {
 pub async fn run(run: Arc<RunFolder>) -> Result<Demo> {
     let origin = Origin::here();
     let mut report = Report::default();
-    let result = run_steps(run, &mut report).await;
+    let result = wait::while_progressing(Box::pin(run_steps(run, &mut report))).await;
     // Finished measurements are written even if the demo stopped early: otherwise the table of an
     // earlier demo would remain there as if it were this one's.
     let whole = f64::from(u8::from(result.is_ok()));
@@ -330,10 +330,15 @@ async fn rollout(test_cluster: &TestCluster, router: &Service, report: &mut Repo
         test_cluster.plane.kubectl(&restart).await?;
         wait::until("the old pods to go", rooms::DEADLINE, async || {
             let pods = rooms::pods(test_cluster).await?;
-            let new = pods
-                .iter()
-                .all(|pod| old.iter().all(|old| old.uid != pod.uid));
-            Ok(new.then_some(()))
+            let is_old = |pod: &&Pod| old.iter().any(|old| old.uid == pod.uid);
+            let (left, new): (Vec<&Pod>, Vec<&Pod>) = pods.iter().partition(is_old);
+            let ready = new.iter().filter(|pod| pod.ready).count();
+            ensure!(
+                left.is_empty(),
+                "{} old pods are left, and {ready} of {PODS} new pods are Ready",
+                left.len()
+            );
+            Ok(Some(()))
         })
         .await?;
         rooms::serving(test_cluster, NODES.into()).await
@@ -377,7 +382,9 @@ async fn split_and_merge(test_cluster: &TestCluster, report: &mut Report) -> Res
         // An edge that is still opening detects no failure, which would delay the next verdict.
         for agent in &agents {
             wait::until("the new edges to come up", rooms::DEADLINE, async || {
-                Ok((agent.metric("slotmesh_agent_opening_edges").await? == 0.0).then_some(()))
+                let opening = agent.metric("slotmesh_agent_opening_edges").await?;
+                ensure!(opening == 0.0, "{} is still opening {opening}", agent.name);
+                Ok(Some(()))
             })
             .await?;
         }
@@ -405,7 +412,9 @@ async fn lossy_node(test_cluster: &TestCluster, report: &mut Report) -> Result<(
     };
     let named = wait::until("the status to name a node", rooms::DEADLINE, async || {
         let status = test_cluster.cluster(NAME).await?.status;
-        Ok(status.and_then(|status| status.packet_loss.into_iter().next()))
+        let loss = status.and_then(|status| status.packet_loss.into_iter().next());
+        loss.context("the agents are still counting lost heartbeats")
+            .map(Some)
     });
     let what = format!(
         "{} loses 5 % of the packets for it, and stays Ready: named",

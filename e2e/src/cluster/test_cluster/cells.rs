@@ -74,7 +74,14 @@ impl TestCluster {
                 }
                 members.entry(cell).or_default().push(agent);
             }
-            Ok((cells.len() == count && members.len() == count).then_some(members))
+            if cells.len() != count || members.len() != count {
+                bail!(
+                    "there are {}, and {} have agents",
+                    cells.len(),
+                    members.len()
+                );
+            }
+            Ok(Some(members))
         })
         .await
     }
