@@ -254,7 +254,7 @@ load() {
     [ "$builder" = cargo ] || docker save -o "$archive" "$name:$tag" || fail "cannot save $name:$tag; Docker's message is above"
     # k3d's import fails now and then, and works the next time.
     "${loader[@]}" "$archive" || "${loader[@]}" "$archive" || "${loader[@]}" "$archive" ||
-      fail "cannot load $name:$tag into the nodes in three tries; the message of ${loader[0]} is above. Mend that, or name a REGISTRY"
+      fail "cannot load $name:$tag into the nodes in three tries; the message of ${loader[0]} is above. Fix that, or name a REGISTRY"
     # minikube reports success even if it has loaded nothing.
     [[ ${loader[0]} != minikube || $(minikube image ls --profile "$profile") == *"$name:$tag"* ]] ||
       fail "minikube has not loaded $name:$tag: minikube logs --profile $profile says why"

@@ -192,7 +192,7 @@ spec:
                       minLength: 1
                       type: string
                     entries:
-                      description: Local APIs of some of its members, `ip:port`. Look-ups
+                      description: Local APIs of some of its members, `ip:port`. Lookups
                         for its slots are sent there.
                       items:
                         type: string
@@ -910,7 +910,7 @@ spec:
               An empty spec is a complete cluster, in which the agents themselves own the slots.
 
               Unless `ownership.mode` is Exclusive, ownership is best effort: the map that an agent has
-              applied alone decides who owns a slot. While a new map spreads, or while an agent is cut off
+              applied alone decides who owns a slot. While a new map spreads, or while an agent is partitioned
               from its peers, two agents can name two owners of one slot. Do not build mutual exclusion on it.
             properties:
               agent:
@@ -957,7 +957,7 @@ spec:
                       type: string
                     description: |-
                       Only nodes with these labels run an agent. Unset is every Linux node. The agent of a node
-                      that no longer matches is deleted at once, and the pods there lose their slots.
+                      that no longer matches is deleted immediately, and the pods there lose their slots.
                     type: object
                   placement:
                     description: |-
@@ -986,8 +986,8 @@ spec:
                   priorityClassName:
                     description: |-
                       PriorityClass of the agents' pods. Unset is none, or with placement BesidePods a class that
-                      the chart brings. By that class an agent preempts a pod of a full node only in mode
-                      Exclusive and beside Valkey servers.
+                      the chart brings. By that class an agent preempts a pod of a full node only in
+                      Exclusive mode and beside Valkey servers.
                     maxLength: 253
                     minLength: 1
                     nullable: true
@@ -1085,7 +1085,7 @@ spec:
                       maxSurge:
                         default: 10%
                         description: |-
-                          Nodes that are updated at once, a number (1 to 100) or a share (1% to 100%). The old agent
+                          Nodes to update simultaneously, a number (1 to 100) or a share (1% to 100%). The old agent
                           stays until the new one on its node is a member and Ready.
                         x-kubernetes-int-or-string: true
                         x-kubernetes-validations:
@@ -1118,10 +1118,10 @@ spec:
                     type: integer
                   keepSlotsInUse:
                     description: |-
-                      Moves only slots that nobody uses, so that scaling and roll-outs interrupt no session. The
-                      others follow when they fall idle. The slots of a dead pod move at once. Without it, slots
+                      Moves only slots that nobody uses, so that scaling and rollouts interrupt no session. The
+                      others follow when they fall idle. A dead pod's slots move immediately. Without it, slots
                       move whether they are in use or not. Needs `spec.router`, and goes neither with the
-                      objective Load nor with the mode Exclusive.
+                      objective Load nor with Exclusive mode.
                     nullable: true
                     properties:
                       idleSeconds:
@@ -1239,7 +1239,7 @@ spec:
               owners:
                 description: |-
                   The pods that own the slots. Unset, the agents own them. If it is removed, the pods lose all
-                  their slots at once.
+                  their slots immediately.
                 nullable: true
                 properties:
                   holdSeconds:
@@ -1268,7 +1268,7 @@ spec:
                     description: |-
                       So many of the pods own slots (1 to 16384). Each other one is the replica of such a primary,
                       in another zone or at least on another node, and takes over when that fails or ends. Unset,
-                      every pod owns slots. Goes neither with the mode Exclusive nor with
+                      every pod owns slots. Goes neither with Exclusive mode nor with
                       `balancing.keepSlotsInUse`, and the cluster stays one cell.
                     format: int32
                     maximum: 16384
@@ -1283,8 +1283,8 @@ spec:
                       failureThreshold:
                         default: 3
                         description: |-
-                          Probes in a row that a pod may leave unanswered (1 to 100). A refused connection counts at
-                          once.
+                          Probes in a row that a pod may leave unanswered (1 to 100). A refused connection counts
+                          immediately.
                         format: int32
                         maximum: 100
                         minimum: 1
@@ -1320,7 +1320,7 @@ spec:
                       type:
                         default: TCP
                         description: |-
-                          TCP: the port accepts a connection. HTTP: the answer has a status from 200 to 399. None:
+                          TCP: the port accepts a connection. HTTP: the response has a status from 200 to 399. None:
                           only Kubernetes says whether a pod is healthy, which takes seconds longer, and if a node's
                           agent dies alone, its pods lose their slots.
                         enum:
@@ -1459,14 +1459,14 @@ spec:
                 - selector
                 type: object
               ownership:
-                description: How many owners may act for a slot at once. Its `mode`
+                description: How many owners may act for a slot at a time. `mode`
                   and `leaseSeconds` cannot be changed.
                 nullable: true
                 properties:
                   deletedNodes:
                     description: |-
                       What the deletion of a Node says about its machine; MayRun if unset. Choose Destroyed only where
-                      a Node is deleted after its machine and never before: then a cluster of mode Exclusive recovers
+                      a Node is deleted after its machine and never before: then a cluster in Exclusive mode recovers
                       by itself when most of its voters were on deleted Nodes. If such a machine still runs, two pods
                       can act for one key.
                     enum:
@@ -1478,7 +1478,7 @@ spec:
                     description: |-
                       Time for which a pod may act before its lease must be renewed, in seconds (2 to 60); 3 if
                       unset. After the silent death of a node nobody acts for its slots until that time is over.
-                      Only for the mode Exclusive.
+                      Only for Exclusive mode.
                     format: int32
                     maximum: 60
                     minimum: 2
@@ -1499,7 +1499,7 @@ spec:
                 description: |-
                   While true the operator begins no change: it applies no child and moves no slot, and only
                   completes a transfer, split or merge that is half done. Running agents keep working: they
-                  detect failures, answer look-ups, and name provisional owners for the slots of dead pods.
+                  detect failures, answer lookups, and name provisional owners for the slots of dead pods.
                 type: boolean
               router:
                 description: |-
@@ -1601,7 +1601,7 @@ spec:
                     description: |-
                       How long a running request may stay at the former owner after a planned move of its key, in
                       seconds (1 to 86400; 300 if unset). Then the router ends it, so that a long poll or an
-                      endless answer follows its key.
+                      endless response follows its key.
                     format: int32
                     maximum: 86400
                     minimum: 1
@@ -1778,7 +1778,7 @@ spec:
                 type: object
                 x-kubernetes-validations:
                 - message: 'router.missingKey Assign needs key.header or key.cookie:
-                    only these can be handed to the client in an answer'
+                    only these can be handed to the client in a response'
                   rule: self.missingKey != 'Assign' || has(self.key.header) || has(self.key.cookie)
                 - message: router.cookie needs missingKey Assign and key.cookie, because
                     routers set no cookie otherwise; add them, or remove router.cookie
@@ -1908,12 +1908,12 @@ spec:
                 !has(self.ownership) || !has(self.ownership.mode) || self.ownership.mode
                 != ''Exclusive'''
             - message: 'owners.primaries cannot be used with ownership.mode Exclusive:
-                a replica takes over at once, and a lease would have to end first'
+                a replica takes over immediately, and a lease would have to end first'
               rule: '!has(self.owners) || !has(self.owners.primaries) || !has(self.ownership)
                 || !has(self.ownership.mode) || self.ownership.mode != ''Exclusive'''
             - message: 'owners.primaries cannot be used with balancing.keepSlotsInUse:
-                a primary hands all its slots to its replica at once, whether they
-                are in use or not'
+                a primary hands all its slots to its replica in one step, whether
+                they are in use or not'
               rule: '!has(self.owners) || !has(self.owners.primaries) || !has(self.balancing)
                 || !has(self.balancing.keepSlotsInUse)'
           status:

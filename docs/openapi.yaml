@@ -4,9 +4,9 @@ info:
   version: v1
   license: {name: Apache-2.0, identifier: Apache-2.0}
   description: >-
-    Says which pod owns a key. agent-api.md explains the answers, and clients/conformance tests what a client makes of them.
+    Says which pod owns a key. agent-api.md explains the responses, and clients/conformance tests what a client makes of them.
     Later releases add fields, kinds of lines and errors: ignore those that you do not know.
-    An answer of type application/x-ndjson has one JSON object on each line, and its schema is that of a line.
+    A response of type application/x-ndjson has one JSON object on each line, and its schema is that of a line.
 servers:
   - url: http://{cluster}-slotmesh:7402
     variables:
@@ -79,12 +79,12 @@ paths:
         - {$ref: "#/components/parameters/watch"}
         - {$ref: "#/components/parameters/timeoutSeconds"}
         - {name: owner, in: query, schema: {type: string}, description: "UID, name or address. By default that of the request."}
-        - {name: holder, in: query, schema: {$ref: "#/components/schemas/Holder"}, description: Asks for leases. Needs watch and the mode Exclusive.}
+        - {name: holder, in: query, schema: {$ref: "#/components/schemas/Holder"}, description: Asks for leases. Needs watch and Exclusive mode.}
         - {name: longestStepMilliseconds, in: query, schema: {type: integer, minimum: 0, maximum: 60000}, description: The holder gets short grants.}
         - {name: follower, in: query, schema: {type: boolean}, description: "Asks for a line each second. The response header Slotmesh-Follower promises that."}
       responses:
         "200":
-          description: Lines with watch, otherwise one answer.
+          description: Lines with watch, otherwise one response.
           content:
             application/json: {schema: {$ref: "#/components/schemas/Holding"}}
             application/x-ndjson:

@@ -66,7 +66,7 @@ pub struct Config {
     pub token_file: PathBuf,
 
     /// Folder that outlives a restart of the container (an emptyDir), for the last signed map:
-    /// look-ups are then answered, marked as stale, before this agent has joined again. And for a
+    /// lookups are then answered, marked as stale, before this agent has joined again. And for a
     /// secret by which a restarted process proves to its peers that its predecessor is gone. Unset:
     /// nothing is kept.
     #[arg(long, env = "SLOTMESH_STATE_DIR")]
@@ -121,7 +121,7 @@ pub struct Config {
     pub valkey_secrets_dir: PathBuf,
 
     /// Longest time for which a terminating agent stays a member, so that the servers of a node
-    /// that is being removed or shut down can hand over their slots. 0: it leaves at once.
+    /// that is being removed or shut down can hand over their slots. 0: it leaves immediately.
     #[arg(long, env = "SLOTMESH_VALKEY_HANDOVER_SECONDS", default_value_t = 0)]
     pub valkey_handover_seconds: u64,
 

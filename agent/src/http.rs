@@ -218,11 +218,11 @@ async fn readyz(State(api): State<Api>) -> Result<&'static str, Refusal> {
         ),
         MapFreshness::Former => (
             Problem::NotAMember,
-            "this agent is joining again; answers are from the last map it had",
+            "this agent is joining again; responses are from the last map it had",
         ),
         MapFreshness::Kept => (
             Problem::NotAMember,
-            "this agent has not joined yet; answers are from the map kept on disk",
+            "this agent has not joined yet; responses are from the map kept on disk",
         ),
     };
     Err(problem.because(message))

@@ -70,7 +70,7 @@ pub(crate) fn start(config: &Config, folder: &Path, shared: &Shared, metrics: &M
             tracing::info!(
                 epoch = map.epoch,
                 age_seconds = kept.age.as_secs(),
-                "look-ups are answered from the map kept on disk until this agent has joined"
+                "lookups are answered from the map kept on disk until this agent has joined"
             );
             version = Some(map.version());
             let snapshot = Snapshot::kept(kept.signed, config.pod_uid, kept.age);
@@ -78,7 +78,7 @@ pub(crate) fn start(config: &Config, folder: &Path, shared: &Shared, metrics: &M
         }
         Ok(None) => {}
         Err(error) => tracing::warn!(
-            next_step = "nothing to do: it is written anew once this agent has joined",
+            next_step = "nothing to do: it is written again once this agent has joined",
             "the map kept on disk is ignored: {error}"
         ),
     }

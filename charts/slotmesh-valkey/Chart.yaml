@@ -1,6 +1,6 @@
 apiVersion: v2
 name: slotmesh-valkey
-description: A Valkey cluster with replicas and disks, whose slots and fail-overs SlotMesh manages.
+description: A Valkey cluster with replicas and disks, whose slots and failovers SlotMesh manages.
 type: application
 version: 0.1.0
 appVersion: "9"

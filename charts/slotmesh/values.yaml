@@ -48,7 +48,7 @@ replicaCount: 2
 leaderElection:
   # How long an unchanged Lease keeps operators away that cannot hear the leader; those that hear it take over a second after it is gone.
   leaseDurationSeconds: 15
-  # How long a leader goes on without renewing; shorter than the lease, so that it has stopped writing before another takes over.
+  # How long a leader continues without renewing; shorter than the lease, so that it has stopped writing before another takes over.
   renewDeadlineSeconds: 10
   # Time between two attempts to renew or take the Lease; shorter than the renew deadline.
   retryPeriodSeconds: 2
@@ -75,7 +75,7 @@ securityContext:
     drop: [ALL]
 
 podDisruptionBudget:
-  # Keep a drain from taking all operators at once; only with more than one replica.
+  # Keep a drain from taking all operators simultaneously; only with more than one replica.
   enabled: true
   # Operators that may be away by choice, a number or a percentage.
   maxUnavailable: 1
@@ -132,7 +132,7 @@ networkHealth:
 
 join:
   service:
-    # Create a Service in front of the port on which agents join (7401/udp). They know the leader's own address; the Service is how they find one when all operators have new addresses at once, as after a power cut.
+    # Create a Service in front of the port on which agents join (7401/udp). They know the leader's own address; the Service is how they find one when all operators have new addresses simultaneously, as after a power cut.
     enabled: true
     # Its type.
     type: ClusterIP

@@ -24,7 +24,7 @@ cluster:
       - type: Ready
         status: "True"
         reason: AllSlotsServed
-        message: 16384 slots on 2 members, best effort (mode Affinity)
+        message: 16384 slots on 2 members, best effort (Affinity mode)
         lastTransitionTime: "2026-01-01T09:01:00Z"
       - type: Degraded
         status: "True"

@@ -84,7 +84,7 @@ fn confirmation(paused: bool, namespace: &str, name: &str) -> Vec<Line> {
     }
     let text = format!(
         "{name}: paused; no slot moves and no agent joins. Agents still find the dead, and name \
-         provisional owners (except in mode Exclusive)"
+         provisional owners (except in Exclusive mode)"
     );
     vec![
         Line::new().add(Style::Wait, text).wrapped(2),

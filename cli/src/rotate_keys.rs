@@ -113,7 +113,7 @@ pub async fn run(
             ),
         ),
         Some(last) => (
-            format!("not done yet, and it goes on. {}", progress(&last)),
+            format!("not done yet, and it continues. {}", progress(&last)),
             follow,
         ),
         None => (

@@ -68,7 +68,7 @@ func (c *Client) WaitForLease(ctx context.Context, key string, atLeast time.Dura
 			return lease, nil
 		}
 		if isKnown, now := !c.Stale(), c.table.Load(); isKnown && !now.isExclusive {
-			return nil, errors.New("slotmesh: only a cluster of mode Exclusive has leases: use Hold in this one")
+			return nil, errors.New("slotmesh: only a cluster in Exclusive mode has leases: use Hold in this one")
 		} else if isKnown && !mayLag && !now.slots[Slot(key)].isMine {
 			return nil, ErrNotMine
 		}

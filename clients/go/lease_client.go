@@ -77,7 +77,7 @@ func (c *Client) followLeases(holder, boot string) (grantor *url.URL) {
 		if step := c.config.LongestStep; step > 0 {
 			watch.RawQuery += fmt.Sprintf("&longestStepMilliseconds=%d", (step + time.Millisecond - 1).Milliseconds())
 		}
-		err := errors.New("the cluster is not of mode Exclusive any more")
+		err := errors.New("the cluster is not in Exclusive mode any more")
 		if c.table.Load().isExclusive {
 			err = c.watch(watch, func(from *url.URL, line []byte) error {
 				grantor = from

@@ -148,7 +148,7 @@ func New(ctx context.Context, config Config) (*Client, error) {
 	}
 	c.leases.changed, c.leases.unacknowledged = make(chan struct{}, 1), make(chan struct{}, 1)
 	c.leases.lost, c.leases.work = map[int]*term{}, map[*term]int{}
-	c.leases.problem = errors.New("no agent has named a cluster of mode Exclusive yet")
+	c.leases.problem = errors.New("no agent has named a cluster in Exclusive mode yet")
 	c.table.Store(&table{})
 	c.agent.Store(c.urls[0])
 	c.setProblem(errors.New("no agent has answered yet"))
@@ -225,7 +225,7 @@ type Hold struct {
 	client  *Client
 	cluster string
 	slot    int
-	lease   *Lease // Only in a cluster of mode Exclusive.
+	lease   *Lease // Only in a cluster in Exclusive mode.
 }
 
 // Hold returns false if this pod does not own the key. In a cluster of mode Exclusive, it also needs a lease.

@@ -30,7 +30,7 @@ tests:
     promql_expr_test:
       - {eval_time: 150m, expr: 'group by (alertname) (max_over_time(ALERTS{alertstate="firing"}[150m]))'}
 
-  - name: slots lose their owners while the cluster is frozen and a roll-out is stuck; then another operator leads
+  - name: slots lose their owners while the cluster is frozen and a rollout is stuck; then another operator leads
     interval: 30s
     input_series:
       - {series: 'slotmesh_operator_leader{namespace="slotmesh-system", pod="a"}', values: '1+0x120'}
@@ -127,7 +127,7 @@ tests:
     promql_expr_test:
       - {<<: *fired, exp_samples: [{labels: '{alertname="SlotMeshClusterFrozen"}', value: 1}]}
 
-  - name: two agents fail for good and hold up a roll-out, and another operator leads after 5 minutes
+  - name: two agents fail for good and hold up a rollout, and another operator leads after 5 minutes
     interval: 30s
     input_series:
       - {series: 'slotmesh_operator_leader{namespace="slotmesh-system", pod="a"}', values: '1+0x120'}
@@ -150,7 +150,7 @@ tests:
     promql_expr_test:
       - {<<: *fired, exp_samples: [{labels: '{alertname="SlotMeshMembersFailed"}', value: 1}]}
 
-  - name: a roll-out replaces 20 of 30 agents and then no more
+  - name: a rollout replaces 20 of 30 agents and then no more
     interval: 30s
     input_series:
       - {series: 'slotmesh_operator_leader{namespace="slotmesh-system", pod="a"}', values: '1+0x240'}
@@ -165,7 +165,7 @@ tests:
         exp_alerts:
           - exp_labels: {severity: warning, namespace: web, gossipcluster: rooms}
             exp_annotations:
-              summary: A roll-out of agents is stuck.
+              summary: A rollout of agents is stuck.
               description: >-
                 Agents of web/rooms that run an older pod template: 10. None was replaced in the last hour.
               runbook_url: docs/runbooks.md#slotmeshagentsoutdated
@@ -351,7 +351,7 @@ tests:
         expr: group by (alertname, gossipcluster) (max_over_time(ALERTS{alertstate="firing"}[60m]))
         exp_samples: [{labels: '{alertname="SlotMeshNoRouter", gossipcluster="rooms"}', value: 1}]
 
-  - name: routers of one cluster cannot reach an owner; those of another see one fail-over, bad requests and moves
+  - name: routers of one cluster cannot reach an owner; those of another see one failover, bad requests and moves
     interval: 30s
     input_series:
       - {series: 'slotmesh_operator_leader{namespace="slotmesh-system", pod="a"}', values: '1+0x120'}
@@ -370,7 +370,7 @@ tests:
           - exp_labels: {severity: critical, namespace: web, gossipcluster: rooms}
             exp_annotations:
               summary: Routers fail requests.
-              description: Routers of web/rooms get no answer from an owner for 10% of all requests.
+              description: Routers of web/rooms get no response from an owner for 10% of all requests.
               runbook_url: docs/runbooks.md#slotmeshroutererrors
     promql_expr_test:
       - eval_time: 60m
@@ -528,7 +528,7 @@ tests:
       - {eval_time: 45m, alertname: SlotMeshSlotsUnserved}
       - {eval_time: 48m, alertname: SlotMeshSlotsUnserved, exp_alerts: *unserved}
 
-  - name: a roll-out ends all pods, and half a minute later makes some that do not start
+  - name: a rollout ends all pods, and half a minute later makes some that do not start
     interval: 30s
     input_series:
       - {series: 'slotmesh_operator_leader{namespace="slotmesh-system", pod="a"}', values: '1+0x120'}

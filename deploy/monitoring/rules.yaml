@@ -1,10 +1,10 @@
 # Made by `make manifests` from charts/slotmesh/files/rules.yaml, not by hand.
-# Alerts for Prometheus. `critical` wakes people: keys have no owner, or soon may have none, and nothing mends that by
+# Alerts for Prometheus. `critical` wakes people: keys have no owner, or soon may have none, and nothing fixes that by
 # itself. `warning` can wait for the morning. docs/runbooks.md has an entry for each alert.
 #
 # One cause raises one alert: whatever keeps a cluster from being ready is told by SlotMeshNoPodsSelected,
 # SlotMeshVotersLost, SlotMeshNoRouter, SlotMeshSlotsHeld, SlotMeshSlotsUnserved or SlotMeshClusterNotReady alone, a map
-# conflict goes before Frozen, Frozen before failed members, and these before a stuck roll-out. Missing replicas are
+# conflict goes before Frozen, Frozen before failed members, and these before a stuck rollout. Missing replicas are
 # shown with failed members: it is the only alert that says that data is at risk.
 #
 # Each `by` and `on` begins with `cluster`, the Kubernetes cluster in a store that holds several (Thanos, Mimir): a
@@ -147,7 +147,7 @@ groups:
           runbook_url: docs/runbooks.md#slotmeshnorouter
 
       - alert: SlotMeshRouterErrors
-        # The window is shorter than `for`, so the errors of one fail-over raise no alert. Faults of clients do not
+        # The window is shorter than `for`, so the errors of one failover raise no alert. Faults of clients do not
         # count, nor do requests that the router ends on purpose because their key has moved.
         expr: |
           sum by (cluster, namespace, gossipcluster) (
@@ -162,7 +162,7 @@ groups:
         annotations:
           summary: Routers fail requests.
           description: >-
-            Routers of {{ $labels.namespace }}/{{ $labels.gossipcluster }} get no answer from an owner for
+            Routers of {{ $labels.namespace }}/{{ $labels.gossipcluster }} get no response from an owner for
             {{ $value | humanizePercentage }} of all requests.
           runbook_url: docs/runbooks.md#slotmeshroutererrors
 
@@ -227,7 +227,7 @@ groups:
           runbook_url: docs/runbooks.md#slotmeshmembersfailed
 
       - alert: SlotMeshReplicaMissing
-        # The wait is long enough for the first sync of a large server, and for the roll-out of a few.
+        # The wait is long enough for the first sync of a large server, and for the rollout of a few.
         expr: |
           gossipcluster:slotmesh_cluster_slots_without_replica:max > 0
           and gossipcluster:slotmesh_cluster_ready:max == 1
@@ -242,7 +242,7 @@ groups:
           runbook_url: docs/runbooks.md#slotmeshreplicamissing
 
       - alert: SlotMeshAgentsOutdated
-        # A roll-out that goes on changes the number, however large the cluster is.
+        # A rollout that makes progress changes the number, however large the cluster is.
         expr: |
           gossipcluster:slotmesh_cluster_outdated_agents:max > 0
           and changes(gossipcluster:slotmesh_cluster_outdated_agents:max[30m]) == 0
@@ -252,7 +252,7 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: A roll-out of agents is stuck.
+          summary: A rollout of agents is stuck.
           description: >-
             Agents of {{ $labels.namespace }}/{{ $labels.gossipcluster }} that run an older pod template: {{ $value }}.
             None was replaced in the last hour.

@@ -9,5 +9,5 @@ metadata:
 spec:
   balancing:
     mode: Preview
-    # With more than a quarter of the members gone at once, wait for a human or for their return.
+    # With more than a quarter of the members gone simultaneously, wait for a human or for their return.
     maxUnhealthyPercent: 25

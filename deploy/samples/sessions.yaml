@@ -1,4 +1,4 @@
-# An application that keeps sessions in memory, and loses none to scaling or a roll-out (docs/sessions.md). It counts
+# An application that keeps sessions in memory, and loses none to scaling or a rollout (docs/sessions.md). It counts
 # the requests of each visitor. Put your own container in its place, and keep the grace period and the preStop hook.
 #
 #   kubectl port-forward service/visits-router 8080:80
@@ -29,7 +29,7 @@ spec:
     metadata:
       labels: {app: visits}
     spec:
-      # How long a session may go on after its pod was deleted. The pod ends sooner if its sessions do.
+      # How long a session may continue after its pod was deleted. The pod ends sooner if its sessions do.
       terminationGracePeriodSeconds: 1200
       securityContext: {runAsNonRoot: true, runAsUser: 65532, seccompProfile: {type: RuntimeDefault}}
       containers:

@@ -11,7 +11,7 @@ spec:
     port: 6379
     valkey: {}
   balancing:
-    # Also when most pods are gone at once, the others take over: there is nothing to lose.
+    # Also when most pods are gone simultaneously, the others take over: there is nothing to lose.
     maxUnhealthyPercent: 100
 ---
 apiVersion: v1

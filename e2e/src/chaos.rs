@@ -40,7 +40,7 @@ const VIOLATIONS_SHOWN: usize = 12;
 /// What to run.
 #[derive(Debug, clap::Args)]
 pub struct Options {
-    /// No round begins after so many minutes; the set-up does not count.
+    /// No round begins after so many minutes; the setup does not count.
     #[arg(long, default_value_t = 30, value_parser = clap::value_parser!(u16).range(1..=1440))]
     minutes: u16,
     /// Decides which faults come when; by default the time of day.
@@ -52,7 +52,7 @@ pub struct Options {
     /// Run the agents only beside the pods, which may go to all nine nodes.
     #[arg(long)]
     beside_pods: bool,
-    /// Go on after a failed round, if the workloads have recovered.
+    /// Continue after a failed round, if the workloads have recovered.
     #[arg(long)]
     keep_going: bool,
     /// Gets a folder for the seed, with the timeline and the logs of failed rounds.

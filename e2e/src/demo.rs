@@ -352,7 +352,7 @@ async fn rollout(test_cluster: &TestCluster, router: &Service, report: &mut Repo
     let history = room(router, KEY).await?.messages;
     ensure!(
         history == [message.to_string()],
-        "after the roll-out the room has {history:?}"
+        "after the rollout the room has {history:?}"
     );
     println!("            each slot moved {each:.2} times, and the room {KEY} kept its history");
     report.plain(

@@ -32,7 +32,7 @@ spec:
     metadata:
       labels: {app: streamlit}
     spec:
-      # So long an old pod may go on serving its visitors in a roll-out.
+      # So long an old pod may keep serving its visitors in a rollout.
       terminationGracePeriodSeconds: 1800
       automountServiceAccountToken: false
       # Kubernetes would set STREAMLIT_* variables for the Services, and Streamlit reads its settings from such names.

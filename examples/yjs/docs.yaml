@@ -39,5 +39,5 @@ spec:
             - containerPort: 1234
           readinessProbe: {tcpSocket: {port: 1234}, periodSeconds: 1}
           lifecycle:
-            # The server exits on SIGTERM at once. Its documents move first.
+            # The server exits on SIGTERM immediately. Its documents move first.
             preStop: {exec: {command: [sleep, "3"]}}

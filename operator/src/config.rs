@@ -81,7 +81,7 @@ pub struct Config {
     #[arg(long, env = "SLOTMESH_OPERATOR_AGENT_PRIORITY_CLASS", value_parser = non_empty)]
     pub agent_priority_class: Option<String>,
 
-    /// The class to use instead where pods can own slots without their own agent: in mode Affinity,
+    /// The class to use instead where pods can own slots without their own agent: in Affinity mode,
     /// unless they are Valkey servers. It should have `preemptionPolicy: Never`.
     #[arg(
         long,
@@ -110,8 +110,8 @@ pub struct Config {
     pub join_port: u16,
 
     /// Service in front of the operators' join ports (7401/udp), in the operator's namespace.
-    /// Agents find the leader there when all operators have new addresses at once. Empty: there is
-    /// none.
+    /// Agents find the leader there when all operators have new addresses simultaneously. Empty:
+    /// there is none.
     #[arg(
         long,
         env = "SLOTMESH_OPERATOR_JOIN_SERVICE",
@@ -167,7 +167,7 @@ pub struct Config {
     )]
     pub leader_elect_lease_duration_seconds: u32,
 
-    /// How long a leader goes on without renewing, in seconds; shorter than the lease duration.
+    /// How long a leader continues without renewing, in seconds; shorter than the lease duration.
     #[arg(
         long,
         env = "SLOTMESH_OPERATOR_LEADER_ELECT_RENEW_DEADLINE_SECONDS",

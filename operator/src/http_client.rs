@@ -20,7 +20,7 @@ const ANSWER_BYTES_MAX: usize = 512 * 1024;
 /// Characters of a refusal's body that the error quotes.
 const QUOTE_MAX: usize = 200;
 
-pub(crate) const TOO_LATE: &str = "no answer in time";
+pub(crate) const TOO_LATE: &str = "no response in time";
 pub(crate) const REFUSED: &str = "the connection is refused";
 
 /// The body of a successful answer to a GET, or why there is none.

@@ -368,7 +368,7 @@ async fn answer<K: Kubernetes>(
     // tokens delays nobody.
     let Ok(permit) = registration.reviews.clone().try_acquire_owned() else {
         responder
-            .finish(&retry(RETRY_BUSY_MS, "many agents join at once"))
+            .finish(&retry(RETRY_BUSY_MS, "many agents are joining"))
             .await;
         return JoinResult::without_certificate("busy");
     };
@@ -442,7 +442,7 @@ async fn await_admission(
                 JoinResult { name: "renewed", certificate: Some("renewal") }
             }
             Err(_) if !registration.join_events.is_closed() => {
-                responder.finish(&retry(RETRY_BUSY_MS, "many agents join at once")).await;
+                responder.finish(&retry(RETRY_BUSY_MS, "many agents are joining")).await;
                 JoinResult::certified("busy")
             }
             // This operator no longer leads, or has other keys by now. The agent asks again.

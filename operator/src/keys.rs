@@ -101,7 +101,7 @@ fn recovery(cluster: &ClusterId) -> String {
     } = cluster;
     format!(
         "restore it from a backup; or, if there is none, accept the loss, and every agent joins \
-         anew: kubectl -n {namespace} annotate gossipcluster {name} \
+         again: kubectl -n {namespace} annotate gossipcluster {name} \
          {ANNOTATION_ACCEPT_KEY_LOSS}={uid}"
     )
 }

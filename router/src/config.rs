@@ -56,7 +56,7 @@ pub struct Config {
     #[arg(long, env = "SLOTMESH_HTTP_PORT", default_value_t = 7402)]
     pub agent_port: u16,
 
-    /// Most connections of clients, and most requests and streams at once.
+    /// Most connections of clients, and most concurrent requests and streams.
     #[arg(
         long,
         env = "SLOTMESH_ROUTER_MAX_CONNECTIONS",

@@ -17,7 +17,7 @@ const KEY_BYTES_MAX: usize = 4096;
 pub(super) enum KeyError {
     #[error("name a key: /v1/locate?key=user:42")]
     Missing,
-    #[error("name one key; a look-up of several takes several requests")]
+    #[error("name one key; a lookup of several takes several requests")]
     Several,
     #[error("a key has at most {KEY_BYTES_MAX} bytes")]
     TooLong,

@@ -173,7 +173,7 @@ async fn serve_connection(
             tokio::select! {
                 ended = connection => ended,
                 () = known.last_answer_is_due(limits.last_answer) => {
-                    return tracing::debug!(%remote, "a client that does not read was cut off");
+                    return tracing::debug!(%remote, "a client that does not read was disconnected");
                 }
             }
         }

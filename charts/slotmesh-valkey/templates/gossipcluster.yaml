@@ -31,5 +31,5 @@ spec:
     # Slots wait for a pod's disk without end. To give its keys up, set 0 for a moment.
     holdSeconds: 2147483647
   balancing:
-    # Replicas take over also when most primaries are gone at once.
+    # Replicas take over also when most primaries are gone simultaneously.
     maxUnhealthyPercent: 100

@@ -126,8 +126,8 @@ pub fn no_operator(why: &str) -> Problem {
         urgency: Urgency::Act,
         reason: NO_OPERATOR.to_owned(),
         message: format!(
-            "no operator runs ({why}), so what follows may be out of date; agents and routers go \
-             on, but new pods get no slots"
+            "no operator runs ({why}), so what follows may be out of date; agents and routers \
+             continue, but new pods get no slots"
         ),
         next: Some(DOCTOR.to_owned()),
         since: None,

@@ -91,7 +91,7 @@ impl Agent {
         let line = String::from_utf8_lossy(&line);
         let status = line.split_whitespace().nth(1).map(str::parse);
         let status = status.and_then(Result::ok);
-        status.ok_or_else(|| invalid(format!("the answer is no HTTP/1.1, but `{line}`")))
+        status.ok_or_else(|| invalid(format!("the response is not HTTP/1.1, but `{line}`")))
     }
 }
 
@@ -183,7 +183,7 @@ impl Answer {
         answer.status = answer.header()?;
         if !answer.status.starts_with("HTTP/1.") {
             return Err(invalid(format!(
-                "the answer is no HTTP/1.1, but `{}`",
+                "the response is not HTTP/1.1, but `{}`",
                 answer.status
             )));
         }
@@ -239,7 +239,7 @@ impl Answer {
             }
         }
         Err(invalid(format!(
-            "the answer has more than {HEADERS} headers"
+            "the response has more than {HEADERS} headers"
         )))
     }
 

@@ -150,7 +150,7 @@ impl Default for Leases {
                 lost: BTreeMap::new(),
                 work: BTreeMap::new(),
                 lines: 0,
-                problem: Some("no agent has named a cluster of mode Exclusive yet".to_owned()),
+                problem: Some("no agent has named a cluster in Exclusive mode yet".to_owned()),
                 grantor: None,
                 stream: None,
                 closed: false,
@@ -314,7 +314,7 @@ impl Shared {
             let table = self.table();
             let is_known = table.number != 0 && !self.stale.load(Ordering::Relaxed);
             if is_known && !table.is_exclusive {
-                let problem = "the cluster is not of mode Exclusive, so use `hold`";
+                let problem = "the cluster is not in Exclusive mode, so use `hold`";
                 return Err(NoLease::NotLent(problem.to_owned()));
             }
             let is_elsewhere = is_known && table.slot(slot).since == 0;

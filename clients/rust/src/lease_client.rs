@@ -122,7 +122,7 @@ impl LeaseClient {
     fn follow(&self, mut agent: Agent) -> io::Result<Infallible> {
         if !self.shared.table().is_exclusive {
             return Err(io::Error::other(
-                "the cluster is not of mode Exclusive any more",
+                "the cluster is not in Exclusive mode any more",
             ));
         }
         let mut path = self.path.clone();

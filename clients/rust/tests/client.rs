@@ -207,7 +207,7 @@ fn bad_answers_are_named_and_another_agent_is_asked() {
     let refusal = "HTTP/1.1 503 Service Unavailable\r\nContent-Length: 9\r\n\r\ntoo many!and more";
     let cases = [
         (String::new(), "the connection ended"),
-        ("SSH-2.0\r\n".to_owned(), "no HTTP/1.1, but `SSH-2.0`"),
+        ("SSH-2.0\r\n".to_owned(), "not HTTP/1.1, but `SSH-2.0`"),
         (refusal.to_owned(), "503 Service Unavailable: too many!"),
         (
             format!("HTTP/1.1 200 OK\r\n{}", "a: b\r\n".repeat(101)),

@@ -252,7 +252,7 @@ pub struct CellDirectoryEntry {
     /// Its slots, in Redis notation.
     #[schemars(length(max = 65536))]
     pub slots: String,
-    /// Local APIs of some of its members, `ip:port`. Look-ups for its slots are sent there.
+    /// Local APIs of some of its members, `ip:port`. Lookups for its slots are sent there.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[schemars(length(max = 3))]
     #[x_kube(merge_strategy = ListMerge::Atomic)]

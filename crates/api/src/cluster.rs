@@ -53,7 +53,7 @@ pub const CELL_MEMBERS_MAX_DEFAULT: i32 = 250;
 /// An empty spec is a complete cluster, in which the agents themselves own the slots.
 ///
 /// Unless `ownership.mode` is Exclusive, ownership is best effort: the map that an agent has
-/// applied alone decides who owns a slot. While a new map spreads, or while an agent is cut off
+/// applied alone decides who owns a slot. While a new map spreads, or while an agent is partitioned
 /// from its peers, two agents can name two owners of one slot. Do not build mutual exclusion on it.
 #[derive(CustomResource, KubeSchema, Serialize, Deserialize, Clone, Debug, Default, PartialEq)]
 #[kube(
@@ -149,17 +149,17 @@ pub const CELL_MEMBERS_MAX_DEFAULT: i32 = 250;
     validation = Rule::new("!has(self.owners) || !has(self.owners.primaries) || \
         !has(self.ownership) || !has(self.ownership.mode) || self.ownership.mode != 'Exclusive'")
         .message("owners.primaries cannot be used with ownership.mode Exclusive: a replica takes \
-                  over at once, and a lease would have to end first"),
+                  over immediately, and a lease would have to end first"),
     validation = Rule::new("!has(self.owners) || !has(self.owners.primaries) || \
         !has(self.balancing) || !has(self.balancing.keepSlotsInUse)")
         .message("owners.primaries cannot be used with balancing.keepSlotsInUse: a primary hands \
-                  all its slots to its replica at once, whether they are in use or not")
+                  all its slots to its replica in one step, whether they are in use or not")
 )]
 #[serde(rename_all = "camelCase")]
 pub struct GossipClusterSpec {
     /// While true the operator begins no change: it applies no child and moves no slot, and only
     /// completes a transfer, split or merge that is half done. Running agents keep working: they
-    /// detect failures, answer look-ups, and name provisional owners for the slots of dead pods.
+    /// detect failures, answer lookups, and name provisional owners for the slots of dead pods.
     #[serde(default, skip_serializing_if = "is_false")]
     pub paused: bool,
 
@@ -169,7 +169,7 @@ pub struct GossipClusterSpec {
     pub agent: Option<AgentSpec>,
 
     /// The pods that own the slots. Unset, the agents own them. If it is removed, the pods lose all
-    /// their slots at once.
+    /// their slots immediately.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub owners: Option<OwnersSpec>,
 
@@ -179,7 +179,7 @@ pub struct GossipClusterSpec {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub router: Option<RouterSpec>,
 
-    /// How many owners may act for a slot at once. Its `mode` and `leaseSeconds` cannot be changed.
+    /// How many owners may act for a slot at a time. `mode` and `leaseSeconds` cannot be changed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub ownership: Option<OwnershipSpec>,
 
@@ -290,10 +290,10 @@ pub struct BalancingSpec {
     #[schemars(range(min = 10, max = 86400))]
     pub cooldown_seconds: i32,
 
-    /// Moves only slots that nobody uses, so that scaling and roll-outs interrupt no session. The
-    /// others follow when they fall idle. The slots of a dead pod move at once. Without it, slots
+    /// Moves only slots that nobody uses, so that scaling and rollouts interrupt no session. The
+    /// others follow when they fall idle. A dead pod's slots move immediately. Without it, slots
     /// move whether they are in use or not. Needs `spec.router`, and goes neither with the
-    /// objective Load nor with the mode Exclusive.
+    /// objective Load nor with Exclusive mode.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub keep_slots_in_use: Option<KeepSlotsInUseSpec>,
 }

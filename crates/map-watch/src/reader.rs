@@ -56,7 +56,7 @@ impl<M> Line<M> {
 /// Why a watch cannot be read any further.
 #[derive(Debug, thiserror::Error)]
 pub enum ReadError {
-    #[error("the agent is silent, or cut off from its peers")]
+    #[error("the agent is silent, or partitioned from its peers")]
     Silent,
     #[error(transparent)]
     Connection(#[from] hyper::Error),

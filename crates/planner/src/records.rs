@@ -280,9 +280,10 @@ impl Records {
 /// The message about a record that was deleted before this operator has read it.
 pub(crate) fn gone(settings: &Settings, record: &str) -> String {
     format!(
-        "the record is gone: {record} was deleted before this operator read it; its agents go on \
-         with their last map, and a new record would start a second group beside them. Restore it \
-         from a backup, or begin anew: kubectl -n {} delete gossip {}, and apply it again",
+        "the record is gone: {record} was deleted before this operator read it; its agents \
+         continue with their last map, and a new record would start a second group beside them. \
+         Restore it from a backup, or start over: kubectl -n {} delete gossip {}, and apply it \
+         again",
         settings.namespace, settings.name
     )
 }

@@ -132,7 +132,7 @@ impl Joining {
         match tokio::time::timeout(RESPONSE_TIMEOUT, read).await {
             Ok(Ok(bytes)) => JoinResponse::decode(&bytes).map_err(broken_off),
             Ok(Err(error)) => Err(error),
-            Err(_) => Err(broken_off("no answer in time")),
+            Err(_) => Err(broken_off("no response in time")),
         }
     }
 

@@ -230,7 +230,7 @@ async fn connect(
     match timeout(slotmesh_mesh::limits::HANDSHAKE_TIMEOUT, heard).await {
         Ok(Ok(connection)) => Ok((endpoint, connection)),
         Ok(Err(error)) => Err(failed(&error)),
-        Err(_) => Err(failed(&"no answer in time")),
+        Err(_) => Err(failed(&"no response in time")),
     }
 }
 

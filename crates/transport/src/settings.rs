@@ -115,7 +115,7 @@ pub fn bind(address: SocketAddr) -> std::io::Result<UdpSocket> {
         tracing::warn!(
             granted,
             wanted = RECEIVE_BUFFER,
-            "the receive buffer is clamped: many joins at once will be slow; raise \
+            "the receive buffer is clamped: many simultaneous joins will be slow; raise \
              net.core.rmem_max"
         );
     }

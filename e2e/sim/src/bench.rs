@@ -41,7 +41,7 @@ pub enum Part {
     /// 10 of 1000 members lose most packets: exactly those are removed
     #[value(alias = "P3")]
     BadLinks,
-    /// 30 % of the members die at once: exactly those are removed
+    /// 30 % of the members die simultaneously: exactly those are removed
     #[value(alias = "P3m")]
     MassDeath,
     /// A map changes: its size, how fast it spreads, and how many copies are sent

@@ -5,6 +5,6 @@ use super::table::Table;
 
 pub(super) const TABLE: Table = Table {
     name: "apps",
-    description: "Measures fail-over where pods own the slots",
+    description: "Measures failover where pods own the slots",
     parts: &[router::KILLS, router::NODES],
 };

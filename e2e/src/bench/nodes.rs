@@ -20,7 +20,7 @@ pub(super) const TABLE: Table = Table {
     .rounds(10),
     Part::new(
         "placement",
-        "agents beside the pods and on all nodes: new pods, deaths, roll-outs onto nodes without agents",
+        "agents beside the pods and on all nodes: new pods, deaths, rollouts onto nodes without agents",
         20,
         |report, rounds| Box::pin(placement::measure(report, rounds)),
     )

@@ -28,7 +28,7 @@ const JOBS: (u64, u64) = (12, 20);
 
 pub(super) const TABLE: Table = Table {
     name: "ownership",
-    description: "Measures how long no pod acts for a slot in mode Exclusive, and checks that two \
+    description: "Measures how long no pod acts for a slot in Exclusive mode, and checks that two \
                   never do (needs python3 and network namespaces)",
     parts: &[
         Part::new(
@@ -77,7 +77,7 @@ pub(super) const TABLE: Table = Table {
         .prepare(|| Box::pin(async { peer::build().await.map(drop) })),
         Part::new(
             "rollouts",
-            "roll-outs of the agents and of the pods: the longest time in which no pod acts; also \
+            "rollouts of the agents and of the pods: the longest time in which no pod acts; also \
              with BASE",
             2,
             |report, rounds| Box::pin(rollouts(report, rounds)),
@@ -214,7 +214,7 @@ async fn rollouts(report: &mut Report, rounds: u32) -> Result<()> {
             async |report, test_cluster, _, jobs| {
                 let case = |what| {
                     release.case(&format!(
-                        "roll-out of the {what}: longest time in which no pod ran a job"
+                        "rollout of the {what}: longest time in which no pod ran a job"
                     ))
                 };
                 let gap = roll_out(test_cluster, jobs, &agents).await?;
@@ -274,7 +274,7 @@ async fn with_jobs(
         let runs = jobs.runs().await?;
         let violations = count(runs.overlaps + runs.tokens_that_went_back);
         let case = release.case(&format!(
-            "{case}: overlapping runs, and tokens that went back"
+            "{case}: overlapping runs, and tokens that decreased"
         ));
         report.exactly(case, violations, "", 0.0);
         report.note(runs.to_string());

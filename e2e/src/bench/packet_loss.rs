@@ -187,7 +187,7 @@ pub(super) async fn no_loss(report: &mut Report, minutes: u32) -> Result<()> {
             0.0,
         );
         report.plain(
-            format!("{case}: roll-outs completed"),
+            format!("{case}: rollouts completed"),
             count(of("RolloutCompleted")),
             "",
         );

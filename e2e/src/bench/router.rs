@@ -95,7 +95,7 @@ pub(super) const TABLE: Table = Table {
         .prepare(|| Box::pin(PACKAGES.prepare())),
         Part::new(
             "faults",
-            "scale-out, roll-out, a killed pod, a lost node (needs Node.js and network namespaces)",
+            "scale-out, rollout, a killed pod, a lost node (needs Node.js and network namespaces)",
             4,
             |report, _| Box::pin(faults::measure(report)),
         )
@@ -121,7 +121,7 @@ pub(super) const TABLE: Table = Table {
         .prepare(|| Box::pin(PACKAGES.prepare())),
         Part::new(
             "spread",
-            "the fullest pod after a roll-out, with rooms that outlast it and with browsers that \
+            "the fullest pod after a rollout, with rooms that outlast it and with browsers that \
              have cookies (needs network namespaces)",
             8,
             |report, runs| Box::pin(rooms::measure_spread(report, runs)),

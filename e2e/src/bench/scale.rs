@@ -14,7 +14,7 @@ pub(super) const TABLE: Table = Table {
     parts: &[
         Part::new(
             "life",
-            "up to 600 agents under traffic: growth, roll-out, rotation, new leader, loss, merges",
+            "up to 600 agents under traffic: growth, rollout, rotation, new leader, loss, merges",
             14,
             |report, _| Box::pin(life::measure(report)),
         ),
@@ -32,7 +32,7 @@ pub(super) const TABLE: Table = Table {
         ),
         Part::new(
             "deaths",
-            "fail-over on 12 nodes in two cells and in one, with and without an operator",
+            "failover on 12 nodes in two cells and in one, with and without an operator",
             12,
             |report, rounds| Box::pin(deaths::measure(report, rounds)),
         )

@@ -47,7 +47,7 @@ pub(super) const TABLE: Table = Table {
         .prepare(|| Box::pin(prepare())),
         Part::new(
             "most",
-            "two of three servers, and two of three nodes, are lost at once",
+            "two of three servers, and two of three nodes, are lost simultaneously",
             1,
             |report, _| Box::pin(lose_majority(report)),
         )
@@ -77,14 +77,14 @@ pub(super) const TABLE: Table = Table {
         .prepare(|| Box::pin(prepare())),
         Part::new(
             "rollout",
-            "with replicas, beside Valkey alone: the longest pause of a roll-out",
+            "with replicas, beside Valkey alone: the longest pause of a rollout",
             3,
             |report, _| Box::pin(rollout::small(report)),
         )
         .prepare(|| Box::pin(valkey::prepare())),
         Part::new(
             "rollout-large",
-            "a roll-out of a server of 1 GB and its replica",
+            "a rollout of a server of 1 GB and its replica",
             2,
             |report, _| Box::pin(rollout::large(report)),
         )

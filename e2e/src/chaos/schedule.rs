@@ -109,14 +109,14 @@ impl Fault {
     pub fn name(&self) -> &'static str {
         match self {
             Self::PowerCut(_) => "power cut",
-            Self::Partition(_) => "network cut",
-            Self::OneWayCut { .. } => "network cut, one way",
+            Self::Partition(_) => "network partition",
+            Self::OneWayCut { .. } => "network partition, one way",
             Self::Loss { .. } => "packet loss",
             Self::Freeze(..) => "process frozen",
             Self::Kill(..) => "process killed",
             Self::Evict(..) => "eviction",
             Self::Drain(_) => "drain",
-            Self::RollOut(_) => "roll-out",
+            Self::RollOut(_) => "rollout",
             Self::Scale(..) => "scaling",
             Self::Primaries(_) => "change of primaries",
             Self::RemoveNode(_) => "node removed",

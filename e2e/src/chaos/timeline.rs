@@ -122,7 +122,7 @@ impl fmt::Display for Timeline {
         }
         y += 26.0;
         let heading =
-            format!("Keys with an error or without an answer in {STEP_SECONDS} s, 0 to 100 %");
+            format!("Keys with an error or without a response in {STEP_SECONDS} s, 0 to 100 %");
         text(f, LEFT, y, "start", &heading)?;
         for (source, steps) in &self.failing {
             y += SOURCE_ROW;

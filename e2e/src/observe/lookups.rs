@@ -126,7 +126,7 @@ impl Tally {
     pub fn ensure_served(&self) -> Result<()> {
         ensure!(
             self.errors == 0,
-            "{} of {} look-ups were not answered; the first: {}",
+            "{} of {} lookups were not answered; the first: {}",
             self.errors,
             self.answers + self.errors,
             self.first_error.as_deref().unwrap_or("no reason")
@@ -147,7 +147,7 @@ impl std::fmt::Display for Tally {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         write!(
             f,
-            "{} look-ups answered, {} not; the longest gap between two answers of one agent {:.2} \
+            "{} lookups answered, {} not; the longest gap between two answers of one agent {:.2} \
              s",
             self.answers,
             self.errors,

@@ -23,7 +23,7 @@ read from standard input:
   cut worker-2     drop all packets from and to it; no sender gets an error
   heal             ends every cut
   kill NAME        kill -9 of a pod's container; its kubelet starts it again
-  roll             replace every agent, and count look-ups through the Service that fail meanwhile
+  roll             replace every agent, and count lookups through the Service that fail meanwhile
   status           nodes, operators, agents, and who leads
 
 The API server lives in a network of this program. At the start a command is printed that opens

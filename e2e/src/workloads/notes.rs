@@ -107,7 +107,7 @@ pub enum Change {
 /// Each of these begins where the one before has ended.
 pub const CHANGES: [(&str, Change); 5] = [
     ("scale-out", Change::ScaleOut),
-    ("roll-out", Change::RollOut),
+    ("rollout", Change::RollOut),
     ("blue/green", Change::BlueGreen),
     ("a move back", Change::MoveBack),
     ("two moves", Change::TwoMoves),

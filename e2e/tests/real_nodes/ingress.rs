@@ -37,7 +37,7 @@ pub async fn rollout(fixture: &mut Fixture) -> Result<()> {
 
     try_join(DOCS.roll_pods(test_cluster), WHOAMI.roll_pods(test_cluster)).await?;
     println!(
-        "  roll-out of the pods: {}",
+        "  rollout of the pods: {}",
         clients.followed("KeyMoved").await?
     );
     try_join(
@@ -46,7 +46,7 @@ pub async fn rollout(fixture: &mut Fixture) -> Result<()> {
     )
     .await?;
     println!(
-        "  roll-out of the routers: {}",
+        "  rollout of the routers: {}",
         clients.followed("Shutdown").await?
     );
 

@@ -86,17 +86,17 @@ const SCENARIOS: [Scenario; 36] = [
     ("look_ups", "pods and nodes look keys up by the Service's address", Short, |s| Box::pin(first_day::look_ups(s))),
     ("port_forward", "kubectl port-forward to an agent, the Service, an operator and a router", Short, |s| Box::pin(first_day::port_forward(s))),
     ("helm_test", "helm test --logs", Short, |s| Box::pin(first_day::helm_test(s))),
-    ("kill", "an agent is killed under look-ups, and its kubelet starts it again", Short, |s| Box::pin(failures::kill(s))),
-    ("rollout", "all agents are replaced under look-ups", Short, |s| Box::pin(rollout::run(s))),
+    ("kill", "an agent is killed under lookups, and its kubelet starts it again", Short, |s| Box::pin(failures::kill(s))),
+    ("rollout", "all agents are replaced under lookups", Short, |s| Box::pin(rollout::run(s))),
     ("leader_off", "power cut of the node with the leading operator", Short, |s| Box::pin(failures::leader_off(s))),
     ("service_failover", "the pods of a dead node leave their Services; a dead agent marks none", Short, |s| Box::pin(service_failover::run(s))),
-    ("no_operator", "an agent is killed under look-ups while no operator runs", Long, |s| Box::pin(failures::no_operator(s))),
+    ("no_operator", "an agent is killed under lookups while no operator runs", Long, |s| Box::pin(failures::no_operator(s))),
     ("all_off", "power cut of all nodes", Long, |s| Box::pin(outages::all_off(s))),
     ("cut_off", "a node is cut off and comes back", Long, |s| Box::pin(outages::cut_off(s))),
     ("cut_off_and_leader", "a node is cut off while another operator comes to lead", Long, |s| Box::pin(outages::cut_off_and_leader(s))),
-    ("deleted_node", "mode Exclusive: a voter is cut off and its Node is deleted; nobody else acts", Long, |s| Box::pin(deleted_node::run(s))),
+    ("deleted_node", "Exclusive mode: a voter is cut off and its Node is deleted; nobody else acts", Long, |s| Box::pin(deleted_node::run(s))),
     ("drain", "a node is drained and taken back", Long, |s| Box::pin(outages::drain(s))),
-    ("without_agent", "look-ups from a node that has no agent", Long, |s| Box::pin(first_day::without_agent(s))),
+    ("without_agent", "lookups from a node that has no agent", Long, |s| Box::pin(first_day::without_agent(s))),
     ("valkey", "Valkey servers follow the slots: replaced, and lost with their node", Long, |s| Box::pin(valkey::run(s))),
     ("valkey_disks", "power cut of all nodes under Valkey servers with disks, with and without \
         replicas", Long, |s| Box::pin(valkey_disks::run(s))),
@@ -113,13 +113,13 @@ const SCENARIOS: [Scenario; 36] = [
     ("firewall_routers", "the same when routers cannot reach the owners", Long, |s| Box::pin(firewalls::routers(s))),
     ("all_namespaces", "the chart's own cluster takes a dead node out of every namespace's Services", Long, |s| Box::pin(all_namespaces::run(s))),
     ("streamlit_uploads", "examples/streamlit takes an upload from each of two tabs of Chromium", Long, |s| Box::pin(streamlit::uploads(s))),
-    ("streamlit_sessions", "its visitors keep their state through a scale-out, and a roll-out's \
+    ("streamlit_sessions", "its visitors keep their state through a scale-out, and a rollout's \
         grace period", Long, |s| Box::pin(streamlit::sessions(s))),
     ("pods_leave_a_cell", "new pods land in one cell, and the other is drained", Wide, |s| Box::pin(cells::pods_leave(s))),
     ("nodes_leave_a_cell", "the nodes of one cell go, one at a time", Wide, |s| Box::pin(cells::nodes_leave(s))),
     ("four_of_nine", "power cut of four of nine nodes", Wide, |s| Box::pin(cells::four_of_nine(s))),
-    ("ipv6", "the router, mode Exclusive and Valkey through a power cut", Ipv6, |s| Box::pin(ipv6::run(s))),
-    ("network_policies", "kube-router enforces them: the tutorial, mode Exclusive and Valkey pass, \
+    ("ipv6", "the router, Exclusive mode and Valkey through a power cut", Ipv6, |s| Box::pin(ipv6::run(s))),
+    ("network_policies", "kube-router enforces them: the tutorial, Exclusive mode and Valkey pass, \
         and a pod of another namespace is refused", Alone, |s| Box::pin(network_policies::run(s))),
     ("busy_pod", "behind the documented NetworkPolicies, a pod with a full backlog keeps its slots", Alone, |s| Box::pin(busy_pod::run(s))),
     ("registry", "make install pushes to a registry, the tutorial passes, and a second make \

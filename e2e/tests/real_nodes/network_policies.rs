@@ -76,7 +76,7 @@ pub async fn run(fixture: &mut Fixture) -> Result<()> {
     allow_as_the_manual_says(fixture).await?;
     tutorial::run(fixture).await.context("the tutorial")?;
     println!("  the tutorial has passed");
-    exclusive(fixture).await.context("mode Exclusive")?;
+    exclusive(fixture).await.context("Exclusive mode")?;
     valkey::run(fixture).await.context("Valkey")?;
     // Nodes have lost their power meanwhile, and their rules with it.
     admitted(

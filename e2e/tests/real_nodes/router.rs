@@ -45,7 +45,7 @@ pub async fn run(fixture: &mut Fixture) -> Result<()> {
     let requests = Requests::by(30, ask.clone());
     WEB.roll_routers(&fixture.test_cluster).await?;
     let served = requests.stop().await?;
-    println!("  roll-out of the routers: {served}");
+    println!("  rollout of the routers: {served}");
     served.ensure_all()?;
 
     let routers = WEB.routers(&fixture.test_cluster.plane.client()).await?;

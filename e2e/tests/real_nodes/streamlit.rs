@@ -128,7 +128,7 @@ async fn scale_and_roll(fixture: &Fixture, browser: &mut Browser) -> Result<()> 
         !ends.contains_key(&newcomer.pod),
         "a new visitor got an old pod"
     );
-    println!("  roll-out: counts go on at terminating pods, and a new visitor gets a new pod");
+    println!("  rollout: counts go on at terminating pods, and a new visitor gets a new pod");
 
     for (page, moved) in pages.iter().zip(moves(browser, &pages).await?) {
         let end = ends

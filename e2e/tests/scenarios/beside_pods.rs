@@ -42,7 +42,7 @@ pub async fn run(test_cluster: &mut TestCluster) -> Result<()> {
 
     let bare = web.bare_nodes(all).await?;
     let (served, moves) = web.under_requests(web.deploy(pods(&bare[..1], 10))).await?;
-    println!("  roll-out onto a node without an agent: {served}; {moves} moves a slot");
+    println!("  rollout onto a node without an agent: {served}; {moves} moves a slot");
     served.ensure_all()?;
     let node = web.serving(1).await?.remove(0).node;
     ensure!(node == bare[0] && moves <= 1.1, "the pod is on {node}");
@@ -123,7 +123,7 @@ async fn only_labels_may_change(web: Web<'_>, node: &str) -> Result<()> {
 /// The only pod rolls to a node whose agent a quota refuses, and does not wait for that agent.
 async fn agent_is_refused(web: Web<'_>, node: &[String]) -> Result<()> {
     let (served, moves) = web.under_requests(web.deploy(on(node))).await?;
-    println!("  roll-out under a full quota: {served}; {moves} moves a slot");
+    println!("  rollout under a full quota: {served}; {moves} moves a slot");
     served.ensure_all()?;
     ensure!(moves <= 1.1, "slots have moved twice");
     quota_is_named(web, "Degraded", "MembersMissing").await

@@ -107,7 +107,7 @@ pub async fn run(test_cluster: &mut TestCluster, name: &str) -> Result<()> {
         opened: 0,
     };
     tour.scale_out().await.context("in the scale-out")?;
-    let pods = tour.roll_out().await.context("in the roll-out")?;
+    let pods = tour.roll_out().await.context("in the rollout")?;
     let routers = tour.new_routers().await.context("with new routers")?;
     let ended = tour.leave(&pods, &routers).await;
     ended.context("when the users left")?;
@@ -177,7 +177,7 @@ impl Tour<'_> {
         })
         .await?;
         self.join(|pod| !is_among(pod, &old)).await?;
-        println!("  roll-out: no session was disturbed, and a new pod has one");
+        println!("  rollout: no session was disturbed, and a new pod has one");
         Ok(old)
     }
 

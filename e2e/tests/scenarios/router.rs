@@ -36,11 +36,11 @@ pub async fn yjs(test_cluster: &mut TestCluster) -> Result<()> {
     println!("  scale-out: in sync; {scaled} connections were moved");
     DOCS.roll_pods(test_cluster).await?;
     let rolled = editors.in_sync().await?.closed("KeyMoved") - scaled;
-    println!("  roll-out: in sync; {rolled} connections were moved");
+    println!("  rollout: in sync; {rolled} connections were moved");
     ensure!(scaled > 0 && rolled > 0, "the router closed no connection");
     DOCS.roll_routers(test_cluster).await?;
     ensure!(editors.in_sync().await?.closed("Shutdown") > 0);
-    println!("  roll-out of the routers: in sync");
+    println!("  rollout of the routers: in sync");
 
     let pod = DOCS.pod_apart_from_routers(&client).await?;
     nodes.keep_down(NAMESPACE, &pod.name)?;
@@ -146,7 +146,7 @@ pub async fn grpc(test_cluster: &mut TestCluster) -> Result<()> {
         last.closed("Shutdown") > 0 && last.closed("OwnerFailed") == 0,
         "{last:?}"
     );
-    println!("  scale-in, and roll-out of the routers: no call failed");
+    println!("  scale-in, and rollout of the routers: no call failed");
     drop(calls);
     WHOAMI.delete(test_cluster).await?;
     nodes.remove().await;

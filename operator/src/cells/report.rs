@@ -213,7 +213,7 @@ impl Reporter {
     pub(super) fn is_ahead_of_record(&mut self, pod: &str) {
         let message = format!(
             "it has had a newer map than the record, as after a restore of etcd, so its tokens \
-             would fall; if no other agent confirms that, the cluster goes on without it. To let \
+             would fall; if no other agent confirms that, the cluster continues without it. To let \
              it forget its map: kubectl -n {} delete pod {pod}",
             self.cluster.namespace
         );

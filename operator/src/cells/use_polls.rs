@@ -231,7 +231,7 @@ async fn ask(
         question.within_seconds, question.wants_merged_use
     );
     let body = http_client::get(router.address, &path, USE_POLL_TIMEOUT).await?;
-    let invalid = |error: &dyn std::error::Error| format!("its answer is not valid: {error}");
+    let invalid = |error: &dyn std::error::Error| format!("its response is not valid: {error}");
     let body: Body = serde_json::from_slice(&body).map_err(|error| invalid(&error))?;
     // A router that cannot park must not stop all moves, as during an upgrade.
     if let (Err(error), true) = (parked, body.parks) {

@@ -18,7 +18,7 @@ use super::apply::object::ApplyError;
 
 /// Overrides that cannot be merged into the pod template of `part`: `agent` or `router`.
 pub(super) fn invalid_overrides(id: &ClusterId, part: &str, error: &PodOverridesError) -> Error {
-    let mistake = format!("spec.{part}.{error}; the {part}s go on as they are");
+    let mistake = format!("spec.{part}.{error}; the {part}s stay as they are");
     Error::in_spec(reasons::INVALID_POD_OVERRIDES, id, &mistake)
 }
 
@@ -43,7 +43,7 @@ pub(super) fn fitting_a_node(
     };
     let mistake = format!(
         "no node fits {demands}, spec.agent.tolerations and the affinity in \
-         spec.agent.podOverrides, so the agents go on as they are until one does"
+         spec.agent.podOverrides, so the agents stay as they are until one does"
     );
     Err(Error::in_spec(reasons::INVALID_SPEC, id, &mistake))
 }

@@ -61,7 +61,7 @@ pub(crate) fn frozen(cause: FrozenCause, message: &str) -> Event {
 /// These causes are over, and there is no other.
 pub(crate) fn unfrozen(causes: &[FrozenCause]) -> Event {
     let reasons: Vec<&str> = causes.iter().map(|cause| frozen_reason(*cause)).collect();
-    let note = format!("{} is over: planning goes on", reasons.join(", "));
+    let note = format!("{} is over: planning continues", reasons.join(", "));
     normal(events::UNFROZEN, "Thaw", note)
 }
 

@@ -66,7 +66,7 @@ pub(super) fn apply(event: watcher::Event<Pod>, shown: &mut Option<ByUid>, liste
         watcher::Event::InitDone => {
             tracing::info!(
                 ready_pods = listed.len(),
-                "pods for the fail-over are listed"
+                "pods for the failover are listed"
             );
             *shown = Some(std::mem::take(listed));
             return;

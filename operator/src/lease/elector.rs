@@ -381,7 +381,7 @@ impl Elector {
             warn!(
                 seen = self.newest,
                 version,
-                "the API server's store was restored from a backup: everything is read anew"
+                "the API server's store was restored from a backup: everything is read again"
             );
             self.restored = true;
         }

@@ -73,7 +73,7 @@ const GAUGES: [Gauge; 20] = [
     ),
     (
         "slotmesh_cluster_stalled",
-        "1 while the operator cannot go on without a person (condition Stalled).",
+        "1 while the operator cannot continue without a person (condition Stalled).",
         |cluster| cluster.is_true(types::STALLED),
     ),
     (

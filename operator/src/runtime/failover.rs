@@ -92,9 +92,9 @@ pub(super) fn problem(
         .collect();
     (!nodes.is_empty()).then(|| {
         format!(
-            "spec.serviceFailover has no effect on {}: the operator gets no answer from port 10250 \
-             there, so it could not tell a dead node from a dead agent; let the operators reach \
-             that port (TCP) in NetworkPolicies and firewalls",
+            "spec.serviceFailover has no effect on {}: the operator gets no response from port \
+             10250 there, so it could not tell a dead node from a dead agent; let the operators \
+             reach that port (TCP) in NetworkPolicies and firewalls",
             some(&nodes)
         )
     })

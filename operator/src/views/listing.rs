@@ -74,7 +74,7 @@ impl Listed {
                 namespace,
                 %error,
                 "the namespace, or the operator's Role in it, is gone: its clusters are not served \
-                 until it is back; if it was made anew, helm upgrade makes the Role again, else \
+                 until it is back; if it was recreated, helm upgrade makes the Role again, else \
                  take it out of watchNamespaces"
             ),
             None => tracing::warn!(

@@ -163,7 +163,7 @@ impl Follower {
         if began.elapsed() > SILENCE_MAX {
             Ok(())
         } else {
-            Err(io::Error::other("the watch ended at once"))
+            Err(io::Error::other("the watch ended immediately"))
         }
     }
 

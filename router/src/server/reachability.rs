@@ -30,7 +30,7 @@ pub async fn report(router: &Router) -> Value {
 async fn failure(pod: &Pod) -> Option<Value> {
     let error = match timeout(TIMEOUT, TcpStream::connect(pod.address)).await {
         Ok(connected) => connected.err()?.kind().to_string(),
-        Err(_) => "no answer".to_owned(),
+        Err(_) => "no response".to_owned(),
     };
     Some(json!({"name": pod.name, "address": pod.address, "error": error}))
 }

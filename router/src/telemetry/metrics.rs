@@ -119,7 +119,7 @@ impl Metrics {
             )?,
             unparked: counter(
                 "unparked_requests_total",
-                "Requests that went on although their slot was still parked.",
+                "Requests that were forwarded although their slot was still parked.",
             )?,
             late_moves: counter(
                 "late_moves_total",

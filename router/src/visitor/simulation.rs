@@ -323,7 +323,7 @@ impl World {
         } else if self.cluster.is_past_deadline(&before.pod, self.now) {
             Some("the pod's time is over")
         } else if self.crashes.iter().any(is_failing_over) {
-            Some("the session began in the middle of a fail-over")
+            Some("the session began in the middle of a failover")
         } else if last_answer.is_some_and(|at| *at <= before.at) {
             Some("its router has ended before it could report the request")
         } else if last_answer.is_some() && self.takeovers.iter().any(is_forgotten) {

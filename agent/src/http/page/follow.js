@@ -37,7 +37,7 @@ async function watchMap(heard, signal) {
   const response = await fetch(`${BASE}v1/map?watch=true&cells=all`, { signal, cache: "no-store" });
   if (!response.ok) {
     const answer = await response.json().catch(() => ({}));
-    throw new Error(answer.message ?? `the answer is ${response.status}`);
+    throw new Error(answer.message ?? `the response is ${response.status}`);
   }
   cluster.told.clear();
   await readLines(response, heard, (line) => {

@@ -122,7 +122,7 @@ function titleOf(change) {
   if (change.alone.length)
     parts.push(`The agent on ${nodesOf(change.alone)} failed, and the owners beside it keep their slots`);
   if (change.well.length) parts.push(`The agent on ${nodesOf(change.well)} works again`);
-  if (change.replaced.length) parts.push(`The agent on ${nodesOf(change.replaced)} started anew`);
+  if (change.replaced.length) parts.push(`The agent on ${nodesOf(change.replaced)} restarted`);
   const nodes = new Set([...change.gone, ...change.joined].map((member) => member.node));
   const promotions = change.moves.filter((move) => move.successor);
   for (const { from, successor } of promotions) parts.push(`The replica ${successor.name} took over from ${from.name}`);

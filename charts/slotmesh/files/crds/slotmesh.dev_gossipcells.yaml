@@ -122,7 +122,7 @@ spec:
                       type: string
                     entries:
                       description: >-
-                        Local APIs of some of its members, `ip:port`. Look-ups for its slots are sent
+                        Local APIs of some of its members, `ip:port`. Lookups for its slots are sent
                         there.
                       items:
                         type: string

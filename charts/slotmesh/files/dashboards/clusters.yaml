@@ -115,7 +115,7 @@ rows:
           sum by (namespace, gossipcluster) (increase(slotmesh_cluster_moved_slots_total{$selected}[$__range])))
         legend: "{{namespace}}/{{gossipcluster}}"
       - title: When did slots move? (slots a second)
-        help: Slots move at once, so a short bar is one change. The bars on the left say how many slots it was.
+        help: Slots move in a single step, so a short bar is one change. The bars on the left say how many slots it was.
         kind: bars
         query: sum by (cause) (rate(slotmesh_cluster_moved_slots_total{$selected}[$__rate_interval]))
         legend: "{{cause}}"
@@ -139,7 +139,7 @@ rows:
   - title: Do requests get through the routers?
     panels:
       - title: Requests a second
-        help: By the status of the answer, whether it came from an owner or from the router.
+        help: By the status of the response, whether it came from an owner or from the router.
         width: 8
         none: No router reports this.
         queries:
@@ -161,7 +161,7 @@ rows:
         queries:
           - legend: "{{key}}"
             query: sum by (key) (rate(slotmesh_router_requests_by_key_total{$selected}[$__rate_interval]))
-      - title: How long until an answer begins? (seconds)
+      - title: How long until a response begins? (seconds)
         help: The time of the application, and any wait for an owner, are part of it.
         width: 8
         unit: s
@@ -176,7 +176,7 @@ rows:
               histogram_quantile(0.99,
               sum by (le) (rate(slotmesh_router_request_duration_seconds_bucket{$selected}[$__rate_interval])))
       - title: What is open?
-        help: Streams are WebSockets and long answers. Requests wait while their key has no owner that answers.
+        help: Streams are WebSockets and long responses. Requests wait while their key has no owner that answers.
         width: 8
         none: No router reports this.
         queries:

@@ -34,7 +34,7 @@ rows:
         warn: 1
         query: max(slotmesh_agent_suspected_members{$selected})
       - title: Agents that hear nobody
-        help: They are cut off from their peers, and may answer by an outdated map.
+        help: They are partitioned from their peers, and may answer by an outdated map.
         kind: stat
         bad: 1
         query: sum(slotmesh_agent_alone{$selected})

@@ -22,7 +22,7 @@ rows:
         query: count by (namespace) (slotmesh_operator_leader{$selected})
         legend: "{{namespace}}"
       - title: Changes of the leader
-        help: In the selected time. Each roll-out of the operator brings one or two.
+        help: In the selected time. Each rollout of the operator brings one or two.
         kind: stat
         query: max(increase(slotmesh_operator_leader_changes_total{$selected}[$__range]))
       - title: Which operator led, and when?

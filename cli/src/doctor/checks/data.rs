@@ -40,7 +40,7 @@ fn ends_before_its_hand_over(cluster: &GossipCluster, pods: &[Pod]) -> Option<Fi
     let pod = pods.find(|pod| pod.spec.as_ref().and_then(hook_seconds).is_none())?;
     let what = format!(
         "{}: {} has no preStop hook, so its server gets SIGTERM before it has handed over, and a \
-         roll-out is like a crash",
+         rollout is like a crash",
         place(cluster),
         pod.name_any()
     );

@@ -32,7 +32,7 @@ pub(super) fn placement(facts: &Facts) -> Option<Check> {
         Ok(clusters) => findings.extend(clusters.iter().filter_map(hasty_roll_out)),
         Err(failure) => findings.push(failure.into()),
     }
-    let summary = "no roll-out can leave keys without an owner";
+    let summary = "no rollout can leave keys without an owner";
     Some(Check::new("placement", findings, summary))
 }
 
@@ -81,7 +81,7 @@ fn hasty_roll_out(found: &BesidePods) -> Option<Finding> {
         (*seconds < MIN_READY_SECONDS).then_some((pod, controller))
     })?;
     let what = format!(
-        "{}: a roll-out can end {} before its successor has an agent, and requests then fail",
+        "{}: a rollout can end {} before its successor has an agent, and requests then fail",
         place(&found.cluster),
         pod.name_any()
     );

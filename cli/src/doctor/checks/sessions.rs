@@ -47,7 +47,7 @@ fn ends_early(routed: &Routed, pod: &Pod, idle_seconds: i64) -> Option<Finding> 
             format!("set terminationGracePeriodSeconds to {enough} or more"),
         ),
         None => (
-            "it has no preStop hook, so it gets SIGTERM at once".to_owned(),
+            "it has no preStop hook, so it gets SIGTERM immediately".to_owned(),
             "add the preStop hook of deploy/samples/sessions.yaml".to_owned(),
         ),
         Some(seconds) if seconds < enough - MARGIN_SECONDS / 2 => (

@@ -27,11 +27,11 @@ fn other_events_stand_alone() {
     events.truncate(2);
     for event in &mut events {
         event.metadata.annotations = None;
-        event.message = Some("MassFailure is over: planning goes on".to_owned());
+        event.message = Some("MassFailure is over: planning continues".to_owned());
     }
     let found = changes(&events);
     assert_eq!(found.len(), 2);
-    assert_eq!(found[0].what, ["MassFailure is over: planning goes on"]);
+    assert_eq!(found[0].what, ["MassFailure is over: planning continues"]);
 }
 
 #[test]

@@ -154,7 +154,7 @@ fn a_client_without_a_pod_names_the_next_step() {
         silence: DEADLINE,
     };
     let client = Client::start(options).unwrap();
-    shows_problem(&client, "mode Exclusive");
+    shows_problem(&client, "Exclusive mode");
     let mut watch = agent.watch();
     let mut map = map("x", 9, &[("a", "0-16383", 7)]);
     map["mode"] = json!("Exclusive");

@@ -43,7 +43,7 @@ pub struct AgentSpec {
     pub resources: Option<AgentResources>,
 
     /// Only nodes with these labels run an agent. Unset is every Linux node. The agent of a node
-    /// that no longer matches is deleted at once, and the pods there lose their slots.
+    /// that no longer matches is deleted immediately, and the pods there lose their slots.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub node_selector: BTreeMap<String, String>,
 
@@ -54,8 +54,8 @@ pub struct AgentSpec {
     pub tolerations: Vec<Toleration>,
 
     /// PriorityClass of the agents' pods. Unset is none, or with placement BesidePods a class that
-    /// the chart brings. By that class an agent preempts a pod of a full node only in mode
-    /// Exclusive and beside Valkey servers.
+    /// the chart brings. By that class an agent preempts a pod of a full node only in
+    /// Exclusive mode and beside Valkey servers.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(min = 1, max = 253))]
     pub priority_class_name: Option<String>,
@@ -131,7 +131,7 @@ pub struct UpdateSpec {
     #[serde(rename = "type", default)]
     pub type_: UpdateType,
 
-    /// Nodes that are updated at once, a number (1 to 100) or a share (1% to 100%). The old agent
+    /// Nodes to update simultaneously, a number (1 to 100) or a share (1% to 100%). The old agent
     /// stays until the new one on its node is a member and Ready.
     // Not nullable: a null that reached us would keep the operator from reading any cluster.
     #[serde(default = "max_surge_default")]

@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 /// Default length of a lease, in seconds.
 pub const LEASE_SECONDS_DEFAULT: i32 = 3;
 
-/// How many owners may act for a slot at once. `mode` and `leaseSeconds` cannot be changed later.
+/// How many owners may act for a slot at a time. `mode` and `leaseSeconds` cannot be changed.
 #[derive(KubeSchema, Serialize, Deserialize, Clone, Debug, Default, PartialEq, Eq)]
 #[serde(rename_all = "camelCase")]
 pub struct OwnershipSpec {
@@ -17,7 +17,7 @@ pub struct OwnershipSpec {
 
     /// Time for which a pod may act before its lease must be renewed, in seconds (2 to 60); 3 if
     /// unset. After the silent death of a node nobody acts for its slots until that time is over.
-    /// Only for the mode Exclusive.
+    /// Only for Exclusive mode.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(range(min = 2, max = 60))]
     pub lease_seconds: Option<i32>,
@@ -40,12 +40,12 @@ pub enum OwnershipMode {
 }
 
 /// What the deletion of a Node says about its machine; MayRun if unset. Choose Destroyed only where
-/// a Node is deleted after its machine and never before: then a cluster of mode Exclusive recovers
+/// a Node is deleted after its machine and never before: then a cluster in Exclusive mode recovers
 /// by itself when most of its voters were on deleted Nodes. If such a machine still runs, two pods
 /// can act for one key.
 #[derive(Serialize, Deserialize, JsonSchema, Clone, Copy, Debug, PartialEq, Eq)]
 pub enum DeletedNodes {
-    /// The machine may be cut off and still run.
+    /// The machine may be partitioned and still run.
     MayRun,
     /// All its processes have ended.
     Destroyed,

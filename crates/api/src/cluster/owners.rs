@@ -54,7 +54,7 @@ pub struct OwnersSpec {
 
     /// So many of the pods own slots (1 to 16384). Each other one is the replica of such a primary,
     /// in another zone or at least on another node, and takes over when that fails or ends. Unset,
-    /// every pod owns slots. Goes neither with the mode Exclusive nor with
+    /// every pod owns slots. Goes neither with Exclusive mode nor with
     /// `balancing.keepSlotsInUse`, and the cluster stays one cell.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(range(min = 1, max = 16384))]
@@ -76,7 +76,7 @@ pub struct OwnersSpec {
     .message("probe.http needs probe.type HTTP"))]
 #[serde(rename_all = "camelCase")]
 pub struct OwnerProbeSpec {
-    /// TCP: the port accepts a connection. HTTP: the answer has a status from 200 to 399. None:
+    /// TCP: the port accepts a connection. HTTP: the response has a status from 200 to 399. None:
     /// only Kubernetes says whether a pod is healthy, which takes seconds longer, and if a node's
     /// agent dies alone, its pods lose their slots.
     #[serde(rename = "type", default)]
@@ -91,8 +91,8 @@ pub struct OwnerProbeSpec {
     #[schemars(range(min = 100, max = 60000))]
     pub period_milliseconds: i32,
 
-    /// Probes in a row that a pod may leave unanswered (1 to 100). A refused connection counts at
-    /// once.
+    /// Probes in a row that a pod may leave unanswered (1 to 100). A refused connection counts
+    /// immediately.
     #[serde(default = "failure_threshold_default")]
     #[schemars(range(min = 1, max = 100))]
     pub failure_threshold: i32,

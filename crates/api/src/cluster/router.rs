@@ -13,7 +13,7 @@ use super::agent::{AgentResources, any_object};
 #[x_kube(validation = Rule::new("self.missingKey != 'Assign' || has(self.key.header) || \
     has(self.key.cookie)")
     .message("router.missingKey Assign needs key.header or key.cookie: only these can be handed \
-              to the client in an answer"))]
+              to the client in a response"))]
 #[x_kube(validation = Rule::new("!has(self.cookie) || self.missingKey == 'Assign' && \
     has(self.key.cookie)")
     .message("router.cookie needs missingKey Assign and key.cookie, because routers set no cookie \
@@ -56,7 +56,7 @@ pub struct RouterSpec {
 
     /// How long a running request may stay at the former owner after a planned move of its key, in
     /// seconds (1 to 86400; 300 if unset). Then the router ends it, so that a long poll or an
-    /// endless answer follows its key.
+    /// endless response follows its key.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(range(min = 1, max = 86400))]
     pub drain_seconds: Option<i32>,
@@ -240,7 +240,7 @@ pub enum MissingKey {
     AnyOwner,
     /// It gets the status 400.
     Reject,
-    /// The router chooses an owner, and the answer carries a key that leads there.
+    /// The router chooses an owner, and the response carries a key that leads there.
     Assign,
 }
 

@@ -30,11 +30,11 @@ pub(super) fn validate(map: &Map) -> Result<(), MapError> {
     let Some(leases) = &map.leases else {
         return match map.protocol.mode {
             Mode::Affinity => Ok(()),
-            Mode::Exclusive => wrong("mode Exclusive needs leases"),
+            Mode::Exclusive => wrong("Exclusive mode needs leases"),
         };
     };
     if map.protocol.mode != Mode::Exclusive || map.ownership.is_none() {
-        return wrong("leases need mode Exclusive, and tokens");
+        return wrong("leases need Exclusive mode, and tokens");
     }
     if !(limits::LEASE_MS_MIN..=limits::LEASE_MS_MAX).contains(&leases.lease_ms) {
         return wrong("the time of leases is out of range");

@@ -138,7 +138,7 @@ pub(super) fn validate(map: &Map) -> Result<(), MapError> {
         return Err(inconsistent(what, &map.cell));
     }
     if map.leases.is_some() {
-        return Err(inconsistent("mode Exclusive has no replicas", &map.cell));
+        return Err(inconsistent("Exclusive mode has no replicas", &map.cell));
     }
     limit("replicas", map.replicas.len(), limits::REPLICAS_MAX)?;
     if !map.replicas.is_sorted_by(|a, b| a.uid < b.uid) {

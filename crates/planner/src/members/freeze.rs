@@ -178,15 +178,15 @@ fn mass_message(names: &[&str], total: usize, percent: u8, exceeds: bool) -> Str
     if !exceeds {
         return format!(
             "{count} of {total} members are failed ({list}), no more than {percent} % again: \
-             planning goes on when that has held for {} s",
+             planning continues when that has held for {} s",
             MASS_CALM.as_secs()
         );
     }
     format!(
         "{count} of {total} members failed ({list}), more than {percent} %: an outage around the \
          mesh is likelier than so many deaths, so their slots do not move until Kubernetes finds \
-         their nodes NotReady too; planning goes on then, or when they are back or their pods are \
-         replaced. Next: kubectl get pods -l slotmesh.dev/cluster -o wide; whoever is lost for \
+         their nodes NotReady too; planning continues then, or when they are back or their pods \
+         are replaced. Next: kubectl get pods -l slotmesh.dev/cluster -o wide; whoever is lost for \
          good: kubectl delete pod {first}, or raise spec.balancing.maxUnhealthyPercent"
     )
 }
@@ -194,7 +194,7 @@ fn mass_message(names: &[&str], total: usize, percent: u8, exceeds: bool) -> Str
 fn partial_message(names: &[&str], total: usize) -> String {
     format!(
         "{} of {total} members ({}) have had no pod, nor one that replaces it, for {} s: a view of \
-         the API that shows too little is likelier, so no slot moves; planning goes on when the \
+         the API that shows too little is likelier, so no slot moves; planning continues when the \
          pods are shown again or replaced. Next: kubectl get daemonsets,pods -l \
          slotmesh.dev/cluster; if they are gone for good, raise spec.balancing.maxUnhealthyPercent",
         names.len(),
@@ -208,9 +208,9 @@ fn sequence_message(victims: &[String]) -> String {
     let last = names.last().copied().unwrap_or_default();
     format!(
         "{} died one after another, each within {} s after it took over the same slots: something \
-         in them may kill whoever owns them, so they stay in the name of {last}; planning goes on \
-         when {last} is a member again or its pod is gone, after {} s at the earliest. Next: \
-         kubectl logs {last} --previous, then kubectl delete pod {last}",
+         in them may kill whoever owns them, so they stay in the name of {last}; planning \
+         continues when {last} is a member again or its pod is gone, after {} s at the earliest. \
+         Next: kubectl logs {last} --previous, then kubectl delete pod {last}",
         some(&names),
         SEQUENCE_WINDOW.as_secs(),
         SEQUENCE_PAUSE.as_secs()

@@ -77,7 +77,7 @@ fn measure(report: &mut Report, nodes: usize, max_members: usize) -> Result<()> 
     report.note(format!("{} cells of up to {most}", sizes.len()));
     for (change, what) in [
         (Change::PodReplaced, "a pod is replaced"),
-        (Change::AgentsRolled, "roll-out of the agents"),
+        (Change::AgentsRolled, "rollout of the agents"),
     ] {
         let (mut cost, mut outcome) = (Cost::default(), Ok(()));
         let planner = cluster.play(change, |map| {

@@ -251,7 +251,7 @@ async fn roll_outs(report: &mut Report, web: Web<'_>, workers: &[String]) -> Res
             Target::Late => "nodes whose agents are 20 s late",
         };
         let case =
-            format!("roll-out of {replicas} onto {onto}, minReadySeconds {min_ready_seconds}");
+            format!("rollout of {replicas} onto {onto}, minReadySeconds {min_ready_seconds}");
         println!("  {case}: {served}; {moves:.2} moves a slot");
         let (failed, moved) = (
             format!("{case}: failed requests"),

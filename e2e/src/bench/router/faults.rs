@@ -29,7 +29,7 @@ enum Fault {
 
 const FAULTS: [(&str, Fault); 4] = [
     ("scale-out from 3 to 5", Fault::ScaleOut),
-    ("roll-out", Fault::RollOut),
+    ("rollout", Fault::RollOut),
     ("a pod is killed and restarts after 10 s", Fault::Kill),
     ("a node is lost", Fault::LostNode),
 ];
@@ -104,7 +104,7 @@ async fn compare(report: &mut Report, test_cluster: &TestCluster, nodes: &Nodes)
                     }
                 }
                 let left = history.last().map_or(0, |status| status.split);
-                report.note(format!("the most at once; {left} at the end"));
+                report.note(format!("the most at one time; {left} at the end"));
                 report.plain(row("slowest GET"), served.longest.as_secs_f64(), "s");
                 report.note(format!("of {}", served.answers + served.failed));
             }

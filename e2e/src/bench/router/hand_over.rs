@@ -75,7 +75,7 @@ async fn measure_overload(report: &mut Report, test_cluster: &TestCluster) -> Re
     editors.all_edit().await?;
     drop(busy);
     let outcome = editors.finish().await?;
-    let row = |what: &str| format!("hand-over: scale-out in overload: {what}");
+    let row = |what: &str| format!("handover: scale-out in overload: {what}");
     report.exactly(row("lost edits: package"), outcome.lost.into(), "", 0.0);
     report.note(format!("of {}", outcome.accepted));
     add_times(report, &row("wait: package"), outcome.wait_seconds, &[]);
@@ -83,7 +83,7 @@ async fn measure_overload(report: &mut Report, test_cluster: &TestCluster) -> Re
 }
 
 fn add_rows(report: &mut Report, name: &str, case: Case, outcomes: [&EditCounts; 4]) {
-    let row = |what: &str| format!("hand-over: {name}: {what}");
+    let row = |what: &str| format!("handover: {name}: {what}");
     let [with, without, timer_only, haproxy] = outcomes;
     for (who, outcome, is_promised) in [
         ("package", with, matches!(case, Case::Planned(_))),
@@ -140,7 +140,7 @@ async fn play_all(
                 Case::Planned(change) => {
                     let between = notes.change(change).await?;
                     if let Some(between) = between.filter(|_| server == Server::WithPackage) {
-                        let row = "hand-over: time between the two moves";
+                        let row = "handover: time between the two moves";
                         report.at_most(row, between.as_secs_f64(), "s", 0.3);
                     }
                 }

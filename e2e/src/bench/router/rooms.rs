@@ -61,7 +61,7 @@ enum Change {
 /// Each with the least time for which it is watched.
 const CHANGES: [(&str, Change, u64); 3] = [
     ("scale-out from 3 to 5", Change::ScaleOut, 35),
-    ("roll-out", Change::RollOut, 0),
+    ("rollout", Change::RollOut, 0),
     ("a node is lost", Change::LostNode, 20),
 ];
 

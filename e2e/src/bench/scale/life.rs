@@ -83,7 +83,7 @@ struct Life<'a> {
 pub(super) async fn measure(report: &mut Report) -> Result<()> {
     with_life(report, CELL_MEMBERS_MAX, async |life| {
         life.grow(NODES_IN_ROLL_OUT).await?;
-        life.phase("roll-out", Life::roll_agents).await?;
+        life.phase("rollout", Life::roll_agents).await?;
         life.grow(NODES).await?;
         life.kill(Operators::Well).await?;
         life.phase("rotation", Life::rotate).await?;

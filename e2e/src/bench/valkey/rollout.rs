@@ -29,7 +29,7 @@ pub(super) async fn small(report: &mut Report) -> Result<()> {
     with_isolated_nodes(NODES, async |test_cluster, _| {
         let mut measure = async |coordinator: Coordinator| {
             let shards = coordinator.shards(test_cluster).await?;
-            let case = format!("{}, roll-out", coordinator.name());
+            let case = format!("{}, rollout", coordinator.name());
             roll_out(report, &case, test_cluster, coordinator, &shards).await
         };
         with_valkey_alone(test_cluster, &[], async || {
@@ -67,7 +67,7 @@ pub(super) async fn large(report: &mut Report) -> Result<()> {
             primary.name,
             memory.get("used_memory_human").unwrap_or("?")
         );
-        let case = "with replicas, roll-out of 1 GB";
+        let case = "with replicas, rollout of 1 GB";
         roll_out(report, case, test_cluster, Coordinator::SlotMesh, &shards).await?;
         let shards = replicated::serving(test_cluster, 2, 1).await?;
         let primary = &shards.first().context("no shard")?.primary;

@@ -62,7 +62,7 @@
   kind: Library
   values: [null, {port: 8081}]
   moves: true
-  cost: {allows: [RequestFailed], words: "If it is removed, the pods lose all their slots at once"}
+  cost: {allows: [RequestFailed], words: "If it is removed, the pods lose all their slots immediately"}
 - {field: owners.holdSeconds, kind: Store, values: [900, null]}
 - {field: owners.port, kind: Library, values: [8081, http]}
 - field: owners.primaries

@@ -68,7 +68,7 @@ impl Operation {
             ),
             Self::AppliedAgain if kind.has_routers() => (
                 vec![RequestFailed, SessionLost],
-                "its routers are deleted too, so requests fail, and the slots are divided anew",
+                "its routers are deleted too, so requests fail, and the slots are redistributed",
             ),
             Self::AppliedAgain if kind == Workload::Exclusive => (
                 vec![RequestFailed],

@@ -29,7 +29,7 @@ pub struct Options {
     pod: String,
     #[arg(long, env = "POD_IP")]
     address: IpAddr,
-    /// Count only under a lease, for mode Exclusive. Otherwise the pod knows nothing of SlotMesh.
+    /// Count only under a lease, for Exclusive mode. Otherwise the pod knows nothing of SlotMesh.
     #[arg(long)]
     leases: bool,
 }

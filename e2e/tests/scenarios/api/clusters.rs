@@ -32,7 +32,7 @@ pub fn cases() -> Vec<Case> {
             Some("BesidePods needs spec.owners"),
         ),
         (
-            "agents beside pods, and fail-over of Services",
+            "agents beside pods, and failover of Services",
             json!({
                 "agent": {"placement": "BesidePods"}, "serviceFailover": {"selector": {}},
                 "owners": {"selector": {"matchLabels": {"app": "a"}}, "port": 80},

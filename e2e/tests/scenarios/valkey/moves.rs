@@ -73,7 +73,7 @@ pub async fn run(test_cluster: &mut TestCluster) -> Result<()> {
     .await?;
     ensure!(
         servers.is_importing(target).await?,
-        "the take-over waited for the move"
+        "the takeover waited for the move"
     );
     println!(
         "  a server was killed during a move: replaced after {:.2} s",

@@ -275,7 +275,7 @@ impl<'a> Store<'a> {
     }
 
     async fn rolled_out(&self) -> Result<()> {
-        wait::until("the roll-out to end", 3 * DEADLINE, async || {
+        wait::until("the rollout to end", 3 * DEADLINE, async || {
             self.kubectl(&["rollout", "status", "--timeout=10s", "statefulset/store"])
                 .await
                 .map(Some)

@@ -90,8 +90,8 @@ fn of_cell(cluster: &GossipCluster, known: &Known<'_>, cell: &CellStatus) -> Opt
         Degraded::MembersFailed { names } => members_failed(cluster, known, cell, names),
         Degraded::CertificateExpiring { names } => {
             let message = format!(
-                "{} members do not renew their certificates: {}; the mesh goes on, the map revokes \
-                 and expiry does not; look at one: kubectl logs {}",
+                "{} members do not renew their certificates: {}; the mesh still works, the map \
+                 revokes and expiry does not; look at one: kubectl logs {}",
                 names.len(),
                 some(names),
                 names.first().map_or("", String::as_str)
@@ -100,7 +100,7 @@ fn of_cell(cluster: &GossipCluster, known: &Known<'_>, cell: &CellStatus) -> Opt
         }
         Degraded::NoFailover { because } => (reasons::NO_FAILOVER, because.clone()),
         Degraded::MeshUnreachable { because } => {
-            let message = format!("{because}; detection goes on among the agents");
+            let message = format!("{because}; detection continues among the agents");
             (reasons::MESH_UNREACHABLE, message)
         }
     };
@@ -273,7 +273,7 @@ fn cell_oversized(cluster: &GossipCluster, cell: &CellStatus) -> Option<Problem>
             "to let it be split: kubectl -n {namespace} patch gossip {name} --type merge -p \
              '{{\"spec\":{{\"cells\":{{\"mode\":\"Automatic\"}}}}}}'"
         ),
-        NoSplit::Exclusive => format!("mode Exclusive needs one cell, {divide}"),
+        NoSplit::Exclusive => format!("Exclusive mode needs one cell, {divide}"),
         NoSplit::Replicas => format!("owners.primaries needs one cell, {divide}"),
         NoSplit::Impossible => format!("it cannot be split further, {divide}"),
     };

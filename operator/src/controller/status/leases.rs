@@ -65,7 +65,7 @@ pub(super) fn cells_not_split(cluster: &GossipCluster) -> Option<Problem> {
     let (namespace, name) = place(cluster);
     asks.then(|| {
         let message = format!(
-            "a cluster of mode Exclusive stays one cell, so spec.cells has no effect; remove it: \
+            "a cluster in Exclusive mode stays one cell, so spec.cells has no effect; remove it: \
              kubectl -n {namespace} edit gossip {name}"
         );
         (reasons::CELLS_NOT_SPLIT, message)

@@ -174,8 +174,9 @@ fn unhealthy(
         (
             &problems.unhealthy,
             reasons::OWNERS_UNHEALTHY,
-            "do not answer or are not Ready, more than balancing.maxUnhealthyPercent at once, so \
-             they keep their slots: something that all of them need is likelier at fault",
+            "do not answer or are not Ready, more than balancing.maxUnhealthyPercent \
+             simultaneously, so they keep their slots: something that all of them need is \
+             likelier at fault",
         ),
         (
             &problems.flapping,
@@ -186,7 +187,7 @@ fn unhealthy(
         (
             &problems.failing,
             reasons::PROBES_FAILING,
-            "are Ready, but fail their agent's probe by an error status or by no answer in time, \
+            "are Ready, but fail their agent's probe with an error status or no response in time, \
              so they get no slots",
         ),
         (

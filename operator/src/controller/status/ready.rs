@@ -77,7 +77,7 @@ fn slots_served(
                     "the first map is made when all have, or 10 s after the first{}; {}",
                     cluster
                         .lease_seconds()
-                        .map_or("", |_| ", and in mode Exclusive after one lease"),
+                        .map_or("", |_| ", and in Exclusive mode after one lease"),
                     causes::see_pods(cluster)
                 )
             });
@@ -107,8 +107,8 @@ fn slots_served(
             if unserved.is_none() && !has_agents && known.selection.is_some() {
                 let why = why().unwrap_or_else(|| causes::see_pods(cluster));
                 let message = format!(
-                    "no agent is a member, so nobody answers look-ups or notices a death; the slots \
-                     stay with their pods, and running routers go on by their last map; {why}"
+                    "no agent is a member, so nobody answers lookups or notices a death; the slots \
+                     stay with their pods, and running routers keep using their last map; {why}"
                 );
                 return ConditionState::no(reasons::NO_OWNERS, message);
             }
@@ -147,8 +147,8 @@ fn unconfirmed(cluster: &GossipCluster, cell: &CellStatus) -> Option<String> {
 
 fn served(cluster: &GossipCluster, unserved: Option<String>, members: i32) -> ConditionState {
     let promise = match cluster.lease_seconds() {
-        Some(_) => "at most one pod acts for each (mode Exclusive)",
-        None => "best effort (mode Affinity)",
+        Some(_) => "at most one pod acts for each (Exclusive mode)",
+        None => "best effort (Affinity mode)",
     };
     match unserved {
         Some(message) => ConditionState::no(reasons::SLOTS_UNSERVED, message),

@@ -156,7 +156,7 @@ fn sharing(
     };
     let message = format!(
         "these replicas share their {what} with their primary, so its loss takes both: {}; if the \
-         operator does not pair them anew, spread the pods with topologySpreadConstraints; see \
+         operator does not find better pairs, spread the pods with topologySpreadConstraints; see \
          where they run: kubectl -n {} get pods -o wide",
         some(&pairs),
         place(cluster).0

@@ -124,12 +124,12 @@ impl Routers {
         let cause = match release {
             Release::Current => return None,
             Release::WithoutNewestSettings => {
-                "routers run the agents' image, and some agents are of 0.3.0; unless a roll-out is \
+                "routers run the agents' image, and some agents are of 0.3.0; unless a rollout is \
                  under way, raise agent.image here or in the chart"
             }
             Release::Older => {
                 "routers run the agents' image, and some agents are of 0.2.0 or older; unless a \
-                 roll-out is under way, raise agent.image here or in the chart"
+                 rollout is under way, raise agent.image here or in the chart"
             }
             Release::Unknown => {
                 "podOverrides give routers another image than agents, so their version is not \

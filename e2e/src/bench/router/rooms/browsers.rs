@@ -104,7 +104,7 @@ pub(super) async fn measure(
     click_until(&|_| true).await?;
     kubectl(test_cluster, ["rollout", "restart"]).await?;
     let is_on_new_pod = |browser: &Browser| old.iter().all(|pod| pod.name != browser.pod);
-    add_rows("after a roll-out", click_until(&is_on_new_pod).await?, PODS);
+    add_rows("after a rollout", click_until(&is_on_new_pod).await?, PODS);
 
     let pods = WORKLOAD.pods(&client).await?;
     let victim = pods

@@ -48,7 +48,7 @@ pub(super) async fn measure(
         *by_pod.entry(pod).or_default() += 1;
     }
     let fullest = by_pod.into_values().max().unwrap_or_default();
-    let case = format!("{ROOMS} lasting rooms, run {run}: fullest pod after a roll-out");
+    let case = format!("{ROOMS} lasting rooms, run {run}: fullest pod after a rollout");
     let ratio = (fullest * PODS) as f64 / f64::from(ROOMS);
     report.at_most(case, ratio, "times the mean", AIM);
     report.note(format!("{fullest} rooms, on one of {PODS} pods"));

@@ -161,7 +161,7 @@ pub async fn protected(test_cluster: &mut TestCluster) -> Result<()> {
     })
     .await?;
     store.in_order().await?;
-    println!("  a roll-out and a new ACL file: all keys are left");
+    println!("  a rollout and a new ACL file: all keys are left");
     store.uninstall(&["store-password", "store-users"]).await?;
     protected::forget(test_cluster).await?;
     nodes.remove().await;

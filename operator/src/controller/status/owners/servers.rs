@@ -186,7 +186,7 @@ fn brief(problem: &ServerProblem) -> String {
         ServerProblem::TlsFailed | ServerProblem::TlsRefused(_) => "TLS fails",
         ServerProblem::NotInClusterMode => "not in cluster mode",
         ServerProblem::Replica => "made a replica by hand",
-        ServerProblem::Unreachable => "no answer to the agent",
+        ServerProblem::Unreachable => "no response to the agent",
         ServerProblem::Differs => "slots are missing",
         ServerProblem::OfAnotherCluster => "in a cluster with servers that are not selected",
         ServerProblem::MoveFailed(_) => "keys cannot be moved",
@@ -247,7 +247,7 @@ pub(in crate::controller::status) fn look_or_give_up(
 /// Old servers then refuse both the agents and the first new server, so the roll-out never goes on.
 fn all_at_once(change: &str) -> String {
     format!(
-        "if you are turning on {change} for running servers, their roll-out is stuck: apply the \
+        "if you are turning on {change} for running servers, their rollout is stuck: apply the \
          former manifests again, then take the steps in docs/valkey.md"
     )
 }
