@@ -3,6 +3,7 @@
 mod dockerfile;
 mod links;
 mod shell;
+mod spelling;
 mod versions;
 
 use std::path::{Path, PathBuf};
