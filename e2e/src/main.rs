@@ -22,7 +22,7 @@ const DEMO_THREADS: usize = 4;
 /// Printed below `--help`.
 const HELP: &str = "\
 The programs of Kubernetes are taken from KUBEBUILDER_ASSETS, from an earlier build, or from PATH.
-`demo` and `up` take any supported version, and the others only the one that is tested. What is
+Any supported version is taken, except by benchmarks and with SLOTMESH_KUBERNETES=pinned. What is
 missing is built once with Go (some minutes) into XDG_CACHE_HOME/slotmesh, usually ~/.cache/slotmesh.
 Everything that is started lives in a folder of its own there, and ends with this program, also
 after Ctrl-C. What a crash leaves behind is cleaned at the next start, or by `slotmesh-e2e clean`.
@@ -138,7 +138,7 @@ async fn run(command: Command) -> Result<bool> {
             Ok(true)
         }
         Command::Assets { path } => {
-            let built = until_signal(Assets::ensure(|line| eprintln!("{line}"))).await?;
+            let built = until_signal(Assets::any_supported(|line| eprintln!("{line}"))).await?;
             if let (Some(assets), Some(name)) = (&built, path) {
                 println!("{}", assets.path(&name)?.display());
             }

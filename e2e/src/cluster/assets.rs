@@ -95,8 +95,8 @@ pub struct Assets {
 }
 
 impl Assets {
-    /// Finds or builds the binaries in the tested versions, so that a test means the same on every
-    /// machine; `say` receives lines about the progress.
+    /// Finds or builds the binaries in the tested versions, so that a benchmark means the same on
+    /// every machine; `say` receives lines about the progress.
     ///
     /// # Errors
     /// When something is missing that cannot be built.
@@ -104,12 +104,18 @@ impl Assets {
         Self::find_or_build(Versions::Tested, say).await
     }
 
-    /// Like [`Assets::ensure`], but builds nothing of which a supported version is installed.
+    /// Like [`Assets::ensure`], but builds nothing of which a supported version is installed,
+    /// unless `SLOTMESH_KUBERNETES` names a version.
     ///
     /// # Errors
     /// When something is missing that cannot be built.
     pub async fn any_supported(say: impl FnMut(&str)) -> Result<Self> {
-        Self::find_or_build(Versions::Supported, say).await
+        let taken = if Version::is_named() {
+            Versions::Tested
+        } else {
+            Versions::Supported
+        };
+        Self::find_or_build(taken, say).await
     }
 
     async fn find_or_build(taken: Versions, mut say: impl FnMut(&str)) -> Result<Self> {
@@ -125,9 +131,6 @@ impl Assets {
         versions.dedup();
         let mut paths = BTreeMap::new();
         for version in versions {
-            // Whoever names a version means it.
-            let is_named = version.module_file.is_some();
-            let taken = if is_named { Versions::Tested } else { taken };
             let sources = Sources::of_environment(version.clone(), taken, &mut say)?;
             let mut missing = Vec::new();
             for asset in ASSETS.iter().filter(|asset| version_of(asset) == version) {
@@ -164,16 +167,22 @@ impl Assets {
     }
 }
 
-/// Builds more programs of `e2e/kubernetes/`, once: those that only some callers need, such as
-/// `kubelet`. Returns the folder that they are in.
+/// A control plane, and a folder with further programs of the same version, such as `kubelet`. If
+/// those are not installed beside the API server, all are taken in the tested version.
 ///
 /// # Errors
 /// When they cannot be built.
-pub async fn build(names: &[&str], mut say: impl FnMut(&str)) -> Result<PathBuf> {
+pub async fn with_programs(names: &[&str], mut say: impl FnMut(&str)) -> Result<(Assets, PathBuf)> {
+    let assets = Assets::any_supported(&mut say).await?;
+    let beside = assets.path("kube-apiserver")?.with_file_name("");
+    if names.iter().all(|name| beside.join(name).is_file()) {
+        return Ok((assets, beside));
+    }
+    let assets = Assets::ensure(&mut say).await?;
     let version = Version::of_go_mod()?;
     let folder = built_folder(&version)?;
     build::build(&version, names, &folder, &mut say).await?;
-    Ok(folder)
+    Ok((assets, folder))
 }
 
 /// The folder of programs that were built from these sources.

@@ -9,7 +9,7 @@ use anyhow::{Context, Result, bail, ensure};
 use serde_json::json;
 
 use super::{Clients, RealNodes, clients, files, needs};
-use crate::cluster::assets::{self, Assets};
+use crate::cluster::assets;
 use crate::cluster::chart::{CHART, OPERATOR_NAMESPACE, RELEASE};
 use crate::cluster::test_cluster::{Agent, NAMESPACE, TestCluster};
 use crate::host::network::{self, Family, Form};
@@ -56,8 +56,7 @@ pub async fn run_with<T>(
         bail!("{missing}");
     }
     let say = |line: &str| println!("  {line}");
-    let assets = Assets::ensure(say).await?;
-    let programs = assets::build(&files::PROGRAMS, say).await?;
+    let (assets, programs) = assets::with_programs(&files::PROGRAMS, say).await?;
     let lock = needs::lock().await?;
     let entered = match network::enter() {
         Form::Namespaces(entered) => entered.with(family),

@@ -138,7 +138,7 @@ pub async fn panic(assets: &Assets) -> Result<()> {
 /// The program of [`panic`].
 pub async fn panicking_run() -> ExitCode {
     let run = RunFolder::create().unwrap();
-    let assets = Assets::ensure(|_| ()).await.unwrap();
+    let assets = Assets::any_supported(|_| ()).await.unwrap();
     let plane = ControlPlane::start(assets, &run).await.unwrap();
     for child in running_components(run.path()).unwrap() {
         println!("{child}");

@@ -76,7 +76,7 @@ fn kept<T>(run: &RunFolder, result: Result<T>) -> Result<T> {
 }
 
 async fn play_on(run: &Arc<RunFolder>, words: &[String]) -> Result<()> {
-    let assets = Assets::ensure(|line| println!("{line}")).await?;
+    let assets = Assets::any_supported(|line| println!("{line}")).await?;
     let is_selected = |scenario: &str| {
         words.is_empty() || words.iter().any(|word| scenario.contains(word.as_str()))
     };

@@ -360,7 +360,7 @@ fn run_workers(arguments: &Arguments) -> Result<bool> {
     let count = usize::from(arguments.test_clusters);
     let runtime = runtime()?;
     // Builds missing programs first: that needs the machine's network, which a test cluster leaves.
-    let ensured = until_signal(Assets::ensure(|line| println!("{line}")));
+    let ensured = until_signal(Assets::any_supported(|line| println!("{line}")));
     let ensured = runtime
         .block_on(ensured)
         .context("the test cluster did not start")?;
@@ -505,7 +505,7 @@ async fn run_all(
     form: &Form,
     run: Arc<RunFolder>,
 ) -> Result<bool> {
-    let assets = Assets::ensure(|line| println!("{line}")).await?;
+    let assets = Assets::any_supported(|line| println!("{line}")).await?;
     let set = async {
         let mut test_cluster = TestCluster::start_on(assets, run, form).await?;
         test_cluster.add_images(workloads::images());

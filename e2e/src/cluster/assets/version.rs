@@ -8,7 +8,8 @@ use anyhow::{Context, Result};
 /// The Go sources, and the module file of the default version.
 pub(super) const MODULE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/kubernetes");
 const OTHERS: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/kubernetes-versions");
-/// Names another version for API server, controllers and scheduler, such as `1.33`.
+/// Names another version for API server, controllers and scheduler, such as `1.33`, or with
+/// `pinned` that of `go.mod`.
 const VARIABLE: &str = "SLOTMESH_KUBERNETES";
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -27,13 +28,17 @@ impl Version {
         })
     }
 
+    pub(super) fn is_named() -> bool {
+        std::env::var(VARIABLE).is_ok_and(|name| !name.is_empty())
+    }
+
     pub(super) fn of_environment() -> Result<Self> {
         Self::named(&std::env::var(VARIABLE).unwrap_or_default())
     }
 
     pub(super) fn named(name: &str) -> Result<Self> {
         let default = Self::of_go_mod()?;
-        if name.is_empty() || name.strip_prefix("1.") == Some(default.minor()) {
+        if matches!(name, "" | "pinned") || name.strip_prefix("1.") == Some(default.minor()) {
             return Ok(default);
         }
         let file = Path::new(OTHERS).join(format!("{name}.mod"));
