@@ -13,10 +13,12 @@ PROGRAMS = -p slotmesh-agent -p slotmesh-router -p slotmesh-operator -p slotmesh
 # of the time.
 E2E = "$(TARGET)/release/slotmesh-e2e"
 QUICK = "$(TARGET)/debug/slotmesh-e2e"
-# The other packages are named only for their features, so that it shares its dependencies with them.
-XTASK = $(CARGO) build --locked $(PROGRAMS) -p slotmesh-xtask --bin slotmesh-xtask && "$(TARGET)/debug/slotmesh-xtask"
+# Builds programs with the features that the tests give their dependencies, so that nothing is compiled twice. Cargo
+# enables those of dev-dependencies only if a test or an example is among the targets.
+BUILD_QUICK = $(CARGO) build --locked --workspace --all-features --example follow
+XTASK = $(BUILD_QUICK) --bin slotmesh-xtask && "$(TARGET)/debug/slotmesh-xtask"
 # Sets $$helm to the Helm that the scenarios use.
-FIND_HELM = $(CARGO) build --locked $(PROGRAMS) --bin slotmesh-e2e && helm=$$($(QUICK) assets --path helm)
+FIND_HELM = $(BUILD_QUICK) --bin slotmesh-e2e && helm=$$($(QUICK) assets --path helm)
 export CARGO_TERM_COLOR ?= auto
 # With it, cd would prefer a folder of the same name in another project.
 unexport CDPATH
@@ -51,9 +53,7 @@ linux:
 	@[ "$$(uname -s)" = Linux ] || { echo "make $(MAKECMDGOALS) needs Linux: run it in a virtual machine. To try SlotMesh here, start Docker, then:"; \
 	echo "  kind create cluster && make install"; echo "docs/install.md has the next steps, and builds images with Docker."; exit 1; } >&2
 
-demo: ## watch SlotMesh on a real Kubernetes: install, shard a workload, kill, roll (KEEP=1 leaves it running)
-	@$(FIRST_RUN)
-	@$(CARGO) build --locked $(PROGRAMS) --no-default-features
+demo: quick ## watch SlotMesh on a real Kubernetes: install, shard a workload, kill, roll (KEEP=1 leaves it running)
 	@$(QUICK) demo $(if $(filter-out 0,$(KEEP)),--keep)
 
 test: ## what CI tests: format, lints, alerts, unit, property and simulator tests, scenarios; ends with their times, and what was skipped
@@ -74,7 +74,7 @@ build: ## build the binaries (release)
 FIRST_RUN = [ -e $(QUICK) ] || echo "First run, on $$(nproc) cores: compiles SlotMesh into $(TARGET), about $$((9 / $$(nproc) + 1)) min."
 quick:
 	@$(FIRST_RUN)
-	@$(CARGO) build --locked $(PROGRAMS)
+	@$(BUILD_QUICK) $(subst -p ,--bin ,$(PROGRAMS))
 
 .PHONY: install test-install test-dockerfile test-registry test-tutorial
 install: ## build the images, and install or upgrade SlotMesh in kubectl's current context (REGISTRY=registry.example unless that is kind, k3d, minikube or a desktop tool's; BUILDER=docker; PLATFORMS=linux/amd64; ARGS go to Helm)
@@ -117,8 +117,6 @@ lint: ## formatting and clippy; clippy's findings fail only with the Rust that C
 	$(CARGO) fmt --all --check
 	$(CARGO) clippy --workspace --all-targets --all-features --locked -- $(LINT_LEVEL)
 	$(CARGO) clippy $(SCENARIOS) --test busy_demo -- $(LINT_LEVEL)
-	@# What `make demo` compiles. With a test among the targets, the dependencies are those of the lines above.
-	$(CARGO) clippy --locked --workspace --no-default-features --bin slotmesh-e2e --test control_plane -- $(LINT_LEVEL)
 
 # With examples among the targets, the dependencies are those that `lint` has checked. The other
 # programs only call their library, and would double the time.
@@ -311,7 +309,8 @@ fuzz: ## fuzz the parsers (needs cargo-fuzz; FUZZ_SECONDS=60 for each target, FU
 	@CARGO="$(CARGO)" fuzz/run "$(TARGET)/fuzz" $(or $(FUZZ_SECONDS),60) $(FUZZ_ONLY)
 
 crds: ## regenerate crds/ and the chart's copy from the types
-	$(CARGO) run -q --locked -p slotmesh-api --bin slotmesh-crds crds charts/slotmesh/files/crds
+	$(BUILD_QUICK) --bin slotmesh-crds
+	"$(TARGET)/debug/slotmesh-crds" crds charts/slotmesh/files/crds
 
 chart-docs: ## write the table of all values into each chart's README
 	@$(XTASK) chart-docs

@@ -9,22 +9,15 @@
 //! * `real_nodes`: nodes with kubelet, containerd and kube-proxy, where the machine allows it.
 //! * [`demo`], `bench`, `chaos` and `tutorial`, and the scenarios in `tests/`.
 
-// Some helpers have all their callers among the tools.
-#![cfg_attr(not(feature = "tools"), allow(dead_code, unused_imports))]
-
-#[cfg(feature = "tools")]
 pub mod bench;
-#[cfg(feature = "tools")]
 pub mod chaos;
 pub mod cluster;
 pub mod demo;
 pub mod host;
 pub mod http;
 pub mod observe;
-#[cfg(feature = "tools")]
 pub mod real_nodes;
 pub mod skip;
-#[cfg(feature = "tools")]
 pub mod tutorial;
 pub mod wait;
 pub mod workloads;

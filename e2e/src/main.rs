@@ -1,6 +1,5 @@
 //! The `slotmesh-e2e` binary: the demo, the benchmarks, and a control plane to experiment with.
 
-#[cfg(feature = "tools")]
 mod tools;
 
 use std::process::ExitCode;
@@ -62,7 +61,6 @@ enum Command {
     },
     /// Ends and removes what crashed runs left behind.
     Clean,
-    #[cfg(feature = "tools")]
     #[command(flatten)]
     Tools(tools::Command),
 }
@@ -144,7 +142,6 @@ async fn run(command: Command) -> Result<bool> {
             }
             Ok(built.is_some())
         }
-        #[cfg(feature = "tools")]
         Command::Tools(command) => tools::run(command).await,
         Command::Clean => {
             let done = clean_leftovers()?;

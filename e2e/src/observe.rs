@@ -4,6 +4,5 @@ pub mod events;
 pub mod kept_map;
 pub mod lookups;
 pub mod measure;
-#[cfg(feature = "tools")]
 pub mod monitoring;
 pub mod record;

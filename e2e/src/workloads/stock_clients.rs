@@ -47,7 +47,6 @@ macro_rules! sources {
         &[$(($file, include_str!(concat!(env!("CARGO_MANIFEST_DIR"), "/clients/", $folder, "/", $file)))),+]
     };
 }
-#[cfg(feature = "tools")]
 pub(crate) use sources;
 
 /// All stock clients of Valkey.
