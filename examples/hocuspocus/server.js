@@ -18,7 +18,7 @@ const MAX_SILENCE_MILLISECONDS = 70_000;
 
 async function connect() {
   if (DATABASE_URL) {
-    // Without time-outs, a save would hang for minutes on a connection to a dead server.
+    // Without timeouts, a save would hang for minutes on a connection to a dead server.
     const timeouts = { connectionTimeoutMillis: 5000, query_timeout: 10_000 };
     /** @param {Error} error */
     const log = (error) => console.error(`PostgreSQL: ${error.message}`);

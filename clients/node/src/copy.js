@@ -39,10 +39,10 @@ const MAX_SAVE_TRIES = 4;
 const CLAIM = /^(?<address>(?<host>[\d.]+|\[[\da-f:.]+\]):(?<port>\d+))\/(?<id>[\w-]+)$/i;
 const WHY_FORCED = {
   refused: "refuses connections",
-  hung: "has answered nothing for 10 s",
+  hung: "has not responded for 10 s",
   silent: "cannot be reached",
 };
-const STORE_IS_SLOW = "the store has not answered: check it, and give its client time-outs";
+const STORE_IS_SLOW = "the store has not responded: check it, and give its client timeouts";
 
 /** @template State */
 class Copy {
@@ -142,7 +142,7 @@ class Copy {
       // While this process runs, the next pod asks, and hears that it is free. `close` tries again.
     }
     // Other pods need not wait for this. The next load here must, and so must `close`.
-    this.obstacle = "`unload` has not ended: give what it awaits a time-out";
+    this.obstacle = "`unload` has not ended: give what it awaits a timeout";
     await unloaded;
     forget();
     this.#enter("gone");
@@ -346,7 +346,7 @@ class Copy {
     this.obstacle = STORE_IS_SLOW;
     const loading = options.store.load(this.key, (reclaim) => (this.#reclaim = reclaim));
     const data = await this.#inTime("the store", loading);
-    this.obstacle = "`load` has not ended: give what it awaits a time-out";
+    this.obstacle = "`load` has not ended: give what it awaits a timeout";
     const state = options.load(data, this.key, () => this.changed());
     this.state = await this.#inTime("`load`", state, (late) => options.unload?.(late));
     this.#hasState = true;
@@ -426,7 +426,7 @@ class Copy {
     return true;
   }
 
-  /** A fail-over can undo saves, and if no edit follows them, no refusal shows it. */
+  /** A failover can undo saves, and if no edit follows them, no refusal shows it. */
   async #recheck() {
     const { system } = this.#pod;
     const deadline = system.now() + RECHECK_MILLISECONDS;

@@ -46,7 +46,7 @@ export interface Rooms<State> {
    * @param request Has the router's headers.
    * @param connection The socket before an upgrade, or the response to a plain request. The use
    *   ends when that closes. Without one, call `Room.leave`.
-   * @throws {RoomError} Answer 503, and let the client try again.
+   * @throws {RoomError} Respond with 503, and let the client try again.
    */
   open(key: string, request?: RoutedRequest, connection?: Connection): Promise<Room<State>>;
   /**
@@ -100,7 +100,7 @@ export interface Store {
    * holder afterwards. A new key has an empty holder.
    */
   claim(key: string, from: string, to: string): Promise<string>;
-  /** A store that can forget writes in a fail-over may call `offer` before it returns. */
+  /** A store that can forget writes in a failover may call `offer` before it returns. */
   load(key: string, offer?: (reclaim: Reclaim) => void): Promise<Uint8Array | null>;
   /** Writes only if the holder is `claim` and its version is not higher. Returns whether it did. */
   save(key: string, claim: string, version: number, data: Uint8Array): Promise<boolean>;

@@ -123,6 +123,6 @@ const FORGETFUL = {
   "pods that cannot reach each other": { steps: ["failover", "deselected"], isBlocked: true },
 };
 for (const [name, setting] of Object.entries(FORGETFUL)) {
-  const title = `after a fail-over of the store, no copy overwrites another's save: ${name}`;
+  const title = `after a failover of the store, no copy overwrites another's save: ${name}`;
   eachSeed(title, { ...setting, apart: QUICK }, () => {}, "Lost");
 }

@@ -191,7 +191,7 @@ for (const [client, name, connect] of CLIENTS) {
           : query("DELETE FROM slotmesh_rooms WHERE key = $1", [key]);
     }
 
-    test("after a fail-over, a copy saves again unless another has written", async (context) => {
+    test("after a failover, a copy saves again unless another has written", async (context) => {
       /** @param {Store} writer @param {string} key @param {string} claim @param {string} data */
       async function hold(writer, key, claim, data) {
         await writer.claim(key, "", claim);
@@ -205,7 +205,7 @@ for (const [client, name, connect] of CLIENTS) {
       const earlier = visit(store, "earlier", "0");
       /**
        * What the replica has, what happens there, and what is stored in the end. The first edit is
-       * saved before the fail-over, and the second comes after it.
+       * saved before the failover, and the second comes after it.
        * @type {Record<string, {
        *   before?(key: string): unknown, after?(key: string): unknown, stored: string }>}
        */
@@ -239,7 +239,7 @@ for (const [client, name, connect] of CLIENTS) {
         return { key, undo, edit: () => room.change((state) => (state.text += "2")) };
       }
 
-      // Without a fail-over, a row that is missing was removed on purpose.
+      // Without a failover, a row that is missing was removed on purpose.
       const removed = await begin("removed");
       await removed.undo();
       removed.edit();

@@ -74,10 +74,10 @@ export async function play(setting, seed) {
   const events = [];
   /** @type {Map<string, Row>} */
   const rows = new Map();
-  /** @type {{ at: number, key: string, before?: Row }[]} What a fail-over can undo. */
+  /** @type {{ at: number, key: string, before?: Row }[]} What a failover can undo. */
   const writes = [];
   let failovers = 0;
-  /** First saves of a room that a fail-over has undone. */
+  /** First saves of a room that a failover has undone. */
   let undoneBirths = 0;
   /** Saves that lacked an edit which the store had. */
   let overwrites = 0;
@@ -187,7 +187,7 @@ export async function play(setting, seed) {
       callStore(pod, luck(2, 300), () => {
         if (rowOf(key).holder !== claim) return false;
         write(key, { holder: "", version: BigInt(deletionStamp(claim)), data: null });
-        // A fail-over that undoes a deletion brings the room back, whatever the pods do.
+        // A failover that undoes a deletion brings the room back, whatever the pods do.
         writes.length = 0;
         return true;
       }),
