@@ -195,7 +195,7 @@ build-scenarios:
 	$(CARGO) build $(SCENARIOS) $(SCENARIO_PROGRAMS)
 	@$(QUICK) assets
 
-scenarios: build-scenarios ## scenarios on a real Kubernetes API, on four control planes at once
+scenarios: build-scenarios ## scenarios on a real Kubernetes API, on four control planes in parallel
 	$(CARGO) test $(SCENARIOS) --no-fail-fast
 
 test-long: build-scenarios ## what takes too long for CI: the scenarios that run only by name, then the demo beside eight busy loops
@@ -212,12 +212,12 @@ test-peers: build-scenarios ## slow, busy and missing parts, with SlotMesh and b
 	@$(if $(FROM),from=$$(e2e/released/build "$(FROM)" "$(TARGET)/releases") && SLOTMESH_UPGRADE_FROM=$$from) \
 	SLOTMESH_ROWS="$(ROWS)" $(CARGO) test $(ON_PROCESS_NODES) -- $(or $(ARGS),peers)
 
-test-upgrade: ## build the version or commit FROM, run each kind of cluster that it has, upgrade under work, and go back (ARGS="from_valkey" runs one)
+test-upgrade: ## build the version or commit FROM, run each kind of cluster that it has, upgrade under load, and downgrade (ARGS="from_valkey" runs one)
 	@from=$$(e2e/released/build "$(FROM)" "$(TARGET)/releases") && $(CARGO) build $(ON_PROCESS_NODES) $(SCENARIO_PROGRAMS) && \
 	SLOTMESH_UPGRADE_FROM=$$from $(CARGO) test $(ON_PROCESS_NODES) -- $(or $(ARGS),from_)
 
 ON_PROCESS_NODES = --locked --workspace --all-features --test scenarios
-# Those that lean most on Kubernetes: schemas, policies, defaults, tokens, roll-outs, evictions. A word selects each name that has it.
+# Those that lean most on Kubernetes: schemas, policies, defaults, tokens, rollouts, evictions. A word selects each name that has it.
 MAIN_SCENARIOS = api chart gitops children agents_killed drain kubectl_ rollout rooms router router_grpc router_load valkey_moves exclusive pods_refused \
 	other_release unauthorized across_cells two_of_three upgrade install_uninstall
 test-versions: ## the main scenarios on the oldest and the newest Kubernetes (VERSIONS="1.33" and ARGS="rooms" choose)
@@ -250,7 +250,7 @@ WITH_BASE = $(if $(BASE),base=$$(PROFILE=release e2e/released/build "$(BASE)" "$
 bench-main: build ## measure detection and cost of agents, about 7 min; with ARGS=--all packet loss too (ARGS="--help" lists the parts, ARGS="--only cost" runs one)
 	@$(WITH_BASE) $(E2E) bench main $(ARGS)
 
-bench-apps: build ## measure fail-over where pods own the slots, about 6 min (ARGS as above)
+bench-apps: build ## measure failover where pods own the slots, about 6 min (ARGS as above)
 	@$(WITH_BASE) $(E2E) bench apps $(ARGS)
 
 bench-router: build ## measure the router beside nginx and HAProxy, about 60 min (ARGS as above; BASE=0.3.0 measures the parts cost, instructions, kills, nodes and outages for that version too)
@@ -263,7 +263,7 @@ bench-balance: build ## measure the planner in a simulated day of an autoscaler,
 bench-valkey: build ## measure what stock clients of a Valkey cluster notice, with and without replicas, about 23 min (ARGS as above)
 	@$(E2E) bench valkey $(ARGS)
 
-bench-ownership: build ## measure how long no pod acts for a slot in mode Exclusive, about 20 min (ARGS as above; BASE=0.3.0 measures faults and roll-outs for that version too)
+bench-ownership: build ## measure how long no pod acts for a slot in Exclusive mode, about 20 min (ARGS as above; BASE=0.3.0 measures faults and rollouts for that version too)
 	@$(WITH_BASE) $(E2E) bench ownership $(ARGS)
 
 bench-operator: build ## measure the operator on Kubernetes, about 25 min (ARGS as above; BASE=0.3.0 measures the part clusters for that version too)

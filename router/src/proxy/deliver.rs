@@ -251,7 +251,7 @@ fn not_taken(exchange: &Exchange) -> Refusal {
 fn overdue(exchange: &Exchange, arrived_at: Instant) -> Refusal {
     let pod = &exchange.route.upstream.name;
     Reason::KeyMoved.because(format!(
-        "the key has moved, and the request has had no answer in {:.1} s (see \
+        "the key has moved, and the request has had no response in {:.1} s (see \
          spec.router.drainSeconds); its former owner {pod} may have seen it",
         arrived_at.elapsed().as_secs_f64()
     ))
@@ -264,7 +264,7 @@ fn failed(exchange: &Exchange, error: &hyper::Error) -> Refusal {
     }
     if error.is_parse_too_large() {
         return Reason::OwnerFailed.because(format!(
-            "the head of the answer of the owner {pod} has more than {} KiB or {} headers; make \
+            "the head of the response of the owner {pod} has more than {} KiB or {} headers; make \
              it smaller, usually by sending fewer cookies",
             limits::RESPONSE_HEAD_BYTES >> 10,
             limits::HEADERS
@@ -272,12 +272,12 @@ fn failed(exchange: &Exchange, error: &hyper::Error) -> Refusal {
     }
     if error.is_parse() || connection::is_invalid_http2(error) {
         return Reason::OwnerFailed.because(format!(
-            "the answer of the owner {pod} is no valid HTTP ({error}); check spec.owners.port and \
+            "the response of the owner {pod} is not valid HTTP ({error}); check spec.owners.port and \
              spec.router.ownerProtocol"
         ));
     }
     let refusal = Reason::OwnerFailed.because(format!(
-        "the owner {pod} failed before it answered ({error}), and may have seen the request"
+        "the owner {pod} failed before it responded ({error}), and may have seen the request"
     ));
     refusal.with_reset(connection::reset_code(error))
 }

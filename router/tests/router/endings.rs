@@ -185,6 +185,6 @@ async fn an_unreadable_answer_is_not_asked_for_again_and_the_log_names_the_pod()
         assert_has(&client.rest().await, &[" 502 ", advice]);
         assert!(pod.accept().now_or_never().is_none());
     }
-    rig.logs(&format!("owner pod-{} is no valid", address.port()))
+    rig.logs(&format!("owner pod-{} is not valid", address.port()))
         .await;
 }
