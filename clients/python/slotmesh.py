@@ -16,6 +16,7 @@ import os
 import random
 import re
 import socket
+import sys
 import threading
 import time
 import weakref
@@ -31,8 +32,9 @@ LOAD_SECONDS = 5  # between two batches
 LOAD_PAUSE = 12  # an agent of the earlier release takes no load: it gets only each 12th batch, one a minute
 FOLLOWER_SILENCE_SECONDS = 2  # of an agent that has promised a line each second
 MAP_LAG_SECONDS = 1  # by so much a router may have a new map earlier than this client
+FIRST_RESPONSE_SECONDS = 1  # how long calls wait for the first leases of a process, or the first map after a fork
 CHANGE_TRIES = 8  # of an on_change that raises, over 13 s
-_NO_LOOP = "an async on_change needs an event loop: create SlotMesh in a coroutine, such as your start-up handler"
+_NO_LOOP = "an async on_change needs an event loop: create SlotMesh in a coroutine, such as your startup handler"
 log = logging.getLogger("slotmesh")
 _random = random.SystemRandom()  # programs seed the shared generator, and expect nobody else to draw from it
 
@@ -78,6 +80,7 @@ class Hold:
         self._mesh, self._slot, self._since, self.token = mesh, number, since, since[1]
 
     def __call__(self) -> bool:
+        self._mesh._catch_up()
         # A closed client would not learn of a move.
         return not self._mesh._closed.is_set() and self._mesh._mine[0].get(self._slot) == self._since
 
@@ -102,9 +105,11 @@ class Lease:
     @property
     def left(self) -> float:
         """Seconds until this pod must have stopped, or 0. While the key stays its own, the time is renewed."""
-        return 0.0 if self._leases.ended else self._term.left()
+        return 0.0 if self._leases.ended or self._leases.is_inherited() else self._term.left()
 
     def __enter__(self) -> Lease:
+        if self._leases.is_inherited():
+            raise LeaseEnding("this lease belongs to the parent process: call hold() again after a fork")
         with self._leases.lock:
             if self._leases.mine.get(self._slot) is not self._term:
                 raise LeaseEnding("this lease is over: ask hold() again")
@@ -116,7 +121,20 @@ class Lease:
         return self
 
     def __exit__(self, *_: object) -> None:
-        self._leases.finish(self._slot, self._term)
+        if not self._leases.is_inherited():
+            self._leases.finish(self._slot, self._term)
+
+
+class _FirstResponse:
+    """All callers share one deadline, so an unreachable agent delays a process only once."""
+
+    def __init__(self) -> None:
+        self._event, self._deadline = threading.Event(), time.monotonic() + FIRST_RESPONSE_SECONDS
+        self.set, self.is_set = self._event.set, self._event.is_set
+
+    def wait(self, seconds: float = math.inf) -> None:
+        if not self.is_set() and (left := min(seconds, self._deadline - time.monotonic())) > 0:
+            self._event.wait(left)
 
 
 class _Term:
@@ -141,7 +159,7 @@ class _Leases:
         self.mine: dict[int, _Term] = {}  # replaced whole, so readers need no lock
         self.busy: dict[_Term, list[int]] = {}  # the thread of each piece of work under way
         self.ended = False  # no lease counts any more
-        self.answered = threading.Event()  # the first request was granted or refused
+        self.answered = _FirstResponse()  # the first request was granted or refused
         self._lost: dict[int, _Term] = {}  # others wait for these slots, or have got them back
         self._renewable: dict[tuple[int, str], list[_Term]] = {}  # all of `mine`, by token and slots of the last line
         self._boot_id = ""
@@ -151,6 +169,14 @@ class _Leases:
         self._ends_with_work = False
         _start_thread("slotmesh-leases", self._watch)
         _start_thread("slotmesh-acknowledge", self._acknowledge)
+
+    def is_inherited(self) -> bool:
+        """Check this before taking the lock: a thread of the parent may have held it during the fork."""
+        return self._pid != os.getpid()
+
+    def _has_ended(self) -> bool:
+        """gevent's threads survive a fork, and would ask for leases in the parent's name."""
+        return self._closed.is_set() or self.is_inherited()
 
     def finish(self, number: int, term: _Term) -> None:
         """A piece of work has ended."""
@@ -202,13 +228,6 @@ class _Leases:
             self.ended = True
             self._tell(self._agent)
 
-    def leave_to_parent(self) -> None:
-        """In a forked child, where another thread may have held any lock."""
-        self.ended, self.mine, self._lost = True, {}, {}
-        self.lock, self._closed = threading.RLock(), threading.Event()
-        self._closed.set()  # gevent's threads survive a fork, and would ask for leases in the parent's name
-        _close_inherited(self._socket)
-
     def _tell(self, agent: tuple[str, int], **stopped: Any) -> None:
         try:
             self._post(agent, "/v1/self/stopped", stopped)
@@ -219,7 +238,7 @@ class _Leases:
         """Shows that this process runs: the kernel answers TCP probes for a frozen one too."""
         while self._unacknowledged.wait():
             self._unacknowledged.clear()
-            if self._closed.is_set():
+            if self._has_ended():
                 return
             try:
                 if agent := self._acknowledge_at:
@@ -230,7 +249,7 @@ class _Leases:
     def _post(self, agent: tuple[str, int], path: str, body: dict[str, Any]) -> None:
         with contextlib.closing(http.client.HTTPConnection(*agent, timeout=1)) as connection:
             connection.connect()
-            if self._pid != os.getpid():  # the parent sends this itself
+            if self.is_inherited():  # the parent sends this itself
                 return
             connection.request("POST", path, json.dumps({"holder": self.holder, **body}),
                                {"Content-Type": "application/json", "Connection": "close"})
@@ -241,18 +260,18 @@ class _Leases:
         path = f"/v1/self?watch=true&owner={quote(self._mesh.me)}&holder={quote(self.holder)}&follower=true"
         if step := self._mesh._longest_step:
             path += f"&longestStepMilliseconds={math.ceil(step * 1000)}"
-        while not self._closed.is_set():
+        while not self._has_ended():
             for agent in self._mesh._agents:
                 began = time.monotonic()
                 try:
                     if self._mesh._exclusive:  # the cluster may have been made again in another mode
                         self._follow(agent, path)
                 except Exception as error:  # as in the watch of the map
-                    log.log(logging.WARNING if pause < 1 and not self._closed.is_set() else logging.DEBUG,
+                    log.log(logging.WARNING if pause < 1 and not self._has_ended() else logging.DEBUG,
                             "no leases from %s port %d: %r", *agent, error)
                 self.answered.set()
                 pause = 0.05 if time.monotonic() - began > 2 else min(1, pause * 2)
-                if self._closed.wait(pause * _random.uniform(0.5, 1)):
+                if self._closed.wait(pause * _random.uniform(0.5, 1)) or self.is_inherited():
                     return
 
     def _follow(self, agent: tuple[str, int], path: str) -> None:
@@ -260,7 +279,7 @@ class _Leases:
             with contextlib.closing(http.client.HTTPConnection(*agent, timeout=self._mesh._timeout)) as connection:
                 connection.connect()
                 self._socket = connection.sock
-                if self._closed.is_set():
+                if self._has_ended():
                     return
                 connection.request("GET", path)
                 response = connection.getresponse()
@@ -276,7 +295,7 @@ class _Leases:
                 if response.getheader("Slotmesh-Follower"):
                     self._socket.settimeout(min(FOLLOWER_SILENCE_SECONDS, self._mesh._timeout))
                 self._boot_id = _boot_id()
-                while not self._closed.is_set() and (line := response.readline(MAX_LINE_BYTES)):
+                while not self._has_ended() and (line := response.readline(MAX_LINE_BYTES)):
                     event = json.loads(line)
                     if event["type"] == "MODIFIED":
                         self._take(agent, event["object"])
@@ -298,7 +317,7 @@ class _Leases:
         at = urlsplit("//" + news.get("acknowledgeAt", ""))
         self._acknowledge_at = (at.hostname, at.port or 80) if at.hostname else None
         with self.lock:
-            if self._closed.is_set():
+            if self._has_ended():
                 return
             now = time.clock_gettime(time.CLOCK_BOOTTIME)
             deadlines = {lease: deadline for lease, deadline in deadlines.items() if deadline > now}
@@ -365,6 +384,14 @@ def _close_inherited(connection: socket.socket | None) -> None:
     if connection:
         with contextlib.suppress(OSError):
             os.close(connection.detach())
+
+
+def _warn_in_uwsgi_master() -> None:
+    """uWSGI forks without taking the GIL. A worker that inherits it locked runs no code that could report that."""
+    uwsgi: Any = sys.modules.get("uwsgi")
+    if hasattr(uwsgi, "masterpid") and uwsgi.masterpid() == os.getpid() and "py-call-uwsgi-fork-hooks" not in uwsgi.opt:
+        log.warning("a worker can hang on startup if uWSGI forks while a thread of this client runs: "
+                    "start uWSGI with --lazy-apps or --py-call-uwsgi-fork-hooks")
 
 
 def _running_loop() -> asyncio.AbstractEventLoop | None:
@@ -442,7 +469,10 @@ class SlotMesh:
                                  "to something like http://sessions-slotmesh:7402")
             self._agents.append((match[1].strip("[]"), int(match[2] or 80)))
         self.me = os.environ.get("POD_UID", "") if me is None else me
-        self.stale = True  # the agent cannot know whether its map is still the newest, or no agent answers
+        self._pid = os.getpid()  # the process whose threads, locks and connections these are
+        self._fresh_until = -math.inf
+        self._silence_seconds = timeout  # the longest time between two lines of a healthy agent
+        self._own_map: _FirstResponse | None = None  # awaited while a forked child has only its parent's map
         self._timeout, self._cluster = timeout, ""
         self._agent = self._agents[0]  # the one that is watched
         self._socket: socket.socket | None = None
@@ -461,7 +491,6 @@ class SlotMesh:
         self._waiters: set[threading.Event] = set()  # one for each call of wait() or wait_for_lease() under way
         self._exclusive = False
         self._has_held = False  # this process has called hold()
-        self._has_forked = False  # then only a process that calls hold() asks for leases
         self._on_change, self._loop = on_change, _running_loop()
         self._reported: dict[int, tuple[str, int]] = {}  # what on_change knows
         self._dormant = False  # a forked child that has not used this yet, or the loop was closed since the last use
@@ -472,14 +501,25 @@ class SlotMesh:
             self._need_me()
             if inspect.iscoroutinefunction(on_change) and not self._loop:
                 raise TypeError(_NO_LOOP)
+        _warn_in_uwsgi_master()
         _meshes.add(self)
         self._start_reports()
         _start_thread("slotmesh-watch", self._watch, os.getpid())
 
+    @property
+    def stale(self) -> bool:
+        """True while the map may be outdated: the agent says so, or its next line is overdue."""
+        self._notice_fork()
+        return time.monotonic() >= self._fresh_until
+
+    @stale.setter
+    def stale(self, is_stale: bool) -> None:
+        # A deadline passes even if the watch's thread never runs again.
+        self._fresh_until = -math.inf if is_stale else time.monotonic() + self._silence_seconds
+
     def owner(self, key: str | bytes) -> str | None:
         """`ip:port` of the pod that owns the key; None while that is unknown."""
-        if self._dormant:
-            self._wake()
+        self._use()
         claim = self._owners.get(slot(key))
         return claim.address if claim else None
 
@@ -487,8 +527,7 @@ class SlotMesh:
         """Why a slot came to its present owner, and from whom; None if that is unknown or long ago."""
         if not isinstance(number, int):
             raise TypeError(f"a slot is an int, not {type(number).__name__}: pass slot(key)")
-        if self._dormant:
-            self._wake()
+        self._use()
         claim = self._owners.get(number)
         return claim.moves.get(number) if claim else None
 
@@ -497,16 +536,13 @@ class SlotMesh:
 
         In a cluster of mode Exclusive that is a `Lease`, for work that takes so many `seconds` at most."""
         self._need_me()
-        if self._dormant:
-            self._wake()
+        self._use()
         number, self._has_held = slot(key), True
         since = self._mine[0].get(number)
         if not self._exclusive:
             is_open = not self._closed.is_set()
             return Hold(self, number, since) if is_open and since and since[0] == self._cluster else None
-        leases = self._leases
-        if not leases and (leases := self._ask_for_leases()):
-            leases.answered.wait(1)
+        leases = self._answered_leases()
         term = leases.mine.get(number) if leases else None
         return Lease(leases, number, term, seconds) if leases and term and term.left() else None
 
@@ -515,8 +551,7 @@ class SlotMesh:
 
         None after `timeout`, or after a second if the map gives the key to another pod."""
         self._need_me()
-        if self._dormant:
-            self._wake()
+        self._use()
         number, began, wakeup = slot(key), time.monotonic(), threading.Event()
         self._has_held = True
         self._waiters.add(wakeup)
@@ -525,8 +560,8 @@ class SlotMesh:
                 wakeup.clear()
                 is_known = not self.stale and self._ready.is_set()
                 if is_known and not self._exclusive:
-                    raise RuntimeError("only a cluster of mode Exclusive has leases: use hold() in this one")
-                leases = self._ask_for_leases() if self._exclusive else None
+                    raise RuntimeError("only a cluster in Exclusive mode has leases: use hold() in this one")
+                leases = self._answered_leases() if self._exclusive else None
                 term = leases.mine.get(number) if leases else None
                 if leases and term and term.left() > max(0, seconds):
                     return Lease(leases, number, term, seconds)
@@ -544,6 +579,7 @@ class SlotMesh:
         if not math.isfinite(cost) or not 0 <= cost <= MAX_COST:
             raise ValueError(f"a cost is a number from 0 to 1e12, not {cost!r}")
         number = slot(key)
+        self._notice_fork()
         with self._costs_lock:
             if self._costs is None:
                 _start_thread("slotmesh-load", self._send_load, os.getpid())
@@ -552,9 +588,8 @@ class SlotMesh:
 
     def wait(self, seconds: float | None = None) -> bool:
         """Waits until the map is there; False if it did not come in time, or before close()."""
-        if self._dormant:
-            self._wake()
         deadline, wakeup = time.monotonic() + (math.inf if seconds is None else seconds), threading.Event()
+        self._use(deadline - time.monotonic())
         self._waiters.add(wakeup)
         try:
             while not self._ready.is_set() and not self._closed.is_set() and (left := deadline - time.monotonic()) > 0:
@@ -566,6 +601,7 @@ class SlotMesh:
 
     def close(self) -> None:
         """Ends the watch. Owners stay as they were last known. Leases are given back when the work under way ends."""
+        self._leave_parent()
         with self._leases_lock:
             self._closed.set()
         if leases := self._leases:
@@ -579,27 +615,61 @@ class SlotMesh:
             wakeup.set()
 
     def _ask_for_leases(self) -> _Leases | None:
+        """The agent serves the first process of a pod that asks, so only one that uses leases may ask. A master cannot
+        hand them over later: it does not learn of workers that are spawned, or forked without Python's hooks."""
         with self._leases_lock:
-            if not self._leases and not self._closed.is_set() and (self._has_held or not self._has_forked):
+            if not self._leases and not self._closed.is_set() and self._has_held:
                 self._leases = _Leases(self)
             return self._leases
 
-    def _after_fork_in_parent(self) -> None:
-        """A master that only starts workers must not keep the leases from them."""
-        with self._leases_lock:
-            self._has_forked = True
-            if self._leases and not self._has_held:
-                _start_thread("slotmesh-stopped", self._leases.close)
-                self._leases = None
+    def _answered_leases(self) -> _Leases | None:
+        if leases := self._leases or self._ask_for_leases():
+            leases.answered.wait()
+        return leases
+
+    def _use(self, seconds: float = math.inf) -> None:
+        """Comes first in each call that reads the map."""
+        if self._pid != os.getpid() or self._own_map:
+            self._catch_up(seconds)
+        if self._dormant:
+            self._wake()
+
+    def _catch_up(self, seconds: float = math.inf) -> None:
+        """An inherited map is as old as the fork, which may have been hours before the first call."""
+        self._notice_fork()
+        if (own_map := self._own_map) and not self._closed.is_set():
+            own_map.wait(seconds)
+
+    def _end_catch_up(self) -> None:
+        if own_map := self._own_map:
+            self._own_map = None
+            own_map.set()
+
+    def _notice_fork(self) -> None:
+        if self._leave_parent():
+            self._start_watch_in_child()
+
+    def _leave_parent(self) -> bool:
+        """True for the first caller after a fork. Only the process ID shows every fork: uWSGI skips Python's hooks."""
+        pid = os.getpid()
+        if self._pid == pid:
+            return False
+        with _fork_locks.setdefault(pid, threading.RLock()):
+            if self._pid == pid:
+                return False
+            self._after_fork_in_child()
+            self._pid = pid  # last, because other threads then skip the lock
+            return True
 
     def _after_fork_in_child(self) -> None:
         """The parent's threads may have held any lock. Connections, leases and costs are the parent's."""
         if self._leases:
-            self._leases.leave_to_parent()
+            _close_inherited(self._leases._socket)
         _close_inherited(self._socket)
         self._leases, self._socket, self._costs, self._failed = None, None, None, {}
         self._leases_lock, self._costs_lock = threading.RLock(), threading.Lock()
-        self._has_held, self._has_forked, self._dormant, self._waiters = False, True, True, set()
+        self._has_held, self._dormant, self._waiters = False, True, set()
+        self.stale, self._own_map = True, _FirstResponse()
         self._has_lost_loop = False
         ready, closed = self._ready.is_set(), self._closed.is_set()
         self._ready, self._changed, self._closed = threading.Event(), threading.Event(), threading.Event()
@@ -674,8 +744,9 @@ class SlotMesh:
             response = connection.getresponse()
             if response.status != 200:
                 raise ValueError(f"status {response.status}: {response.read(300)!r}")
-            if response.getheader("Slotmesh-Follower"):
-                self._socket.settimeout(min(FOLLOWER_SILENCE_SECONDS, self._timeout))
+            promised = FOLLOWER_SILENCE_SECONDS if response.getheader("Slotmesh-Follower") else math.inf
+            self._silence_seconds = min(promised, self._timeout)
+            self._socket.settimeout(self._silence_seconds)
             while not self._has_ended(pid) and (line := response.readline(MAX_LINE_BYTES)):
                 if not line.endswith(b"\n"):
                     raise ValueError(f"a line broke off, or exceeds {MAX_LINE_BYTES} bytes")
@@ -731,6 +802,8 @@ class SlotMesh:
             self._changed.set()
         if self._cells and all(c["cell"] in self._cells for c in news.get("directory", ())):
             self._ready.set()
+        if all(other["cell"] in self._sent for other in news.get("directory", ())):
+            self._end_catch_up()
         self._wake_waiters()
 
     def _keep_owners(self, owners: dict[int, _Claim], known: dict[int, _Claim]) -> None:
@@ -871,15 +944,11 @@ class SlotMesh:
             return response.status == 204
 
 
-def _after_fork(adapt: Callable[[SlotMesh], None]) -> None:
-    for mesh in list(_meshes):
-        adapt(mesh)
-
-
 def _enter_child() -> None:
     # With gevent, starting a thread lets the inherited ones run. So all clients let go of the parent's sockets first.
-    _after_fork(SlotMesh._after_fork_in_child)
-    _after_fork(SlotMesh._start_watch_in_child)
+    inherited = [mesh for mesh in list(_meshes) if mesh._leave_parent()]
+    for mesh in inherited:
+        mesh._start_watch_in_child()
 
 
 def _give_leases_back() -> None:
@@ -890,7 +959,7 @@ def _give_leases_back() -> None:
 
 
 _meshes: weakref.WeakSet[SlotMesh] = weakref.WeakSet()
+_fork_locks: dict[int, threading.RLock] = {}  # by process ID, so that no thread of a parent can have held one
 atexit.register(_give_leases_back)
 if hasattr(os, "register_at_fork"):
-    os.register_at_fork(after_in_parent=lambda: _after_fork(SlotMesh._after_fork_in_parent),
-                        after_in_child=_enter_child)
+    os.register_at_fork(after_in_child=_enter_child)  # a child that never calls must not keep the parent's sockets

@@ -24,6 +24,8 @@ class Driver:
         self._waited: int | str | None = None
         self._work = contextlib.ExitStack()
         self._mesh = SlotMesh(on_change=self._changed, longest_step=float(os.environ.get("LONGEST_STEP", 0)) or None)
+        if self._mesh.me:
+            self._mesh.hold("")  # the cases are about a process that uses leases, and only such a one requests them
         self._closing = threading.Thread(target=self._mesh.close, daemon=True)
 
     def _changed(self, gained: set[int], lost: set[int], epoch: int) -> None:

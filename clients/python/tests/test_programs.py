@@ -13,10 +13,12 @@ import pathlib
 import subprocess
 import sys
 import threading
+import time
 import unittest
 import uuid
 import warnings
 from collections.abc import Callable
+from concurrent.futures import ThreadPoolExecutor
 from typing import Any
 from unittest import mock
 
@@ -28,14 +30,16 @@ import slotmesh
 
 FORK = multiprocessing.get_context("fork")
 ON_LINUX = unittest.skipUnless(sys.platform == "linux", "leases need Linux")
+PATIENT = mock.patch.object(slotmesh, "FIRST_RESPONSE_SECONDS", 30)
 
 
 class Processes(Case):
-    def exclusive(self) -> tuple[Any, Any]:
+    def exclusive(self, holds: bool = True) -> tuple[Any, Any]:
         agent = self.agent(cluster_map({A: "0-16383"}, mode="Exclusive"))
         agent.lend({"0-16383": (7, 600)}, slotmesh._boot_id())
         mesh = self.mesh(agent, me=A)
-        until(lambda: agent.holders)
+        if holds:
+            until(lambda: mesh.hold(KEY))
         return agent, mesh
 
     @ON_LINUX
@@ -58,6 +62,103 @@ class Processes(Case):
         meanwhile()
         process.join(60)
         self.assertEqual(process.exitcode, 0)
+
+    def in_child_without_hooks(self, child: Callable[[], object],
+                               meanwhile: Callable[[], object] = lambda: None) -> None:
+        """As under uWSGI: the fork hook finds no client."""
+        with mock.patch.object(slotmesh, "_meshes", set()):
+            self.in_child(child, meanwhile)
+
+    @ON_LINUX
+    def test_no_first_call_of_a_child_uses_the_leases_or_locks_of_its_parent(self) -> None:
+        agent, mesh = self.exclusive()
+        agent.turns_away["/v1/self"] = 409, ""
+        lease = mesh.hold(KEY)
+
+        def at_exit() -> None:
+            slotmesh._meshes.add(mesh)
+            slotmesh._give_leases_back()
+
+        calls: dict[str, Callable[[], object]] = {
+            "left": lambda: self.assertEqual((lease(), lease.left), (False, 0)),
+            "enter": lambda: self.assertRaises(slotmesh.LeaseEnding, lease.__enter__),
+            "exit": lease.__exit__,
+            "hold": lambda: self.assertIsNone(mesh.hold(KEY)),
+            "wait_for_lease": lambda: self.assertIsNone(mesh.wait_for_lease(KEY, timeout=0)),
+            "record": lambda: mesh.record(KEY),
+            "close": mesh.close,
+            "atexit": at_exit,
+        }
+        locked, done = threading.Event(), threading.Event()
+
+        def keep_locks() -> None:
+            with mesh._leases.lock, mesh._leases_lock, mesh._costs_lock:
+                locked.set()
+                done.wait()
+
+        with lease:
+            threading.Thread(target=keep_locks, daemon=True).start()
+            until(locked.is_set)
+            for name, call in calls.items():
+                with self.subTest(name):
+                    self.in_child_without_hooks(call)
+            done.set()
+        agent.lend({"0-16383": (7, 900)}, slotmesh._boot_id())
+        until(lambda: lease.left > 600)  # only over the parent's first connection: the agent refuses new ones
+        self.assertNotIn(mesh._leases.holder, [body["holder"] for _, body in agent.loads])
+
+    @PATIENT
+    def test_the_first_calls_of_a_child_see_a_move_since_the_fork(self) -> None:
+        def check(sees_move: Callable[[Any, Any], bool]) -> None:
+            agent, moved = self.agent(cluster_map({A: ("15880", 1)})), FORK.Event()
+            mesh = self.mesh(agent, me=A)
+            held = mesh.hold(KEY)
+
+            def child() -> None:
+                moved.wait(30)
+                with ThreadPoolExecutor(4) as threads:
+                    self.assertTrue(all(threads.map(sees_move, [mesh] * 4, [held] * 4)))
+
+            def move() -> None:
+                agent.publish(cluster_map({B: ("15880", 2)}, epoch=2))
+                moved.set()
+
+            self.in_child_without_hooks(child, move)
+            self.assertEqual(len(agent.requests), 2, "one watch for each process")
+
+        check(lambda mesh, _: mesh.owner(KEY) == B)
+        check(lambda mesh, _: mesh.hold(KEY) is None)
+        check(lambda _, held: not held())
+
+    def test_a_child_without_an_agent_keeps_the_map_and_is_stale(self) -> None:
+        agent = self.agent(cluster_map({A: "15880"}))
+        mesh = self.mesh(agent)
+        self.in_child_without_hooks(lambda: until(lambda: not mesh.stale))
+        agent.turns_away["/v1/map"] = 503, ""
+        self.in_child_without_hooks(lambda: self.assertEqual((mesh.stale, mesh.owner(KEY)), (True, A)))
+
+    def test_a_map_becomes_stale_without_the_help_of_the_thread(self) -> None:
+        mesh = self.mesh(self.agent(cluster_map({A: "15880"})), timeout=600)
+        self.assertFalse(mesh.stale)
+        with mock.patch("time.monotonic", return_value=time.monotonic() + 600):
+            self.assertTrue(mesh.stale)
+
+    @ON_LINUX
+    @PATIENT
+    def test_the_first_calls_for_a_lease_get_one(self) -> None:
+        self.assertTrue(self.exclusive(holds=False)[1].wait_for_lease(KEY, timeout=0))
+        with ThreadPoolExecutor(4) as threads:
+            self.assertTrue(all(threads.map(self.exclusive(holds=False)[1].hold, [KEY] * 4)))
+
+    @ON_LINUX
+    @PATIENT
+    def test_a_program_with_only_a_callback_gets_changes_and_leases(self) -> None:
+        agent, leases = self.agent(cluster_map({B: ("15880", 1)}, mode="Exclusive")), []
+        agent.lend({"15880": (7, 600)}, slotmesh._boot_id())
+        mesh: Any = self.mesh(agent, me=A, on_change=lambda *_: leases.append(mesh.hold(KEY)))
+        agent.publish(cluster_map({A: ("15880", 7)}, epoch=7, mode="Exclusive"))
+        until(lambda: leases)
+        self.assertEqual(leases[0].token, 7)
 
     def test_a_child_follows_the_map_and_is_told_changes_once_it_asks(self) -> None:
         agent, calls = self.agent(cluster_map({A: ("15880", 1)})), []
@@ -95,10 +196,9 @@ class Processes(Case):
 
     @ON_LINUX
     def test_a_master_that_holds_nothing_leaves_the_leases_to_a_worker(self) -> None:
-        agent, mesh = self.exclusive()
-        master = mesh._leases.holder
-        self.in_child(lambda: until(lambda: mesh.hold(KEY) and mesh._leases.holder != master))
-        until(lambda: agent.loads == [("/v1/self/stopped", {"holder": master})])
+        agent, mesh = self.exclusive(holds=False)
+        self.in_child(lambda: until(lambda: mesh.hold(KEY)))
+        self.assertEqual((len(agent.holders), mesh._leases), (1, None))
         until(lambda: mesh.hold(KEY))  # it may still begin to act
 
     @ON_LINUX
@@ -114,12 +214,14 @@ class Processes(Case):
         self.addCleanup(mesh.close)
         until(mesh._leases.answered.is_set)
         mesh.record(KEY)
-        parent, names = mesh._leases.holder, ("slotmesh-watch", "slotmesh-leases", "slotmesh-load")
+        parent = mesh._leases.holder
+        names = "slotmesh-watch", "slotmesh-leases", "slotmesh-acknowledge", "slotmesh-load"
         survivors = [thread for thread in set(threading.enumerate()) - earlier if thread.name in names]
-        self.assertEqual(len(survivors), 3)
-        self.addCleanup(mesh._leases._unacknowledged.set)
+        self.assertEqual(len(survivors), 4)
+        wake_acknowledger = mesh._leases._unacknowledged.set
         with mock.patch("os.getpid", return_value=os.getpid() + 1), mock.patch.object(slotmesh, "_meshes", {mesh}):
             slotmesh._enter_child()
+            wake_acknowledger()
             agent.publish(cluster_map({A: "0-16383"}, epoch=2, mode="Exclusive"))
             agent.lend({"0-16383": (8, 600)}, slotmesh._boot_id())
             until(lambda: not any(thread.is_alive() for thread in survivors))
@@ -131,7 +233,7 @@ class Processes(Case):
 
     @ON_LINUX
     def test_a_worker_that_waits_for_a_lease_asks_for_leases_itself(self) -> None:
-        _, mesh = self.exclusive()
+        _, mesh = self.exclusive(holds=False)
         self.in_child(lambda: self.assertEqual(mesh.wait_for_lease(KEY, timeout=50).token, 7))
 
     @ON_LINUX
@@ -167,7 +269,7 @@ class Processes(Case):
         agent = self.agent(cluster_map({A: "0-16383"}, mode="Exclusive"))
         agent.turns_away["/v1/self"] = 409, ""
         with self.assertLogs("slotmesh", logging.WARNING) as logs:
-            self.mesh(agent, me=A)
+            self.mesh(agent, me=A).hold(KEY)
             until(lambda: logs.output)
         self.assertIn("run one worker", logs.output[0])
 
