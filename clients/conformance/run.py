@@ -140,7 +140,7 @@ class Play:
         output = self._driver.stdout
         if output and select.select([output], [], [], PATIENCE_SECONDS)[0] and (answer := output.readline()):
             return str(answer).strip()
-        raise Mismatch("the driver does not answer")
+        raise Mismatch("the driver does not respond")
 
 
 def cases() -> Iterator[tuple[str, list[Step]]]:

@@ -57,5 +57,5 @@ while not ending.wait(0.05):
     except LeaseEnding:
         pass  # another pod runs the job
     except (OSError, http.client.HTTPException) as error:
-        print("the store did not answer, trying again:", repr(error), flush=True)
+        print("the store did not respond, trying again:", repr(error), flush=True)
 mesh.close()

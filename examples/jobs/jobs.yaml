@@ -1,4 +1,4 @@
-# Jobs that are never run by two pods at once. README.md says how to try it.
+# Jobs that are never run by two pods at the same time. README.md says how to try it.
 apiVersion: slotmesh.dev/v1alpha1
 kind: GossipCluster
 metadata:
@@ -154,7 +154,7 @@ data:
         except LeaseEnding:
             pass  # another pod runs the job
         except (OSError, http.client.HTTPException) as error:
-            print("the store did not answer, trying again:", repr(error), flush=True)
+            print("the store did not respond, trying again:", repr(error), flush=True)
     mesh.close()
   store.py: |
     """Keeps the runs of jobs in SQLite. It takes each run once, and none with an older token than the last."""

@@ -138,7 +138,7 @@ class Handler(BaseHTTPRequestHandler):
             if status:
                 return self.answer(status, body)
             time.sleep(0.05)
-        self.answer(503, {"error": f"The room's owner ({owner or 'nobody yet'}) did not answer for 5 s. Try again."})
+        self.answer(503, {"error": f"The room's owner ({owner or 'nobody yet'}) did not respond for 5 s. Try again."})
 
     do_POST = do_PUT = do_GET
 

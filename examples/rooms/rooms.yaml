@@ -205,7 +205,7 @@ data:
                 if status:
                     return self.answer(status, body)
                 time.sleep(0.05)
-            self.answer(503, {"error": f"The room's owner ({owner or 'nobody yet'}) did not answer for 5 s. Try again."})
+            self.answer(503, {"error": f"The room's owner ({owner or 'nobody yet'}) did not respond for 5 s. Try again."})
 
         do_POST = do_PUT = do_GET
 
