@@ -124,7 +124,8 @@ lint: ## formatting and clippy; clippy's findings fail only with the Rust that C
 doc: ## the documentation of the code, in target/doc/; a warning fails it, as in `lint`
 	RUSTDOCFLAGS="$(LINT_LEVEL)" $(CARGO) doc --workspace --all-features --locked --no-deps --lib --examples --bin slotmesh-router --bin kubectl-slotmesh
 
-TYPED_PYTHON = examples/streamlit/pre_stop.py clients/conformance/run.py clients/python/tests/driver.py clients/python/tests/test_programs.py
+TYPED_PYTHON = examples/streamlit/pre_stop.py clients/conformance/run.py clients/python/tests/driver.py clients/python/tests/test_programs.py \
+	clients/python/tests/test_servers.py clients/python/tests/servers/work.py clients/python/tests/servers/idle_master.py
 # The libraries that these import are installed only for the scenarios that run them.
 TYPED_PYTHON_OF_IMAGES = examples/streamlit/app.py e2e/clients/mcp/counter.py e2e/clients/recipes/servers.py e2e/clients/recipes/clients.py
 lint-python: ## ruff and mypy (pip install ruff mypy)
