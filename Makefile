@@ -34,13 +34,13 @@ SKIP = skip() { echo "skipped: $$1"; echo "$$1" >> "$${SLOTMESH_SKIPS:-/dev/null
 
 # Prints a heading, and the targets whose names fit an expression.
 GROUP = printf '\n%s\n' $(1); awk -F ':.*\#\# ' '/^[a-z-]+:.*\#\# / && $$1 $(2) { printf "  make %-16s %s\n", $$1, $$2 }' $(MAKEFILE_LIST)
-FIRST_TARGETS = demo|install|precheck|test
-PARTS_OF_TEST = checks|lint.*|doc|unit|clients|rules|dashboards|scenarios|test-(node|install|argocd)
+FIRST_TARGETS = demo|install|precheck|test|test-all
+PARTS_OF_TEST = checks|lint.*|doc|unit|clients|rules|dashboards|scenarios|test-(rest|node|install|argocd)
 RELEASE_TARGETS = build|images|release.*|deny|crds|chart-docs|manifests
 LONG_TESTS = test-(long|changes|peers|upgrade|versions|nodes|dockerfile|registry|tutorial)|chaos.*|soak|fuzz|model|mesh-sim
 help: ## print this list
 	@$(call GROUP,'Begin here:',~ /^($(FIRST_TARGETS))$$/)
-	@$(call GROUP,'Parts of make test:',~ /^($(PARTS_OF_TEST))$$/)
+	@$(call GROUP,'Parts of make test-all:',~ /^($(PARTS_OF_TEST))$$/)
 	@$(call GROUP,'Longer tests:',~ /^($(LONG_TESTS))$$/)
 	@$(call GROUP,'Benchmarks:',~ /^bench-/)
 	@$(call GROUP,'Generate and release:',~ /^($(RELEASE_TARGETS))$$/)
@@ -48,7 +48,7 @@ help: ## print this list
 
 # The harness needs Linux's namespaces. Elsewhere its build would fail, but only after minutes.
 .PHONY: linux
-demo test precheck test-long quick build lint build-unit unit clients build-scenarios test-upgrade test-versions images release chart-docs manifests: linux
+demo test test-all test-rest precheck test-long quick build lint build-unit unit-pure unit-io unit-ignored clients build-scenarios test-upgrade test-versions images release chart-docs manifests: linux
 linux:
 	@[ "$$(uname -s)" = Linux ] || { echo "make $(MAKECMDGOALS) needs Linux: run it in a virtual machine. To try SlotMesh here, start Docker, then:"; \
 	echo "  kind create cluster && make install"; echo "docs/install.md has the next steps, and builds images with Docker."; exit 1; } >&2
@@ -56,14 +56,21 @@ linux:
 demo: quick ## watch SlotMesh on a real Kubernetes: install, shard a workload, kill, roll (KEEP=1 leaves it running)
 	@$(QUICK) demo $(if $(filter-out 0,$(KEEP)),--keep)
 
-test: ## what CI tests: format, lints, alerts, unit, property and simulator tests, scenarios; ends with their times, and what was skipped
-	@.ci/test
+test: ## unit, property and simulator tests, and the main scenarios; needs only what the demo needs
+	@.ci/test core
+
+.PHONY: test-all test-rest
+test-all: ## everything that CI tests: `make test` and `make test-rest` (root; .ci/install installs what it needs)
+	@.ci/test core rest
+
+test-rest: ## what `make test` leaves out: lints, clients, tests with a browser or a peer, the other scenarios, real nodes
+	@.ci/test rest
 
 .PHONY: precheck test-long
 precheck: lint-python lint-js lint-shell lint ## format, lints and unit tests: a few minutes with a warm build
 	PROPTEST_RNG_SEED=$(or $(SEED),36) $(CARGO) test --workspace --locked --all-features --lib --bins
 
-# Nothing here depends on time, so `make test` runs it beside the scenarios. Cargo's part comes last: it locks the target folder.
+# Nothing here depends on time, so `make test-rest` runs it beside the scenarios. Cargo's part comes last: it locks the target folder.
 .PHONY: checks build-unit build-scenarios
 checks: lint-python lint-js lint-shell rules dashboards test-install test-argocd lint doc ## the lints, and the tests of alerts, dashboards, `make install` and Argo CD's health check
 
@@ -102,7 +109,7 @@ release: ## chart, images and binaries with checksums, for every architecture th
 release-checks: ## every check of a release that has not yet passed on this code, and a table of all (root; many hours; ONLY="deny fuzz" runs some)
 	@.ci/release-checks "$(TARGET)/release-checks" $(ONLY)
 
-# Not in `make test`: the tool is no part of a toolchain.
+# Not in `make test-all`: the tool is no part of a toolchain.
 deny: ## what is depended on, beside deny.toml: bans, licenses, sources (needs cargo-deny)
 	@$(CARGO) deny --version >/dev/null 2>&1 || { echo "cargo-deny is missing: cargo install cargo-deny --locked" >&2; exit 1; }
 	$(CARGO) deny --locked check bans licenses sources
@@ -136,7 +143,7 @@ lint-python: ## ruff and mypy (pip install ruff mypy)
 
 .PHONY: lint-shell
 lint-shell: ## ShellCheck, on the scripts of the Valkey chart and the release checks
-	@if command -v shellcheck >/dev/null; then shellcheck charts/slotmesh-valkey/files/*.sh .ci/release-checks; \
+	@if command -v shellcheck >/dev/null; then shellcheck charts/slotmesh-valkey/files/*.sh .ci/release-checks .ci/run-if-kind; \
 	else $(SKIP) "lints of shell scripts, because shellcheck is missing"; fi
 
 .PHONY: lint-js bench-router
@@ -151,11 +158,25 @@ lint-js: ## ESLint and tsc (needs Node.js 20 and npm)
 	else $(SKIP) "lints and types of JavaScript, because npm is missing"; fi
 
 build-unit:
-	$(CARGO) test --workspace --locked --all-features --no-run
+	$(CARGO) test --workspace --locked --all-features --tests --no-run
 
-unit: ## unit, property and simulator tests (SEED=36 for the properties)
-	@# Many tests wait for a socket or a timer, so on two cores four threads are sooner done.
-	RUST_TEST_THREADS=$${RUST_TEST_THREADS:-$$(($$(nproc) + 2))} PROPTEST_RNG_SEED=$(or $(SEED),36) $(CARGO) test --workspace --locked --all-features --no-fail-fast
+# Many tests wait for a socket or a timer, so on two cores four threads are sooner done.
+UNIT = RUST_TEST_THREADS=$${RUST_TEST_THREADS:-$$(($$(nproc) + 2))} PROPTEST_RNG_SEED=$(or $(SEED),36) \
+	$(CARGO) test --workspace --locked --all-features --no-fail-fast
+OF_KIND = --tests --config 'target."cfg(all())".runner = [".ci/run-if-kind", "$(1)"]'
+.PHONY: unit-pure unit-io unit-ignored
+unit: unit-pure unit-io unit-ignored ## unit, property and simulator tests (SEED=36 for the properties)
+
+unit-pure:
+	$(UNIT) $(call OF_KIND,pure)
+
+unit-io:
+	$(UNIT) $(call OF_KIND,io)
+	$(UNIT) --doc
+
+# A test that needs more than the demo does is marked #[ignore].
+unit-ignored:
+	$(UNIT) --tests -- --ignored
 
 .PHONY: test-node
 test-node: ## tests of the Node.js package and its example, with PostgreSQL and Valkey (SEEDS=100 of each case of moves)
@@ -198,6 +219,16 @@ build-scenarios:
 
 scenarios: build-scenarios ## scenarios on a real Kubernetes API, on four control planes in parallel
 	$(CARGO) test $(SCENARIOS) --no-fail-fast
+
+.PHONY: scenarios-core scenarios-rest scenarios-nodes
+scenarios-core:
+	$(CARGO) test $(ON_PROCESS_NODES) -- --only-core
+
+scenarios-rest:
+	$(CARGO) test $(ON_PROCESS_NODES) -- --without-core
+
+scenarios-nodes:
+	$(CARGO) test --locked --workspace --all-features --test control_plane --test real_nodes --no-fail-fast
 
 test-long: build-scenarios ## what takes too long for CI: the scenarios that run only by name, then the demo beside eight busy loops
 	$(CARGO) test $(ON_PROCESS_NODES) -- --only-long

@@ -29,6 +29,7 @@ const DEADLINE: Duration = Duration::from_secs(60);
 const SHARES: [&str; 3] = ["0-5460", "5461-10922", "10923-16383"];
 
 #[tokio::test]
+#[ignore = "needs Chromium; make test-all runs it"]
 async fn cookies_keep_a_browser_on_its_pod_and_harm_no_login() -> Result<()> {
     let Some(program) = browser::find() else {
         return skip("cookies", "it needs a browser, and chromium is missing");

@@ -1,4 +1,4 @@
-//! `make test-changes`, and the sample of it that `make test` plays.
+//! `make test-changes`, and the sample of it that `make test-all` plays.
 
 use anyhow::{Context, Result};
 use slotmesh_e2e::chaos::changes::{self, Workload};

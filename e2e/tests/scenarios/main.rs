@@ -125,6 +125,7 @@ const BUSY: &[Scenario] = &[
     ("mass_failure", "half of the agents vanish, then the owners of one key one by one: frozen, thawed", |s| Box::pin(agents_fail::too_many::mass_failure(s))),
     ("rollout", "the pod template changes: every lookup is answered, no slot changes its node", |s| Box::pin(rollout::run(s))),
     ("rooms", "pods own the slots: processes, agents and nodes die, the Deployment is rolled", |s| Box::pin(rooms::run(s))),
+    ("rooms_clients", "the clients for Rust, Python and Go name the same owners and tokens as the agents", |s| Box::pin(rooms::with_clients(s))),
     ("router_objects", "routers are created, scaled, rolled and removed; a taken name and a missing permission are reported", |s| Box::pin(router_objects::run(s))),
     ("valkey", "Valkey servers follow the slots: rolled, killed, lost with their node, all gone at once", |s| Box::pin(valkey::run(s))),
     ("router_yjs", "editors of 30 documents stay in sync through scale-out, rollouts, a kill and a lost node", |s| Box::pin(router::yjs(s))),
@@ -252,6 +253,16 @@ const QUIET: &[Scenario] = &[
     ("namespace_gone", "a namespace with a cluster goes without any operator", |s| Box::pin(namespace_gone::run(s))),
     ("install_uninstall", "helm uninstall and install again; a deleted cluster leaves nothing", |s| Box::pin(install_uninstall::run(s))),
 ];
+/// The scenarios of `make test`: installation, failover, rebalancing, a split and the router. They
+/// need only what the demo needs.
+const CORE: [&str; 6] = [
+    "install_uninstall",
+    "agents_power_off",
+    "rooms",
+    "drain",
+    "split",
+    "router_sessions",
+];
 /// Scenarios that take too long for every run: `make test-long` runs them, and so does their whole
 /// name. An entry also stands for the scenarios whose names begin with it.
 const ONLY_BY_NAME: &[&str] = &[
@@ -307,6 +318,12 @@ struct Arguments {
     /// Runs the scenarios that otherwise run only by name.
     #[arg(long, conflicts_with = "scenarios")]
     only_long: bool,
+    /// Runs the scenarios of `make test`.
+    #[arg(long, conflicts_with_all = ["scenarios", "only_long"])]
+    only_core: bool,
+    /// Leaves out the scenarios of `make test`.
+    #[arg(long, conflicts_with = "only_core")]
+    without_core: bool,
     /// Prints the description of each scenario, and runs none.
     #[arg(long)]
     list: bool,
@@ -349,7 +366,7 @@ fn run_workers(arguments: &Arguments) -> Result<bool> {
         }
         return Ok(true);
     }
-    let scenarios = if arguments.only_long {
+    let mut scenarios = if arguments.only_long {
         let long = ONLY_BY_NAME
             .iter()
             .filter(|entry| ![CHANGES, PEERS].contains(entry));
@@ -357,6 +374,9 @@ fn run_workers(arguments: &Arguments) -> Result<bool> {
     } else {
         select(&arguments.scenarios)
     };
+    if arguments.only_core || arguments.without_core {
+        scenarios.retain(|(name, ..)| CORE.contains(name) == arguments.only_core);
+    }
     let count = usize::from(arguments.test_clusters);
     let runtime = runtime()?;
     // Builds missing programs first: that needs the machine's network, which a test cluster leaves.
@@ -462,10 +482,10 @@ fn missing<'a>(name: &str, form: &'a Form) -> Option<&'a str> {
             Some(why)
         }
         (
-            "across_cells" | "nodes_lost" | "monitoring" | "rooms" | "router_objects" | "exclusive"
-            | "slow_api" | "hung_webhook" | "router_readiness" | "router_sessions"
-            | "sessions_cells" | "groups" | "key_rotation" | "from_routers" | "applied_again"
-            | "old_leases",
+            "across_cells" | "nodes_lost" | "monitoring" | "rooms" | "rooms_clients"
+            | "router_objects" | "exclusive" | "slow_api" | "hung_webhook" | "router_readiness"
+            | "router_sessions" | "sessions_cells" | "groups" | "key_rotation" | "from_routers"
+            | "applied_again" | "old_leases",
             _,
         ) if programs::python().is_none() => Some("its pods run Python, and python3 is missing"),
         (name, _) if FROM_NPM.contains(&name) && routed::images().len() < 2 => {

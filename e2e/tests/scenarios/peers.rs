@@ -1,4 +1,4 @@
-//! `make test-peers`, and the row of it that `make test` plays.
+//! `make test-peers`, and the row of it that `make test-all` plays.
 
 use anyhow::Result;
 use slotmesh_e2e::chaos::peers::{self, Application};

@@ -30,7 +30,6 @@ pub async fn run(test_cluster: &mut TestCluster) -> Result<()> {
     );
     let agents = test_cluster.agents(NAME).await?;
     any_pod_answers(test_cluster, &agents).await?;
-    clients::agree(test_cluster, &agents).await?;
     let load = Load::start(test_cluster, 50).await?;
     a_process_dies(test_cluster, &nodes, &agents).await?;
     an_agent_dies_alone(test_cluster, &nodes, &agents).await?;
@@ -40,6 +39,20 @@ pub async fn run(test_cluster: &mut TestCluster) -> Result<()> {
     println!("  all the while: {served}");
     served.ensure_all()?;
     a_selector_that_matches_nothing(test_cluster).await?;
+    remove(test_cluster, nodes).await
+}
+
+/// A scenario of its own, because it needs Go.
+pub async fn with_clients(test_cluster: &mut TestCluster) -> Result<()> {
+    let nodes = test_cluster.add_nodes(NAME, NODES).await?;
+    rooms::apply(test_cluster, NODES.into()).await?;
+    let agents = test_cluster.agents(NAME).await?;
+    any_pod_answers(test_cluster, &agents).await?;
+    clients::agree(test_cluster, &agents).await?;
+    remove(test_cluster, nodes).await
+}
+
+async fn remove(test_cluster: &TestCluster, nodes: Nodes) -> Result<()> {
     test_cluster
         .plane
         .kubectl(&["delete", "-n", NAMESPACE, "-f", rooms::MANIFEST])

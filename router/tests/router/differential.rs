@@ -198,6 +198,7 @@ fn shortened(outcome: &str) -> String {
 }
 
 #[tokio::test]
+#[ignore = "needs nginx; make test-all runs it"]
 async fn every_difference_to_a_direct_connection_has_its_reason() {
     let (script, (one, one_address), (two, two_address)) =
         (Shared::default(), pod().await, pod().await);

@@ -82,6 +82,7 @@ async fn websockets_are_closed_when_their_key_moves_and_others_stay() {
 }
 
 #[tokio::test]
+#[ignore = "needs HAProxy; make test-all runs it"]
 async fn websockets_work_from_an_ingress_that_speaks_h2c() {
     let ((old, first), (new, next)) = (pod().await, pod().await);
     let rig = Rig::start(map(1, first), "--owner-protocol=HTTP2").await;

@@ -124,6 +124,7 @@ fn the_end_of_a_run_ends_its_children_and_leaves_no_file() {
 }
 
 #[test]
+#[ignore = "needs root; make test-all runs it"]
 fn the_cgroups_of_a_crashed_run_are_removed_and_no_others() {
     let runs = tempfile::tempdir().unwrap();
     let path = crashed(runs.path(), "", &Machine::here().to_string());
