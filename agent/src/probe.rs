@@ -105,7 +105,7 @@ async fn probe_late_member(mesh: Handle<MemberMachine>, snapshot: Arc<Snapshot>,
         return;
     }
     let attempts = probed_owners(map, member)
-        .map(|owner| attempt::attempt(owner.address, probe.http.as_ref(), INDIRECT_TIMEOUT));
+        .map(|owner| attempt::on_time(owner.address, probe.http.as_ref(), INDIRECT_TIMEOUT));
     if join_all(attempts)
         .await
         .iter()
@@ -149,7 +149,10 @@ async fn run(
             if is_due {
                 next_round = Instant::now() + Duration::from_millis(probe.period_ms.into());
             }
-            let outcomes = join_all(now.into_iter().map(|target| attempt(target, probe))).await;
+            let attempts = now
+                .into_iter()
+                .map(|target| attempt(target, probe, records.answers(target.owner)));
+            let outcomes = join_all(attempts).await;
             records.note(outcomes, probe.failure_threshold);
         } else {
             next_round = Instant::now() + Duration::from_secs(1);
@@ -178,13 +181,19 @@ async fn run(
     }
 }
 
-async fn attempt(target: &Target, probe: &OwnerProbe) -> (Uid, AttemptResult) {
+async fn attempt(target: &Target, probe: &OwnerProbe, has_answered: bool) -> (Uid, AttemptResult) {
     let timeout = if target.is_here() {
         Duration::from_millis(probe.period_ms.into()).max(INDIRECT_TIMEOUT)
     } else {
         INDIRECT_TIMEOUT
     };
-    let outcome = match attempt::attempt(target.address, probe.http.as_ref(), timeout).await {
+    // A retry delays the results of the whole round, so pods of a dead node get none.
+    let outcome = if has_answered {
+        attempt::on_time(target.address, probe.http.as_ref(), timeout).await
+    } else {
+        attempt::attempt(target.address, probe.http.as_ref(), timeout).await
+    };
+    let outcome = match outcome {
         // An indirect prober asks only whether the node lives.
         AttemptResult::Busy if !target.is_here() => AttemptResult::Answered,
         outcome => outcome,

@@ -4,7 +4,7 @@ use std::convert::Infallible;
 use std::io;
 use std::net::SocketAddr;
 use std::pin::pin;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use futures::FutureExt;
 use slotmesh_map::map::HttpProbe;
@@ -19,6 +19,10 @@ const SECOND_TRY: Duration = Duration::from_millis(80);
 const REFUSAL_TIMEOUT: Duration = Duration::from_millis(50);
 /// A port on which hardly anything listens, so that the pod's kernel refuses it.
 const DISCARD_PORT: u16 = 9;
+/// A timeout that fires this much too late shows that the agent itself was not running.
+const LATE: Duration = Duration::from_millis(50);
+/// An agent that is always late must still find a dead pod.
+const LATE_RETRIES: u32 = 2;
 /// Bytes of an answer up to its status: `HTTP/1.1 200`.
 const STATUS_LINE: usize = 12;
 /// The most of a response that is read.
@@ -40,6 +44,22 @@ pub(super) enum AttemptResult {
     Busy,
     /// No answer in time.
     Nothing,
+}
+
+/// Like [`attempt`], but repeats it if this agent was too late to see a response.
+pub(super) async fn on_time(
+    owner: SocketAddr,
+    http: Option<&HttpProbe>,
+    timeout: Duration,
+) -> AttemptResult {
+    for _ in 0..LATE_RETRIES {
+        let began = Instant::now();
+        let outcome = attempt(owner, http, timeout).await;
+        if outcome != AttemptResult::Nothing || began.elapsed() < timeout + LATE {
+            return outcome;
+        }
+    }
+    attempt(owner, http, timeout).await
 }
 
 /// Probes an owner, by a request if one is given, else by a connection.
@@ -225,15 +245,19 @@ mod tests {
     #[tokio::test]
     async fn a_port_collision_does_not_fail_a_probe() {
         let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
-        let (address, port) = (
-            listener.local_addr().unwrap(),
-            port_of_a_probe(&listener).await,
-        );
+        let address = listener.local_addr().unwrap();
         let too_many = (0..3 * tcp_probe::FIXED_PORTS).map(|_| attempt(address, None, TIMEOUT));
         for result in futures::future::join_all(too_many).await {
             assert_eq!(result, AttemptResult::Answered);
         }
+    }
 
+    #[tokio::test]
+    #[ignore = "needs root; make test-all runs it"]
+    async fn a_blocked_source_port_does_not_fail_a_probe() {
+        let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+        let address = listener.local_addr().unwrap();
+        let port = port_of_a_probe(&listener).await;
         // Like a firewall that remembers the flow, this drops all packets from the fixed port.
         let (load_port, jump_if_equal, accept_bytes) = (0x28, 0x15, 0x06);
         let filter = [
@@ -249,6 +273,33 @@ mod tests {
             attempt(address, None, TIMEOUT).await,
             AttemptResult::Answered
         );
+    }
+
+    #[tokio::test]
+    async fn a_prober_that_was_late_retries_a_bounded_number_of_times() {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let http = HttpProbe {
+            path: "/".into(),
+            port: None,
+        };
+        let (timeout, mut requests) = (Duration::from_secs(1), Vec::new());
+        let stalls = async {
+            loop {
+                let (mut stream, _) = listener.accept().await.unwrap();
+                if stream.read_u8().await.is_ok() {
+                    requests.push(stream);
+                    // This blocks the prober's thread, as a CPU limit does.
+                    std::thread::sleep(timeout + LATE);
+                }
+            }
+        };
+        tokio::select! {
+            result = on_time(listener.local_addr().unwrap(), Some(&http), timeout) => {
+                assert_eq!(result, AttemptResult::Nothing);
+            }
+            () = stalls => {}
+        }
+        assert_eq!(requests.len(), 3);
     }
 
     #[tokio::test]
