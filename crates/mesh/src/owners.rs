@@ -14,6 +14,7 @@ mod copies;
 mod first_successors;
 mod health;
 pub mod provisional;
+mod successors;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::hash::Hasher;
@@ -32,6 +33,7 @@ pub use first_successors::{
     FIRST_TOKENS, Succession, first_successors, has_first_successors, is_single_death,
 };
 pub use health::{OwnerHealth, PodLifecycle};
+use successors::Successors;
 
 /// A dead owner's slots get provisional owners if no map has replaced it after this time. Where a
 /// verdict has found the death, they wait for this many heartbeats if that is longer. A single
@@ -277,38 +279,7 @@ fn take_in(member: &Member, tags: &[Tag], is_gone: bool, states: &mut BTreeMap<U
 /// `dead` has the dead among the owners that are [in service](Map::is_in_service).
 #[must_use]
 pub fn provisional_owners(map: &Map, dead: &BTreeSet<Uid>) -> BTreeMap<Uid, SlotSet> {
-    if map.leases.is_some() {
-        // A provisional owner would have no lease.
-        return BTreeMap::new();
-    }
-    let owners = || map.owners().map(|(_, owner)| owner);
-    if has_too_many_dead(map, dead) {
-        return BTreeMap::new();
-    }
-    let fit = may_take_over(map).map(|owner| owner.uid);
-    let fit: Vec<Uid> = fit.filter(|uid| !dead.contains(uid)).collect();
-    let mut provisional_owners: BTreeMap<Uid, SlotSet> = BTreeMap::new();
-    let mut lost = SlotSet::empty();
-    for owner in owners().filter(|owner| dead.contains(&owner.uid) && !owner.slots.is_empty()) {
-        if let Some(successor) = successor(map, owner, dead) {
-            provisional_owners.insert(successor, owner.slots.clone());
-        } else if !may_have_copy(map, owner, dead) {
-            lost = lost.union(&owner.slots);
-        }
-    }
-    for Succession { owner, slots, .. } in first_successors(map, dead) {
-        lost.remove(&slots);
-        let gained = provisional_owners.entry(owner).or_default();
-        *gained = gained.union(&slots);
-    }
-    // Another cell may already have given a slot in transfer to its next owner.
-    for slot in lost.difference(&map.outgoing()).iter() {
-        let number = slot.number().to_be_bytes();
-        if let Some(uid) = fit.iter().max_by_key(|uid| (rank(&number, **uid), **uid)) {
-            provisional_owners.entry(*uid).or_default().insert(slot);
-        }
-    }
-    provisional_owners
+    Successors::default().owners(map, dead)
 }
 
 fn has_too_many_dead(map: &Map, dead: &BTreeSet<Uid>) -> bool {
@@ -330,7 +301,10 @@ fn may_take_over(map: &Map) -> impl Iterator<Item = &Owner> {
 /// tokens and moves.
 #[must_use]
 pub fn replace_dead_owners(map: &Map, dead: &BTreeSet<Uid>) -> Map {
-    let gains = provisional_owners(map, dead);
+    with_gains(map, dead, &provisional_owners(map, dead))
+}
+
+fn with_gains(map: &Map, dead: &BTreeSet<Uid>, gains: &BTreeMap<Uid, SlotSet>) -> Map {
     let moved: SlotSet = gains.values().collect();
     let mut next = map.clone();
     for uid in gains.keys() {

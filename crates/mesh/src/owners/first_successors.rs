@@ -64,13 +64,18 @@ pub fn is_single_death(map: &Map, dead: &BTreeSet<Uid>) -> bool {
 /// The first successors of these dead owners. A successor that is dead itself is left out.
 #[must_use]
 pub fn first_successors(map: &Map, dead: &BTreeSet<Uid>) -> Vec<Succession> {
-    if !has_first_successors(map) || has_too_many_dead(map, dead) {
-        return Vec::new();
-    }
-    let deaths = deaths(map, dead);
+    let deaths = deaths_to_deal(map, dead);
     let mut successions: Vec<_> = deaths.iter().flat_map(|pods| deal(map, pods)).collect();
     successions.retain(|succession| !dead.contains(&succession.owner));
     successions
+}
+
+/// The deaths that have first successors.
+pub(super) fn deaths_to_deal<'a>(map: &'a Map, dead: &BTreeSet<Uid>) -> Vec<Vec<&'a Owner>> {
+    if !has_first_successors(map) || has_too_many_dead(map, dead) {
+        return Vec::new();
+    }
+    deaths(map, dead)
 }
 
 /// The dead pods, each by itself, unless all pods of its node are dead.
@@ -88,7 +93,7 @@ fn deaths<'a>(map: &'a Map, dead: &BTreeSet<Uid>) -> Vec<Vec<&'a Owner>> {
     deaths
 }
 
-fn deal(map: &Map, dead: &[&Owner]) -> Vec<Succession> {
+pub(super) fn deal(map: &Map, dead: &[&Owner]) -> Vec<Succession> {
     let living = may_take_over(map).filter(|owner| dead.iter().all(|pod| pod.uid != owner.uid));
     let owned_slots = |owner: &Owner| OwnerSlots {
         capacity: owner.capacity,

@@ -20,6 +20,7 @@ mod agreement;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
+use std::time::Duration;
 
 use slotmesh_map::identity::{Epoch, MemberId, Uid};
 use slotmesh_map::map::{Map, Move, MoveReason, Ownership, Tokens};
@@ -27,8 +28,7 @@ use slotmesh_map::slot::SlotSet;
 
 use super::{
     FIRST_TOKENS, OwnerHealth, PROVISIONAL_TOKENS, PodLifecycle, ProbeResult, ProbeState,
-    Succession, first_successors, has_first_successors, is_single_death, provisional_after,
-    provisional_owners, replace_dead_owners,
+    Successors, has_first_successors, is_single_death, provisional_after, with_gains,
 };
 use crate::limits;
 use crate::time::Instant;
@@ -39,6 +39,10 @@ const TOKENS_FOR_DEATHS: u64 = 6;
 /// So many tokens are asked for at once. While no operator renews them, the rest of a statement is
 /// needed for the agents to agree.
 const OUTDATED_TOKENS_MAX: usize = limits::TAGS_MAX / 2;
+
+/// Deaths that are found close together become one change, because each change uses up a token. The
+/// first waits this long for each owner that waits with it, but at most [`provisional_after`].
+const GROUPING_PER_OWNER: Duration = Duration::from_millis(50);
 
 /// What a member knows of deaths.
 #[derive(Clone, Debug, Default)]
@@ -99,6 +103,9 @@ pub struct ProvisionalOwners {
     version: (u32, Epoch),
     /// When each dead owner is replaced, unless a newer map has come.
     replaced_at: BTreeMap<Uid, Instant>,
+    /// When the next group of them is replaced.
+    due: Option<Instant>,
+    successors: Successors,
     /// The dead owners that have waited long enough for a map.
     late: BTreeSet<Uid>,
     /// The owners that readers see without their slots.
@@ -136,6 +143,7 @@ impl ProvisionalOwners {
             self.version = map.version();
             self.shown.take_if(|shown| !shown.outlasts(map));
             self.kept_out.clear();
+            self.successors = Successors::default();
             (self.changes, self.has_history) = (0, false);
         }
         let (returned, kept_out) = (self.returned(), self.kept_out.len());
@@ -153,7 +161,7 @@ impl ProvisionalOwners {
         }
         let mut has_changed = is_new;
         if is_new || late != self.late || self.kept_out.len() != kept_out {
-            let replaced = with_kept_out(map, &late, &self.kept_out);
+            let replaced = with_kept_out(&mut self.successors, map, &late, &self.kept_out);
             has_changed |= replaced != self.replaced;
             (self.late, self.replaced) = (late, replaced);
         }
@@ -189,8 +197,31 @@ impl ProvisionalOwners {
             let at = self.replaced_at.entry(uid).or_insert(due);
             *at = due.min(*at);
         }
-        let late = self.replaced_at.iter().filter(|(_, at)| now >= **at);
-        late.map(|(uid, _)| *uid).collect()
+        let mut late = self.late.clone();
+        late.retain(|uid| self.replaced_at.contains_key(uid));
+        if self.next_group(map, &late).is_some_and(|due| now >= due) {
+            let overdue = self.replaced_at.iter().filter(|(_, at)| now >= **at);
+            let overdue = overdue.map(|(uid, _)| *uid).collect();
+            // Until the last step the group stays due, so the caller comes back immediately.
+            if self.successors.step(map, &overdue) {
+                late = overdue;
+            }
+        }
+        self.due = self.next_group(map, &late);
+        late
+    }
+
+    /// When the first owner that still waits is replaced, with those that died soon after it.
+    fn next_group(&self, map: &Map, late: &BTreeSet<Uid>) -> Option<Instant> {
+        let waiting = self
+            .replaced_at
+            .iter()
+            .filter(|(uid, _)| !late.contains(uid));
+        let waiting = Vec::from_iter(waiting.map(|(_, at)| *at));
+        let window =
+            GROUPING_PER_OWNER.saturating_mul(waiting.len().try_into().unwrap_or(u32::MAX));
+        let latest = *waiting.iter().min()? + window.min(provisional_after(map, None));
+        waiting.into_iter().filter(|at| *at <= latest).max()
     }
 
     /// The map without the replaced owners. `last` is what readers saw until now, and may stem from
@@ -208,8 +239,10 @@ impl ProvisionalOwners {
         let seen = last.map_or(recorded, |last| &last.map);
         self.changes += 1;
         self.has_history |= last.is_some_and(|last| last.revision > 0);
-        let next = replace_dead_owners(recorded, &self.replaced);
-        let mut next = with_provisional_tokens(recorded, seen, next, &self.replaced, self.changes);
+        let gains = self.successors.owners(recorded, &self.replaced);
+        let first = self.successors.first_tokens(recorded, &self.replaced);
+        let next = with_gains(recorded, &self.replaced, &gains);
+        let mut next = with_provisional_tokens(recorded, seen, next, &first, self.changes);
         self.shared_tokens += u64::from(shares_a_token(moved_from, &next));
         next.moves = moves(moved_from, &next, &self.replaced, failed);
         ShownMap {
@@ -225,7 +258,8 @@ impl ProvisionalOwners {
             return;
         }
         let fresh = Map::clone(&shown.map);
-        let fresh = with_provisional_tokens(recorded, recorded, fresh, &self.replaced, 1);
+        let first = self.successors.first_tokens(recorded, &self.replaced);
+        let fresh = with_provisional_tokens(recorded, recorded, fresh, &first, 1);
         let lowest = token_of_change(recorded, 1);
         let compared = agreement::compare(recorded, &shown.map, &fresh, lowest, &self.heard);
         if !compared.raised.is_empty() {
@@ -258,6 +292,11 @@ impl ProvisionalOwners {
         std::mem::take(&mut self.shared_tokens)
     }
 
+    /// The work of choosing owners since the last call, counted in hashes. A simulator charges it.
+    pub fn take_work(&mut self) -> u64 {
+        std::mem::take(&mut self.successors.work)
+    }
+
     /// The owners that live again, and have not got their slots back for lack of tokens.
     fn returned(&self) -> BTreeSet<Uid> {
         let replaced = self.replaced.iter().copied();
@@ -266,24 +305,28 @@ impl ProvisionalOwners {
             .collect()
     }
 
-    /// When the next dead owner is replaced provisionally, if nothing else happens.
+    /// When to call [`Self::update`] again, if nothing else happens. Replacing many owners takes
+    /// several calls, between which the caller must let its heartbeats run.
     #[must_use]
     pub fn due(&self) -> Option<Instant> {
-        let waiting = self.replaced_at.iter();
-        let waiting = waiting.filter(|(uid, _)| !self.replaced.contains(uid));
-        waiting.map(|(_, at)| *at).min()
+        self.due
     }
 }
 
 /// The dead, and as many owners of `kept_out` as leave the slots of the dead their provisional
 /// owners. These are the first by UID, so that all agents choose the same.
-fn with_kept_out(map: &Map, dead: &BTreeSet<Uid>, kept_out: &BTreeSet<Uid>) -> BTreeSet<Uid> {
+fn with_kept_out(
+    successors: &mut Successors,
+    map: &Map,
+    dead: &BTreeSet<Uid>,
+    kept_out: &BTreeSet<Uid>,
+) -> BTreeSet<Uid> {
     let living: Vec<Uid> = kept_out.difference(dead).copied().collect();
     if living.is_empty() {
         return dead.clone();
     }
-    let replaced =
-        |owners: &BTreeSet<Uid>| -> SlotSet { provisional_owners(map, owners).values().collect() };
+    let mut replaced =
+        |owners: &BTreeSet<Uid>| -> SlotSet { successors.owners(map, owners).values().collect() };
     let with_first = |count| -> BTreeSet<Uid> {
         dead.iter()
             .chain(living.iter().take(count))
@@ -440,12 +483,12 @@ fn with_provisional_tokens(
     map: &Map,
     seen: &Map,
     mut next: Map,
-    dead: &BTreeSet<Uid>,
+    of_first_successors: &Tokens,
     change: u32,
 ) -> Map {
     let mut tokens = tokens_after(seen, map, &next, change);
     let shown = self::tokens(seen);
-    for Succession { slots, token, .. } in first_successors(map, dead) {
+    for (token, slots) in of_first_successors.iter() {
         // A slot that has had another owner since the death needs a higher token than that one's.
         let later = shown.iter().filter(|(shown, _)| *shown > token);
         tokens.set(
@@ -494,4 +537,4 @@ fn moves(before: &Map, next: &Map, dead: &BTreeSet<Uid>, failed: &BTreeSet<Membe
 }
 
 #[cfg(test)]
-mod tests;
+pub(super) mod tests;

@@ -4,6 +4,7 @@ use slotmesh_map::fixture;
 use slotmesh_map::map::{OwnerProbe, OwnerSettings, Ownership, Transfer, WIRE_VERSION};
 
 use super::*;
+use crate::owners::{first_successors, replace_dead_owners};
 
 /// Two agents that own 8000 slots each.
 fn of_version_1(epoch: u64) -> Map {
@@ -180,7 +181,13 @@ fn slots_in_transfer_keep_their_dead_owner_and_their_token() {
         slots: slots.clone(),
     }];
     let dead = [map.members[1].owners[0].uid].into();
-    let next = with_provisional_tokens(&map, &map, replace_dead_owners(&map, &dead), &dead, 1);
+    let next = with_provisional_tokens(
+        &map,
+        &map,
+        replace_dead_owners(&map, &dead),
+        &Tokens::default(),
+        1,
+    );
     assert_eq!(next.members[1].slots(), slots);
     assert_eq!(next.members[0].slots().len(), 15_900);
     assert_eq!(
@@ -233,9 +240,13 @@ fn provisional_moves_name_no_dead_owner_and_the_way_back_names_the_provisional_o
 
 /// Six pods with equal shares and the token 100, two on each node. Their UIDs count from 10.
 fn with_pods() -> Arc<Map> {
-    let (mut map, mut left) = (fixture::map(3), SlotSet::full());
-    for (pod, share) in (0..6).zip((1..=6).rev()) {
-        let mut owner = fixture::member(10 + pod, "").owners.remove(0);
+    cell_with_pods(3)
+}
+
+pub(in crate::owners) fn cell_with_pods(nodes: u16) -> Arc<Map> {
+    let (mut map, mut left) = (fixture::map(nodes), SlotSet::full());
+    for (pod, share) in (0..).zip((1..=2 * nodes).rev()) {
+        let mut owner = fixture::member(nodes.max(10) + pod, "").owners.remove(0);
         owner.slots = left.take_lowest(left.len() / share);
         let member = &mut map.members[usize::from(pod / 2)];
         member.owners.retain(|owner| owner.uid != member.uid);
@@ -318,6 +329,33 @@ fn a_second_death_moves_only_what_the_dead_successor_had() {
         let has_kept_all = before.slots.difference(&after.slots).is_empty();
         assert_eq!(has_kept_all, before.uid != fixture::uid(12));
     }
+}
+
+#[test]
+fn a_lost_zone_takes_few_changes_in_short_steps_however_slowly_it_is_found() {
+    let map = cell_with_pods(250);
+    let zone = Vec::from_iter(map.members.iter().step_by(3).map(|member| member.id()));
+    let work = [(2, 1), (40, 4)].map(|(milliseconds_per_node, changes)| {
+        let mut agent = ProvisionalOwners::default();
+        let (mut now, mut work) = (Instant::ZERO, 0);
+        for found in 2.. {
+            let failed = zone.iter().take(found).copied().collect();
+            let shown = agent.follow(now, &map, &failed, &nobody());
+            let step = agent.take_work();
+            assert!(step <= 210_000, "{step}");
+            work += step;
+            now = now + Duration::from_millis(milliseconds_per_node);
+            if found >= zone.len() && agent.due().is_none() {
+                let dead = dead_owners(&map, &failed, &nobody());
+                assert_eq!(shown.map.members, replace_dead_owners(&map, &dead).members);
+                assert!(shown.revision <= changes, "{}", shown.revision);
+                break;
+            }
+        }
+        assert_eq!(agent.take_shared_tokens(), 0);
+        work
+    });
+    assert!(work[1] < work[0] * 5 / 4, "{work:?}");
 }
 
 #[test]
