@@ -7,7 +7,7 @@ use std::net::SocketAddr;
 use slotmesh_map::identity::Uid;
 use slotmesh_map::map::{Map, Member, Owner};
 use slotmesh_mesh::member::Health;
-use slotmesh_mesh::owners::{INDIRECTLY_PROBED_MAX, indirect_probers};
+use slotmesh_mesh::owners::{INDIRECTLY_PROBED_MAX, is_indirect_prober};
 
 use crate::snapshot::Snapshot;
 
@@ -48,7 +48,7 @@ pub(super) fn targets(snapshot: &Snapshot) -> Vec<Target> {
         .collect();
     let is_mine = |member: &&Member| {
         suspected.contains(&member.uid)
-            && indirect_probers(map, member.uid, |uid| suspected.contains(&uid)).contains(&me)
+            && is_indirect_prober(map, me, member.uid, |uid| suspected.contains(&uid))
     };
     // An agent that owns slots itself is not probed.
     let pods = |member: &Member, elsewhere: Option<Uid>| -> Vec<Target> {

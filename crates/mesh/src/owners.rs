@@ -158,6 +158,25 @@ pub fn indirect_probers(map: &Map, member: Uid, is_reported: impl Fn(Uid) -> boo
     indirect_probers.map(|(_, uid)| uid).collect()
 }
 
+/// Whether `me` is among the [`indirect_probers`]. Most members find out after a few hashes.
+#[must_use]
+pub fn is_indirect_prober(
+    map: &Map,
+    me: Uid,
+    member: Uid,
+    is_reported: impl Fn(Uid) -> bool,
+) -> bool {
+    let may_probe = |uid: Uid| uid != member && !is_reported(uid);
+    let place = |uid: Uid| (rank(member.as_bytes(), uid), uid);
+    let mine = place(me);
+    let mut before = map
+        .active()
+        .filter(|other| place(other.uid) > mine && may_probe(other.uid));
+    may_probe(me)
+        && before.nth(limits::INDIRECT_PROBERS - 1).is_none()
+        && map.active().any(|active| active.uid == me)
+}
+
 /// The pods on a member's node that agents probe, and that have slots or are ready replicas.
 pub fn probed_owners<'a>(map: &'a Map, member: &'a Member) -> impl Iterator<Item = &'a Owner> {
     let is_probed = map
@@ -203,8 +222,13 @@ pub fn probe_states(
     if speakers.is_empty() {
         return states;
     }
+    let said: BTreeSet<&Tag> = speakers.iter().flat_map(|(_, tags)| *tags).collect();
     for member in &map.members {
         let is_gone = member.failed || gone.contains(&member.id());
+        // Any statement may speak of a member that is gone, but none does of a dead node.
+        if is_gone && !possible_results(member).any(|result| said.contains(&Tag::of(result.id()))) {
+            continue;
+        }
         let relevant = speakers
             .iter()
             .filter(|(signer, _)| (*signer == member.uid) != is_gone);
@@ -253,6 +277,16 @@ fn speakers(statements: &StatementStore) -> Vec<(Uid, &[Tag])> {
         .filter(|stored| stored.reported.len() > statements.reported_by(stored.signer).len())
         .map(|stored| (stored.signer.uid, stored.reported.as_slice()))
         .collect()
+}
+
+fn possible_results(member: &Member) -> impl Iterator<Item = ProbeResult> {
+    let of_owner =
+        |owner: &Owner| ProbeState::ALL.map(|state| ProbeResult::Owner(state, owner.uid));
+    member
+        .owners
+        .iter()
+        .flat_map(of_owner)
+        .chain([ProbeResult::AllAnswer(member.uid)])
 }
 
 /// Adds one statement's probe results about the owners on a member. If indirect probers disagree,
