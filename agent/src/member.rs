@@ -48,11 +48,6 @@ const LOAD_TICKS: u32 = 5;
 pub(crate) enum Change {
     /// A map no longer lists this agent.
     Evicted { epoch: Epoch },
-    /// The member hears no other member. Perhaps all of them closed their connections while this
-    /// process slept, or perhaps the network is cut; only the operator knows.
-    Alone,
-    /// The member hears others again: the cause was the network.
-    Heard,
     /// The member should ask the operator whether it is still listed, or need not any more.
     CheckIn { needed: bool },
     /// The driver ended by itself. This is a defect; the agent joins again to recover.
@@ -223,13 +218,11 @@ impl Member {
                         return Change::Evicted { epoch: view.signed.map().epoch };
                     }
                     self.report_load(view.signed.map()).await;
-                    if let Some(change) = self.check_alone(view.is_alone) {
+                    if self.check_alone(view.is_alone) {
                         // So clients see at once whether answers may be outdated.
                         self.publish().await;
-                        return change;
                     }
-                    // A member that is alone is joining again anyway.
-                    let needed = view.needs_check_in && !self.alone;
+                    let needed = view.needs_check_in;
                     if std::mem::replace(&mut self.checks_in, needed) != needed {
                         return Change::CheckIn { needed };
                     }
@@ -304,20 +297,24 @@ impl Member {
         }
     }
 
-    /// Checks on each tick whether the member hears others.
-    fn check_alone(&mut self, is_alone: bool) -> Option<Change> {
-        if !is_alone {
-            self.silent_ticks = 0;
-            let was_alone = std::mem::take(&mut self.alone);
-            return was_alone.then_some(Change::Heard);
+    /// Checks on each tick whether the member hears others. Returns whether that has changed.
+    fn check_alone(&mut self, is_alone: bool) -> bool {
+        self.silent_ticks = if is_alone {
+            self.silent_ticks.saturating_add(1)
+        } else {
+            0
+        };
+        let alone = self.silent_ticks >= limits::ALONE_TICKS;
+        match (std::mem::replace(&mut self.alone, alone), alone) {
+            (false, true) => tracing::warn!(
+                "no peer is heard any more: asking the operator whether this agent is still a member"
+            ),
+            (true, false) => {
+                tracing::info!("peers are heard again: this agent keeps its membership")
+            }
+            _ => return false,
         }
-        self.silent_ticks += 1;
-        if self.alone || self.silent_ticks < limits::ALONE_TICKS {
-            return None;
-        }
-        self.alone = true;
-        self.checks_in = false;
-        Some(Change::Alone)
+        true
     }
 
     /// The operator answered a check-in, and still lists this member.
@@ -374,7 +371,7 @@ impl Member {
     /// Returns when this member has left the map. Until then it keeps publishing newer states,
     /// because the agent answers look-ups until the end.
     async fn wait_until_removed(&mut self) {
-        while let Change::Alone | Change::Heard | Change::CheckIn { .. } = self.change().await {}
+        while let Change::CheckIn { .. } = self.change().await {}
     }
 
     /// Closes every connection.

@@ -2,12 +2,11 @@
 //!
 //! | what happens | the agent | the membership ends |
 //! |---|---|---|
-//! | it hears no other member | joins again, until it hears one | when the operator admits it |
 //! | the CA or the map key was replaced without it | joins again | when the operator admits it |
 //! | the member wants to check in | asks whether it is still listed | if the answer is a new one |
 //! | the map no longer lists it | joins again, and answers from its last map | at once |
 //!
-//! In the first three cases it stays a member meanwhile: if the network was the cause, or if the
+//! In the first two cases it stays a member meanwhile: if the network was the cause, or if the
 //! operator is away too, it continues as before.
 
 use std::pin::{Pin, pin};
@@ -141,19 +140,8 @@ async fn until_end(
     loop {
         tokio::select! {
             change = member.change() => match change {
-                Change::Alone => {
-                    tracing::warn!("no peer is heard any more: asking the operator whether this \
-                        agent is still a member");
-                    requests.join();
-                }
                 Change::CheckIn { needed: true } => requests.check_in(),
                 Change::CheckIn { needed: false } => requests.checking_in = None,
-                // The join goes on, because only a new membership uses the new anchors.
-                Change::Heard if has_old_anchors => {}
-                Change::Heard => {
-                    tracing::info!("peers are heard again: this agent keeps its membership");
-                    requests.joining = None;
-                }
                 Change::Evicted { epoch } => {
                     tracing::warn!(epoch, "the map no longer lists this agent: joining again with \
                         a new key");

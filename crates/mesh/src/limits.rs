@@ -250,9 +250,8 @@ pub const ALONE_AFTER: Duration = Duration::from_secs(5);
 pub const ALONE_AFTER_AS_THE_ONLY: Duration = Duration::from_secs(30);
 /// With slow heartbeats, a member waits for this many of them before it counts as alone.
 pub const ALONE_BEATS: u32 = SILENCE_BEATS_MAX + 2;
-/// A member must be alone at this many consecutive checks, one each second. So a process that was
-/// frozen has a moment to hear its peers again, and a pause of a whole machine does not make all of
-/// its members join again.
+/// A member must be alone at this many consecutive checks, one each second, before its lookups are
+/// stale. So a process that was frozen has a moment to hear its peers again.
 pub const ALONE_TICKS: u32 = 2;
 /// A member asks the operator whether it is still listed when a reason to check in has lasted this
 /// long. It is longer than a change of leaders takes.

@@ -14,8 +14,7 @@ pub fn at_pace(wait: Duration, interval: Duration) -> Duration {
 }
 
 /// The silence after which a member is alone. It outlasts the time that a member gives its
-/// subjects, because joining again costs the whole cell a map and new connections. On machines that
-/// are short of CPU, that would starve the next member.
+/// subjects, so that slow heartbeats alone make no lookup stale.
 #[must_use]
 pub fn alone_after(interval: Duration, has_peers: bool) -> Duration {
     let least = if has_peers {

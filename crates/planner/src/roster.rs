@@ -110,7 +110,7 @@ pub(crate) struct Roster {
 impl Roster {
     /// If the pod has asked with another key before, the newest one counts.
     pub(crate) fn join(&mut self, now: Instant, records: &Records, agent: Candidate) -> Joining {
-        // A member that hears nobody asks with a new key, and may then keep its old key.
+        // Up to 0.6.0, a member that hears nobody asks with a new key, and may keep its old one.
         let known = self.speaks.get(&agent.uid);
         let is_same = known.is_some_and(|(key, version)| {
             *key != Some(agent.key) && *version == agent.wire_version

@@ -230,8 +230,6 @@ impl Cluster {
                 self.token_owners.follow(&map)?;
             }
             Notice::Evicted(uid) => self.on_evicted(uid),
-            Notice::Alone(uid) => self.request(uid, None),
-            Notice::Heard(uid) => self.withdraw(uid),
             Notice::CheckIn(uid, key) => self.request(uid, Some(key)),
             Notice::Acts(member, permit) => {
                 self.trace.counts.leases += 1;

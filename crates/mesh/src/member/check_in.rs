@@ -5,6 +5,9 @@
 //! member checks in when an expected map or connection from the operator does not come. One member
 //! of each group is enough: once it has joined again, the others find it failed and follow.
 //!
+//! A member that hears nobody checks in too. It keeps its key, because a new one would cost the
+//! cell a map just when agents may be short of CPU.
+//!
 //! A check-in also reports the member's wire version to the operator, which the record does not
 //! store.
 
@@ -26,6 +29,7 @@ pub(super) struct CheckIn {
     new_operator_since: Option<Instant>,
     /// Check-ins that were answered since `unattended_since` was first set. Each doubles the pause.
     answers: u32,
+    answered_at: Instant,
 }
 
 impl CheckIn {
@@ -48,11 +52,14 @@ impl MemberMachine {
             limits::CHECK_IN_AFTER.saturating_mul(2_u32.saturating_pow(self.check_in.answers));
         let pause = pause.min(limits::CHECK_IN_PAUSE_MAX);
         let is_unattended = self.has_lasted(now, self.check_in.unattended_since, pause);
-        !self.evicted && !self.leaving && (is_unattended || self.owes_wire_version(now))
+        !self.evicted
+            && !self.leaving
+            && (is_unattended || self.asks_alone(now) || self.owes_wire_version(now))
     }
 
     /// The operator answered a check-in, and still lists this member.
     pub fn checked_in(&mut self, now: Instant) {
+        self.check_in.answered_at = now;
         // An operator that announced itself a moment ago may not be the one that answered.
         if self.owes_wire_version(now) {
             self.check_in.new_operator_since = None;
@@ -79,6 +86,14 @@ impl MemberMachine {
         } else {
             self.check_in.reset_unattended();
         }
+    }
+
+    /// A member that is still listed may be removed later, so it asks again whenever its silence
+    /// has doubled.
+    fn asks_alone(&self, now: Instant) -> bool {
+        let answered_at = self.check_in.answered_at;
+        let pause = answered_at.saturating_since(self.heard_anybody);
+        self.is_alone(now) && now >= answered_at + pause.min(limits::CHECK_IN_PAUSE_MAX)
     }
 
     fn owes_wire_version(&self, now: Instant) -> bool {

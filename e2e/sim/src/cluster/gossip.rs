@@ -31,10 +31,6 @@ pub(super) enum Notice {
     Event(OperatorId, String, Event),
     /// The agent is no member any more.
     Evicted(Uid),
-    /// The agent hears nobody, and asks to join while it stays a member.
-    Alone(Uid),
-    /// The agent hears other members again.
-    Heard(Uid),
     /// The agent checks in with its present key.
     CheckIn(Uid, PublicKey),
     /// An agent shows this map, which has provisional owners.

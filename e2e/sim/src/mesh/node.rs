@@ -1,6 +1,6 @@
 //! A node with its process: a member, or one that wants to join. This module does what an agent's
-//! driver does around its machine: it joins, joins again when it was removed or hears no other
-//! member, and leaves.
+//! driver does around its machine: it joins, checks in, joins again when it was removed, and
+//! leaves.
 
 use std::collections::VecDeque;
 use std::net::{Ipv4Addr, SocketAddr};
@@ -48,8 +48,6 @@ pub(super) struct Node {
     pub(super) wake: Option<Instant>,
     pub(super) leaving: bool,
     evicted: bool,
-    silent_ticks: u32,
-    alone: bool,
     /// How often the pod got another address.
     moves: u8,
     pub(super) keypair: Option<Keypair>,
@@ -92,8 +90,6 @@ impl Node {
             wake: None,
             leaving: false,
             evicted: false,
-            silent_ticks: 0,
-            alone: false,
             moves: 0,
             keypair: None,
             clock: Clock::default(),
@@ -129,8 +125,6 @@ impl Node {
         self.processor.reset();
         self.wake = None;
         self.evicted = false;
-        self.silent_ticks = 0;
-        self.alone = false;
     }
 }
 
@@ -275,6 +269,7 @@ impl Simulation {
     }
 
     pub(super) fn on_join_answer(&mut self, node: NodeId, key: PublicKey, map: Box<SignedMap>) {
+        let now = self.now;
         let Some(place) = self.node_mut(node).filter(|place| place.running) else {
             return;
         };
@@ -287,6 +282,13 @@ impl Simulation {
         let Some(keypair) = place.joining.take_if(|joining| joining.public() == key) else {
             return;
         };
+        if let Some(mesh) = place
+            .mesh
+            .as_mut()
+            .filter(|mesh| map.map().lists(mesh.id()))
+        {
+            return mesh.checked_in(place.clock.shows(now));
+        }
         self.stop_machine(node);
         self.become_member(node, keypair, *map);
     }
@@ -354,17 +356,13 @@ impl Simulation {
             return;
         };
         let Some(mesh) = &place.mesh else { return };
-        if !mesh.is_alone(now) {
-            place.silent_ticks = 0;
-            if std::mem::take(&mut place.alone) {
-                place.joining = None;
-            }
-            return;
-        }
-        place.silent_ticks += 1;
-        if !place.alone && place.silent_ticks >= limits::ALONE_TICKS {
-            place.alone = true;
-            self.begin_to_join(node);
+        if !mesh.needs_check_in(now) {
+            place.joining = None;
+        } else if place.joining.is_none()
+            && let Some(key) = place.key
+        {
+            place.joining.clone_from(&place.keypair);
+            self.ask_to_join(node, key);
         }
     }
 

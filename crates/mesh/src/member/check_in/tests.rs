@@ -42,6 +42,23 @@ fn a_cell_without_an_operator_checks_in_beginning_with_one_member() {
 }
 
 #[test]
+fn a_member_that_hears_nobody_checks_in_with_backoff() {
+    let map = cell("a", 100, 0..6);
+    let mut network = Network::of(&[&map]);
+    network.start_operator(&map);
+    network.run(5);
+    network.members.retain(|number, _| *number == 0);
+    let asked = (1..=30).filter(|_| {
+        let asks = !asking_after(&mut network, 1).is_empty();
+        if asks {
+            answer(&mut network);
+        }
+        asks
+    });
+    assert_eq!(Vec::from_iter(asked), [6, 12, 24]);
+}
+
+#[test]
 fn members_check_in_when_the_map_that_is_due_does_not_come() {
     type Cause = fn(&mut Network);
     let causes: [(Cause, usize); 3] = [

@@ -8,7 +8,6 @@ use std::time::Duration;
 use slotmesh_map::identity::{PublicKey, Uid};
 use slotmesh_map::map::{Map, Owner};
 use slotmesh_mesh::lease::owner::Permit;
-use slotmesh_mesh::limits;
 use slotmesh_mesh::machine::{Event, Input};
 use slotmesh_mesh::member::{Health, MemberMachine};
 use slotmesh_mesh::owners::provisional::ProvisionalOwners;
@@ -35,7 +34,6 @@ pub(super) struct Agent {
     /// The pods listed on this agent that its probes have reached at some time.
     heard: BTreeSet<Uid>,
     probing: bool,
-    alone: bool,
     provisional_owners: ProvisionalOwners,
     shown: Option<Arc<Map>>,
 }
@@ -55,7 +53,6 @@ impl Agent {
             results: Vec::new(),
             heard: BTreeSet::new(),
             probing: false,
-            alone: false,
             provisional_owners: ProvisionalOwners::default(),
             shown: None,
         }
@@ -237,17 +234,10 @@ impl Real {
             self.shut_down(now, id);
             return self.notices.push(Notice::Evicted(uid));
         }
-        let ticks = Duration::from_secs(limits::ALONE_TICKS.into());
-        let alone = agent.machine.is_alone(now - ticks);
-        let notice = match (std::mem::replace(&mut agent.alone, alone), alone) {
-            (false, true) => Some(Notice::Alone(uid)),
-            (true, false) => Some(Notice::Heard(uid)),
-            (false, false) if agent.machine.needs_check_in(now) => {
-                Some(Notice::CheckIn(uid, agent.key))
-            }
-            _ => None,
-        };
-        self.notices.extend(notice);
+        if agent.machine.needs_check_in(now) {
+            let notice = Notice::CheckIn(uid, agent.key);
+            self.notices.push(notice);
+        }
         self.agenda.push(now + TICK, Due::AgentTick(id));
         self.probe_owners(now, id, kubernetes);
         if let Some(member) = map.member(uid).filter(|_| self.by_load) {
