@@ -222,7 +222,8 @@ pub const PULL_PAUSE_MIN: Duration = Duration::from_millis(10);
 /// See [`PULL_PAUSE_MIN`].
 pub const PULL_PAUSE_MAX: Duration = Duration::from_millis(160);
 /// A member asks a peer in another zone for a map only after this delay, during which the map can
-/// spread within its own zone.
+/// spread within its own zone. Each hop applies the map first, which takes longer in a larger cell,
+/// so the delay counts once for every 250 members.
 pub const CROSS_ZONE_DELAY: Duration = Duration::from_millis(30);
 /// Upper bound of the random time that is added to [`CROSS_ZONE_DELAY`].
 pub const CROSS_ZONE_JITTER: Duration = Duration::from_millis(100);

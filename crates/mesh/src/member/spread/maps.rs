@@ -235,7 +235,8 @@ impl MemberMachine {
             // The delay is random, so that the first member of a zone to fetch the map can announce
             // it to the others before they ask too.
             let spread = Duration::from_micros(self.rng.random_range(0..most.max(1)));
-            now + limits::CROSS_ZONE_DELAY + spread
+            let stretch = (self.map().members.len() / 250).max(1) as u32;
+            now + limits::CROSS_ZONE_DELAY * stretch + spread
         };
         self.pull.offer(version, from, due);
         self.ask_for_map(now);
