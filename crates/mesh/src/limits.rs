@@ -209,6 +209,11 @@ pub const REDIAL_MAX: Duration = Duration::from_secs(2);
 pub const LONG_SILENCE: Duration = Duration::from_secs(5);
 /// Time that a new statement needs to reach all members.
 pub const RUMOUR_TIME: Duration = Duration::from_millis(8);
+/// Times that a member forwards statements immediately, in a burst. One death causes fewer: two
+/// statements of each observer, and one of each indirect prober.
+pub const FORWARD_BURST: u32 = 24;
+/// After a burst, a member forwards statements in bundles with this pause between them.
+pub const BUNDLE_PAUSE: Duration = Duration::from_millis(20);
 /// Number of rings on which a member forwards a new statement to its successor.
 pub const FANOUT: usize = 2;
 /// Neighbours to which a member announces a newer map, apart from those that get the announcement
@@ -265,6 +270,7 @@ pub const LEAVE_TIMEOUT: Duration = Duration::from_secs(5);
 /// Time for which an unlisted peer may stay connected.
 pub const UNLISTED_LINGER: Duration = Duration::from_secs(5);
 
+const _: () = assert!(2 * RINGS + INDIRECT_PROBERS < FORWARD_BURST as usize);
 const _: () = assert!(RINGS <= OBSERVERS_MAX as usize);
 const _: () = assert!(2 * RINGS + TIE_BREAKERS_MAX <= CONNECTIONS_MAX);
 const _: () = assert!(BEAT_BYTES_MAX <= DATAGRAM_BYTES_MAX);

@@ -39,7 +39,7 @@ use crate::counters::Counters;
 use crate::edges::Edges;
 use crate::graph::Graph;
 use crate::load::LoadReport;
-use crate::machine::{Event, Input, Machine, Output};
+use crate::machine::{ConnectionId, Event, Input, Machine, Output};
 use crate::owners::provisional::{Findings, HeardTokens};
 use crate::owners::{may_grow, probe_states};
 use crate::pace::alone_after;
@@ -55,6 +55,7 @@ use own_statement::OwnStatement;
 use packet_loss::PacketLoss;
 use peers::Peers;
 use spread::neighbours::Neighbours;
+use spread::outbox::Outbox;
 use spread::pull::Pull;
 use spread::reports::Reports;
 use verdict::Standing;
@@ -174,8 +175,11 @@ pub struct MemberMachine {
     statements: StatementStore,
     budget: Budget,
     own_statement: OwnStatement,
-    /// When the last new statement was stored.
+    outbox: Outbox,
+    /// When new statements were last forwarded.
     last_statement_at: Instant,
+    /// When to send a summary to these peers, unless a new statement arrives first.
+    pending_repair: Option<(Instant, BTreeSet<ConnectionId>)>,
 
     // Verdict
     /// The verdict that this member acts on: `cached_verdict`, unless that is withheld.
@@ -231,7 +235,9 @@ impl MemberMachine {
             own_statement: OwnStatement::default(),
             load: LoadReport::default(),
             leases: Leases::default(),
+            outbox: Outbox::default(),
             last_statement_at: now,
+            pending_repair: None,
             verdict: Verdict::default(),
             cached_verdict: CachedVerdict::default(),
             last_standing: None,

@@ -93,6 +93,8 @@ fn limits_are_those_of_the_code() {
         OPERATOR_EDGE_GRACE,
         REPAIR_INTERVAL,
         RUMOUR_TIME,
+        FORWARD_BURST,
+        BUNDLE_PAUSE,
         COOLDOWN_PER_REPORT,
         REPORTS_QUIET,
         VERDICT_DELAY_MAX,

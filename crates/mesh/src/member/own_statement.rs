@@ -125,7 +125,7 @@ impl MemberMachine {
             let about = about.chain(only_failure.map(ProbeResult::id)).map(Tag::of);
             let tags = about.chain(details.iter().copied()).collect();
             self.own_statement.signed_details = details;
-            self.sign_statement(now, tags);
+            self.sign_statement(tags);
         }
     }
 
@@ -172,7 +172,7 @@ impl MemberMachine {
             .collect()
     }
 
-    fn sign_statement(&mut self, now: Instant, tags: Vec<Tag>) {
+    fn sign_statement(&mut self, tags: Vec<Tag>) {
         let statement = Statement::sign_tags(
             self.signed.map(),
             self.me,
@@ -182,10 +182,10 @@ impl MemberMachine {
             &self.config.keypair,
         );
         self.counters.statements_signed += 1;
-        match self.statements.insert(statement.clone(), &self.graph) {
+        match self.statements.insert(statement, &self.graph) {
             Ok(Some(change)) => {
                 self.announce(self.me, &change);
-                self.spread_statements(now, &[statement], None);
+                self.spread_statement(self.me, None);
             }
             // Another process uses this member's key and has signed a later statement.
             Ok(None) => self.refuse("EvidenceNotNews"),

@@ -9,12 +9,13 @@
 
 mod maps;
 pub(super) mod neighbours;
+pub(super) mod outbox;
 pub(super) mod pull;
 pub(super) mod reports;
 
 use std::collections::BTreeSet;
 
-use slotmesh_map::identity::{Epoch, Uid};
+use slotmesh_map::identity::{Epoch, MemberId, Uid};
 
 use super::MemberMachine;
 use super::peers::{Kind, Peer};
@@ -121,7 +122,7 @@ impl MemberMachine {
     }
 
     fn on_statements(&mut self, now: Instant, from: ConnectionId, statements: Vec<Statement>) {
-        let (mut fresh, mut changes) = (Vec::new(), Vec::new());
+        let mut changes = Vec::new();
         self.counters.statement_copies += statements.len() as u64;
         for item in statements {
             let map = self.signed.map();
@@ -132,16 +133,14 @@ impl MemberMachine {
                 interner: self.config.interner.as_ref(),
             };
             let admitted = self.budget.admit(now, &item, &self.statements, context);
+            let signer = item.signer;
             let taken = match admitted {
-                Ok(true) => self.statements.insert(item.clone(), &self.graph),
+                Ok(true) => self.statements.insert(item, &self.graph),
                 Ok(false) => Ok(None),
                 Err(error) => Err(error),
             };
             match taken {
-                Ok(Some(change)) => {
-                    changes.push((item.signer, change));
-                    fresh.push(item);
-                }
+                Ok(Some(change)) => changes.push((signer, change)),
                 Ok(None) => {}
                 // Most of these errors are normal while members change from one epoch to the next.
                 // The digest on the beats shows what is missing, and it is sent again.
@@ -157,12 +156,12 @@ impl MemberMachine {
         for (signer, change) in changes {
             self.counters.statements_received += 1;
             self.announce(signer, &change);
+            self.spread_statement(signer, Some(from));
             if change.leaves {
                 self.edges.retain(|uid| uid != signer.uid);
                 self.own_statement.mark_stale();
             }
         }
-        self.spread_statements(now, &fresh, Some(from));
     }
 
     /// Counts an invalid message from a peer, with its weight. Returns whether the member closed
@@ -205,35 +204,49 @@ impl MemberMachine {
         chosen
     }
 
+    /// Queues the newest statement of a signer to be forwarded.
+    pub(super) fn spread_statement(&mut self, signer: MemberId, from: Option<ConnectionId>) {
+        self.outbox.add(signer, from);
+        self.pending_repair = None;
+    }
+
     /// Sends new statements to a few neighbours and to every operator. Operators always get them,
     /// because they send no beats whose digest could show a gap.
-    pub(super) fn spread_statements(
-        &mut self,
-        now: Instant,
-        fresh: &[Statement],
-        from: Option<ConnectionId>,
-    ) {
-        if fresh.is_empty() {
+    fn forward_statements(&mut self, now: Instant) {
+        let Some(bundle) = self.outbox.take_due(now) else {
             return;
-        }
+        };
         self.last_statement_at = now;
         let mut listeners = self.listeners(now);
         listeners.extend(self.peers.operators());
-        for to in listeners.into_iter().filter(|to| Some(*to) != from) {
-            // A statement need not go back to the member that signed it.
-            let is_new = |item: &&Statement| self.peers.of(item.signer.uid) != Some(to);
-            let sent = fresh.iter().filter(is_new).cloned().collect();
-            self.send_statements(to, sent);
+        for to in listeners {
+            // A statement need not go back to the member that signed or sent it.
+            let news = bundle.iter().filter(|(signer, from)| {
+                **from != Some(to) && self.peers.of(signer.uid) != Some(to)
+            });
+            let news = news.filter_map(|(signer, _)| self.statements.get(*signer));
+            self.send_statements(to, news.cloned().collect());
         }
     }
 
     /// Compares the epoch and the digest on a peer's beat with this member's, and sends what is
     /// missing. While new statements spread, digests differ everywhere. So a difference counts as a
-    /// loss only when no new statement has arrived for a moment.
+    /// loss only when no new statement arrives shortly before or after the beat.
     pub(super) fn repair(&mut self, now: Instant, peer: ConnectionId, epoch: Epoch, digest: u64) {
         self.repair_map(now, peer, epoch);
         let differs = epoch == self.map().epoch && digest != self.statements.digest();
-        if differs && now.saturating_since(self.last_statement_at) >= limits::RUMOUR_TIME {
+        let is_quiet = self.outbox.deadline().is_none()
+            && now.saturating_since(self.last_statement_at) >= limits::RUMOUR_TIME;
+        if differs && is_quiet {
+            let first = (now + limits::RUMOUR_TIME, BTreeSet::new());
+            let (_, peers) = self.pending_repair.get_or_insert(first);
+            peers.insert(peer);
+        }
+    }
+
+    fn send_due_repairs(&mut self, now: Instant) {
+        let due = self.pending_repair.take_if(|(due, _)| now >= *due);
+        for peer in due.into_iter().flat_map(|(_, peers)| peers) {
             let sent = self.send_summary(now, peer);
             self.counters.repairs += u64::from(sent);
         }
@@ -241,13 +254,20 @@ impl MemberMachine {
 
     /// Does everything that is due now.
     pub(super) fn run_spread_timers(&mut self, now: Instant) {
+        self.forward_statements(now);
+        self.send_due_repairs(now);
         self.ask_for_map(now);
         self.send_due_reports(now);
     }
 
     /// When [`MemberMachine::run_spread_timers`] has something to do.
     pub(super) fn spread_deadline(&self) -> Option<Instant> {
-        let deadlines = [self.pull.deadline(), self.reports.deadline()];
+        let deadlines = [
+            self.outbox.deadline(),
+            self.pending_repair.as_ref().map(|(due, _)| *due),
+            self.pull.deadline(),
+            self.reports.deadline(),
+        ];
         deadlines.into_iter().flatten().min()
     }
 

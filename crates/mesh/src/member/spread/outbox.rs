@@ -1,0 +1,74 @@
+//! The statements that a member has yet to forward.
+//!
+//! Sending a frame costs more than verifying a statement. So when many members die, statements
+//! travel in bundles, and one that its signer has replaced meanwhile is not sent at all. The slower
+//! a member is, the larger its bundles get.
+
+use std::collections::BTreeMap;
+
+use slotmesh_map::identity::MemberId;
+
+use crate::leaky_bucket::LeakyBucket;
+use crate::limits;
+use crate::machine::ConnectionId;
+use crate::time::Instant;
+
+/// Signers, each with the connection that brought its newest statement.
+pub(super) type Bundle = BTreeMap<MemberId, Option<ConnectionId>>;
+
+#[derive(Debug, Default)]
+pub(in crate::member) struct Outbox {
+    waiting: Bundle,
+    forwarded: LeakyBucket,
+    paused_until: Instant,
+}
+
+impl Outbox {
+    pub(super) fn add(&mut self, signer: MemberId, from: Option<ConnectionId>) {
+        self.waiting.insert(signer, from);
+    }
+
+    /// When the waiting statements are forwarded; `None` if there are none.
+    pub(super) fn deadline(&self) -> Option<Instant> {
+        (!self.waiting.is_empty()).then_some(self.paused_until)
+    }
+
+    pub(super) fn take_due(&mut self, now: Instant) -> Option<Bundle> {
+        self.deadline().filter(|due| now >= *due)?;
+        // The burst is available again after about a second.
+        if self.forwarded.level(now, 2 * limits::BUNDLE_PAUSE) < limits::FORWARD_BURST {
+            self.forwarded.add(now, 1);
+        } else {
+            self.paused_until = now + limits::BUNDLE_PAUSE;
+        }
+        Some(std::mem::take(&mut self.waiting))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use slotmesh_map::fixture;
+
+    use super::*;
+    use crate::member::settled::at;
+
+    #[test]
+    fn a_burst_leaves_immediately_and_then_each_signer_once_in_a_bundle() {
+        let mut outbox = Outbox::default();
+        let signer = |number: u16| fixture::member(number, "").id();
+        for start in [at(0), at(2000)] {
+            for _ in 0..=limits::FORWARD_BURST {
+                outbox.add(signer(0), None);
+                assert!(outbox.take_due(start).is_some());
+            }
+            for number in 0..100 {
+                outbox.add(signer(number % 10), None);
+                assert_eq!(outbox.take_due(start), None);
+            }
+            let due = start + limits::BUNDLE_PAUSE;
+            assert_eq!(outbox.deadline(), Some(due));
+            assert_eq!(outbox.take_due(due).unwrap().len(), 10);
+            assert_eq!(outbox.deadline(), None);
+        }
+    }
+}
