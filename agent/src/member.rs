@@ -15,7 +15,7 @@ use slotmesh_mesh::lease::owner::Permit;
 use slotmesh_mesh::limits;
 use slotmesh_mesh::load::LoadReport;
 use slotmesh_mesh::machine::{Event, Input};
-use slotmesh_mesh::member::{Health, MemberConfig, MemberHealth, MemberMachine};
+use slotmesh_mesh::member::{Health, MemberConfig, MemberHealth, MemberMachine, SnapshotPace};
 use slotmesh_mesh::owners::provisional::{Findings, ProvisionalOwners, ShownMap};
 use slotmesh_mesh::owners::{OwnerHealth, PodLifecycle};
 use slotmesh_mesh::packet_loss::LossyPlace;
@@ -74,6 +74,9 @@ pub(crate) struct Member {
     mesh_port: Arc<MeshPort>,
     prober: Prober,
     provisional_owners: ProvisionalOwners,
+    pace: SnapshotPace,
+    /// When the next snapshot is needed, for events or for provisional owners.
+    snapshot_due: Option<slotmesh_mesh::time::Instant>,
     /// Where the network loses packets, as of the last tick.
     lossy_places: Vec<LossyPlace>,
     renew_early: Arc<Notify>,
@@ -83,6 +86,8 @@ pub(crate) struct Member {
 
 /// Everything that the agent reads from the machine in one call.
 struct View {
+    taken_at: slotmesh_mesh::time::Instant,
+    reported: usize,
     signed: SignedMap,
     me: MemberId,
     evicted: bool,
@@ -157,6 +162,8 @@ impl Member {
                 map: last.map.clone(),
                 revision: last.revision,
             })),
+            pace: SnapshotPace::default(),
+            snapshot_due: None,
             lossy_places: Vec::new(),
             renew_early: renewal.early.clone(),
             _renewal: AbortOnDropHandle::new(tokio::spawn(renewal.run())),
@@ -200,7 +207,9 @@ impl Member {
                         return change;
                     }
                 }
-                () = sleep_until(self.provisional_owners.due()) => {
+                () = sleep_until(self.snapshot_due) => {
+                    // Heartbeats get their turn between two steps of naming provisional owners.
+                    tokio::task::yield_now().await;
                     self.publish().await;
                 }
                 () = sleep_until(self.shared.leases.next_release()) => {
@@ -231,17 +240,18 @@ impl Member {
         }
     }
 
-    /// Handles all queued events, then publishes one snapshot. The machine's state is ahead of its
-    /// events, and the snapshot needs them all to say why members departed.
+    /// Handles all queued events, then publishes or schedules one snapshot. The machine's state is
+    /// ahead of its events, and the snapshot needs them all to say why members departed.
     async fn handle_events(&mut self, event: Event) -> Option<Change> {
         let me = self.shared.snapshot().map(|last| last.me);
         let mut next = Some(event);
-        let mut has_changed = false;
+        let now = clock::now();
         let mut evicted = None;
         while let Some(event) = next {
             self.telemetry.on_event(&event, me);
             self.departures.note(&event);
-            has_changed |= !matches!(event, Event::Refused { .. } | Event::BeatLate { .. });
+            let due = self.pace.due_after(now, &event);
+            self.snapshot_due = self.snapshot_due.into_iter().chain(due).min();
             match event {
                 Event::Evicted { epoch } => evicted = Some(Change::Evicted { epoch }),
                 Event::BeatLate { uid } => self.prober.on_late_beat(uid),
@@ -250,7 +260,7 @@ impl Member {
             }
             next = self.events.try_recv().ok();
         }
-        if has_changed {
+        if self.snapshot_due.is_some_and(|due| due <= now) {
             self.publish().await;
         }
         evicted
@@ -392,6 +402,8 @@ impl Member {
     async fn publish(&mut self) -> Option<View> {
         let handle = self.driver.handle();
         let view = handle.with(|mesh: &mut MemberMachine| View {
+            taken_at: clock::now(),
+            reported: mesh.reported(),
             signed: mesh.signed_map().clone(),
             me: mesh.id(),
             evicted: mesh.is_evicted(),
@@ -416,6 +428,8 @@ impl Member {
         let snapshot = Arc::new(self.snapshot(&view, shown));
         self.prober.set_snapshot(&snapshot);
         self.shared.publish(snapshot);
+        self.pace.taken(view.taken_at, clock::now(), view.reported);
+        self.snapshot_due = self.provisional_owners.due();
         self.report_tokens().await;
         self.pass_on_leases(&view).await;
         self.departures.retain_for(view.signed.map());

@@ -19,6 +19,7 @@ mod peers;
 mod rotation;
 #[cfg(test)]
 mod settled;
+mod snapshot_pace;
 mod spread;
 mod verdict;
 
@@ -54,6 +55,7 @@ use local_health::LocalHealth;
 use own_statement::OwnStatement;
 use packet_loss::PacketLoss;
 use peers::Peers;
+pub use snapshot_pace::SnapshotPace;
 use spread::neighbours::Neighbours;
 use spread::outbox::Outbox;
 use spread::pull::Pull;
@@ -358,6 +360,12 @@ impl MemberMachine {
     #[must_use]
     pub fn has_reports(&self) -> bool {
         self.statements.reported() > 0
+    }
+
+    /// How many members some observer reports.
+    #[must_use]
+    pub fn reported(&self) -> usize {
+        self.statements.reported()
     }
 
     /// The state of each member of the map, as this member sees it.

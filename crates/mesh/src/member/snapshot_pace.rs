@@ -1,0 +1,71 @@
+//! When an agent takes the next snapshot of its machine.
+//!
+//! A snapshot costs much more than a report, so while several members are reported, one snapshot
+//! covers all reports that have piled up. A single death, a map or a lease never waits.
+
+use std::time::Duration;
+
+use crate::machine::Event;
+use crate::time::Instant;
+
+/// The pause after a snapshot grows by this with each reported member.
+const PAUSE_PER_REPORTED: Duration = Duration::from_millis(1);
+/// Indirect probes begin with a snapshot, and the operator waits only 300 ms for them.
+const REPORTED_MAX: usize = 50;
+/// The pause is also at least this many times as long as the snapshot took. So snapshots use a
+/// bounded share of the CPU time, however little of it the agent gets.
+const PAUSE_PER_DURATION: u32 = 2;
+
+/// The pause between two snapshots.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct SnapshotPace {
+    paused_until: Instant,
+}
+
+impl SnapshotPace {
+    /// When to take a snapshot after this event; `None` if it changes nothing.
+    #[must_use]
+    pub fn due_after(&self, now: Instant, event: &Event) -> Option<Instant> {
+        match event {
+            Event::Refused { .. } | Event::BeatLate { .. } => None,
+            Event::Suspected { .. }
+            | Event::Cleared { .. }
+            | Event::Verdict { .. }
+            | Event::OwnersJudged { .. } => Some(now.max(self.paused_until)),
+            _ => Some(now),
+        }
+    }
+
+    /// Notes a snapshot, at which [so many](super::MemberMachine::reported) members were reported.
+    pub fn taken(&mut self, began: Instant, ended: Instant, reported: usize) {
+        self.paused_until = if reported > 1 {
+            let pause = PAUSE_PER_REPORTED * reported.min(REPORTED_MAX) as u32;
+            ended + pause.max(ended.saturating_since(began) * PAUSE_PER_DURATION)
+        } else {
+            began
+        };
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use slotmesh_map::identity::MemberId;
+
+    use super::*;
+    use crate::member::settled::at;
+
+    #[test]
+    fn only_reports_about_several_members_wait_and_longer_on_a_slow_agent() {
+        let report = Event::OwnersJudged {
+            by: MemberId::OPERATOR,
+        };
+        for (reported, took, due) in [(1, 90, 90), (4, 1, 5), (83, 1, 51), (83, 90, 270)] {
+            let (mut pace, now) = (SnapshotPace::default(), at(took));
+            pace.taken(at(0), now, reported);
+            assert_eq!(pace.due_after(now, &report), Some(at(due)));
+            for urgent in [Event::LeasesChanged, Event::MapApplied { epoch: 1 }] {
+                assert_eq!(pace.due_after(now, &urgent), Some(now));
+            }
+        }
+    }
+}
