@@ -41,6 +41,9 @@ pub use traffic::Sums as TrafficSums;
 const NETWORK_EVENTS_MAX: usize = 4096;
 /// Network events that the machine handles before the driver executes its outputs.
 const BATCH_MAX: usize = 64;
+/// After this time the driver ends a batch and yields, because QUIC sends the heartbeats in tasks
+/// on the same thread.
+const TURN: Duration = Duration::from_millis(2);
 /// Events that wait for the agent or the operator.
 const EVENTS_MAX: usize = 4096;
 /// Commands that wait for the machine.
@@ -269,8 +272,9 @@ impl<M: Machine + Send + 'static> Worker<M> {
             tokio::select! {
                 _ = &mut stopped => return,
                 Some(event) = inbox.recv() => {
+                    let turn_ends = clock::now() + TURN;
                     self.on_network_event(event);
-                    for _ in 1..BATCH_MAX {
+                    for _ in (1..BATCH_MAX).take_while(|_| clock::now() < turn_ends) {
                         let Ok(event) = inbox.try_recv() else { break };
                         self.on_network_event(event);
                     }
@@ -279,6 +283,9 @@ impl<M: Machine + Send + 'static> Worker<M> {
                 () = sleep(wait) => self.machine.handle(clock::now(), Input::Timer),
             }
             self.execute_outputs();
+            if !inbox.is_empty() {
+                tokio::task::yield_now().await;
+            }
         }
     }
 
