@@ -34,7 +34,7 @@ pub(super) fn maps(bench: &mut Bench) -> Result<()> {
         let (case, kib) = (format!("map of 1000, {what}"), bytes.len() as f64 / 1024.0);
         bench.table.at_most(case, kib, "KiB", aim);
     }
-    spread(bench, 1, 25.0)?;
+    spread(bench, 1, 85.0)?;
     spread(bench, 5, 250.0)
 }
 

@@ -105,10 +105,11 @@ impl Figures {
 fn a_map_is_everywhere_at_once_and_arrives_once() {
     const CROSSINGS_MAX: u64 = 10;
     const COPIES_MAX: f64 = 2.0;
+    // A map takes five or six hops, and each applies it first: 4 ms with 300 members, 12 with 1000.
     for (members, loss, p99_max_ms, usual) in [
-        (300, 10, 25, 2),
+        (300, 10, 40, 2),
         (300, 50, 250, 2),
-        (1000, 10, 25, 1),
+        (1000, 10, 85, 1),
         (1000, 50, 250, 1),
     ] {
         let mut figures = Figures::default();
