@@ -94,6 +94,8 @@ pub struct Counters {
     pub deafnesses: u64,
     /// Verdicts that were reached.
     pub verdicts: u64,
+    /// Reports that went into verdicts, summed over all that a member has computed.
+    pub judged_reports: u64,
     /// Pauses of this process that it noticed.
     pub pauses: u64,
     /// Messages that were dropped because a queue was full.

@@ -1,13 +1,18 @@
 //! Compares the processing times that the simulator assumes with those of this machine.
 
+use std::collections::BTreeSet;
 use std::hint::black_box;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result};
 use slotmesh_map::identity::Keypair;
+use slotmesh_map::map::{Map, Member};
 use slotmesh_map::signed::SignedMap;
+use slotmesh_map::slot::SLOT_COUNT;
 use slotmesh_mesh::graph::Graph;
+use slotmesh_mesh::owners::provisional::{Findings, ProvisionalOwners};
 use slotmesh_mesh::statement::Statement;
+use slotmesh_mesh::verdict::{Reports, verdict};
 use slotmesh_sim::mesh::{Settings, Simulation, processor};
 
 /// Members of the map that is used.
@@ -17,7 +22,10 @@ const MEASURING_TIME: Duration = Duration::from_millis(500);
 
 /// Measures and prints; always returns true.
 pub fn costs() -> Result<bool> {
-    let simulation = Simulation::new(Settings::new(1, MEMBERS))?;
+    let simulation = Simulation::new(Settings {
+        pods: 2 * MEMBERS,
+        ..Settings::new(1, MEMBERS)
+    })?;
     let record = simulation.record();
     let map = record.map();
     let key = Keypair::from_seed([9; 32]);
@@ -41,11 +49,57 @@ pub fn costs() -> Result<bool> {
         decode,
         processor::KIB_MICROS,
     );
-    let graph = micros(|| Graph::of(map)) / f64::from(MEMBERS);
+    let (mut next, graph) = (Map::clone(map), Graph::of(map));
+    next.epoch += 1;
+    let difference = SignedMap::sign(next, &key)?.difference_from(record);
+    let applied = micros(|| {
+        (
+            SignedMap::apply(record, &difference, &[public]),
+            Graph::of(map),
+        )
+    });
     row(
-        "the graph of a map, for each member",
-        graph,
+        "a map and its graph, for each member",
+        applied / f64::from(MEMBERS),
         processor::MAP_MEMBER_MICROS,
+    );
+
+    let failed = BTreeSet::from_iter(map.members.iter().step_by(3).map(Member::id));
+    let mut reports = Reports::default();
+    for subject in &failed {
+        let observers = graph
+            .observers(subject.uid)
+            .iter()
+            .filter_map(|uid| map.member(*uid));
+        let living = observers.map(Member::id).filter(|id| !failed.contains(id));
+        reports
+            .edges
+            .extend(living.map(|observer| (observer, *subject)));
+    }
+    let judged = micros(|| verdict(map, &graph, &reports)) / reports.edges.len() as f64;
+    row(
+        "a verdict, for 1,000 reports",
+        judged * 1000.0,
+        processor::VERDICT_REPORT_NANOS,
+    );
+    let findings = Findings {
+        failed,
+        ..Findings::default()
+    };
+    let name = || {
+        let (mut owners, mut due) = (ProvisionalOwners::default(), Some(simulation.now()));
+        while let Some(now) = due {
+            owners.update(now, map, &findings);
+            due = owners.due();
+        }
+        owners.take_work()
+    };
+    let ranges = u64::from(SLOT_COUNT / 3);
+    let nanos = name() * processor::NAMING_WORK_NANOS + ranges * processor::NAMING_RANGE_NANOS;
+    row(
+        "provisional owners for a third of 500 pods",
+        micros(name),
+        nanos / 1000,
     );
     println!(
         "datagrams ({} us) and handshakes ({} us) were measured with real agents",

@@ -32,6 +32,7 @@ pub mod processor;
 mod run;
 pub mod scenario;
 mod schedule;
+mod snapshots;
 mod trace;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -102,6 +103,9 @@ pub struct Settings {
     pub seed: u64,
     /// Members of the first map.
     pub members: u16,
+    /// Pods that own the slots, spread evenly over the nodes; with 0, the agents own them. A pod
+    /// runs while the agent on its node does.
+    pub pods: u16,
     /// Time between two beats.
     pub heartbeat_interval_ms: u32,
     /// The network.
@@ -129,6 +133,7 @@ impl Settings {
         Self {
             seed,
             members,
+            pods: 0,
             heartbeat_interval_ms: Protocol::default().heartbeat_interval_ms,
             network: NetworkSettings::default(),
             zones: 3,
@@ -189,7 +194,7 @@ enum Scheduled {
         map: Box<SignedMap>,
     },
     AgentTick(ProcessId),
-    NameOwners(ProcessId),
+    Snapshot(ProcessId),
     LeaveTimeout(ProcessId),
     /// The time until which the operator's driver waits has come.
     DriverWakes,
@@ -257,7 +262,7 @@ impl Simulation {
             ));
             node.joining = Some(key);
         }
-        let map = operator::first_map(&settings, cluster, candidates)?;
+        let map = operator::first_map(&settings, cluster, &nodes, candidates)?;
         let map_key = Keypair::from_seed([42; 32]);
         let first = SignedMap::sign(map, &map_key)?;
         let mut simulation = Self {

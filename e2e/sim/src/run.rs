@@ -71,6 +71,12 @@ pub fn print(scenario: &Scenario, outcome: &RunResult, simulation: &Simulation) 
         "traffic         {} B/s a member, {} B/s the busiest",
         outcome.traffic_mean, outcome.traffic_most
     );
+    if let Some(after) = outcome.live_owners_after {
+        println!(
+            "live owners     after {after:?}; {} dead nodes lack witnesses",
+            outcome.unwitnessed
+        );
+    }
     print_counters(simulation);
     let names: Vec<String> = outcome.reached.0.iter().map(|state| state.name()).collect();
     println!("reached         {}", names.join(", "));

@@ -17,6 +17,7 @@ macro_rules! built_in {
 
 built_in!(
     "steady-1000",
+    "steady-1000-lossy",
     "crash-10",
     "crash-100",
     "crash-1000",
@@ -31,6 +32,9 @@ built_in!(
     "mass-death-33",
     "mass-death-49",
     "zone-cut",
+    "zone-lost",
+    "zone-lost-with-leader",
+    "zone-lost-no-operator",
     "flapping-switch",
     "flapping-switch-long",
     "cut-heals",
@@ -41,6 +45,7 @@ built_in!(
     "local-health",
     "one-way",
     "join-1000",
+    "half-of-250",
     "half-of-1000",
     "hostile",
     "hostile-crash",

@@ -115,6 +115,9 @@ fn summary(name: &str, scenario: &Scenario, outcomes: &[RunResult], took: Durati
             format!("{} seeds FAILED", failed.len())
         }
     );
+    if scenario.settings.pods > 0 {
+        print_live_owners(outcomes);
+    }
     print_violations(outcomes);
     if let Some(outcome) = failed.first() {
         println!("  again: mesh-sim replay {name} --seed {}", outcome.seed);
@@ -123,6 +126,19 @@ fn summary(name: &str, scenario: &Scenario, outcomes: &[RunResult], took: Durati
         println!("  NEVER REACHED  {}", missed.join(", "));
     }
     held
+}
+
+fn print_live_owners(outcomes: &[RunResult]) {
+    let mut times = Vec::from_iter(outcomes.iter().filter_map(|run| run.live_owners_after));
+    times.sort_unstable();
+    if let Some((median, longest)) = times.get(times.len() / 2).zip(times.last()) {
+        let waiting: usize = outcomes.iter().map(|run| run.unwitnessed).sum();
+        let dead: usize = outcomes.iter().map(|run| run.crashed.len()).sum();
+        println!(
+            "  live owners after {median:.2?} (median), {longest:.2?} at most; {waiting} of {dead} \
+             dead nodes wait for lack of observers"
+        );
+    }
 }
 
 /// Prints the violations of each seed, if there were any.

@@ -74,6 +74,9 @@ impl MemberMachine {
         let is_new = self
             .cached_verdict
             .update(now, map, &self.graph, &self.statements, operator);
+        if is_new {
+            self.counters.judged_reports += self.statements.tally().reports() as u64;
+        }
         if !is_new && self.verdict.failed.is_empty() && self.verdict.unclaimed.is_empty() {
             return;
         }

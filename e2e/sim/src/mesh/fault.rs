@@ -37,6 +37,8 @@ pub enum Fault {
     LineLoss(NodeId, u32, u32),
     /// The node's processor needs that many percent of the usual time.
     SlowProcessor(NodeId, u32),
+    /// The agent's CPU limit in millicores, if it has one.
+    CpuLimit(NodeId, Option<u32>),
     /// The node's clock gains so many microseconds per second; a negative number means that it
     /// loses them.
     ClockRate(NodeId, i32),
@@ -87,6 +89,12 @@ impl Simulation {
             Fault::SlowProcessor(node, percent) => {
                 if let Some(place) = self.node_mut(*node) {
                     place.processor.set_slowness(*percent);
+                }
+            }
+            Fault::CpuLimit(node, millicores) => {
+                let random = self.network.random();
+                if let Some(place) = self.node_mut(*node) {
+                    place.processor.set_limit(*millicores, random);
                 }
             }
             Fault::ClockRate(node, gains) => {

@@ -10,9 +10,9 @@ use super::clock::Clock;
 use super::connection::FROZEN_INPUTS_MAX;
 use super::handshake::HANDSHAKE_PAUSE;
 use super::hostile::Hostility;
-use super::owners::Owners;
 use super::processor::Processor;
 use super::scenario::State;
+use super::snapshots::Snapshots;
 use super::{NodeId, OPERATOR, ProcessId, Scheduled, Simulation};
 use slotmesh_map::identity::{Keypair, PublicKey, Uid};
 use slotmesh_map::signed::SignedMap;
@@ -42,7 +42,7 @@ pub(super) struct Node {
     keys_made: u32,
     pub(super) frozen: bool,
     pub(super) frozen_at: Instant,
-    pub(super) owners: Owners,
+    pub(super) snapshots: Snapshots,
     inbox: VecDeque<Scheduled>,
     /// When its timer is due.
     pub(super) wake: Option<Instant>,
@@ -85,7 +85,7 @@ impl Node {
             keys_made: 0,
             frozen: false,
             frozen_at: Instant::ZERO,
-            owners: Owners::default(),
+            snapshots: Snapshots::default(),
             inbox: VecDeque::new(),
             wake: None,
             leaving: false,
@@ -117,7 +117,7 @@ impl Node {
     fn end_machine(&mut self) {
         self.generation += 1;
         self.mesh = None;
-        self.owners = Owners::default();
+        self.snapshots = Snapshots::default();
         self.key = None;
         self.keypair = None;
         self.hostility = None;
@@ -311,16 +311,9 @@ impl Simulation {
     /// Reacts to an event of a member's machine, as the agent's driver does.
     pub(super) fn on_agent_event(&mut self, node: NodeId, event: &Event) {
         match event {
-            Event::Verdict { failed, .. } => {
-                self.check_verdict(node, failed);
-                self.follow_findings(node);
-            }
-            Event::VerdictWithdrawn { .. } => {
-                // The majority may have been lost since the last regular check.
-                self.check_owners();
-                self.follow_findings(node);
-            }
-            Event::MapApplied { .. } | Event::OwnersJudged { .. } => self.follow_findings(node),
+            Event::Verdict { failed, .. } => self.check_verdict(node, failed),
+            // The majority may have been lost since the last regular check.
+            Event::VerdictWithdrawn { .. } => self.check_owners(),
             Event::Evicted { .. } => {
                 if let Some(place) = self.node_mut(node) {
                     place.evicted = true;
@@ -328,6 +321,7 @@ impl Simulation {
             }
             _ => {}
         }
+        self.snapshot_after(node, event);
     }
 
     /// A member that was removed joins again, or ends if it was leaving.
@@ -351,7 +345,7 @@ impl Simulation {
         self.schedule
             .push(self.now + AGENT_TICK, Scheduled::AgentTick(process));
         let (now, node) = (self.clock_at(process.node), process.node);
-        self.follow_findings(node);
+        self.snapshot_at(self.now, node);
         let Some(place) = self.node_mut(node).filter(|place| !place.frozen) else {
             return;
         };

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use slotmesh_api::Automation;
 use slotmesh_map::identity::{Epoch, Keypair, PublicKey, Uid};
-use slotmesh_map::map::{Map, MapError, Member, WIRE_VERSION};
+use slotmesh_map::map::{Map, MapError, Member, OwnerProbe, WIRE_VERSION};
 use slotmesh_map::signed::SignedMap;
 use slotmesh_mesh::machine::Event;
 use slotmesh_mesh::operator::{OperatorConfig, OperatorMachine};
@@ -18,14 +18,22 @@ use slotmesh_planner::driver::{
     Action, Moment, PlannerDriver, Publication, RecordVersion, RecordWrite, Recorded, TICK,
     WriteOutcome,
 };
-use slotmesh_planner::{CAPACITY_DEFAULT, Candidate, Inventory, Planner, PodFacts, Policy, Write};
+use slotmesh_planner::{
+    CAPACITY_DEFAULT, Candidate, Inventory, Planner, PodFacts, Policy, Readiness, SelectedPod,
+    SelectedPods, Write,
+};
 
 use super::connection::resend_pause;
-use super::node::{Node, name_of};
+use super::node::{Node, address_of, name_of, uid_of};
 use super::{FIRST_EPOCH, NodeId, OPERATOR, ProcessId, Scheduled, Settings, Simulation};
 
 /// Time that the operator needs to record a map.
 const RECORD_TIME: Duration = Duration::from_millis(10);
+const PROBE: OwnerProbe = OwnerProbe {
+    http: None,
+    period_ms: 500,
+    failure_threshold: 3,
+};
 /// Number of map changes that are kept for tests.
 pub const CHANGES_MAX: usize = 1 << 16;
 
@@ -99,7 +107,10 @@ impl Simulation {
         let settings = planner_settings(&self.settings, self.cluster);
         let mut driver = PlannerDriver::new(settings, self.operator.key.clone(), None);
         driver.set_policy(self.now, policy(&self.settings));
-        driver.set_inventory(self.now, inventory(&self.nodes));
+        driver.set_inventory(
+            self.now,
+            inventory(&self.settings, &self.nodes, Some(PROBE)),
+        );
         self.operator.generation += 1;
         self.operator.driver = Some(driver);
         self.operator.wake = None;
@@ -141,7 +152,11 @@ impl Simulation {
 
     /// The operator's watch shows that a pod has taken the place of another.
     pub(super) fn show_pods(&mut self) {
-        self.tell_driver(Message::Inventory(inventory(&self.nodes)));
+        self.tell_driver(Message::Inventory(inventory(
+            &self.settings,
+            &self.nodes,
+            Some(PROBE),
+        )));
     }
 
     pub(super) fn on_join_request(&mut self, node: NodeId, key: PublicKey) {
@@ -344,11 +359,16 @@ fn policy(settings: &Settings) -> Policy {
 pub(super) fn first_map(
     settings: &Settings,
     cluster: Uid,
+    nodes: &[Node],
     founders: Vec<Candidate>,
 ) -> Result<Map, MapError> {
     let count = founders.len();
     let mut planner = Planner::new(planner_settings(settings, cluster));
     planner.set_policy(Instant::ZERO, policy(settings));
+    if settings.pods > 0 {
+        // Without a probe, the pods get their slots in the first map.
+        planner.set_inventory(Instant::ZERO, inventory(settings, nodes, None));
+    }
     for founder in founders {
         planner.join(Instant::ZERO, founder);
     }
@@ -357,7 +377,13 @@ pub(super) fn first_map(
         .map_err(|error| MapError::Inconsistent(error.to_string()))?
         .pop()
     {
-        Some(Write::Put { map, .. }) if map.members.len() == count => Ok(Arc::unwrap_or_clone(map)),
+        Some(Write::Put { map, .. }) if map.members.len() == count => {
+            let mut map = Arc::unwrap_or_clone(map);
+            if let Some(ownership) = map.ownership.as_mut().filter(|_| settings.pods > 0) {
+                ownership.settings.probe = Some(PROBE);
+            }
+            Ok(map)
+        }
         _ => Err(MapError::Inconsistent(format!(
             "no map can list {count} members"
         ))),
@@ -389,7 +415,32 @@ pub(super) fn node_name(node: NodeId) -> String {
     format!("node-{:05}", node.0)
 }
 
-fn inventory(nodes: &[Node]) -> Arc<Inventory> {
+fn selected_pods(settings: &Settings, probe: Option<OwnerProbe>) -> SelectedPods {
+    let pod = |number: u16| {
+        let node = NodeId(number % settings.members + 1);
+        let pod = SelectedPod {
+            name: format!("pod-{number:05}"),
+            node: node_name(node),
+            address: SocketAddr::new(address_of(node, 0).ip(), number.saturating_add(8000)),
+            capacity: CAPACITY_DEFAULT,
+            readiness: Readiness::Ready,
+            readiness_is_probed: true,
+            ending: false,
+            ending_since: None,
+            ends_at: None,
+            workload: String::new(),
+            revision: String::new(),
+        };
+        (uid_of(u64::from(number) + 1, settings.seed), pod)
+    };
+    SelectedPods {
+        probe,
+        pods: (0..settings.pods).map(pod).collect(),
+        ..SelectedPods::default()
+    }
+}
+
+fn inventory(settings: &Settings, nodes: &[Node], probe: Option<OwnerProbe>) -> Arc<Inventory> {
     let pods = (1..).map(NodeId).zip(nodes).map(|(id, node)| PodFacts {
         name: name_of(id),
         uid: node.uid,
@@ -410,6 +461,7 @@ fn inventory(nodes: &[Node]) -> Arc<Inventory> {
     Arc::new(Inventory {
         desired_members: nodes.len(),
         pods: pods.map(|pod| (pod.uid, pod)).collect(),
+        selected: (settings.pods > 0).then(|| selected_pods(settings, probe)),
         ..Inventory::default()
     })
 }

@@ -1,77 +1,74 @@
-//! What agents make of their verdicts: provisional owners, and their tokens. Only small cells name
-//! them, because each member deals all slots of the dead.
+//! Checks the owners that agents show.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
+use slotmesh_map::identity::Uid;
 use slotmesh_map::map::Map;
-use slotmesh_mesh::machine::Input;
-use slotmesh_mesh::owners::provisional::ProvisionalOwners;
+use slotmesh_map::slot::SLOT_COUNT;
+use slotmesh_mesh::graph::Graph;
+use slotmesh_mesh::limits::WITNESSES;
 use slotmesh_mesh::time::Instant;
 
 use super::invariants::OwnersAgree;
-use super::{NodeId, ProcessId, START_SPREAD, Scheduled, Simulation};
+use super::snapshots::MEMBERS_MAX;
+use super::{NodeId, OPERATOR, START_SPREAD, Simulation};
 
-const MEMBERS_MAX: u16 = 16;
 /// A member that stands still for longer can be found failed.
 const SHORT_PAUSE: Duration = Duration::from_millis(500);
-
-/// The provisional owners of one process.
-#[derive(Debug, Default)]
-pub(super) struct Owners {
-    provisional: ProvisionalOwners,
-    shown: Option<Arc<Map>>,
-    /// When they are named next.
-    due: Option<Instant>,
-}
 
 impl Simulation {
     /// The map with the provisional owners that a member names.
     #[must_use]
     pub fn shown(&self, node: NodeId) -> Option<&Arc<Map>> {
-        self.node(node)?.owners.shown.as_ref()
+        self.node(node)?.snapshots.shown.last().map(|(_, map)| map)
     }
 
-    /// The member has a new map, or a new verdict, or has heard something about owners.
-    pub(super) fn follow_findings(&mut self, node: NodeId) {
-        if self.settings.members <= MEMBERS_MAX {
-            self.name_owners_at(self.now, node);
-        }
+    fn agent_runs(&self, uid: Uid) -> bool {
+        self.node_of(uid).is_some_and(|node| self.is_running(node))
     }
 
-    fn name_owners_at(&mut self, at: Instant, node: NodeId) {
-        let process = self.process_of(node);
-        let owners = self.node_mut(node).map(|place| &mut place.owners);
-        if let Some(owners) = owners.filter(|owners| owners.due.is_none_or(|due| at < due)) {
-            owners.due = Some(at);
-            self.schedule.push(at, Scheduled::NameOwners(process));
-        }
-    }
-
-    pub(super) fn name_owners(&mut self, process: ProcessId) {
-        let (node, now, clock) = (process.node, self.now, self.clock_at(process.node));
-        let is_current = self.is_current(process);
-        let Some(place) = self.node_mut(node).filter(|_| is_current) else {
-            return;
+    /// The dead members of a map that have too few living observers for a verdict.
+    pub(super) fn unwitnessed(&self, map: &Map) -> BTreeSet<Uid> {
+        let graph = Graph::of(map);
+        let witnesses = |uid| {
+            graph
+                .observers(uid)
+                .iter()
+                .filter(|uid| self.agent_runs(**uid))
+                .count()
         };
-        place.owners.due = None;
-        let Some(mesh) = place.mesh.as_ref().filter(|_| !place.frozen) else {
-            return;
+        let members = map.active().map(|member| member.uid);
+        members
+            .filter(|uid| !self.agent_runs(*uid) && witnesses(*uid) < WITNESSES)
+            .collect()
+    }
+
+    /// Since when every running agent has shown a live owner for each slot that can have one.
+    pub(super) fn live_owners_since(&self) -> Option<Instant> {
+        let mut waiting = self.unwitnessed(self.record().map());
+        waiting.retain(|_| !self.is_running(OPERATOR));
+        let is_live = |map: &Map| {
+            let owners = map.owners();
+            let live = owners
+                .filter(|(member, _)| self.agent_runs(member.uid) || waiting.contains(&member.uid));
+            live.map(|(_, owner)| owner.slots.len()).sum::<u16>() == SLOT_COUNT
         };
-        let (map, findings) = (mesh.signed_map().map().clone(), mesh.findings());
-        let provisional = &mut place.owners.provisional;
-        place.owners.shown = Some(provisional.update(clock, &map, &findings).map);
-        let (reports, due) = (provisional.reports(), provisional.due());
-        provisional.mark_reported();
-        if let Some(due) = due {
-            self.name_owners_at(now + due.saturating_since(clock), node);
-        }
-        let verdicts = &mut self.invariants.verdicts;
-        let found = verdicts.observe(now, node, &map, &findings.failed);
-        self.invariants.keep(now, "VerdictsStand", found);
-        if let Some(reports) = reports {
-            self.give(node, Input::Tokens(reports));
-        }
+        let mut running = self.nodes.iter().filter(|node| node.running);
+        running.try_fold(Instant::ZERO, |latest, node| {
+            let backwards = node.snapshots.shown.iter().rev();
+            let (since, _) = backwards.take_while(|(_, map)| is_live(map)).last()?;
+            Some(latest.max(*since))
+        })
+    }
+
+    /// How often running agents have changed an owner without a higher token.
+    pub(super) fn shared_tokens(&self) -> u64 {
+        self.nodes
+            .iter()
+            .map(|node| node.snapshots.shared_tokens)
+            .sum()
     }
 
     /// Whether the member there runs or stands still only briefly, on a line that works.

@@ -9,7 +9,6 @@
 //! ```
 
 use std::collections::VecDeque;
-use std::time::Duration;
 
 use super::connection::FROZEN_INPUTS_MAX;
 use super::scenario::State;
@@ -32,10 +31,23 @@ pub const KIB_MICROS: u64 = 20;
 pub const VERIFY_MICROS: u64 = 50;
 /// Signing a statement (Ed25519): `mesh-sim costs`.
 pub const SIGN_MICROS: u64 = 20;
-/// Applying a map, for each member that it lists (the graph is computed again): `mesh-sim costs`.
-pub const MAP_MEMBER_MICROS: u64 = 2;
+/// Verifying and applying a map and computing its graph, for each member: `mesh-sim costs`.
+pub const MAP_MEMBER_MICROS: u64 = 12;
+/// Computing a verdict, for each report that it is based on: `mesh-sim costs`.
+pub const VERDICT_REPORT_NANOS: u64 = 300;
+/// A snapshot of the machine, with the choice of pods to probe, for each member and each owner.
+pub const SNAPSHOT_ENTRY_NANOS: u64 = 700;
+/// The table for lookups, for each range of slots that an owner has.
+pub const TABLE_RANGE_NANOS: u64 = 1500;
+/// A change of provisional owners, or a comparison of their tokens, for each such range.
+pub const NAMING_RANGE_NANOS: u64 = 1500;
+/// A unit of the work of choosing provisional owners: `mesh-sim costs`.
+pub const NAMING_WORK_NANOS: u64 = 25;
 /// A TLS handshake with certificates on both sides, measured with real agents.
 pub const HANDSHAKE_MICROS: u64 = 600;
+
+/// The period in which the kernel enforces a CPU limit.
+const QUOTA_PERIOD_MICROS: u64 = 100_000;
 
 /// Refusing a signature costs as much as accepting it.
 const FORGED: [&str; 3] = ["EvidenceBadSignature", "BadMapSignature", "BadJoinAddress"];
@@ -46,13 +58,50 @@ pub(super) struct Processor {
     busy_until: Instant,
     /// Additional time that work takes, in percent of the usual time.
     slower_percent: u32,
+    quota: Option<Quota>,
     backlog: VecDeque<Scheduled>,
     /// Whether the item that is being handled was taken from the backlog, and so must not be queued
     /// again.
     resumed: bool,
 }
 
+/// A CPU limit: a process that has used up its quota is throttled until the next period.
+#[derive(Debug)]
+struct Quota {
+    micros: u64,
+    period_ends: u64,
+    used: u64,
+}
+
+impl Quota {
+    /// When work of this length that may begin at `at` is done. All times are in microseconds.
+    fn finish(&mut self, mut at: u64, mut work: u64) -> u64 {
+        while work > 0 {
+            if at >= self.period_ends {
+                let periods = (at - self.period_ends) / QUOTA_PERIOD_MICROS + 1;
+                self.period_ends += periods * QUOTA_PERIOD_MICROS;
+                self.used = 0;
+            }
+            let run = work.min(self.micros - self.used).min(self.period_ends - at);
+            (at, work, self.used) = (at + run, work - run, self.used + run);
+            if self.used == self.micros {
+                at = self.period_ends;
+            }
+        }
+        at
+    }
+}
+
 impl Processor {
+    /// `random` decides when the periods begin, because they are not aligned among nodes.
+    pub(super) fn set_limit(&mut self, millicores: Option<u32>, random: u64) {
+        self.quota = millicores.map(|millicores| Quota {
+            micros: u64::from(millicores.max(1)) * QUOTA_PERIOD_MICROS / 1000,
+            period_ends: random % QUOTA_PERIOD_MICROS,
+            used: 0,
+        });
+    }
+
     pub(super) fn set_slowness(&mut self, percent: u32) {
         self.slower_percent = percent.saturating_sub(100);
     }
@@ -69,7 +118,11 @@ impl Processor {
 
     fn work(&mut self, now: Instant, micros: u64) {
         let micros = micros + micros * u64::from(self.slower_percent) / 100;
-        self.busy_until = self.busy_until.max(now) + Duration::from_micros(micros);
+        let begins = self.busy_until.max(now).as_micros();
+        self.busy_until = Instant::from_micros(match &mut self.quota {
+            Some(quota) => quota.finish(begins, micros),
+            None => begins + micros,
+        });
     }
 }
 
@@ -79,6 +132,7 @@ pub(super) struct Done {
     signed: u64,
     verified: u64,
     maps: u64,
+    judged_reports: u64,
 }
 
 impl Done {
@@ -90,6 +144,7 @@ impl Done {
             signed: counters.statements_signed,
             verified: counters.statements_received + forged,
             maps: counters.maps_applied,
+            judged_reports: counters.judged_reports,
         }
     }
 
@@ -97,7 +152,8 @@ impl Done {
         let signed = self.signed.saturating_sub(before.signed) * SIGN_MICROS;
         let verified = self.verified.saturating_sub(before.verified) * VERIFY_MICROS;
         let maps = self.maps.saturating_sub(before.maps) * MAP_MEMBER_MICROS * members as u64;
-        signed + verified + maps
+        let judged = self.judged_reports.saturating_sub(before.judged_reports);
+        signed + verified + maps + judged * VERDICT_REPORT_NANOS / 1000
     }
 }
 
@@ -140,7 +196,7 @@ impl Simulation {
         }
     }
 
-    /// Charges the node for the signatures and maps that an input required.
+    /// Charges the node for the signatures, maps and verdicts that an input required.
     pub(super) fn work_done(&mut self, node: NodeId, before: Option<Done>) {
         let Some(before) = before else { return };
         let Some(mesh) = self.mesh(node) else { return };
@@ -196,6 +252,21 @@ impl Simulation {
         if !place.processor.backlog.is_empty() {
             let at = place.processor.busy_until.max(now);
             self.schedule.push(at, Scheduled::Continue(process));
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn work_beyond_the_quota_waits_for_the_next_periods() {
+        let mut processor = Processor::default();
+        processor.set_limit(Some(100), 0);
+        for (at, work, done) in [(0, 4, 4), (50, 8, 102), (102, 25, 307), (995, 12, 1007)] {
+            processor.work(Instant::from_micros(at * 1000), work * 1000);
+            assert_eq!(processor.busy_until.as_micros(), done * 1000);
         }
     }
 }

@@ -44,7 +44,7 @@ impl Simulation {
             Scheduled::JoinRequest { node, key } => self.on_join_request(node, key),
             Scheduled::JoinAnswer { node, key, map } => self.on_join_answer(node, key, map),
             Scheduled::AgentTick(process) => self.agent_tick(process),
-            Scheduled::NameOwners(process) => self.name_owners(process),
+            Scheduled::Snapshot(process) => self.take_snapshot(process),
             Scheduled::LeaveTimeout(process) => self.leave_timeout(process),
             Scheduled::DriverWakes => self.wake_driver(),
             Scheduled::DriverTick(process) => self.tick_driver(process),

@@ -7,6 +7,7 @@
 //! ```text
 //! title    one of a hundred crashes
 //! nodes    100                      # above 1000 only in a build with --cfg beyond_record
+//! pods     200                      # these own the slots instead of the agents
 //! zones    3
 //! network  latency 200us jitter 100us loss 1%
 //! settle   3s
@@ -103,6 +104,8 @@ pub enum FaultKind {
     CutOff,
     /// `slow 500%`: work takes this share of the usual time.
     Slow(u32),
+    /// `cpu-limit 100m`: the agent gets this CPU limit.
+    CpuLimit(u32),
     /// `clock-rate 200`: the clock gains so many millionths.
     ClockRate(i32),
     /// `clock-step 500ms`: the clock jumps ahead.

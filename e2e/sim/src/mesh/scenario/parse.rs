@@ -75,6 +75,7 @@ fn statement(
             return Ok(());
         }
         "nodes" => scenario.settings.members = words.number()?,
+        "pods" => scenario.settings.pods = words.number()?,
         "founders" => scenario.settings.founders = Some(words.number()?),
         "zones" => scenario.settings.zones = words.number::<u16>()?.max(1),
         "settle" => scenario.settle = words.duration()?,
@@ -99,8 +100,8 @@ fn statement(
         }
         _ => {
             return Err(format!(
-                "`{keyword}` is no statement; there are title, nodes, founders, zones, network, \
-                 settle, run, admission, freeze-above, timers-first, at, hold, reach"
+                "`{keyword}` is no statement; there are title, nodes, pods, founders, zones, \
+                 network, settle, run, admission, freeze-above, timers-first, at, hold, reach"
             ));
         }
     }
@@ -187,6 +188,10 @@ fn fault_kind(word: &str, words: &mut Words<'_>) -> Result<FaultKind, String> {
                 ));
             }
         },
+        "cpu-limit" => match words.need("a limit")?.strip_suffix('m').map(number) {
+            Some(Ok(millicores @ 1..=1000)) => FaultKind::CpuLimit(millicores),
+            _ => return Err("a CPU limit is from `1m` to `1000m`".to_owned()),
+        },
         "clock-rate" => FaultKind::ClockRate(words.number()?),
         "clock-step" => FaultKind::ClockStep(words.duration()?),
         "accuse" => FaultKind::Turn(Hostility::Accuse),
@@ -209,7 +214,7 @@ fn fault_kind(word: &str, words: &mut Words<'_>) -> Result<FaultKind, String> {
                  lose-in, lose-out, lose-both, cut-off, slow, clock-rate, clock-step, accuse, \
                  replay, old-incarnations, huge-frames, false-offers, false-hellos, false-counts, \
                  forged-maps, forged-addresses, asks, probes, corrupted-frames, false-reports, \
-                 operator-down"
+                 cpu-limit, operator-down"
             ));
         }
     })
@@ -270,6 +275,15 @@ fn promise(words: &mut Words<'_>) -> Result<Promise, String> {
             words.literal("verdict")?;
             Promise::NoVerdict
         }
+        "slots" => {
+            words.literal("stay")?;
+            Promise::SlotsStay
+        }
+        "live" => {
+            words.literal("owners")?;
+            words.literal("within")?;
+            Promise::LiveOwners(words.duration()?)
+        }
         "nobody" => {
             words.literal("removed")?;
             Promise::NobodyRemoved
@@ -299,7 +313,8 @@ fn promise(words: &mut Words<'_>) -> Result<Promise, String> {
                 "`{word}` begins no promise; there are `all agree within TIME`, `exactly faulty \
                  removed within TIME`, `exactly crashed removed within TIME`, `only faulty \
                  removed`, `nobody removed`, `no verdict`, `changes at-most N`, `traffic below N \
-                 bytes-a-second`, `everybody member within TIME`, `settled at end`"
+                 bytes-a-second`, `everybody member within TIME`, `settled at end`, `slots stay`, \
+                 `live owners within TIME`"
             ));
         }
     })

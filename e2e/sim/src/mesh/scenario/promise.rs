@@ -35,6 +35,12 @@ pub enum Promise {
     EverybodyMember(Duration),
     /// `settled at end`: all members have the same map and no report.
     SettledAtEnd,
+    /// `slots stay`: no map moves a slot.
+    SlotsStay,
+    /// `live owners within TIME`: from this long after the first fault, every agent shows a live
+    /// owner for every slot, and no two owners have shared a token. Without an operator, the slots
+    /// of a node with fewer than two living observers wait.
+    LiveOwners(Duration),
 }
 
 impl Promise {
@@ -100,6 +106,22 @@ impl Promise {
                     None => "not all at the end".to_owned(),
                 })
             }
+            Self::SlotsStay => {
+                let changes = simulation.map_changes().iter();
+                let moved: u32 = changes.map(|change| u32::from(change.slots_moved)).sum();
+                expect(moved == 0, || format!("{moved} slots moved"))
+            }
+            Self::LiveOwners(limit) => {
+                let (after, shared) = (outcome.live_owners_after, simulation.shared_tokens());
+                expect(
+                    after.is_some_and(|after| after <= limit) && shared == 0,
+                    || {
+                        let after =
+                            after.map_or("never".to_owned(), |after| format!("after {after:?}"));
+                        format!("{after}, with {shared} shared tokens")
+                    },
+                )
+            }
             Self::SettledAtEnd => {
                 let took = simulation.invariants().views.took();
                 expect(took.is_some(), || "views differ at the end".to_owned())
@@ -142,6 +164,8 @@ impl fmt::Display for Promise {
             Self::ChangesAtMost(most) => write!(f, "changes at-most {most}"),
             Self::TrafficBelow(limit) => write!(f, "traffic below {limit} bytes-a-second"),
             Self::EverybodyMember(limit) => write!(f, "everybody member within {limit:?}"),
+            Self::SlotsStay => f.write_str("slots stay"),
+            Self::LiveOwners(limit) => write!(f, "live owners within {limit:?}"),
             Self::SettledAtEnd => f.write_str("settled at end"),
         }
     }

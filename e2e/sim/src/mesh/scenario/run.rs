@@ -42,6 +42,10 @@ pub struct RunResult {
     pub traffic_most: u64,
     /// When the last node became a member.
     pub everybody_member_after: Option<Duration>,
+    /// Time from the first fault until all agents showed a live owner for every slot, if they do.
+    pub live_owners_after: Option<Duration>,
+    /// Dead members that are still listed, and have too few living observers for a verdict.
+    pub unwitnessed: usize,
     /// States that the run reached.
     pub reached: Reached,
     /// Promises and rules that were violated.
@@ -92,6 +96,10 @@ pub fn run(scenario: &Scenario, seed: u64) -> Result<(RunResult, Simulation), Ma
         traffic_most: rate(sent().max().unwrap_or(0)),
         everybody_member_after: everybody_member_at(&simulation)
             .map(|at| at.saturating_since(Instant::ZERO)),
+        live_owners_after: simulation
+            .live_owners_since()
+            .map(|at| at.saturating_since(begin)),
+        unwitnessed: simulation.unwitnessed(simulation.record().map()).len(),
         reached: Reached::by(&simulation),
         faulty,
         crashed,
@@ -200,6 +208,7 @@ fn makes_faulty(kind: FaultKind) -> bool {
         FaultKind::Return
             | FaultKind::ClockRate(_)
             | FaultKind::Slow(_)
+            | FaultKind::CpuLimit(_)
             | FaultKind::FalseReports(_)
             | FaultKind::OperatorDown
     )
@@ -220,6 +229,7 @@ fn beginnings(planned: &Planned, targets: &[NodeId]) -> Vec<Fault> {
         FaultKind::LoseBoth(share) => each(&|node| Fault::LineLoss(node, share, share)),
         FaultKind::CutOff => vec![Fault::Partition(targets.iter().copied().collect())],
         FaultKind::Slow(percent) => each(&|node| Fault::SlowProcessor(node, percent)),
+        FaultKind::CpuLimit(limit) => each(&|node| Fault::CpuLimit(node, Some(limit))),
         FaultKind::ClockRate(gains) => each(&|node| Fault::ClockRate(node, gains)),
         FaultKind::ClockStep(by) => each(&|node| Fault::ClockStep(node, by)),
         FaultKind::Turn(hostility) => each(&|node| Fault::Turn(node, hostility)),
@@ -240,6 +250,7 @@ fn endings(kind: FaultKind, targets: &[NodeId]) -> Vec<Fault> {
         | FaultKind::LoseBoth(_) => each(&|node| Fault::LineLoss(node, 0, 0)),
         FaultKind::CutOff => vec![Fault::HealLinks],
         FaultKind::Slow(_) => each(&|node| Fault::SlowProcessor(node, 100)),
+        FaultKind::CpuLimit(_) => each(&|node| Fault::CpuLimit(node, None)),
         FaultKind::ClockRate(_) => each(&|node| Fault::ClockRate(node, 0)),
         FaultKind::OperatorDown => vec![Fault::OperatorUp],
         // Does not happen with `for`: see [`FaultKind::ends`].
