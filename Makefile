@@ -77,8 +77,8 @@ checks: lint-python lint-js lint-shell rules dashboards test-install test-argocd
 build: ## build the binaries (release)
 	@$(CARGO) build --release --locked $(PROGRAMS)
 
-# The first line of a first run says how long it will take: 9 minutes of one core.
-FIRST_RUN = [ -e $(QUICK) ] || echo "First run, on $$(nproc) cores: compiles SlotMesh into $(TARGET), about $$((9 / $$(nproc) + 1)) min."
+# The first line of a first run says how long it will take: 14 minutes of one core.
+FIRST_RUN = [ -e $(QUICK) ] || echo "First run, on $$(nproc) cores: compiles SlotMesh into $(TARGET), about $$((14 / $$(nproc) + 1)) min."
 quick:
 	@$(FIRST_RUN)
 	@$(BUILD_QUICK) $(subst -p ,--bin ,$(PROGRAMS))
