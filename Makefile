@@ -25,7 +25,6 @@ unexport CDPATH
 CACHE := $(or $(XDG_CACHE_HOME),$(HOME)/.cache)/slotmesh
 # Where .ci/install puts programs; Debian has nginx and iptables in /usr/sbin, which only root's PATH has.
 export PATH := $(PATH):/usr/sbin:$(CACHE)/conda/bin
-export KUBEBUILDER_ASSETS ?= $(shell ls -d "$(CACHE)/kubernetes-packages/bin" 2> /dev/null)
 PYTHON_LINTERS ?= $(if $(shell [ -e "$(CACHE)/python-linters/bin/ruff" ] && echo yes),"$(CACHE)/python-linters/bin/")
 # In CI a green run means that everything was tested.
 SKIP = skip() { echo "skipped: $$1"; echo "$$1" >> "$${SLOTMESH_SKIPS:-/dev/null}"; [ "$$CI" != true ] || { echo "CI=true allows no skip" >&2; exit 1; }; }; skip
