@@ -21,6 +21,8 @@ const MAX_TICK_MILLISECONDS = 1000;
 const RECONNECT_MILLISECONDS = 300;
 /** More than a store saves at once, and too few to keep a holder from its saves. */
 const MAX_SENT = 100;
+/** No copy has this ID, so a holder responds as soon as it has read the request. */
+const PING_ID = "ping";
 
 /**
  * Whether to take a room from a holder that gives no answer. The first row that fits decides.
@@ -112,7 +114,12 @@ class Peer {
 
   /** @param {Ask} ask */
   add(ask) {
-    if (this.#asks.size === 0) this.#count();
+    if (this.#asks.size === 0) {
+      this.#count();
+      // The response about a room waits for its save. A holder that stalls again before then would
+      // look hung, although it has read the request in time.
+      this.#unsent.add(new Ask(this, PING_ID, 0));
+    }
     this.#asks.add(ask);
     this.#unsent.add(ask);
     this.#send();

@@ -27,6 +27,8 @@ async function startPod(options = {}) {
     connections: 0,
     /** @type {(() => void)[]} Each gives the answer to an ask. */
     asks: [],
+    /** @type {string[]} What each of them is about. */
+    askedIds: [],
     /** @type {Map<string | undefined, number>} */
     forcedAt: new Map(),
     /** @param {number} milliseconds */
@@ -53,7 +55,12 @@ async function startPod(options = {}) {
     pod.connections += 1;
     const report = () => (outcome === "accepted" ? onAccepted() : onEnd(outcome));
     const close = timer(outcome === "silent" ? 300 : 1, report);
-    return { send: () => void pod.asks.push(() => onAnswer({ isFree: true })), close };
+    /** @param {string} id */
+    const send = (id) => {
+      pod.askedIds.push(id);
+      pod.asks.push(() => onAnswer({ isFree: true }));
+    };
+    return { send, close };
   };
   const listen = async () => ({ address: "10.0.0.2:7410", close() {} });
   /** @type {Options<string>["store"]["claim"]} */
@@ -129,7 +136,21 @@ test("a holder that answers about other rooms is never forced, nor flooded", asy
   }
   assert.deepEqual([pod.forcedAt.size, pod.connections], [0, 1]);
   await pod.pass(10_250);
-  assert.equal(pod.forcedAt.size, 295);
+  // The first response was to the ping.
+  assert.equal(pod.forcedAt.size, 296);
+});
+
+test("a holder that reads a request in time, and stalls again before it saves, is not forced", async () => {
+  const pod = await startPod();
+  const opened = pod.open("held");
+  await pod.pass(9500);
+  // Only requests about unknown copies need no save.
+  while (pod.askedIds.shift() !== "held") pod.asks.shift()?.();
+  await pod.pass(9000);
+  pod.asks.shift()?.();
+  await pod.pass(1);
+  assert.match(await opened, /^Busy/);
+  assert.deepEqual([pod.forcedAt.size, pod.asks.length], [0, 0]);
 });
 
 test("an answer counts for 10 s, unless the port closes", async () => {
@@ -137,7 +158,7 @@ test("an answer counts for 10 s, unless the port closes", async () => {
     const pod = await startPod();
     void pod.open("held-first");
     await pod.pass(1);
-    pod.asks[0]();
+    for (const answer of pod.asks) answer();
     await pod.pass(2999);
     pod.connection = connection;
     void pod.open("held-second");
