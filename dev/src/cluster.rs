@@ -191,13 +191,18 @@ impl Cluster {
 
     /// Starts the routers, or replaces them if their settings have changed.
     pub(crate) async fn update_routers(self: &Arc<Self>) -> Result<()> {
-        let (_, Some(template)) = self.operator.templates(&self.manifest().cluster)? else {
+        let (_, Some(mut template)) = self.operator.templates(&self.manifest().cluster)? else {
             return Ok(());
         };
         let old = self.pods(Kind::Router);
+        if old.is_empty() {
+            // A router fails its probe for 3 s, in case a move began before it started. None can
+            // precede the first routers, and their requests wait for the map.
+            template.probe = None;
+        }
         if !old
             .iter()
-            .any(|pod| pod.serves() && pod.template == template)
+            .any(|pod| pod.serves() && pod.template.env == template.env)
         {
             let new = (0..ROUTERS).map(|_| self.create(Kind::Router, "local".into(), &template, 0));
             until_ready(&new.collect::<Result<Vec<_>>>()?).await?;
