@@ -103,7 +103,7 @@ pub(super) struct Pod {
     /// Its kubelet has reported it.
     has_address: bool,
     number: u32,
-    revision: u32,
+    pub(super) revision: u32,
     starts_at: Instant,
     /// Set when the process gets its signal.
     ends_by: Option<Instant>,

@@ -43,7 +43,12 @@ impl Cluster {
     ) -> Result<(), Violation> {
         let (mut begun, mut busy_at) = (self.now, self.now);
         loop {
+            let outdated = self.outdated_pods();
             self.run_for(POLL)?;
+            // On full nodes a Deployment cannot surge, so its rollout takes time for each pod.
+            if self.setup.store.is_none() && self.outdated_pods() < outdated {
+                begun = self.now;
+            }
             if self.kubernetes.next_deadline().is_some() || !self.operators.are_unhindered() {
                 busy_at = self.now;
             }
@@ -63,6 +68,13 @@ impl Cluster {
                 return outcome;
             }
         }
+    }
+
+    fn outdated_pods(&self) -> usize {
+        let revisions = self.kubernetes.owners().map(|(_, pod)| pod.revision);
+        revisions
+            .filter(|revision| *revision != self.kubernetes.app_revision)
+            .count()
     }
 
     /// A store takes longer: operator and agents each wait for disks, and a rollout replaces one
