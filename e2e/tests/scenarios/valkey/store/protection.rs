@@ -51,7 +51,7 @@ pub async fn password(test_cluster: &mut TestCluster) -> Result<()> {
         ),
         ("valkey: {}", &login),
     ];
-    all_at_once(&store, &everything, "turning on a password").await?;
+    all_at_once(&store, &everything, "enabling a password").await?;
 
     step(&store, &[(LAST, &users), secret]).await?;
     step(&store, &everything).await?;
@@ -83,7 +83,7 @@ pub async fn tls(test_cluster: &mut TestCluster) -> Result<()> {
         (owners, &agents(6379)),
         ("valkey-cli ", &probes(6379)),
     ];
-    all_at_once(&store, &everything, "turning on TLS").await?;
+    all_at_once(&store, &everything, "enabling TLS").await?;
 
     let files =
         protected::documented(1).filter(|line| line.contains("-file") || line.contains("auth"));
