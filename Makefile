@@ -354,10 +354,11 @@ SOAK_PARTS = soak-inputs soak-properties soak-visitors soak-faults soak-lives so
 soak: $(SOAK_PARTS) ## arbitrary inputs (CASES=20000 to member and watch, PROPERTIES=5000 of each property, with a random SEED), random faults (FAULTS=300), lives of clusters and of visitors (LIVES=10000), every scenario (SEEDS=4 of each): about 2 hours
 soak-inputs:
 	SLOTMESH_FUZZ_CASES=$(or $(CASES),20000) $(CARGO) test --release --locked -p slotmesh-mesh --test machine -- --nocapture
+# The second command reuses the build of `unit`, in which the planner is already optimized.
 soak-properties:
 	export PROPTEST_RNG_SEED=$(or $(SEED),$$RANDOM$$RANDOM); echo "properties: SEED=$$PROPTEST_RNG_SEED"; \
 	PROPTEST_CASES=$(or $(PROPERTIES),5000) $(CARGO) test --release --locked -p slotmesh-map -p slotmesh-mesh --all-features && \
-	SLOTMESH_BALANCE_SEEDS=$(or $(PROPERTIES),5000) $(CARGO) test --release --locked -p slotmesh-agent -p slotmesh-operator -p slotmesh-planner -p slotmesh-router --all-features
+	SLOTMESH_BALANCE_SEEDS=$(or $(PROPERTIES),5000) $(CARGO) test --workspace --locked --all-features --tests --no-fail-fast
 soak-visitors:
 	SLOTMESH_VISITOR_SEEDS=0..$(or $(LIVES),10000) $(CARGO) test --release --locked -p slotmesh-router --bin slotmesh-router simulation
 soak-faults:
