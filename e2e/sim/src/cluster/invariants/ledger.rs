@@ -104,13 +104,18 @@ impl Ledger {
         !self.cells.contains_key(name)
     }
 
+    /// Whether the cell is split or merged, and its successors have taken all its slots.
+    pub(in crate::cluster) fn is_succeeded(&self, map: &Map) -> bool {
+        let cell = self.cells.get(&map.cell);
+        !map.delegation.is_empty() && cell.is_none_or(|cell| cell.decides.is_empty())
+    }
+
     /// Each listed owner with its map, and the slots about which that decides.
     pub(in crate::cluster) fn listed_owners(
         &self,
     ) -> impl Iterator<Item = (&Map, &Owner, &SlotSet)> {
         let cells = self.cells.values();
-        let in_force =
-            cells.filter(|cell| cell.map.delegation.is_empty() || !cell.decides.is_empty());
+        let in_force = cells.filter(|cell| !self.is_succeeded(&cell.map));
         in_force.flat_map(|cell| {
             cell.map
                 .owners()

@@ -59,10 +59,16 @@ struct Task {
 }
 
 impl Cluster {
+    /// The maps that agents follow. The record of a split or merged cell outlives its use.
+    fn followed_maps(&self) -> impl Iterator<Item = &Arc<Map>> {
+        let maps = self.records.maps.values().chain(self.records.lost.values());
+        maps.filter(|map| !self.ledger.is_succeeded(map))
+    }
+
     /// What the records and the mesh say to an agent of the cell `home`. With `awaits_maps`, those
     /// of the other cells have not reached it yet.
     fn cells(&self, home: &Map, awaits_maps: bool) -> Vec<Cell> {
-        let maps = self.records.maps.values().chain(self.records.lost.values());
+        let maps = self.followed_maps();
         let maps = maps.filter(|map| !awaits_maps || map.cell == home.cell);
         let cells = maps.map(|map| {
             let disks = map.disks.iter().map(|entry| {
@@ -113,7 +119,7 @@ impl Cluster {
             agent.is_some_and(|agent| agent.running_since == task.started_at)
         });
         let mut listed = BTreeSet::new();
-        for map in self.records.maps.values().chain(self.records.lost.values()) {
+        for map in &Vec::from_iter(self.followed_maps().cloned()) {
             for (member, owner) in map.owners() {
                 let agent = kubernetes.pods.get(&member.uid);
                 let Some(agent) =

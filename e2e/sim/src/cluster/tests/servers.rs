@@ -187,10 +187,11 @@ fn an_empty_volume_ends_the_wait_and_counts_as_a_loss() {
 #[test]
 fn random_lives_of_valkey_keep_all_rules() {
     // In the first, a primary in quarantine loses its readiness. In the second, the best copy is
-    // that of a replica which the map does not call healthy.
-    let seeds = [1_048_504, 1_002_994].into_iter().chain(401..);
+    // that of a replica which the map does not call healthy. In the third, a server gets a new ID
+    // while its cell splits.
+    let seeds = [1_048_504, 1_002_994, 1_063_124].into_iter().chain(401..);
     let stores = seeds.map(Setup::random).filter(Setup::has_servers);
-    let lives = stores.take(202).map(|setup| {
+    let lives = stores.take(203).map(|setup| {
         let life = live(setup, false);
         assert_eq!(
             life.violation, None,
