@@ -9,6 +9,8 @@ use slotmesh_map::identity::Uid;
 use slotmesh_map::map::{Folder, Folders, HOLD_DEFAULT, ServerId};
 use slotmesh_map::slot::SlotSet;
 
+use crate::topology::Node;
+
 /// Time in which an operator lists the disk of a server that an agent has found.
 const DISKS_LISTED_WITHIN: Duration = Duration::from_secs(30);
 
@@ -157,6 +159,11 @@ impl Desired {
     #[must_use]
     pub fn is_healthy(&self, address: Option<SocketAddr>) -> bool {
         self.server(address).is_some_and(|server| server.is_healthy)
+    }
+
+    /// Whether neither this record of a server nor the map shows that server as failed.
+    pub(crate) fn is_present(&self, server: &Node) -> bool {
+        server.is_up && self.is_healthy(server.address)
     }
 
     /// The server of which this one should be a replica.

@@ -23,6 +23,7 @@ use crate::desired::Desired;
 use crate::findings::Findings;
 use crate::gate::{Gate, Permit, Proof, Wait};
 use crate::life::{Failure, Life};
+use crate::missed_moves::MissedMoves;
 use crate::replaced::{self, Replaced};
 use crate::restarts::Restarts;
 use crate::steps::{Activity, StepPlanner};
@@ -38,6 +39,7 @@ pub struct Follower {
     steps: StepPlanner,
     replicas: Replicas,
     absences: Absences,
+    missed_moves: MissedMoves,
     first_answered_at: Option<Instant>,
     answered_at: Option<Instant>,
     life: Life,
@@ -164,6 +166,7 @@ impl Follower {
         self.absences.resume(now);
         self.life.note_sign(now, own.info.is_paused());
         self.demotion.note_answer(desired, &own);
+        self.missed_moves.update(desired, &own.topology);
         let mut steps = Vec::new();
         if !desired.is_stale {
             steps = self.steps.steps(now, desired, &own, activity)?;
@@ -202,6 +205,7 @@ impl Follower {
             survey,
             replicas: &self.replicas,
             absences: &self.absences,
+            missed_moves: &self.missed_moves,
             once_listed: self.steps.once_listed(),
         };
         let mut decision = Decision::default();

@@ -10,6 +10,7 @@
 //! | take over, switch over, attach, detach | `gate/replicas.rs` |
 //! | meet, forget | `gate/members.rs` |
 //! | for all: when the keys of a server that does not answer are given up | `gate/silent.rs` |
+//! | for all: when an outdated record makes a higher epoch unsafe | `gate/outdated.rs` |
 //!
 //! No planned change takes slots or keys from a server that a client's script or pause blocks, and
 //! none gives it keys: a backup tool relies on its pause.
@@ -27,6 +28,7 @@
 //! | 5 | anything else | yes |
 
 mod members;
+mod outdated;
 mod replicas;
 mod silent;
 mod slots;
@@ -42,6 +44,7 @@ use crate::absences::Absences;
 use crate::command::Command;
 use crate::desired::Desired;
 use crate::life::Block;
+use crate::missed_moves::MissedMoves;
 use crate::survey::{ServerAnswer, Survey};
 use crate::sync::Replicas;
 use crate::topology::Node;
@@ -118,6 +121,17 @@ pub enum Wait {
     Migration(String),
 }
 
+impl Wait {
+    /// For a command whose slots are served meanwhile. The agent must not report them as waiting
+    /// for another server's disk.
+    fn while_served(self) -> Self {
+        match self {
+            Self::Ask(_) => self,
+            _ => Self::Servers,
+        }
+    }
+}
+
 /// All that the gate judges by.
 pub(crate) struct Gate<'a> {
     pub(crate) now: Instant,
@@ -127,6 +141,7 @@ pub(crate) struct Gate<'a> {
     pub(crate) survey: &'a Survey,
     pub(crate) replicas: &'a Replicas,
     pub(crate) absences: &'a Absences,
+    pub(crate) missed_moves: &'a MissedMoves,
     /// The IDs of servers that a map lists or has listed.
     pub(crate) once_listed: &'a BTreeSet<String>,
 }

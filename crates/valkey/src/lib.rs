@@ -33,6 +33,7 @@ mod follower;
 pub mod gate;
 mod info;
 mod life;
+mod missed_moves;
 pub mod replaced;
 mod restarts;
 pub mod roles;

@@ -23,7 +23,8 @@
 //! | 1 | one of the two is blocked, the server may be cut off, or its primary has missed a move | wait |
 //! | 2 | it has no link to its primary's present process | wait |
 //! | 3 | another replica is away with its disk, and so is another primary whose keys are not given up | wait |
-//! | 4 | any other | `NewerCopyStays` |
+//! | 4 | its primary [may be mistaken for an absent owner](super::outdated) | wait |
+//! | 5 | any other | `NewerCopyStays` |
 //!
 //! Row 3 avoids a fault of Valkey 9.1. A replica that returns gives the new primary all slots that
 //! the old one had when it left, also those that have migrated since. It tells their owner so,
@@ -139,21 +140,19 @@ impl Gate<'_> {
 
         // Row 3.
         let others = own.topology.others.iter();
-        let away = others.filter(|node| !node.is_up || !self.desired.is_healthy(node.address));
+        let away = others.filter(|node| !self.desired.is_present(node));
         let is_sibling = |node: &Node| {
             node.replica_of == own.me().replica_of && self.desired.folder_of(&node.id).is_some()
         };
         if away.clone().any(is_sibling) {
             for other in away.filter(|node| !node.slots.is_empty()) {
-                match self.give_up_shards(&[other]) {
-                    Ok(_) => {}
-                    Err(ask @ Wait::Ask(_)) => return Err(ask),
-                    Err(_) => return Err(Wait::Servers),
-                }
+                self.give_up_shards(&[other]).map_err(Wait::while_served)?;
             }
         }
 
-        Ok(Proof::NewerCopyStays) // Row 4.
+        let check = self.require_not_mistaken_for_owner(primary.me());
+        check.map_err(Wait::while_served)?; // Row 4.
+        Ok(Proof::NewerCopyStays) // Row 5.
     }
 
     pub(super) fn drop_copy(&self) -> Result<Proof, Wait> {

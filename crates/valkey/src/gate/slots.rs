@@ -15,6 +15,7 @@
 //! | 9 | no record names an owner of any | `NeverOwned`, or `GivenUp` after row 8 |
 //! | 10 | the newest record names a server whose pod has another one by now, which nobody remembers | wait for the hold time: that one may have claimed them |
 //! | 11 | the newest record names a silent server | as [`super::silent`] says of it and its replicas |
+//! | 12 | rows 5 to 11 permit it, and a server that raises its epoch [may be mistaken for an absent owner](super::outdated) | wait |
 //!
 //! **To bump the epoch** of a server takes its slots back from later owners.
 //!
@@ -23,6 +24,7 @@
 //! | 1 | a healthy server does not answer, or is not joined with that one yet | wait |
 //! | 2 | a later owner answers, or its replica does | wait |
 //! | 3 | the later owners are silent | as [`super::silent`] says of them and their replicas; `Cache` in a cache |
+//! | 4 | row 3 permits it, and that server [may be mistaken for an absent owner](super::outdated) | wait |
 //!
 //! **A migration** takes the keys along.
 //!
@@ -33,13 +35,9 @@
 //! | 3 | is blocked, or has a target that is, or that has just started | wait: a new one would answer `CLUSTERDOWN` for the keys |
 //! | 4 | is a cache | `Cache` |
 //! | 5 | may be cut off, [was replaced](crate::replaced), or it or its target has missed the loss of a slot | wait |
-//! | 6 | has a target to which some record still gives the slots of a server that is away | wait |
+//! | 6 | has a target that [may be mistaken for an absent owner](super::outdated) | wait |
 //! | 7 | is empty, and has a replica with keys of another history, or a silent one that lives or has a disk | wait: it may have restarted, and that replica takes over |
 //! | 8 | any other | `Migrated` |
-//!
-//! Row 6 avoids a fault of Valkey 9.1. After a restart the server with that record tells the real
-//! owner that the target has its slots. With the target's new epoch it is believed, and the owner
-//! deletes their keys.
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -72,11 +70,18 @@ impl Gate<'_> {
         require(!self.survey.reports().any(loads_own_keys))?;
 
         // Row 4.
-        self.require_current_slots(own.me())?;
-        if let Some(helper) = self.survey.at(claim.bump_first) {
-            self.require_current_slots(helper.me())?;
+        let raising = [Some(own), self.survey.at(claim.bump_first)];
+        for server in raising.iter().flatten() {
+            self.require_current_slots(server.me())?;
         }
+        let proof = self.take_from(&owners, slots)?; // Rows 5 to 11.
+        for server in raising.iter().flatten() {
+            self.require_not_mistaken_for_owner(server.me())?; // Row 12.
+        }
+        Ok(proof)
+    }
 
+    fn take_from(&self, owners: &[&Node], slots: &SlotSet) -> Result<Proof, Wait> {
         // Rows 5 and 6.
         let mut answering = owners.iter().filter_map(|owner| self.survey.of(&owner.id));
         if let Some(owner) = answering.next() {
@@ -113,7 +118,7 @@ impl Gate<'_> {
         if owners.is_empty() {
             return Ok(possible_owners.map_or(Proof::NeverOwned, Proof::GivenUp)); // Row 9.
         }
-        let newest = newest(&owners, slots);
+        let newest = newest(owners, slots);
         // Row 10.
         let folders = newest
             .iter()
@@ -185,11 +190,11 @@ impl Gate<'_> {
         self.require_joined_with_all(server)?;
         let later = self.silent_later_owners(server.me())?; // Row 2.
         let cause = self.give_up_shards(&later)?; // Row 3.
-        Ok(if self.is_cache() {
-            Proof::Cache
-        } else {
-            Proof::GivenUp(cause)
-        })
+        if self.is_cache() {
+            return Ok(Proof::Cache);
+        }
+        self.require_not_mistaken_for_owner(server.me())?; // Row 4.
+        Ok(Proof::GivenUp(cause))
     }
 
     pub(super) fn migrate(&self, moved: &SlotMigration) -> Result<Proof, Wait> {
@@ -211,7 +216,8 @@ impl Gate<'_> {
         let target = target.ok_or(Wait::Servers)?;
         self.require_current_slots(own.me())?;
         self.require_current_slots(target.me())?;
-        self.require_not_mistaken_for_owner(target.me())?; // Row 6.
+        let check = self.require_not_mistaken_for_owner(target.me());
+        check.map_err(Wait::while_served)?; // Row 6.
         if own.info.is_empty() {
             self.require_no_fuller_replica()?; // Row 7.
         }
@@ -231,19 +237,6 @@ impl Gate<'_> {
         }
         Ok(())
     }
-
-    fn require_not_mistaken_for_owner(&self, server: &Node) -> Result<(), Wait> {
-        let mut known = self.survey.own.topology.others.iter();
-        if known.all(|node| node.is_up && self.desired.is_healthy(node.address)) {
-            return Ok(());
-        }
-        self.require_asked(self.desired.peers.keys().copied())?;
-        let reports = || self.survey.reports();
-        let records = reports().filter_map(|report| report.topology.node(&server.id));
-        let recorded: SlotSet = records.map(|record| &record.slots).collect();
-        let served: SlotSet = reports().map(|report| &report.me().slots).collect();
-        require(recorded.difference(&served).is_empty())
-    }
 }
 
 /// A primary that loads takes the slots of all keys that it finds and nobody owns.
@@ -252,7 +245,7 @@ fn loads_own_keys(report: &ServerAnswer) -> bool {
 }
 
 /// The owners that were the last to get any of these slots.
-fn newest<'a>(owners: &[&'a Node], slots: &SlotSet) -> Vec<&'a Node> {
+pub(super) fn newest<'a>(owners: &[&'a Node], slots: &SlotSet) -> Vec<&'a Node> {
     let is_last = |owner: &&Node| {
         let later = owners.iter().filter(|other| other.epoch > owner.epoch);
         let lost: SlotSet = later.map(|other| &other.slots).collect();

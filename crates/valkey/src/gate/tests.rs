@@ -467,6 +467,72 @@ fn a_switchover_waits_while_a_replica_and_another_primary_are_both_away() {
     assert_eq!(switchover(&mut servers), Some(Err(Wait::Servers)));
 }
 
+/// 1 has migrated some slots to 4, before or after 3 went down. Then 4 has gone down too. The map
+/// gives 1 the slot of 2, which is a third primary.
+fn owner_away(is_move_missed: bool) -> Servers {
+    let mut servers = Servers::new().with_disks();
+    for (number, slots, epoch) in [(1, "1-7999", 1), (2, "0", 2), (3, "", 3)] {
+        servers.empty(number);
+        let listed = servers.listed(number);
+        (listed.slots, listed.replica_of) = (slots.parse().unwrap(), None);
+        servers.at(number).node = Node {
+            epoch,
+            ..node(number, slots)
+        };
+    }
+    servers = servers.watched();
+    if is_move_missed {
+        servers.kill(3);
+    }
+    for (number, slots) in [(1, "1-6999"), (4, "7000-16383")] {
+        servers.at(number).node.slots = slots.parse().unwrap();
+        servers.listed(number).slots = slots.parse().unwrap();
+    }
+    for number in [1, 2] {
+        servers.run(number, 1);
+    }
+    servers.kill(3);
+    servers.kill(4);
+    servers.listed(1).slots = "0-6999".parse().unwrap();
+    servers.listed(2).slots = SlotSet::empty();
+    servers
+}
+
+#[test]
+fn no_slots_migrate_to_a_server_that_an_absent_one_may_mistake_for_an_absent_owner() {
+    let migration = |servers: &mut Servers| {
+        outcome(&servers.run(2, 1), |command| {
+            matches!(command, Command::Migrate(_))
+        })
+    };
+    assert_eq!(migration(&mut owner_away(false)), Some(Ok(Proof::Migrated)));
+    let mut servers = owner_away(true);
+    assert_eq!(migration(&mut servers), Some(Err(Wait::Servers)));
+    servers.listed(4).is_healthy = true;
+    (servers.at(4).answers, servers.at(4).node.is_up) = (true, true);
+    assert_eq!(migration(&mut servers), Some(Ok(Proof::Migrated)));
+}
+
+#[test]
+fn a_server_that_may_be_mistaken_for_an_absent_owner_claims_only_when_that_is_given_up() {
+    let [mut known, mut missed] = [false, true].map(|is_move_missed| {
+        let mut servers = owner_away(is_move_missed);
+        servers.kill(2);
+        let folder = &mut servers.folders.known[1];
+        (folder.lost, folder.server) = (Some(folder.server), ServerId(9));
+        servers.remembered.push(node(9, ""));
+        servers
+    });
+    let lost = Ok(Proof::GivenUp(LossCause::FolderLost));
+    assert_eq!(claim(&mut known, 1, A_WHILE), lost);
+    let outcome = claim(&mut missed, 1, A_WHILE);
+    assert!(
+        matches!(&outcome, Err(Wait::Disk { pod, .. }) if *pod == Some(name(4))),
+        "{outcome:?}"
+    );
+    assert_eq!(claim(&mut missed, 1, HOLD_SECONDS.into()), lost);
+}
+
 #[test]
 fn a_replica_drops_its_copy_only_while_its_primary_answers() {
     let mut servers = Servers::new().watched();

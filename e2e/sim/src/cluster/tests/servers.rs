@@ -144,6 +144,35 @@ fn a_replica_that_hung_while_its_primary_wrote_and_restarted() {
 }
 
 #[test]
+fn a_server_that_missed_a_migration_returns_while_the_new_owner_is_down() {
+    let pods = |names: &[&str]| names.iter().map(|name| (*name).to_owned()).collect();
+    let down = |names| Incident::SetDefect(pods(names), Some(Defect::CannotStart));
+    let up = |names| Incident::SetDefect(pods(names), None);
+    let (unaware, former, owner) = (&["app-0"], &["app-1"], &["app-2"]);
+    for seed in 1..=10 {
+        let mut setup = store(7, None, seed);
+        setup.store = setup.store.map(|store| Store {
+            sets_hold: false,
+            ..store
+        });
+        let mut cluster = settled(setup);
+        let story = [
+            (down(unaware), 10),
+            (Incident::Drain(pods(former), true), 40),
+            (down(owner), 10),
+            (Incident::Drain(pods(former), false), 40),
+            (up(unaware), 20),
+            (down(former), 0),
+            (Incident::Kill(pods(unaware)), 20),
+            (up(owner), 40),
+            (up(former), 0),
+        ];
+        cluster.go_through(&story).unwrap();
+        assert_eq!(cluster.trace.counts.losses, 0);
+    }
+}
+
+#[test]
 fn a_night_at_zero_replicas_does_not_use_up_the_hold_time() {
     let mut cluster = settled(store(2, None, 1));
     let before = cluster.trace.counts.kept_keys;

@@ -1,0 +1,39 @@
+//! When an outdated record makes it unsafe to raise a server's epoch.
+//!
+//! A server that has missed a move still records the slots under their former owner. Valkey 9.1
+//! updates the epoch in such a record, and notes only in memory that the slots have left. After a
+//! restart, that server tells the real owner that the former one has the slots. If the real owner
+//! was away while that epoch rose, it believes this and deletes their keys.
+//!
+//! | | the slots that other servers record under this one, or [may record](crate::missed_moves) | outcome |
+//! |---|---|---|
+//! | 1 | are all served by servers that answer | its epoch may rise |
+//! | 2 | include some of a silent server | as [`super::silent`] says of that one and its replicas |
+//!
+//! A takeover does not wait for this, because its own slots would have no server meanwhile.
+
+use slotmesh_map::slot::SlotSet;
+
+use super::slots::newest;
+use super::{Gate, Wait};
+use crate::topology::Node;
+
+impl Gate<'_> {
+    pub(super) fn require_not_mistaken_for_owner(&self, server: &Node) -> Result<(), Wait> {
+        let mut known = self.survey.own.topology.others.iter();
+        if known.all(|node| self.desired.is_present(node)) {
+            return Ok(());
+        }
+        self.require_asked(self.desired.peers.keys().copied())?;
+        let reports = || self.survey.reports();
+        let records = reports().filter_map(|report| report.topology.node(&server.id));
+        let missed = self.missed_moves.of_former_owner(&server.id);
+        let missed = missed.filter(|(absent, _)| !self.desired.is_folder_lost(absent));
+        let recorded = records.map(|record| &record.slots);
+        let recorded: SlotSet = recorded.chain(missed.map(|(_, slots)| slots)).collect();
+        let served: SlotSet = reports().map(|report| &report.me().slots).collect();
+        let unserved = recorded.difference(&served);
+        let owners = newest(&self.survey.owners_of(&unserved), &unserved);
+        self.give_up_shards(&owners).map(drop)
+    }
+}

@@ -1,0 +1,68 @@
+//! Which moves of slots the absent servers have missed.
+//!
+//! A server learns of a move only from the new owner. Until then its records name the former one,
+//! and nobody can ask it for those while it is away.
+
+use std::collections::BTreeMap;
+
+use slotmesh_map::slot::SlotSet;
+
+use crate::desired::Desired;
+use crate::topology::{Node, Topology};
+
+/// The moves that one agent has seen in the records of its own server.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct MissedMoves {
+    /// The slots of each server at the last poll.
+    before: BTreeMap<String, SlotSet>,
+    /// By the IDs of the former owner, and of a server that may still record it as the owner.
+    missed: BTreeMap<(String, String), SlotSet>,
+}
+
+impl MissedMoves {
+    pub(crate) fn update(&mut self, desired: &Desired, observed: &Topology) {
+        let is_present = |node: &&Node| desired.is_present(node);
+        for former in observed.nodes() {
+            let had = self.before.get(&former.id);
+            let Some(had) = had.filter(|had| **had != former.slots) else {
+                continue;
+            };
+            let moved = had.difference(&former.slots);
+            let others = observed.others.iter().filter(|node| node.id != former.id);
+            for absent in others.filter(|node| !is_present(node)) {
+                let key = (former.id.clone(), absent.id.clone());
+                let missed = self.missed.entry(key).or_default();
+                *missed = missed.union(&moved.difference(&absent.slots));
+            }
+        }
+        let owners = observed.nodes().filter(|node| !node.slots.is_empty());
+        self.before = owners
+            .map(|node| (node.id.clone(), node.slots.clone()))
+            .collect();
+
+        if self.missed.is_empty() {
+            return;
+        }
+        let present = observed.nodes().filter(is_present);
+        let announced: SlotSet = present.map(|node| &node.slots).collect();
+        self.missed.retain(|(former, absent), missed| {
+            let (Some(_), Some(absent)) = (observed.node(former), observed.node(absent)) else {
+                return false;
+            };
+            if is_present(&absent) {
+                missed.remove(&announced);
+            }
+            !missed.is_empty()
+        });
+    }
+
+    /// The servers that may still record slots under that former owner, by ID, with those slots.
+    pub(crate) fn of_former_owner<'a>(
+        &'a self,
+        owner: &'a str,
+    ) -> impl Iterator<Item = (&'a str, &'a SlotSet)> {
+        let missed = self.missed.iter();
+        let missed = missed.filter(move |((former, _), _)| former == owner);
+        missed.map(|((_, absent), slots)| (absent.as_str(), slots))
+    }
+}
