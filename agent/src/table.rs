@@ -48,8 +48,6 @@ pub(crate) struct Table {
     /// Cells that were split or merged, the latest first, each with a version that all its maps are
     /// below.
     former: VecDeque<(String, (u32, Epoch))>,
-    /// Slots that left this agent's cell.
-    given: SlotSet,
 }
 
 /// A cell's newest map, and the slots that are the cell's when all maps are taken together.
@@ -60,6 +58,8 @@ pub(crate) struct Cell {
     stated: Arc<[Claim]>,
     /// The claims that won.
     pub(crate) claims: Vec<Claim>,
+    /// The slots of all its maps that this agent has seen. A client may remember any of those maps.
+    has_had: SlotSet,
     /// Its line in a watch, encoded once for all clients.
     line: OnceLock<Bytes>,
 }
@@ -170,14 +170,12 @@ impl Table {
     pub(crate) fn set_own(&mut self, map: CellMap) {
         let map = Arc::new(map);
         let before = std::mem::replace(&mut self.own, map.clone());
-        if before.cell != map.cell {
-            self.given = SlotSet::empty();
-        } else if map.version() < before.version() {
+        let is_same_cell = before.cell == map.cell;
+        if is_same_cell && map.version() < before.version() {
             // The records were recreated, so versions known of any cell are no longer comparable.
             self.cells.clear();
             self.former.clear();
-        } else {
-            self.given = self.given.union(&before.slots()).difference(&map.slots());
+        } else if is_same_cell {
             for other in &before.directory {
                 if map.other(&other.cell).is_none() {
                     self.end(&other.cell, (0, 0));
@@ -255,10 +253,15 @@ impl Table {
             .as_ref()
             .is_none_or(|known| known.map.version() <= map.version())
         {
+            let mut has_had = map.slots();
+            if let Some(known) = &before {
+                has_had = has_had.union(&known.has_had);
+            }
             self.cells.retain(|cell| cell.map.cell != map.cell);
             self.cells.push(Arc::new(Cell {
                 stated: claim::claims(&map).into(),
                 claims: before.map(|known| known.claims.clone()).unwrap_or_default(),
+                has_had,
                 map,
                 line: OnceLock::new(),
             }));
@@ -345,6 +348,7 @@ impl Table {
                     map: cell.map.clone(),
                     stated: cell.stated.clone(),
                     claims,
+                    has_had: cell.has_had.clone(),
                     line: OnceLock::new(),
                 });
             }

@@ -123,7 +123,7 @@ impl Feed {
             if later.map.version() < cell.map.version() {
                 // Only this agent's cell is sent out of epoch order, and the slots that it has or
                 // had are known.
-                slots = slots.intersection(&table.given.union(&cell.map.slots()));
+                slots = slots.intersection(&cell.has_had);
             }
             open.remove(&slots);
             slots

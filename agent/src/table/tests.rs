@@ -246,6 +246,31 @@ fn three_cells() -> Cluster {
     ])
 }
 
+#[test]
+fn a_returning_client_sees_no_gap_after_the_agent_changed_its_cell() {
+    let mut cluster = three_cells();
+    let mut table = table_of(&cluster, "a");
+    table.take(cluster.sent("b"));
+    table.take(cluster.sent("c"));
+    let mut client = Client::default();
+    client.read(&mut watch(), &table, 9);
+    cluster.transfer("c", "10240-12287", "b", 3);
+    cluster.merge("a", "c");
+    // The giver's epoch passes the taker's.
+    cluster.write("c", 100, |_| {});
+    table.take(cluster.sent("b"));
+    table.set_own(cluster.sent("c"));
+    assert_eq!(
+        client.read(&mut watch(), &table, 9),
+        [
+            "c 0-6143,10240-16383",
+            "b 6144-12287",
+            "c 0-6143,12288-16383",
+            "a deleted"
+        ]
+    );
+}
+
 fn lists(map: &CellMap, uid: Uid) -> bool {
     map.members.iter().any(|member| member.uid == uid)
 }
