@@ -135,10 +135,13 @@ impl Fixture {
     /// Starts look-ups in a loop from a pod on every node, with the documented URL.
     ///
     /// # Errors
-    /// When the pods do not start.
+    /// When the pods do not start, or the Service never answers one of them.
     pub async fn look_ups(&self, per_second: u32) -> Result<LookUps> {
         let clients = Clients::on(&self.test_cluster, self.nodes.names().len()).await?;
         let service = clients::service(&self.test_cluster, CLUSTER).await?;
+        // kube-proxy updates its rules at most once a second, and rejects connections to a new
+        // Service until it has added the first endpoint.
+        clients.answered(service).await?;
         Ok(LookUps::start_through(per_second, service, &clients.0))
     }
 
