@@ -656,6 +656,13 @@ spec:
                       IDs, but never its key.
                     nullable: true
                     type: boolean
+                  connectionReuse:
+                    description: Which requests may share an HTTP/1.1 connection to an owner.
+                    enum:
+                    - PerClient
+                    - Always
+                    nullable: true
+                    type: string
                   cookie:
                     description: |-
                       Configures the cookies that routers set with `missingKey: Assign` and `key.cookie`. The

@@ -35,6 +35,14 @@ pub struct Config {
     #[arg(long, env = "SLOTMESH_ROUTER_OWNER_PROTOCOL", default_value = "Auto")]
     pub owner_protocol: OwnerProtocol,
 
+    /// Which requests may share an HTTP/1.1 connection to an owner.
+    #[arg(
+        long,
+        env = "SLOTMESH_ROUTER_CONNECTION_REUSE",
+        default_value = "PerClient"
+    )]
+    pub connection_reuse: ConnectionReuse,
+
     /// Address to listen on.
     #[arg(long, env = "SLOTMESH_POD_IP", default_value_t = Ipv4Addr::LOCALHOST.into())]
     pub pod_ip: IpAddr,
@@ -170,6 +178,15 @@ pub enum OwnerProtocol {
     /// h2c for all but WebSockets.
     #[value(name = "HTTP2")]
     Http2,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+#[value(rename_all = "verbatim")]
+pub enum ConnectionReuse {
+    /// Those of one client connection, until one has a body.
+    PerClient,
+    /// All. The owners must read every body, and respond only once.
+    Always,
 }
 
 #[derive(Clone, Copy, Debug, ValueEnum)]

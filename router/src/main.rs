@@ -71,13 +71,14 @@ fn main() -> ExitCode {
 
 async fn run(mut config: Config) -> io::Result<()> {
     let mut terminate = signal(SignalKind::terminate())?;
-    config.max_connections = sockets::make_room_for(config.max_connections)?;
+    let room = sockets::Room::make(config.max_connections)?;
+    config.max_connections = room.clients;
     let (clients, address) = sockets::listen_with_loopback((config.pod_ip, config.port).into())?;
     let metrics = (config.pod_ip, config.metrics_port).into();
     let (probes, metrics) = sockets::listen_with_loopback(metrics)?;
     tracing::info!(%address, %metrics, key = %config.key, "the router listens");
 
-    let router = Arc::new(Router::new(config)?);
+    let router = Arc::new(Router::new(config, room.idle)?);
     tokio::spawn(agent::follow::run(router.clone()));
     tokio::spawn(agent::load::report(router.clone()));
     tokio::spawn(routes::tick_upstreams(router.routes.subscribe()));

@@ -15,6 +15,8 @@ use crate::routes::usage::Usage;
 use crate::telemetry::access_log::AccessLog;
 use crate::telemetry::log::ErrorLog;
 use crate::telemetry::metrics::Metrics;
+use crate::upstream::Pool;
+use crate::upstream::idle::IdleConnections;
 use crate::visitor::cookies::Cookies;
 
 pub struct Router {
@@ -22,6 +24,7 @@ pub struct Router {
     /// Set if the router gives cookies to visitors.
     pub cookies: Option<Cookies>,
     pub routes: watch::Sender<Arc<Routes>>,
+    pub pool: Pool,
     pub phase: watch::Sender<Phase>,
     pub usage: Usage,
     /// Set if the operator moves slots in two steps.
@@ -44,7 +47,7 @@ pub enum Phase {
 }
 
 impl Router {
-    pub fn new(config: Config) -> io::Result<Self> {
+    pub fn new(config: Config, idle_connections_max: usize) -> io::Result<Self> {
         let metrics = Metrics::new().map_err(io::Error::other)?;
         let start_log = || AccessLog::start(metrics.access_log_dropped.clone()).map(Arc::new);
         let access_log = config.access_log.then(start_log).transpose()?;
@@ -55,11 +58,14 @@ impl Router {
             ),
             _ => None,
         };
+        let idle = IdleConnections::new(config.connection_reuse, idle_connections_max);
+        let pool = Pool::new(idle.into());
         Ok(Self {
             config,
             cookies,
             parked: parks.then(|| ParkedSlots::new(Instant::now())),
-            routes: watch::Sender::default(),
+            routes: watch::Sender::new(Arc::new(Routes::new(pool.clone()))),
+            pool,
             phase: watch::Sender::new(Phase::Serving),
             usage: Usage::new(Instant::now()),
             metrics,

@@ -14,7 +14,7 @@ use tokio::sync::watch;
 use tokio::time::Instant;
 
 use crate::table::{Assignment, Table};
-use crate::upstream::Upstream;
+use crate::upstream::{Pool, Upstream};
 
 /// Slots that are tried for a request without a key before it waits.
 const PICKS_MAX: u32 = 64;
@@ -24,6 +24,7 @@ pub struct Routes {
     pub table: Table,
     /// One for each pod of the table.
     upstreams: Vec<Arc<Upstream>>,
+    pool: Pool,
     /// The maps of all cells have come at least once.
     pub is_ready: bool,
 }
@@ -37,6 +38,14 @@ pub struct Route {
 }
 
 impl Routes {
+    /// The routes before the first map.
+    pub fn new(pool: Pool) -> Self {
+        Self {
+            pool,
+            ..Self::default()
+        }
+    }
+
     /// The routes of the next table. Ends what is running at the pods that have failed.
     pub fn advance(&self, table: Table, is_complete: bool) -> Self {
         let failed = table.failed_since(&self.table);
@@ -50,7 +59,7 @@ impl Routes {
         }
         let upstreams = table.pods.iter().map(|pod| {
             let upstream = known.remove(&(&pod.uid, pod.address)).cloned();
-            let upstream = upstream.unwrap_or_else(|| Arc::new(Upstream::new(pod)));
+            let upstream = upstream.unwrap_or_else(|| Arc::new(Upstream::new(pod, &self.pool)));
             upstream.set_unhealthy(pod.unhealthy);
             upstream
         });
@@ -62,6 +71,7 @@ impl Routes {
         Self {
             table,
             upstreams,
+            pool: self.pool.clone(),
             is_ready: self.is_ready || is_complete,
         }
     }
@@ -123,9 +133,10 @@ impl Route {
 pub async fn tick_upstreams(routes: watch::Receiver<Arc<Routes>>) {
     loop {
         tokio::time::sleep(Duration::from_secs(1)).await;
-        let now = Instant::now();
-        for upstream in &routes.borrow().upstreams {
-            upstream.tick(now);
+        let routes = routes.borrow();
+        routes.pool.lock().close_expired(Instant::now());
+        for upstream in &routes.upstreams {
+            upstream.tick();
         }
     }
 }

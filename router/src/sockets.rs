@@ -1,5 +1,8 @@
 //! TCP sockets and their options.
 
+#[cfg(target_os = "linux")]
+pub mod time_wait;
+
 use std::io::{self, IoSlice, Write};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::pin::Pin;
@@ -18,19 +21,42 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 const SILENCE_MAX: Duration = Duration::from_secs(60);
 /// Files for refusals, probes and agents.
 const FILES_RESERVED: u64 = 512;
+/// Each idle connection to a pod also takes about 20 KiB of memory.
+const IDLE_CONNECTIONS_MAX: u64 = 2000;
 
-/// Raises the limit on open files, and returns how many of these connections fit into it.
-pub fn make_room_for(connections: u32) -> io::Result<u32> {
-    let (_, files) = getrlimit(Resource::RLIMIT_NOFILE)?;
-    setrlimit(Resource::RLIMIT_NOFILE, files, files)?;
-    let room = (files.saturating_sub(FILES_RESERVED) / 2).clamp(1, connections.into()) as u32;
-    if room < connections {
-        tracing::warn!(
-            "{files} open files allow only {room} connections; raise LimitNOFILE of the container \
-             runtime"
-        );
+/// How many connections the router may have open.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Room {
+    /// Connections of clients. Each can need a second file, for its connection to a pod.
+    pub clients: u32,
+    /// Idle connections to all pods together.
+    pub idle: usize,
+}
+
+impl Room {
+    /// Raises the limit on open files, and returns how much of what is wanted fits into it.
+    pub fn make(clients: u32) -> io::Result<Self> {
+        let (_, files) = getrlimit(Resource::RLIMIT_NOFILE)?;
+        setrlimit(Resource::RLIMIT_NOFILE, files, files)?;
+        let room = Self::within(files, clients);
+        if room.clients < clients {
+            tracing::warn!(
+                "{files} open files allow only {} connections; raise LimitNOFILE of the container \
+                 runtime",
+                room.clients
+            );
+        }
+        Ok(room)
     }
-    Ok(room)
+
+    fn within(files: u64, clients: u32) -> Self {
+        let files = files.saturating_sub(FILES_RESERVED);
+        let idle = (files / 8).min(IDLE_CONNECTIONS_MAX);
+        Self {
+            clients: ((files - idle) / 2).clamp(1, clients.into()) as u32,
+            idle: idle as usize,
+        }
+    }
 }
 
 /// Listens on the address, and returns it with its port. Also listens on the loopback, which
@@ -79,6 +105,8 @@ pub async fn accept(listener: &TcpListener) -> (TcpStream, SocketAddr) {
 pub async fn connect(address: SocketAddr) -> io::Result<TcpStream> {
     let stream = tokio::time::timeout(CONNECT_TIMEOUT, TcpStream::connect(address)).await??;
     configure(&SockRef::from(&stream))?;
+    #[cfg(target_os = "linux")]
+    time_wait::reset_after_close(&stream)?;
     Ok(stream)
 }
 
@@ -106,4 +134,19 @@ fn configure(socket: &SockRef<'_>) -> io::Result<()> {
         .with_time(SILENCE_MAX / 2)
         .with_interval(SILENCE_MAX / 6);
     socket.set_tcp_keepalive(&probes)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn all_connections_fit_into_the_open_files() {
+        for files in [1024, 4096, 20_000, 1 << 20] {
+            let room = Room::within(files, 20_000);
+            let needed = 2 * u64::from(room.clients) + room.idle as u64 + FILES_RESERVED;
+            assert!(needed <= files && room.idle > 0, "{files}: {room:?}");
+        }
+        assert_eq!(Room::within(1 << 20, 20_000).clients, 20_000);
+    }
 }

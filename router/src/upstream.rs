@@ -1,5 +1,6 @@
 //! The connections to one pod.
 
+mod backlog;
 pub mod connection;
 pub mod idle;
 pub mod socket;
@@ -8,15 +9,16 @@ pub mod upload;
 use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU32, Ordering::Relaxed};
+use std::sync::atomic::{AtomicU32, AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
 
 use hyper::Version;
 use parking_lot::Mutex;
-use tokio::time::Instant;
+use tokio::time::{Instant, sleep};
 
+use self::backlog::Backlog;
 use self::connection::{Connection, Http1, Http2, Tasks};
-use self::idle::{Idle, Pooled, Requester};
+use self::idle::{ClientId, IdleConnections, PodId};
 use self::socket::PodSocket;
 use crate::sockets;
 use crate::table::Pod;
@@ -31,13 +33,28 @@ const SUCCESSOR_WAIT: Duration = Duration::from_secs(2);
 /// A request counts towards a pod's load for about so many seconds after it has begun.
 const LOAD_SECONDS: u32 = 16;
 
+static NEXT_POD_ID: AtomicU64 = AtomicU64::new(0);
+
+/// All pods share it, so that one limit covers them.
+pub type Pool = Arc<Mutex<IdleConnections<Http1>>>;
+
+/// Who asks for a connection.
+#[derive(Clone, Copy, Debug)]
+pub struct Requester {
+    pub client: ClientId,
+    /// The request may log in its connection, which then becomes private.
+    pub logs_in: bool,
+}
+
 pub struct Upstream {
+    id: PodId,
     pub name: String,
     pub uid: String,
     /// See [`Pod::fingerprint`].
     pub fingerprint: u32,
     pub address: SocketAddr,
     tasks: Tasks,
+    pool: Pool,
     state: Mutex<State>,
     /// Lets a burst of calls share one new HTTP/2 connection.
     connecting: tokio::sync::Mutex<()>,
@@ -50,7 +67,9 @@ pub struct Upstream {
 
 #[derive(Default)]
 struct State {
-    idle: Idle<Http1>,
+    backlog: Backlog,
+    /// Whether [`Upstream::unblock_backlog`] is running.
+    is_unblocking: bool,
     multiplexed: Vec<Http2>,
     unhealthy_since: Option<Instant>,
     /// See [`Upstream::expect_successor`]. A connection that succeeds clears it.
@@ -61,13 +80,15 @@ struct State {
 }
 
 impl Upstream {
-    pub fn new(pod: &Pod) -> Self {
+    pub fn new(pod: &Pod, pool: &Pool) -> Self {
         Self {
+            id: PodId(NEXT_POD_ID.fetch_add(1, Relaxed)),
             name: pod.name.clone(),
             uid: pod.uid.clone(),
             fingerprint: pod.fingerprint,
             address: pod.address,
             tasks: Tasks::default(),
+            pool: pool.clone(),
             state: Mutex::default(),
             connecting: tokio::sync::Mutex::default(),
             running: AtomicU32::new(0),
@@ -195,35 +216,65 @@ impl Upstream {
                 .find(|connection| connection.has_room())?;
             return Some(Connection::Http2(free.stream()));
         }
-        let mut idle = std::iter::from_fn(|| state.idle.take(requester, now));
-        idle.find(|pooled| pooled.connection.sender.is_ready())
+        let mut pool = self.pool.lock();
+        std::iter::from_fn(|| pool.take(requester.client, self.id, now))
+            .find(|connection| connection.sender.is_ready())
             .map(Connection::Http1)
     }
 
-    /// Takes back a connection whose response has ended.
-    pub fn release(self: &Arc<Self>, mut pooled: Pooled<Http1>, now: Instant) {
-        if pooled.connection.sender.is_ready() {
-            self.state.lock().idle.put(pooled, now);
-        } else if !pooled.connection.sender.is_closed() {
-            // Its task has not seen the end yet, or the request is still being sent.
-            let upstream = self.clone();
-            tokio::spawn(async move {
-                if pooled.connection.sender.ready().await.is_ok() {
-                    upstream.state.lock().idle.put(pooled, Instant::now());
-                }
-            });
+    /// Notes that the pod has responded on this connection, and so has accepted it.
+    pub fn note_accepted(&self, connection: &mut Connection) {
+        if let Connection::Http1(connection) = connection {
+            let accept = || self.state.lock().backlog.accept(connection.position);
+            connection.accepted.get_or_insert_with(accept);
         }
+    }
+
+    /// Takes back a connection whose response to this client has ended.
+    pub fn release(self: &Arc<Self>, connection: Http1, client: ClientId) {
+        let upstream = self.clone();
+        connection.when_sent(move |connection| {
+            let now = Instant::now();
+            upstream
+                .pool
+                .lock()
+                .put(client, upstream.id, connection, now);
+            upstream.watch_backlog();
+        });
+    }
+
+    fn watch_backlog(self: &Arc<Self>) {
+        let mut state = self.state.lock();
+        if !state.is_unblocking && state.backlog.last_waiting().is_some() {
+            state.is_unblocking = true;
+            tokio::spawn(self.clone().unblock_backlog());
+        }
+    }
+
+    /// Closes an idle connection for each new one that waits too long, until either kind is gone.
+    async fn unblock_backlog(self: Arc<Self>) {
+        let next_wait = || {
+            let backlog = &self.state.lock().backlog;
+            Some((backlog.last_waiting()?, backlog.patience()))
+        };
+        while let Some((position, patience)) = next_wait() {
+            sleep(patience).await;
+            let waiting = self.state.lock().backlog.waiting_up_to(position);
+            if waiting > 0 && !self.pool.lock().close_oldest(self.id, waiting) {
+                break;
+            }
+        }
+        self.state.lock().is_unblocking = false;
     }
 
     /// Sends no more requests over the present connections. Running requests continue.
     pub fn forget_connections(&self) {
-        let mut state = self.state.lock();
-        state.idle.clear();
-        state.multiplexed.clear();
+        self.pool.lock().close_for_pod(self.id);
+        self.state.lock().multiplexed.clear();
     }
 
-    /// To be called once a second: closes idle connections, and lets the load fade.
-    pub fn tick(&self, now: Instant) {
+    /// To be called once a second: closes spare HTTP/2 connections, and lets the load fade.
+    pub fn tick(&self) {
         let faded = self.recent.load(Relaxed).div_ceil(LOAD_SECONDS);
         self.recent.fetch_sub(faded, Relaxed);
         let one_less = |seconds: u32| seconds.checked_sub(1);
@@ -231,21 +282,26 @@ impl Upstream {
             .failing_seconds
             .fetch_update(Relaxed, Relaxed, one_less);
         let mut state = self.state.lock();
-        state.idle.tick(now);
         let mut is_first = true;
         state
             .multiplexed
             .retain(|connection| std::mem::take(&mut is_first) || connection.streams() > 0);
     }
 
-    pub async fn connect(&self, version: Version, requester: Requester) -> io::Result<Connection> {
+    pub async fn connect(
+        self: &Arc<Self>,
+        version: Version,
+        requester: Requester,
+    ) -> io::Result<Connection> {
         if let Some(connection) = self.reuse(version, requester, Instant::now()) {
             return Ok(connection);
         }
         if version != Version::HTTP_2 {
-            self.state.lock().idle.make_room();
-            let connection = Http1::open(self.dial().await?, &self.tasks).await?;
-            return Ok(Connection::Http1(Pooled::new(connection, requester)));
+            let socket = self.dial().await?;
+            let position = self.state.lock().backlog.open();
+            self.watch_backlog();
+            let connection = Http1::open(socket, position, &self.tasks).await?;
+            return Ok(Connection::Http1(connection));
         }
         if requester.logs_in {
             let connection = Http2::open(self.dial().await?, &self.tasks).await?;

@@ -34,8 +34,8 @@ pub use quantity::Quantity;
 pub use quarantine::{FAILED_PODS_MAX, QUARANTINES_MAX, QuarantineStatus};
 pub use replication::{AwaitedPod, HeldSlots, ReplicationStatus};
 pub use router::{
-    MissingKey, OwnerProtocol, RouterCookieSpec, RouterKey, RouterServiceSpec, RouterSpec,
-    RouterStatus, SameSite,
+    ConnectionReuse, MissingKey, OwnerProtocol, RouterCookieSpec, RouterKey, RouterServiceSpec,
+    RouterSpec, RouterStatus, SameSite,
 };
 pub use slots_in_use::{KeepSlotsInUseSpec, WAITING_PODS_MAX, WaitingPod, WaitingSlots};
 pub use status::{AgentVersion, CellSummary, GossipClusterStatus, MapConvergence, PlanSummary};

@@ -24,7 +24,7 @@ pub use cell::{
 pub use cluster::{
     AWAITED_MEMBERS_MAX, AgentPlacement, AgentResources, AgentSpec, AgentVersion, Automation,
     AwaitedPod, BalancingObjective, BalancingSpec, CELL_MEMBERS_MAX_DEFAULT, CellSummary,
-    CellsSpec, DeletedNodes, FAILED_PODS_MAX, GossipCluster, GossipClusterSpec,
+    CellsSpec, ConnectionReuse, DeletedNodes, FAILED_PODS_MAX, GossipCluster, GossipClusterSpec,
     GossipClusterStatus, HEARTBEAT_INTERVAL_MILLISECONDS_DEFAULT, HealthSpec, HeldSlots,
     HttpProbeSpec, ImagePullPolicy, ImagePullSecret, KeepSlotsInUseSpec, KeyRotationStatus,
     KeyRotationStep, LEASE_SECONDS_DEFAULT, MAX_SURGE_DEFAULT, MAX_UNHEALTHY_PERCENT_DEFAULT,

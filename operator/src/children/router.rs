@@ -292,6 +292,9 @@ fn environment(
         let name = "SLOTMESH_ROUTER_KEEP_STREAMS_SECONDS";
         variables.push(json!({"name": name, "value": keep_streams.to_string()}));
     }
+    if let Some(reuse) = router.connection_reuse {
+        variables.push(json!({"name": "SLOTMESH_ROUTER_CONNECTION_REUSE", "value": reuse}));
+    }
     if router.access_log == Some(true) {
         variables.push(json!({"name": "SLOTMESH_ROUTER_ACCESS_LOG", "value": "true"}));
     }

@@ -15,6 +15,7 @@ use super::login::Login;
 use crate::message::error::{Reason, Refusal};
 use crate::router::Router;
 use crate::telemetry::metrics::Counted;
+use crate::upstream::idle::ClientId;
 
 /// Connections beyond the limit that get an error response. Further ones are closed at once.
 pub const REFUSALS_MAX: u32 = 256;
@@ -26,8 +27,7 @@ static CONNECTIONS: AtomicU64 = AtomicU64::new(0);
 
 pub struct Client {
     pub router: Arc<Router>,
-    /// Differs from that of every other connection.
-    pub number: u64,
+    pub id: ClientId,
     /// For `X-Forwarded-For`.
     pub address: HeaderValue,
     pub is_beyond_limit: bool,
@@ -52,7 +52,7 @@ impl Client {
         let (open, limit) = (&router.metrics.connections, router.config.max_connections);
         Some(Arc::new(Self {
             router: router.clone(),
-            number: CONNECTIONS.fetch_add(1, Relaxed),
+            id: ClientId(CONNECTIONS.fetch_add(1, Relaxed)),
             address: peer.ip().to_canonical().to_string().try_into().ok()?,
             is_beyond_limit: open.get() >= limit.into(),
             expects_head: AtomicBool::new(true),
@@ -139,6 +139,12 @@ impl Client {
     /// Returns when the client has cancelled more calls than any but an attacker does.
     pub async fn flooding(&self) {
         self.flooding.notified().await;
+    }
+}
+
+impl Drop for Client {
+    fn drop(&mut self) {
+        self.router.pool.lock().close_for_client(self.id);
     }
 }
 

@@ -15,19 +15,21 @@ use crate::random;
 use crate::router::Router;
 use crate::routes::Route;
 use crate::telemetry::metrics::Counted;
-use crate::upstream::RECONNECT_PAUSE;
 use crate::upstream::connection::Connection;
-use crate::upstream::idle::Requester;
+use crate::upstream::{RECONNECT_PAUSE, Requester};
 use crate::visitor::unix_seconds;
 
 pub async fn connect(
     client: &Client,
     prepared: &Prepared,
     version: Version,
-    requester: Requester,
     now: Instant,
 ) -> Result<(Connection, Route), Refusal> {
     let (router, destination) = (&*client.router, prepared.destination);
+    let requester = Requester {
+        client: client.id,
+        logs_in: prepared.logs_in,
+    };
     // All steps of a login must reach the same pod, also if they have no key.
     let route = match destination.is_open().then(|| client.login.slot()).flatten() {
         Some(slot) => router.routes.borrow().get(slot),

@@ -22,7 +22,6 @@ use crate::message::request::{self, Kind};
 use crate::telemetry::access_log::Entry;
 use crate::upstream::RECONNECT_PAUSE;
 use crate::upstream::connection::{self, Connection, SendError};
-use crate::upstream::idle::Requester;
 use crate::upstream::upload::{Upload, UploadError};
 use crate::{agent, limits};
 
@@ -88,12 +87,7 @@ pub async fn deliver(
     };
     let arrived_at = now;
     loop {
-        let requester = Requester {
-            client: client.number,
-            can_repeat: retries.may_repeat,
-            logs_in: prepared.logs_in,
-        };
-        let (mut connection, route) = connect(client, prepared, version, requester, now).await?;
+        let (mut connection, route) = connect(client, prepared, version, now).await?;
         let mut exchange = Box::new(Exchange::begin(client, route, prepared));
         if exchange.has_key {
             let (slot, assignment) = (exchange.route.slot, &exchange.route.assignment);
@@ -123,6 +117,7 @@ pub async fn deliver(
             Ok(response) => {
                 let is_error = response.status().is_server_error();
                 exchange.route.upstream.note_answer(is_error);
+                exchange.route.upstream.note_accepted(&mut connection);
                 exchange.add_cost(1);
                 return Ok(Delivery::Answered(Box::new(Answer {
                     response,

@@ -167,29 +167,42 @@ pub enum BodyError {
 
 pub type Piece = Result<Frame<Bytes>, BodyError>;
 
+/// What becomes of a private or HTTP/1.1 connection when its response has ended.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Afterwards {
+    Reuse,
+    /// The pod still gets the rest of the request.
+    CloseWhenSent,
+    Close,
+}
+
 /// The body of an owner's response, with all that the response occupies while it runs.
 pub struct Running {
     pub body: Incoming,
     pub exchange: Box<Exchange>,
     pub connection: Option<Connection>,
-    /// Whether a private or HTTP/1.1 connection may carry another request afterwards.
-    pub is_reusable: bool,
+    pub afterwards: Afterwards,
     pub _admission: Admission,
 }
 
 impl Drop for Running {
     fn drop(&mut self) {
-        match self.connection.take() {
-            Some(connection) if connection.is_private() && self.is_reusable => {
-                Login::keep(&self.exchange.client, &self.exchange.route, connection);
+        let Exchange { client, route, .. } = &*self.exchange;
+        let Some(connection) = self.connection.take() else {
+            return;
+        };
+        match (connection, self.afterwards) {
+            (connection, Afterwards::Reuse) if connection.is_private() => {
+                Login::keep(client, route, connection);
             }
-            Some(Connection::Http1(connection)) if self.is_reusable => {
-                let upstream = &self.exchange.route.upstream;
-                upstream.release(connection, Instant::now());
+            (Connection::Http1(connection), Afterwards::Reuse) => {
+                route.upstream.release(connection, client.id);
             }
-            Some(Connection::Http1(pooled)) => pooled.connection.close(),
-            Some(Connection::Http2(mut stream)) => stream.has_ended = self.body.is_end_stream(),
-            None => {}
+            (Connection::Http1(connection), Afterwards::CloseWhenSent) => {
+                connection.when_sent(drop)
+            }
+            (Connection::Http1(connection), Afterwards::Close) => drop(connection),
+            (Connection::Http2(mut stream), _) => stream.has_ended = self.body.is_end_stream(),
         }
     }
 }

@@ -9,11 +9,11 @@ use hyper::{Response, StatusCode};
 use super::body::{Events, Plain, ResponseBody};
 use super::client::Admission;
 use super::deliver::Answer;
-use super::exchange::{Exchange, Running};
+use super::exchange::{Afterwards, Exchange, Running};
 use super::grpc::{Cutoff, Messages};
 use super::prepare::{Destination, Prepared};
 use super::websocket;
-use crate::config::MissingKey;
+use crate::config::{ConnectionReuse, MissingKey};
 use crate::message::error::{Reason, Refusal};
 use crate::message::grpc::Protocol;
 use crate::message::login::Step;
@@ -29,7 +29,8 @@ pub fn respond(
 ) -> Result<Response<ResponseBody>, Refusal> {
     let (mut head, body) = answer.response.into_parts();
     let login = Step::of(head.status, &head.headers);
-    if prepared.logs_in || login.is_some() {
+    // After a mere offer, nobody is logged in yet.
+    if prepared.logs_in || login.is_some_and(|step| step != Step::Offer) {
         answer.connection.note_login();
     }
     // The streams of one HTTP/2 connection can be those of many users behind an Ingress, so a
@@ -39,6 +40,18 @@ pub fn respond(
         return Err(needs_http1());
     }
     let continues_login = login.is_some_and(Step::continues);
+    let is_spoiled = spoils_connection(head.status, had_body, prepared.kind);
+    // A pod that has not read a body takes it for the next request, and may quote it in its error.
+    // Behind an Ingress, that request is another user's.
+    let may_leak_body =
+        had_body && answer.exchange.router().config.connection_reuse == ConnectionReuse::PerClient;
+    let afterwards = if ends_login || (is_spoiled && !continues_login) {
+        Afterwards::Close
+    } else if (is_spoiled || may_leak_body) && !answer.connection.is_private() {
+        Afterwards::CloseWhenSent
+    } else {
+        Afterwards::Reuse
+    };
     response::pass_back(&mut head, prepared.kind).map_err(|what| {
         let pod = &answer.exchange.route.upstream.name;
         Reason::OwnerFailed.because(format!("the owner {pod} {what}"))
@@ -49,8 +62,7 @@ pub fn respond(
         body,
         exchange: answer.exchange,
         connection: Some(answer.connection),
-        is_reusable: !ends_login
-            && (continues_login || is_reusable(head.status, had_body, prepared.kind)),
+        afterwards,
         _admission: admission,
     };
     let body = if let Some(client_end) = prepared.upgrade
@@ -104,12 +116,12 @@ fn needs_http1() -> Refusal {
     refusal.with_status(StatusCode::HTTP_VERSION_NOT_SUPPORTED)
 }
 
-/// Whether the next request, which behind an Ingress is that of another user, can trust the
-/// connection. After an exception, uvicorn answers 500 and closes it without having said so. And a
-/// simple server that refuses a request leaves its body unread, and takes that for the next
-/// request. Node.js stops parsing HTTP after a WebSocket handshake, even one that it refuses.
-fn is_reusable(status: StatusCode, had_body: bool, kind: Kind) -> bool {
-    !(status.is_server_error() || (status.is_client_error() && had_body) || kind.is_websocket())
+/// Whether the connection is of no further use, even to the same client. After an exception,
+/// uvicorn responds with 500 and closes it without having said so. A simple server that refuses a
+/// request leaves its body unread. Node.js stops parsing HTTP after a WebSocket handshake, even one
+/// that it refuses.
+fn spoils_connection(status: StatusCode, had_body: bool, kind: Kind) -> bool {
+    status.is_server_error() || (status.is_client_error() && had_body) || kind.is_websocket()
 }
 
 /// Gives the client what leads it back to the route that the request has taken.

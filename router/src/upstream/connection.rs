@@ -15,11 +15,12 @@ use hyper::rt::Executor;
 use hyper::{Request, Response, Version};
 use hyper_util::rt::TokioIo;
 use parking_lot::Mutex;
-use tokio::task::AbortHandle;
+use tokio::task::JoinHandle;
 use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
+use tokio_util::task::AbortOnDropHandle;
 
-use super::idle::Pooled;
+use super::backlog::{Accepted, Position};
 use super::socket::PodSocket;
 use super::upload::RequestBody;
 use crate::limits;
@@ -35,7 +36,7 @@ const CANCELS_MAX: usize = 50;
 
 /// A connection with room for one request.
 pub enum Connection {
-    Http1(Pooled<Http1>),
+    Http1(Http1),
     Http2(Stream),
 }
 
@@ -49,8 +50,7 @@ impl Connection {
         mut request: Request<RequestBody>,
     ) -> impl Future<Output = Result<Response<Incoming>, SendError>> {
         let response = match self {
-            Self::Http1(pooled) => {
-                let connection = &mut pooled.connection;
+            Self::Http1(connection) => {
                 request.body_mut().note_end_in(&connection.reports_resets);
                 Either::Left(connection.sender.try_send_request(request))
             }
@@ -73,13 +73,13 @@ impl Connection {
 
     /// Whether what looks like a response can be left over from an earlier request.
     pub fn may_have_leftovers(&self) -> bool {
-        matches!(self, Self::Http1(pooled) if pooled.is_reused)
+        matches!(self, Self::Http1(connection) if connection.accepted.is_some())
     }
 
     /// Whether a client may be logged in on it, so that it must never serve another one.
     pub fn is_private(&self) -> bool {
         match self {
-            Self::Http1(pooled) => pooled.connection.is_private,
+            Self::Http1(connection) => connection.is_private,
             Self::Http2(stream) => stream.is_private,
         }
     }
@@ -87,30 +87,38 @@ impl Connection {
     /// Notes that a login has appeared on it. Credentials are never sent over a shared HTTP/2
     /// connection, so nobody is logged in there, and it stays shared.
     pub fn note_login(&mut self) {
-        if let Self::Http1(pooled) = self {
-            pooled.connection.is_private = true;
+        if let Self::Http1(connection) = self {
+            connection.is_private = true;
         }
     }
 
     /// Waits until it can take the next request; `None` if it is closed.
     pub async fn ready(mut self) -> Option<Self> {
         let ready = match &mut self {
-            Self::Http1(pooled) => pooled.connection.sender.ready().await,
+            Self::Http1(connection) => connection.sender.ready().await,
             Self::Http2(stream) => stream.connection.sender.ready().await,
         };
         ready.is_ok().then_some(self)
     }
 }
 
+/// Dropping it closes the connection, also if the pod has not taken the whole request.
 pub struct Http1 {
     pub sender: http1::SendRequest<RequestBody>,
-    task: AbortHandle,
+    pub(super) position: Position,
+    /// Set from the first response on.
+    pub(super) accepted: Option<Accepted>,
+    _task: AbortOnDropHandle<()>,
     reports_resets: Arc<AtomicBool>,
     is_private: bool,
 }
 
 impl Http1 {
-    pub async fn open(socket: PodSocket, tasks: &Tasks) -> io::Result<Self> {
+    pub(super) async fn open(
+        socket: PodSocket,
+        position: Position,
+        tasks: &Tasks,
+    ) -> io::Result<Self> {
         let reports_resets = socket.reports_resets.clone();
         let (sender, connection) = http1::Builder::new()
             .max_buf_size(limits::RESPONSE_HEAD_BYTES)
@@ -126,15 +134,26 @@ impl Http1 {
         let task = tasks.spawn(connection.with_upgrades());
         Ok(Self {
             sender,
-            task,
+            position,
+            accepted: None,
+            _task: AbortOnDropHandle::new(task),
             reports_resets,
             is_private: false,
         })
     }
 
-    /// Closes the connection, also if the pod has not taken the whole request.
-    pub fn close(self) {
-        self.task.abort();
+    /// Passes the connection on once its request is sent completely, unless it closes first. A pod
+    /// can respond before it has read the body, and still need the rest.
+    pub fn when_sent(mut self, next: impl FnOnce(Self) + Send + 'static) {
+        if self.sender.is_ready() {
+            next(self);
+        } else if !self.sender.is_closed() {
+            tokio::spawn(async move {
+                if self.sender.ready().await.is_ok() {
+                    next(self);
+                }
+            });
+        }
     }
 }
 
@@ -275,13 +294,12 @@ pub fn is_unprocessed(error: &hyper::Error) -> bool {
 pub struct Tasks(pub CancellationToken);
 
 impl Tasks {
-    fn spawn(&self, task: impl Future + Send + 'static) -> AbortHandle {
+    fn spawn(&self, task: impl Future + Send + 'static) -> JoinHandle<()> {
         let token = self.0.clone();
         let task = Box::pin(task);
-        let handle = tokio::spawn(async move {
+        tokio::spawn(async move {
             futures::future::select(task, pin!(seldom(token.cancelled()))).await;
-        });
-        handle.abort_handle()
+        })
     }
 }
 

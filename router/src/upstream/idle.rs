@@ -1,114 +1,137 @@
-//! The idle HTTP/1.1 connections to one pod, and which request may use which.
+//! The idle HTTP/1.1 connections to all pods, and which client may use which.
 //!
-//! A server may close a connection after its answer without having said so: uvicorn does when a
-//! background task raises, gunicorn when a body was not read. The next request on it is then lost.
-//! Behind a Service that can only be a request of the same client. So a request that cannot be
-//! repeated gets a connection that only its own client has used, or a new one.
-//!
-//! The connection then stays with that client. A server that has not read a body takes it for the
-//! start of the next request, and may quote it in its error.
+//! A pod can leave something on a connection: a body that it has not read, which it takes for the
+//! start of the next request, or a second response. Behind a Service only the same client can
+//! receive that. So by default a connection belongs to one connection of a client.
 
-use std::collections::VecDeque;
+use std::collections::BTreeMap;
+use std::ops::RangeInclusive;
 use std::time::Duration;
 
 use tokio::time::Instant;
 
+use crate::config::ConnectionReuse;
+
 /// Less than any server keeps an idle connection (gunicorn 2 s, Node.js 5 s, and the least that
 /// most can be set to is 1 s): a POST that crosses their FIN is lost.
 const IDLE_MAX: Duration = Duration::from_millis(900);
-/// Connections that are replaced in a second. Each blocks one of 28,000 local ports for a minute,
-/// so further requests share connections after all.
-const REPLACEMENTS_MAX: u32 = 200;
 
-/// Who asks for a connection.
-#[derive(Clone, Copy, Debug)]
-pub struct Requester {
-    /// The number of the client's connection.
-    pub client: u64,
-    pub can_repeat: bool,
-    /// The request may log in its connection, which then becomes private.
-    pub logs_in: bool,
+/// Identifies a client's connection.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct ClientId(pub u64);
+
+/// Identifies an [`Upstream`](super::Upstream).
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct PodId(pub u64);
+
+/// The order of the fields puts a client's connections next to each other, and among those to one
+/// pod the most recently used one last.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+struct Key {
+    /// `None` if every client may use the connection.
+    client: Option<ClientId>,
+    pod: PodId,
+    sequence: u64,
 }
 
-pub struct Pooled<C> {
-    pub connection: C,
-    /// The client that has used it, unless several have.
-    client: Option<u64>,
-    /// Its last request was one that can be repeated, and so had no body.
-    is_shareable: bool,
-    /// What it delivers next may be left over from an earlier request.
-    pub is_reused: bool,
-}
-
-impl<C> Pooled<C> {
-    pub fn new(connection: C, requester: Requester) -> Self {
-        Self {
-            connection,
-            client: Some(requester.client),
-            is_shareable: requester.can_repeat,
-            is_reused: false,
-        }
+impl Key {
+    fn range(client: Option<ClientId>, pods: RangeInclusive<PodId>) -> RangeInclusive<Self> {
+        let key = |pod, sequence| Self {
+            client,
+            pod,
+            sequence,
+        };
+        key(*pods.start(), 0)..=key(*pods.end(), u64::MAX)
     }
 }
 
-pub struct Idle<C> {
-    /// With the time since which each is idle, the oldest first.
-    all: VecDeque<(Instant, Pooled<C>)>,
-    replacements: u32,
+struct Entry<C> {
+    connection: C,
+    expires_at: Instant,
 }
 
-impl<C> Default for Idle<C> {
+pub struct IdleConnections<C> {
+    reuse: ConnectionReuse,
+    capacity: usize,
+    entries: BTreeMap<Key, Entry<C>>,
+    next_sequence: u64,
+}
+
+impl<C> Default for IdleConnections<C> {
+    /// Keeps no connection.
     fn default() -> Self {
-        Self {
-            all: VecDeque::new(),
-            replacements: 0,
-        }
+        Self::new(ConnectionReuse::PerClient, 0)
     }
 }
 
-impl<C> Idle<C> {
-    pub fn put(&mut self, connection: Pooled<C>, now: Instant) {
-        self.all.push_back((now, connection));
+impl<C> IdleConnections<C> {
+    pub fn new(reuse: ConnectionReuse, capacity: usize) -> Self {
+        Self {
+            reuse,
+            capacity,
+            entries: BTreeMap::new(),
+            next_sequence: 0,
+        }
     }
 
-    pub fn take(&mut self, requester: Requester, now: Instant) -> Option<Pooled<C>> {
-        self.expire(now);
-        let own = Some(requester.client);
-        let fits = |(_, pooled): &(_, Pooled<C>)| {
-            pooled.client == own || (requester.can_repeat && pooled.is_shareable)
+    /// Keeps a connection that this client has used. If there is no room, it closes this one and
+    /// not another, whose client would then need a new connection too.
+    pub fn put(&mut self, client: ClientId, pod: PodId, connection: C, now: Instant) {
+        if self.entries.len() >= self.capacity {
+            return;
+        }
+        let key = Key {
+            client: self.restriction(client),
+            pod,
+            sequence: self.next_sequence,
         };
-        let (_, mut found) = if let Some(index) = self.all.iter().rposition(fits) {
-            self.all.remove(index)?
-        } else if self.replacements >= REPLACEMENTS_MAX {
-            // The oldest has had the most time to show that it is closed.
-            self.all.pop_front()?
-        } else {
-            return None;
+        self.next_sequence += 1;
+        let entry = Entry {
+            connection,
+            expires_at: now + IDLE_MAX,
         };
-        found.client = found.client.filter(|_| found.client == own);
-        (found.is_shareable, found.is_reused) = (requester.can_repeat, true);
-        Some(found)
+        self.entries.insert(key, entry);
     }
 
-    /// Closes an idle connection, if there is one, because a new one is opened in its place. A
-    /// server with one worker would not accept the new one before.
-    pub fn make_room(&mut self) {
-        self.replacements += u32::from(self.all.pop_front().is_some());
+    /// The most recently used connection to the pod that this client may use.
+    pub fn take(&mut self, client: ClientId, pod: PodId, now: Instant) -> Option<C> {
+        let usable = Key::range(self.restriction(client), pod..=pod);
+        let (&newest, _) = self.entries.range(usable).next_back()?;
+        let entry = self.entries.remove(&newest)?;
+        (now < entry.expires_at).then_some(entry.connection)
     }
 
-    /// To be called once a second.
-    pub fn tick(&mut self, now: Instant) {
-        self.replacements = 0;
-        self.expire(now);
+    /// Closes up to `count` connections to the pod, the longest idle first. Returns whether it has
+    /// others.
+    pub fn close_oldest(&mut self, pod: PodId, count: usize) -> bool {
+        let of_pod = self.entries.keys().filter(|key| key.pod == pod);
+        let mut keys: Vec<Key> = of_pod.copied().collect();
+        keys.sort_unstable_by_key(|key| key.sequence);
+        for key in keys.iter().take(count) {
+            self.entries.remove(key);
+        }
+        keys.len() > count
     }
 
-    pub fn clear(&mut self) {
-        self.all.clear();
+    pub fn close_for_pod(&mut self, pod: PodId) {
+        self.entries.retain(|key, _| key.pod != pod);
     }
 
-    fn expire(&mut self, now: Instant) {
-        let is_expired = |(since, _): &mut (Instant, _)| *since + IDLE_MAX <= now;
-        while self.all.pop_front_if(is_expired).is_some() {}
+    /// Closes the connections that only this client may use.
+    pub fn close_for_client(&mut self, client: ClientId) {
+        let own = Key::range(Some(client), PodId(0)..=PodId(u64::MAX));
+        self.entries.extract_if(own, |_, _| true).for_each(drop);
+    }
+
+    pub fn close_expired(&mut self, now: Instant) {
+        self.entries.retain(|_, entry| now < entry.expires_at);
+    }
+
+    fn restriction(&self, client: ClientId) -> Option<ClientId> {
+        match self.reuse {
+            ConnectionReuse::PerClient => Some(client),
+            ConnectionReuse::Always => None,
+        }
     }
 }
 
@@ -116,47 +139,69 @@ impl<C> Idle<C> {
 mod tests {
     use super::*;
 
-    /// Makes one request, and returns whether it got an idle connection.
-    fn reuses(idle: &mut Idle<()>, client: u64, can_repeat: bool, now: Instant) -> bool {
-        let requester = Requester {
-            client,
-            can_repeat,
-            logs_in: false,
-        };
-        let found = idle.take(requester, now);
-        let is_reused = found.is_some();
-        if !is_reused {
-            idle.make_room();
-        }
-        idle.put(found.unwrap_or(Pooled::new((), requester)), now);
-        assert_eq!(idle.all.len(), 1);
-        is_reused
+    const ANN: ClientId = ClientId(0);
+    const BOB: ClientId = ClientId(1);
+    const POD: PodId = PodId(0);
+    const OTHER_POD: PodId = PodId(1);
+
+    fn filled(reuse: ConnectionReuse, now: Instant) -> IdleConnections<&'static str> {
+        let mut idle = IdleConnections::new(reuse, 4);
+        idle.put(BOB, POD, "bob", now);
+        idle.put(ANN, POD, "ann's first", now);
+        idle.put(ANN, POD, "ann's second", now);
+        idle.put(ANN, OTHER_POD, "ann's other", now);
+        idle
+    }
+
+    fn left(idle: &IdleConnections<&'static str>) -> Vec<&'static str> {
+        let entries = idle.entries.values();
+        entries.map(|entry| entry.connection).collect()
     }
 
     #[test]
-    fn a_connection_changes_clients_only_between_requests_that_can_be_repeated() {
-        let (mut idle, now) = (Idle::default(), Instant::now());
-        for (client, can_repeat, expected) in [
-            (1, false, false),
-            (1, false, true),
-            (2, false, false),
-            (1, true, false),
-            (1, false, true),
-            (1, true, true),
-            (3, true, true),
-            (3, false, false),
+    fn a_client_gets_only_its_own_connections_unless_all_are_shared() {
+        let now = Instant::now();
+        for (reuse, expected) in [
+            (ConnectionReuse::PerClient, &["bob"][..]),
+            (
+                ConnectionReuse::Always,
+                &["ann's second", "ann's first", "bob"],
+            ),
         ] {
-            assert_eq!(reuses(&mut idle, client, can_repeat, now), expected);
+            let mut idle = filled(reuse, now);
+            let taken = std::iter::from_fn(|| idle.take(BOB, POD, now));
+            assert_eq!(taken.collect::<Vec<_>>(), expected);
         }
-        assert!(!reuses(&mut idle, 3, true, now + IDLE_MAX));
     }
 
     #[test]
-    fn the_rate_of_new_connections_has_a_limit() {
-        let (mut idle, now) = (Idle::default(), Instant::now());
-        let new = (0..1000).filter(|client| !reuses(&mut idle, *client, false, now));
-        assert_eq!(new.count() as u32, 1 + REPLACEMENTS_MAX);
-        idle.tick(now);
-        assert!(!reuses(&mut idle, 1000, false, now));
+    fn a_full_pool_keeps_what_it_has_until_that_expires() {
+        let now = Instant::now();
+        let mut idle = filled(ConnectionReuse::PerClient, now);
+        idle.put(BOB, OTHER_POD, "too many", now);
+        assert_eq!(idle.take(BOB, OTHER_POD, now), None);
+        assert_eq!(idle.take(BOB, POD, now + IDLE_MAX), None);
+        idle.close_expired(now + IDLE_MAX / 2);
+        assert_eq!(left(&idle).len(), 3);
+        idle.close_expired(now + IDLE_MAX);
+        assert!(left(&idle).is_empty());
+    }
+
+    #[test]
+    fn closing_affects_only_the_given_client_or_pod() {
+        let now = Instant::now();
+        let mut idle = filled(ConnectionReuse::PerClient, now);
+        idle.close_for_client(ANN);
+        assert_eq!(left(&idle), ["bob"]);
+
+        let mut idle = filled(ConnectionReuse::PerClient, now);
+        assert!(idle.close_oldest(POD, 2));
+        assert_eq!(left(&idle), ["ann's second", "ann's other"]);
+        idle.close_for_pod(POD);
+        assert_eq!(left(&idle), ["ann's other"]);
+
+        let mut idle = filled(ConnectionReuse::Always, now);
+        idle.close_for_client(ANN);
+        assert_eq!(left(&idle).len(), 4);
     }
 }

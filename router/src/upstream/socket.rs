@@ -96,8 +96,10 @@ impl AsyncWrite for PodSocket {
         Poll::Ready(Ok(()))
     }
 
-    fn poll_shutdown(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        let closed = Pin::new(&mut self.stream).poll_shutdown(context);
-        closed.map(|result| unless_reset(result, || ()))
+    /// hyper calls this when the pod ends the connection, and then drops the socket.
+    fn poll_shutdown(self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<io::Result<()>> {
+        #[cfg(target_os = "linux")]
+        let _ = sockets::time_wait::reset_if_delivered(&self.stream);
+        Poll::Ready(Ok(()))
     }
 }

@@ -18,6 +18,8 @@ mod logins;
 mod neighbours;
 mod parking;
 mod peers;
+mod pool;
+mod ports;
 mod reuse;
 mod rig;
 mod streams;

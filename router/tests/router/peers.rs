@@ -1,12 +1,14 @@
 //! nginx and HAProxy, from the `PATH`.
 
-use std::io::{ErrorKind, Write};
+use std::io::ErrorKind;
 use std::net::{SocketAddr, TcpStream};
 use std::process::{Child, Command};
 use std::time::Duration;
 
 use tempfile::TempDir;
 use tokio::net::TcpSocket;
+
+use crate::rig::skip;
 
 /// A running proxy. Dropping it kills the process.
 pub struct Peer {
@@ -68,7 +70,13 @@ impl Peer {
         let mut command = Command::new(program);
         command.env("PATH", path).current_dir(&folder);
         let child = match command.args(flags).arg("conf").spawn() {
-            Err(error) if error.kind() == ErrorKind::NotFound => return skip(program),
+            Err(error) if error.kind() == ErrorKind::NotFound => {
+                skip(
+                    &format!("the router beside {program}"),
+                    "it is not installed",
+                );
+                return None;
+            }
             started => started.unwrap(),
         };
         let mut peer = Self {
@@ -87,20 +95,6 @@ impl Peer {
         }
         Some(peer)
     }
-}
-
-fn skip(program: &str) -> Option<Peer> {
-    let is_ci = std::env::var("CI").is_ok_and(|ci| ci == "true");
-    assert!(!is_ci, "{program} is not installed; CI=true allows no skip");
-    // Not eprintln, whose output a test that passes would swallow.
-    let line = format!("the router beside {program}: it is not installed\n");
-    let printed = format!("skipped: {line}");
-    std::io::stderr().write_all(printed.as_bytes()).unwrap();
-    if let Some(path) = std::env::var_os("SLOTMESH_SKIPS") {
-        let mut skips = std::fs::File::options().append(true).open(path).unwrap();
-        skips.write_all(line.as_bytes()).unwrap();
-    }
-    None
 }
 
 impl Drop for Peer {

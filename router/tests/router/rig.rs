@@ -1,6 +1,6 @@
 //! A router, and an agent whose maps the test writes.
 
-use std::io::{BufRead, BufReader};
+use std::io::{BufRead, BufReader, Write};
 use std::net::SocketAddr;
 use std::process::{Child, Command, Stdio};
 use std::time::Duration;
@@ -14,6 +14,22 @@ use tokio::sync::{mpsc, watch};
 use tokio::time::{sleep, timeout};
 
 use crate::wire::{self, Wire, soon};
+
+const ROUTER: &str = env!("CARGO_BIN_EXE_slotmesh-router");
+
+/// Says that `what` is not tested, and why. In CI it fails the test instead.
+pub fn skip(what: &str, why: &str) {
+    let is_ci = std::env::var("CI").is_ok_and(|ci| ci == "true");
+    assert!(!is_ci, "cannot test {what}: {why}; CI=true allows no skip");
+    // Not eprintln, whose output a test that passes would swallow.
+    let line = format!("{what}: {why}\n");
+    let printed = format!("skipped: {line}");
+    std::io::stderr().write_all(printed.as_bytes()).unwrap();
+    if let Some(path) = std::env::var_os("SLOTMESH_SKIPS") {
+        let mut skips = std::fs::File::options().append(true).open(path).unwrap();
+        skips.write_all(line.as_bytes()).unwrap();
+    }
+}
 
 pub async fn pod() -> (TcpListener, SocketAddr) {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
@@ -126,12 +142,16 @@ pub struct Process {
 
 impl Process {
     pub fn start(agent: SocketAddr, flags: &str) -> Self {
+        Self::start_as(Command::new(ROUTER), agent, flags)
+    }
+
+    fn start_as(mut command: Command, agent: SocketAddr, flags: &str) -> Self {
         let port = agent.port();
         let usual = format!(
             "--url=http://{agent} --agent-port={port} --port=0 --metrics-port=0 \
              --log-format=json"
         );
-        let mut child = Command::new(env!("CARGO_BIN_EXE_slotmesh-router"))
+        let mut child = command
             .env_clear()
             .env("SLOTMESH_ROUTER_KEY", "pathSegment:1")
             .env("SLOTMESH_ROUTER_WAIT_SECONDS", "60")
@@ -178,8 +198,23 @@ pub struct Rig {
 
 impl Rig {
     pub async fn start(map: Value, flags: &str) -> Self {
+        Self::start_as(Command::new(ROUTER), map, flags).await
+    }
+
+    /// Starts a router that may open only so many files.
+    pub async fn start_with_files(map: Value, files: u32) -> Self {
+        let mut shell = Command::new("/bin/sh");
+        shell.args([
+            "-c",
+            &format!(r#"ulimit -n {files} && exec "$0" "$@""#),
+            ROUTER,
+        ]);
+        Self::start_as(shell, map, "").await
+    }
+
+    async fn start_as(command: Command, map: Value, flags: &str) -> Self {
         let (listener, agent) = pod().await;
-        let process = Process::start(agent, flags);
+        let process = Process::start_as(command, agent, flags);
         let has_map = !map.is_null();
         let rig = Self {
             address: process.address,

@@ -55,6 +55,13 @@ pub struct RouterSpec {
     #[serde(default)]
     pub owner_protocol: OwnerProtocol,
 
+    /// Which requests may share an HTTP/1.1 connection to an owner. PerClient, the default, gives
+    /// each client connection its own, and closes it after a request with a body. Always shares
+    /// them among all clients, which saves CPU. Use it only if the owners read every request body
+    /// and never respond twice, or one user can receive another's data.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub connection_reuse: Option<ConnectionReuse>,
+
     /// Seconds (1 to 86400) that a request may continue on the previous owner after a planned move,
     /// before the router ends it. Defaults to 300.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -250,6 +257,15 @@ pub enum OwnerProtocol {
     /// HTTP/2 without TLS.
     #[serde(rename = "HTTP2")]
     Http2,
+}
+
+/// Which requests may share an HTTP/1.1 connection to an owner.
+#[derive(Serialize, Deserialize, JsonSchema, Clone, Copy, Debug, PartialEq, Eq)]
+pub enum ConnectionReuse {
+    /// Those of one client connection, until one has a body.
+    PerClient,
+    /// All.
+    Always,
 }
 
 /// The routers of a cluster.

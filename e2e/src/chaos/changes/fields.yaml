@@ -106,6 +106,7 @@
   values: [{key: {header: x-key}}, {key: {header: x-key}, replicas: 1}]
   chaos: false # Its pods have routers already.
 - {field: router.accessLog, kind: Cookies, values: [false, true]}
+- {field: router.connectionReuse, kind: Router, values: [PerClient, Always]}
 - {field: router.cookie.domain, kind: Cookies, values: [shop.example, www.shop.example]}
 - {field: router.cookie.maxAgeSeconds, kind: Cookies, values: [86400, 600]}
 - {field: router.cookie.name, kind: Cookies, values: [place, seat]}

@@ -307,6 +307,11 @@ fn routers() -> Vec<Case> {
             Some("must be the name of a cookie"),
         ),
         (
+            "connections that are never reused",
+            routed(&json!({"key": {"path": true}, "connectionReuse": "Never"})),
+            Some(r#"supported values: "PerClient", "Always""#),
+        ),
+        (
             "a router without owners",
             json!({"router": {"key": {"path": true}}}),
             Some("router needs spec.owners"),
@@ -454,7 +459,7 @@ pub fn make_room_for(cluster: &mut Value, at: &str) {
         spec["owners"]["primaries"] = Value::Null;
         spec["router"] = json!({
             "key": {"cookie": "sid"}, "missingKey": "Reject", "ownerProtocol": "HTTP2",
-            "drainSeconds": 300, "keepStreamsSeconds": 60,
+            "drainSeconds": 300, "keepStreamsSeconds": 60, "connectionReuse": "Always",
             "service": {"annotations": {"a": "b"}}, "replicas": 3,
             "resources": spec["agent"]["resources"], "podOverrides": {}, "accessLog": true,
         });

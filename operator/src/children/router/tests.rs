@@ -16,7 +16,7 @@ fn specs(parent: &Parent<'_>, mut router: Value) -> Result<[Value; 3], PodOverri
 fn with_newer_settings(release: Option<Release>) -> Vec<Child> {
     let router = json!({
         "key": {"cookie": "sid"}, "missingKey": "Assign", "drainSeconds": 9,
-        "accessLog": true,
+        "accessLog": true, "connectionReuse": "Always",
         "service": {"annotations": {"cloud.google.com/neg": "{}"}},
     });
     let router = serde_json::from_value(router).unwrap();
@@ -46,6 +46,7 @@ fn a_router_gets_only_settings_that_its_release_can_run_with() {
             ("DRAIN_SECONDS", "9"),
             ("IDLE_SECONDS", "60"),
             ("ACCESS_LOG", "true"),
+            ("CONNECTION_REUSE", "Always"),
         ] {
             let variable = json!({"name": format!("SLOTMESH_ROUTER_{name}"), "value": value});
             assert!(

@@ -1,0 +1,46 @@
+//! Ends connections to pods without TIME_WAIT.
+//!
+//! After an orderly close, a connection blocks one of 28,000 local ports for a minute, and an entry
+//! of the node's conntrack table for two. After a reset, the port is free immediately and the entry
+//! within 10 s. But a reset discards what is still unsent, so it must wait until the pod has
+//! acknowledged everything.
+
+use std::io;
+
+use nix::sys::socket::{getsockopt, setsockopt};
+use nix::{getsockopt_impl, libc, setsockopt_impl, sockopt_impl};
+use tokio::net::TcpStream;
+
+sockopt_impl!(
+    /// `TCP_LINGER2` in tcp(7).
+    FinWaitSeconds,
+    SetOnly,
+    libc::IPPROTO_TCP,
+    libc::TCP_LINGER2,
+    libc::c_int
+);
+
+sockopt_impl!(
+    /// `SO_MEMINFO`, up to the size of the send queue.
+    MemoryInfo,
+    GetOnly,
+    libc::SOL_SOCKET,
+    libc::SO_MEMINFO,
+    [u32; libc::SK_MEMINFO_WMEM_QUEUED as usize + 1]
+);
+
+/// When the socket is dropped, the kernel sends what is left and a FIN, and resets the connection
+/// once the peer has acknowledged them. The peer reads an ordinary end of its input.
+pub fn reset_after_close(stream: &TcpStream) -> io::Result<()> {
+    Ok(setsockopt(stream, FinWaitSeconds, &-1)?)
+}
+
+/// For a peer that closes first, or at the same time, [`reset_after_close`] has no effect. This
+/// makes dropping the socket reset the connection, unless the peer still lacks some of the data.
+pub fn reset_if_delivered(stream: &TcpStream) -> io::Result<()> {
+    let [.., queued_bytes] = getsockopt(stream, MemoryInfo)?;
+    if queued_bytes == 0 {
+        stream.set_zero_linger()?;
+    }
+    Ok(())
+}

@@ -1,0 +1,98 @@
+//! Notices new HTTP/1.1 connections that a pod may not have accepted.
+//!
+//! A server with one worker serves one connection until it is closed, so one client's idle
+//! connection blocks all others. Such a server cannot be told from a slow one. But closing an idle
+//! connection for each new one would make its client open a new one too, without end. So the router
+//! waits for a response first, and the more workers a pod has shown, the longer it waits.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+/// The wait for a pod that has never served two connections at once.
+const PATIENCE_MIN: Duration = Duration::from_millis(2);
+/// The wait doubles with each further connection that it has served at once, up to this.
+const PATIENCE_MAX: Duration = Duration::from_millis(250);
+
+/// A connection's place in the order in which a pod accepts them.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Position(usize);
+
+/// Belongs to an open connection on which the pod has responded.
+pub struct Accepted {
+    _counted: Arc<()>,
+}
+
+#[derive(Default)]
+pub struct Backlog {
+    last_opened: Position,
+    /// The pod has accepted all earlier connections too, also if it has not responded on them.
+    last_accepted: Position,
+    /// Each [`Accepted`] has a reference.
+    accepted: Arc<()>,
+    /// The most connections that the pod has served at once.
+    workers: usize,
+}
+
+impl Backlog {
+    pub fn open(&mut self) -> Position {
+        self.last_opened.0 += 1;
+        self.last_opened
+    }
+
+    /// To be called for the first response on a connection.
+    pub fn accept(&mut self, position: Position) -> Accepted {
+        self.last_accepted = self.last_accepted.max(position);
+        let counted = self.accepted.clone();
+        self.workers = self.workers.max(Arc::strong_count(&counted) - 1);
+        Accepted { _counted: counted }
+    }
+
+    /// The newest connection, unless the pod has accepted all.
+    pub fn last_waiting(&self) -> Option<Position> {
+        (self.last_accepted < self.last_opened).then_some(self.last_opened)
+    }
+
+    /// How many connections, up to and including this one, the pod may not have accepted.
+    pub fn waiting_up_to(&self, position: Position) -> usize {
+        position.0.saturating_sub(self.last_accepted.0)
+    }
+
+    /// How long a connection waits before an idle one is closed for it.
+    pub fn patience(&self) -> Duration {
+        let doublings = self.workers.saturating_sub(1).min(16);
+        (PATIENCE_MIN * (1 << doublings)).min(PATIENCE_MAX)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_response_proves_that_earlier_connections_were_accepted() {
+        let mut backlog = Backlog::default();
+        let [long_poll, answered, last] = std::array::from_fn(|_| backlog.open());
+        assert_eq!(backlog.waiting_up_to(answered), 2);
+        backlog.accept(answered);
+        assert_eq!(backlog.waiting_up_to(long_poll), 0);
+        assert_eq!(backlog.last_waiting(), Some(last));
+        backlog.accept(last);
+        backlog.accept(long_poll);
+        assert_eq!(backlog.last_waiting(), None);
+    }
+
+    #[test]
+    fn patience_grows_only_with_connections_that_are_served_at_once() {
+        let mut backlog = Backlog::default();
+        let serve = |backlog: &mut Backlog| {
+            let position = backlog.open();
+            backlog.accept(position)
+        };
+        for _ in 0..100 {
+            serve(&mut backlog);
+        }
+        assert_eq!(backlog.patience(), PATIENCE_MIN);
+        let _at_once: Vec<_> = (0..100).map(|_| serve(&mut backlog)).collect();
+        assert_eq!(backlog.patience(), PATIENCE_MAX);
+    }
+}
