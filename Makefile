@@ -309,7 +309,7 @@ bench-main: build ## measure detection and cost of agents, about 7 min; with ARG
 bench-apps: build ## measure failover where pods own the slots, about 6 min (ARGS as above)
 	@$(WITH_BASE) $(E2E) bench apps $(ARGS)
 
-bench-router: build ## measure the router beside nginx and HAProxy, about 60 min (ARGS as above; BASE=0.3.0 measures the parts cost, instructions, kills, nodes and outages for that version too)
+bench-router: build ## measure the router beside nginx and HAProxy, about 60 min (ARGS as above; BASE=0.3.0 measures the parts cost, reuse, instructions, kills, nodes and outages for that version too)
 	@$(WITH_BASE) $(E2E) bench router $(ARGS)
 
 bench-balance: build ## measure how slots and skewed load are divided, about 9 min (ARGS as above; BASE=50aca28c measures the part skewed for that commit too)

@@ -75,6 +75,19 @@ pub(super) const TABLE: Table = Table {
         .rounds(20)
         .prepare(|| Box::pin(PACKAGES.prepare())),
         Part::new(
+            "reuse",
+            "CPU for a GET and for a POST with each connectionReuse, beside nginx with and without \
+             keepalive; also of the router of BASE",
+            2,
+            |report, rounds| {
+                Box::pin(with_run(async move |run| {
+                    cost::measure_reuse(report, run, rounds).await
+                }))
+            },
+        )
+        .rounds(10)
+        .prepare(|| Box::pin(PACKAGES.prepare())),
+        Part::new(
             "instructions",
             "instructions for a request, counted by Callgrind; also of the router of BASE",
             2,

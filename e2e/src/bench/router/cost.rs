@@ -19,11 +19,12 @@ use crate::host::run_folder::RunFolder;
 /// The most that the router may need, as a multiple of the better peer.
 const AIM: f64 = 1.0;
 const INSTRUCTIONS_AIM: f64 = 42_000.0;
+/// It sends GETs, unless a line after it sets `wrk.method` and `wrk.body`.
 const SCRIPT: &str = r#"
 local requests, turn = {}, 0
 function init()
   local headers = {["User-Agent"] = "wrk", ["Accept"] = "*/*"}
-  for room = 1, 1000 do requests[room] = wrk.format("GET", "/rooms/room-" .. room, headers) end
+  for room = 1, 1000 do requests[room] = wrk.format(nil, "/rooms/room-" .. room, headers) end
 end
 function request()
   turn = turn % 1000 + 1
@@ -64,11 +65,7 @@ pub(super) async fn measure(report: &mut Report, run: &RunFolder, rounds: u32) -
     for _ in 0..rounds {
         let direct = wrk(&server, 1, 1, &script).await?;
         for ((proxy, cpu), added) in proxies.iter().zip(&mut cpu).zip(&mut added) {
-            let before = Usage::of(proxy.pid())?;
-            let busy = wrk(proxy, 16, 1, &script).await?;
-            cpu.push(
-                (Usage::of(proxy.pid())?.cpu_seconds - before.cpu_seconds) * 1e6 / busy.requests,
-            );
+            cpu.push(cpu_microseconds(proxy, &script).await?);
             // With more connections the latency would be the length of the queue.
             added.push(wrk(proxy, 1, 1, &script).await?.p99 - direct.p99);
         }
@@ -76,6 +73,50 @@ pub(super) async fn measure(report: &mut Report, run: &RunFolder, rounds: u32) -
     compare(report, "CPU a request, 16 connections", cpu);
     compare(report, "added to the 99th percentile, 1 connection", added);
     Ok(())
+}
+
+/// What each setting of `router.connectionReuse` costs, for requests without a body and with one.
+pub(super) async fn measure_reuse(report: &mut Report, run: &RunFolder, rounds: u32) -> Result<()> {
+    let pods = (0..5).map(|_| free_address()).collect::<Result<Vec<_>>>()?;
+    let server = Proxy::single(Kind::Server, &pods, run).await?;
+    pin(server.process.pid(), 0)?;
+    let kinds = [
+        Kind::SlotMesh,
+        Kind::SharingSlotMesh,
+        Kind::Nginx,
+        Kind::NginxWithoutKeepalive,
+    ];
+    let mut proxies = Vec::new();
+    for kind in kinds.into_iter().chain(base()) {
+        let proxy = Proxy::single(kind, &pods, run).await?;
+        pin(proxy.process.pid(), 1)?;
+        proxies.push(proxy);
+    }
+    let post = r#"wrk.method, wrk.body = "POST", string.rep("x", 1000)"#;
+    for (request, settings) in [("a small GET", ""), ("a POST of 1 KB", post)] {
+        let script = run.path().join("wrk.lua");
+        std::fs::write(&script, [SCRIPT, settings].concat())?;
+        let mut samples = vec![Vec::new(); proxies.len()];
+        for _ in 0..rounds {
+            for (proxy, samples) in proxies.iter().zip(&mut samples) {
+                samples.push(cpu_microseconds(proxy, &script).await?);
+            }
+        }
+        for (proxy, samples) in proxies.iter().zip(samples) {
+            let case = format!("CPU for {request}: {}", proxy.kind.name());
+            report.plain(case, median(&samples), "µs");
+            report.note(spread(&samples));
+            report.samples(samples);
+        }
+    }
+    Ok(())
+}
+
+/// The proxy's CPU time for a request, while 16 clients keep it busy for a second.
+async fn cpu_microseconds(proxy: &Proxy, script: &Path) -> Result<f64> {
+    let before = Usage::of(proxy.pid())?;
+    let busy = wrk(proxy, 16, 1, script).await?;
+    Ok((Usage::of(proxy.pid())?.cpu_seconds - before.cpu_seconds) * 1e6 / busy.requests)
 }
 
 /// Unlike CPU time, this count hardly depends on the machine, so it shows small changes.
@@ -113,9 +154,11 @@ pub(super) async fn count_instructions(
 }
 
 fn kinds() -> impl Iterator<Item = Kind> {
-    PROXIES
-        .into_iter()
-        .chain(released::folder().map(|_| Kind::Base))
+    PROXIES.into_iter().chain(base())
+}
+
+fn base() -> Option<Kind> {
+    released::folder().map(|_| Kind::Base)
 }
 
 fn compare(report: &mut Report, case: &str, samples: Samples) {

@@ -65,9 +65,13 @@ pub(crate) fn ready_addresses(pods: &[Pod]) -> Vec<SocketAddr> {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Kind {
     SlotMesh,
+    /// With `connectionReuse: Always`.
+    SharingSlotMesh,
     /// The router of the commit that `BASE` names.
     Base,
     Nginx,
+    /// Opens a connection to a pod for each request.
+    NginxWithoutKeepalive,
     HaProxy,
     /// With a cookie, and with the patience that people give it.
     StickyHaProxy,
@@ -81,7 +85,9 @@ impl Kind {
     pub(crate) fn name(self) -> &'static str {
         match self {
             Self::SlotMesh => "SlotMesh",
+            Self::SharingSlotMesh => "SlotMesh with Always",
             Self::Base => "BASE",
+            Self::NginxWithoutKeepalive => "nginx without keepalive",
             Self::Nginx => "nginx",
             Self::HaProxy | Self::StickyHaProxy => "HAProxy",
             Self::Server => "server",
@@ -97,14 +103,20 @@ impl Kind {
         has_master: bool,
     ) -> Result<String> {
         let template = match self {
-            Self::SlotMesh | Self::Base => "",
-            Self::Nginx => include_str!("../../../peers/nginx.conf"),
+            Self::SlotMesh | Self::SharingSlotMesh | Self::Base => "",
+            Self::Nginx | Self::NginxWithoutKeepalive => include_str!("../../../peers/nginx.conf"),
             Self::HaProxy => include_str!("../../../peers/haproxy.cfg"),
             Self::StickyHaProxy => include_str!("../../../peers/haproxy-sticky.cfg"),
             Self::Server => include_str!("../../../peers/nginx-server.conf"),
         };
         let connections = websockets_max()? + 100;
+        let hop = if self == Self::NginxWithoutKeepalive {
+            "close"
+        } else {
+            r#""""#
+        };
         let text = template
+            .replace("@HOP@", hop)
             .replace("#@FAULTS@", if has_master { "" } else { "#" })
             .replace("@LISTEN@", &address.to_string())
             .replace("@CONNECTIONS@", &connections.to_string())
@@ -174,18 +186,23 @@ impl Proxy {
         std::fs::write(&file, kind.configuration(address, pods, has_master)?)?;
         let mut agent = JoinSet::new();
         let mut words: Vec<OsString> = match kind {
-            Kind::SlotMesh | Kind::Base => {
+            Kind::SlotMesh | Kind::SharingSlotMesh | Kind::Base => {
                 let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await?;
                 let url = format!("--url=http://{}", listener.local_addr()?);
                 let port = format!("--port={}", address.port());
                 agent.spawn(serve_map(listener, pods.to_vec()));
-                let flags = ["--key=path", &url, &port, "--metrics-port=0"];
+                let mut flags = vec!["--key=path", &url, &port, "--metrics-port=0"];
+                if kind == Kind::SharingSlotMesh {
+                    flags.push("--connection-reuse=Always");
+                }
                 let release = match kind {
                     Kind::Base => Release::Base,
                     _ => Release::Ours,
                 };
                 let router = release.binary("slotmesh-router")?;
-                once(router.into()).chain(flags.map(Into::into)).collect()
+                once(router.into())
+                    .chain(flags.into_iter().map(Into::into))
+                    .collect()
             }
             Kind::HaProxy | Kind::StickyHaProxy => {
                 let mode = if has_master { "-W" } else { "-db" };
@@ -193,7 +210,7 @@ impl Proxy {
                 let words = ["haproxy", mode, "-f", &path];
                 words.map(Into::into).into()
             }
-            Kind::Nginx | Kind::Server => {
+            Kind::Nginx | Kind::NginxWithoutKeepalive | Kind::Server => {
                 let master = if has_master { "on" } else { "off" };
                 let global = format!("daemon off; master_process {master}; user root;");
                 let words = "nginx -e stderr -c configuration -g".split(' ');
