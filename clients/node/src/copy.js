@@ -30,6 +30,10 @@ const STEP_MILLISECONDS = 60_000;
 const IDLE_MILLISECONDS = 5000;
 const RETRY_MILLISECONDS = 500;
 const SLOW_MILLISECONDS = 5000;
+/** For how long a room accepts edits after a save was due. They are lost if the process ends. */
+const OVERDUE_MILLISECONDS = 10_000;
+/** In an outage all rooms retry, and each try serializes a whole room. */
+const OUTAGE_RETRY_MILLISECONDS = 2000;
 /** How often a room repeats that its saves still fail. */
 const REMIND_MILLISECONDS = 30_000;
 /** How long a saved copy holds up the next pod to learn whether the store still has its saves. */
@@ -84,6 +88,11 @@ class Copy {
   #changes = 0;
   #savedChanges = 0;
   #version = 0;
+  /** When an open copy saves next, if it has changed by then. */
+  #saveAt = 0;
+  /** @type {{ at: number, cancel: () => void } | undefined} The save that must succeed in time. */
+  #due;
+  #isOverdue = false;
   #isUnwanted = false;
   #isSealed = false;
   #hasReportedLateChange = false;
@@ -126,10 +135,11 @@ class Copy {
     const isClaimed = this.phase !== "claiming";
     await this.#keepSaved();
     if (this.#version > 0 && this.#savedChanges === this.#changes) await this.#recheck();
+    const pause = this.#isOverdue ? OUTAGE_RETRY_MILLISECONDS : RETRY_MILLISECONDS;
     // These edits exist nowhere else, so only a deletion or the end of the process ends the tries.
     while (isClaimed && (this.isUnsaved || this.deletion === "wanted")) {
       if (this.deletion === "wanted") await this.#delete();
-      else if (!(await this.#save())) await this.sleep(RETRY_MILLISECONDS);
+      else if (!(await this.#save())) await this.sleep(pause);
     }
     const unload = () => this.#inTime("`unload`", options.unload?.(this.state));
     const unloaded = this.#hasState && this.guard(unload);
@@ -167,10 +177,15 @@ class Copy {
   /**
    * Begins a use.
    * @param {(() => void)[]} listeners Those that are in it at the release are called.
+   * @param {() => void} closeStream Stands in for them if saves fail. After a move the router closes
+   *   the stream, but here nothing else would tell the client that its edits are refused.
    * @returns {() => void} Ends the use.
    */
-  join(listeners) {
-    const use = () => listeners.forEach((listener) => this.guard(listener));
+  join(listeners, closeStream) {
+    const use = () => {
+      if (this.#isOverdue && listeners.length === 0) void this.guard(closeStream);
+      else listeners.forEach((listener) => this.guard(listener));
+    };
     this.#uses.add(use);
     return () => {
       if (!this.#uses.delete(use) || this.#uses.size > 0) return;
@@ -189,6 +204,7 @@ class Copy {
   changed() {
     if (!this.#isSealed) {
       this.#changes += 1;
+      this.#expectSave(this.#saveAt);
     } else if (!this.#hasReportedLateChange) {
       this.#hasReportedLateChange = true;
       const text = "an edit came after the release, and may be lost: stop messages in `onRelease`";
@@ -202,6 +218,7 @@ class Copy {
     this.#asked?.ask.cancel();
     if (this.phase !== "open") return;
     this.obstacle = "its last edits are not saved yet: check the store";
+    this.#due?.cancel();
     this.#enter("saving");
     for (const use of [...this.#uses]) use();
     this.#uses.clear();
@@ -357,7 +374,9 @@ class Copy {
     const isSaved = !made?.length || (await this.#inTime("the store", this.#write(made)));
     if (!isSaved) throw new Error("the store has refused the first save");
     this.#idleSince = system.now();
+    this.#saveAt = system.now() + this.#pod.saveMilliseconds;
     this.#enter("open");
+    this.#expectSave(this.#saveAt);
     if (this.#isUnwanted || this.deletion === "wanted") this.release();
   }
 
@@ -386,26 +405,53 @@ class Copy {
   /** Returns when the copy is not open any more. */
   async #keepSaved() {
     const { system, saveMilliseconds } = this.#pod;
-    let saveAt = system.now() + saveMilliseconds;
     let confirmAt = 0;
     let retryAt = 0;
     while (this.phase === "open") {
       const now = system.now();
       const isUnconfirmed = this.route.token > this.token;
       const idleAt = Math.max(this.#idleAt, retryAt);
+      const saveAt = this.#saveAt;
       if (now >= idleAt) {
-        // A release cannot be undone, and would lock editors out for as long as saves fail.
+        // A release cannot be undone, and one failed save must not lock returning editors out.
         if (this.isUnsaved && !(await this.#save())) retryAt = system.now() + RETRY_MILLISECONDS;
         else if (now >= this.#idleAt) this.release();
       } else if (isUnconfirmed && now >= confirmAt) {
         if (!(await this.#confirm())) confirmAt = system.now() + RETRY_MILLISECONDS;
       } else if (now >= saveAt) {
-        saveAt = now + saveMilliseconds;
-        if (this.isUnsaved) await this.#save();
+        this.#saveAt = now + saveMilliseconds;
+        if (this.isUnsaved && !(await this.#save())) {
+          // With a long interval, one failure would otherwise make the save overdue.
+          this.#saveAt = Math.min(this.#saveAt, now + OUTAGE_RETRY_MILLISECONDS);
+        }
       } else {
         await this.sleep(Math.min(saveAt, idleAt, isUnconfirmed ? confirmAt : Infinity) - now);
       }
     }
+  }
+
+  /**
+   * Releases the copy unless a save succeeds in time. That needs a timer of its own, because `run`
+   * may be waiting for a store that hangs.
+   * @param {number} at When the save is due. An earlier one that has not succeeded stays in force.
+   */
+  #expectSave(at) {
+    const { system } = this.#pod;
+    if (this.phase !== "open" || !this.isUnsaved || at >= (this.#due?.at ?? Infinity)) return;
+    const giveUp = () => {
+      this.#isOverdue = true;
+      this.release();
+      const text =
+        `a save is ${OVERDUE_MILLISECONDS / 1000} s overdue, so its users are disconnected, and ` +
+        "edits are refused until a save succeeds: check the store, and keep this process running";
+      this.#pod.report(roomError("SaveOverdue", text, { key: this.key }));
+    };
+    this.#due?.cancel();
+    // In two steps, so that a process which has stalled gets to try the save first.
+    let cancel = system.timer(Math.max(0, at - system.now()), () => {
+      cancel = system.timer(OVERDUE_MILLISECONDS, giveUp);
+    });
+    this.#due = { at, cancel: () => cancel() };
   }
 
   /**
@@ -452,6 +498,7 @@ class Copy {
     const { report } = this.#pod;
     const { key } = this;
     const write = () => this.#reportIfSlow(this.#write(this.#serialize()));
+    this.#expectSave(this.#pod.system.now());
     try {
       for (let tries = 1; ; tries += 1) {
         if (await write()) return true;
@@ -500,6 +547,9 @@ class Copy {
     if (isSaved) {
       this.#savedChanges = changes;
       this.#reportedAt.clear();
+      this.#due?.cancel();
+      this.#due = undefined;
+      this.#expectSave(this.#saveAt);
     }
     return isSaved;
   }

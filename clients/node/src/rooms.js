@@ -230,7 +230,7 @@ function createLog(system) {
   return ({ code, message }) => {
     const pause = pauses.get(code);
     if (pause && system.now() < pause.until) return void (pause.omitted += 1);
-    if (code === "SaveFailed" || code === "SaveSlow") {
+    if (code === "SaveFailed" || code === "SaveSlow" || code === "SaveOverdue") {
       pauses.set(code, { until: system.now() + LOG_PAUSE_MILLISECONDS, omitted: 0 });
     }
     const more = pause?.omitted ? ` [${pause.omitted} similar omitted since the last line]` : "";
@@ -245,7 +245,7 @@ function createLog(system) {
 function use(copy, connection) {
   /** @type {(() => void)[]} */
   const listeners = [];
-  const end = copy.join(listeners);
+  const end = copy.join(listeners, () => closeStream(connection));
   let hasLeft = false;
   const leave = () => {
     hasLeft = true;
@@ -271,6 +271,14 @@ function use(copy, connection) {
     },
     leave,
   };
+}
+
+/**
+ * A response that has not begun is left to its handler, which learns of a refusal from `change`.
+ * @param {Connection} [connection]
+ */
+function closeStream(connection) {
+  if (connection?.headersSent !== false && !connection?.writableEnded) connection?.destroy?.();
 }
 
 /** A response of HTTP/2 leaves that to its stream. @param {any} connection @returns {unknown} */

@@ -29,7 +29,10 @@ export interface Options<State> {
    * failing, it hears of that every 30 s. By default `console.error`, with a rate limit.
    */
   onError?(error: RoomError): void;
-  /** Time between two saves of a room that has changed. By default 2. */
+  /**
+   * Time between two saves of a room that has changed. By default 2. If no save succeeds within
+   * 10 s after one was due, the room is released, and cannot be opened until one does.
+   */
   saveSeconds?: number;
   /** Most rooms in this process. By default 10,000. */
   maxRooms?: number;
@@ -69,10 +72,14 @@ export interface Room<State> {
   readonly state: State;
   /**
    * Runs `edit`, which must not be async, and has the room saved. Returns false without running it
-   * if the room is being released or this use has ended: the edit is then not accepted.
+   * if the room is being released or this use has ended: the edit is then not accepted, and
+   * neither is a later one until you open the room again.
    */
   change(edit: (state: State) => void): boolean;
-  /** Calls `listener` before the last save, and does not await it. Close the connection there. */
+  /**
+   * Calls `listener` before the last save, and does not await it. Close the connection there. If a
+   * save is overdue and this use has no listener, its socket or streaming response is destroyed.
+   */
   onRelease(listener: () => void): void;
   /** Ends this use. */
   leave(): void;
@@ -91,7 +98,8 @@ export type ErrorCode =
   | "BadOption" | "BadKey" | "Closed" | "Overloaded" | "Left" | "Busy" | "LoadFailed" | "Unsaved"
   | "Moved" | "DeleteFailed"
   // Passed to `onError`.
-  | "SaveFailed" | "SaveSlow" | "Forced" | "Lost" | "LateChange" | "CallbackFailed" | "PortFailed";
+  | "SaveFailed" | "SaveSlow" | "SaveOverdue" | "Forced" | "Lost" | "LateChange" | "CallbackFailed"
+  | "PortFailed";
 
 /** Each call is atomic, and sees all earlier ones: never read from a replica. */
 export interface Store {
@@ -127,6 +135,9 @@ export interface RoutedRequest {
 export interface Connection {
   readonly destroyed: boolean;
   readonly readableEnded?: boolean;
+  readonly writableEnded?: boolean;
+  readonly headersSent?: boolean;
+  destroy?(): unknown;
   on(event: "close" | "end", listener: () => void): unknown;
   off(event: "close" | "end", listener: () => void): unknown;
 }

@@ -88,6 +88,15 @@ eachSeed(
 );
 
 eachSeed(
+  "nothing is lost or forced in outages of the store, although rooms move and pods end",
+  { steps: [...PLANNED, "outage", "outage"], apart: RARE, stretch: 4 },
+  ({ lost, codes }, seed) => {
+    assert.deepEqual([lost, codes.filter((code) => !code.startsWith("Save"))], [[], []], seed);
+  },
+  "SaveOverdue",
+);
+
+eachSeed(
   "a deleted room stays deleted, although calls to the store take effect late",
   { steps: ["move", "delete"], apart: RARE, storeFails: true },
   ({ lost }, seed) => assert.deepEqual(lost, [], seed),

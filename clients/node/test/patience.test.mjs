@@ -1,10 +1,9 @@
 // For how long one pod waits, in virtual time, beside a holder that each test scripts.
 import assert from "node:assert/strict";
-import console from "node:console";
 import { test } from "node:test";
-import { setImmediate } from "node:timers/promises";
 import { reasonToForce } from "../src/peers.js";
 import { startRooms } from "../src/rooms.js";
+import { createClock } from "./clock.mjs";
 
 /** @import { Options, RoomError } from "slotmesh" */
 /** @import { Silence } from "../src/peers.js" */
@@ -15,12 +14,11 @@ const NAMED = { headers: { "slotmesh-previous-owner": "10.0.0.1:1234" } };
 
 /** The holder has each key that begins with `held`. @param {Partial<Options<string>>} options */
 async function startPod(options = {}) {
-  /** @type {Set<{ at: number, callback: () => void }>} */
-  const timers = new Set();
   /** @type {Map<string, string>} */
   const holders = new Map();
-  const pod = {
-    now: 0,
+  const clock = createClock();
+  const { timer } = clock;
+  const pod = Object.assign(clock, {
     query: 0,
     /** @type {Outcome} */
     connection: "accepted",
@@ -31,24 +29,7 @@ async function startPod(options = {}) {
     askedIds: [],
     /** @type {Map<string | undefined, number>} */
     forcedAt: new Map(),
-    /** @param {number} milliseconds */
-    async pass(milliseconds) {
-      for (const end = pod.now + milliseconds; ; ) {
-        await setImmediate();
-        const [next] = [...timers].sort((one, other) => one.at - other.at);
-        pod.now = Math.max(pod.now, Math.min(next?.at ?? end, end));
-        if (!next || next.at > end) return;
-        timers.delete(next);
-        next.callback();
-      }
-    },
-  };
-  /** @type {System["timer"]} */
-  const timer = (milliseconds, callback) => {
-    const entry = { at: pod.now + milliseconds, callback };
-    timers.add(entry);
-    return () => void timers.delete(entry);
-  };
+  });
   /** @type {System["connect"]} */
   const connect = (_address, { onAccepted, onAnswer, onEnd }) => {
     const outcome = pod.connection;
@@ -86,7 +67,7 @@ async function startPod(options = {}) {
       (room) => room.state,
       (/** @type {RoomError} */ error) => `${error.code}: ${error.message}`,
     );
-  return Object.assign(pod, { open, rooms });
+  return Object.assign(pod, { open });
 }
 
 test("each row of the decision to force goes before the later ones", () => {
@@ -228,53 +209,3 @@ for (const step of ["claim", "load", "save", "unload"]) {
     assert.equal(await pod.open("key", request), "state");
   });
 }
-
-/** Each of its rooms has an unsaved edit and no user. @param {Partial<Options<string>>} options */
-async function startOutage(options, count = 1) {
-  const outage = { isOver: true };
-  const pod = await startPod({
-    store: {
-      claim: async (_key, _from, to) => to,
-      load: async () => null,
-      save: async () => outage.isOver || assert.fail("the store is down"),
-    },
-    ...options,
-  });
-  for (let number = 0; number < count; number += 1) {
-    const room = await pod.rooms.open(`key-${number}`);
-    room.change(() => {});
-    room.leave();
-  }
-  outage.isOver = false;
-  return { pod, outage };
-}
-
-test("while saves fail an editor can return, and the room leaves once saved", async (context) => {
-  const unload = context.mock.fn();
-  const { pod, outage } = await startOutage({ unload, saveSeconds: 3600 });
-  await pod.pass(20_000);
-  const [room] = await Promise.all([pod.rooms.open("key-0"), pod.pass(12_000)]);
-  assert.ok(room.change(() => {}));
-  room.leave();
-  await pod.pass(20_000);
-  assert.equal(unload.mock.callCount(), 0);
-  outage.isOver = true;
-  await pod.pass(500);
-  assert.equal(unload.mock.callCount(), 1);
-});
-
-test("while saves fail, `onError` hears of each room every 30 s", async () => {
-  /** @type {unknown[]} */
-  const keys = [];
-  const { pod } = await startOutage({ onError: ({ key }) => keys.push(key) }, 2);
-  await pod.pass(60_000);
-  assert.deepEqual(keys, ["key-0", "key-1", "key-0", "key-1"]);
-});
-
-test("while saves fail, the log does not grow with the number of rooms", async (context) => {
-  const { mock } = context.mock.method(console, "error", () => {});
-  const { pod } = await startOutage({ onError: undefined }, 20);
-  await pod.pass(60_000);
-  assert.equal(mock.callCount(), 2);
-  assert.match(mock.calls[1].arguments[0], /SaveFailed: .*store is down.*19 similar/);
-});

@@ -12,7 +12,7 @@ import { deletionStamp, reclaimer, stamp } from "../src/stores.js";
 
 /**
  * @typedef {"move" | "ends" | "rise" | "fall" | "deselected" | "crash" | "node" | "pause"
- *   | "delete" | "failover"} Step
+ *   | "delete" | "failover" | "outage"} Step
  */
 /**
  * @typedef {object} Case
@@ -77,6 +77,7 @@ export async function play(setting, seed) {
   /** @type {{ at: number, key: string, before?: Row }[]} What a failover can undo. */
   const writes = [];
   let failovers = 0;
+  let outageEndsAt = 0;
   /** First saves of a room that a failover has undone. */
   let undoneBirths = 0;
   /** Saves that lacked an edit which the store had. */
@@ -113,7 +114,9 @@ export async function play(setting, seed) {
 
   /** @type {<T>(pod: Pod, time: number, action: () => T) => Promise<T>} */
   const callStore = async (pod, time, action) => {
-    if (setting.storeFails && luck() < 0.25) {
+    // In an outage, the store of every other seed hangs.
+    if (now < outageEndsAt && seed % 2 === 0) await sleep(outageEndsAt - now);
+    if (now < outageEndsAt || (setting.storeFails && luck() < 0.25)) {
       if (luck() < 0.5) timer(luck(0, 4000), action);
       await sleep(time, pod);
       throw new Error("timed out");
@@ -297,6 +300,7 @@ export async function play(setting, seed) {
       }
       if (step === "delete") await remove();
       if (step === "failover") failOver();
+      if (step === "outage" && now >= outageEndsAt) outageEndsAt = now + plan(5000, 30_000);
       if (step === "rise") publish(old, token + 16, previous);
       if (step === "fall") publish(next, token - 40);
       if (step === "deselected") publish(next, token + 16);

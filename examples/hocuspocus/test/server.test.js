@@ -119,14 +119,38 @@ describe("the server", { skip: whyToSkip("PostgreSQL"), concurrency: 3 }, () => 
     context.after(() => locker.release(true));
     await locker.query("BEGIN; SELECT FROM notes WHERE key = 'locked' FOR UPDATE");
     text.insert(0, "kept");
-    const query = "SELECT pid FROM pg_stat_activity WHERE wait_event = 'transactionid'";
-    const waiting = async () => (await pool.query(query)).rows.map((row) => row.pid);
+    const [{ pid }] = (await locker.query("SELECT pg_backend_pid() AS pid")).rows;
+    const query = "SELECT pid FROM pg_stat_activity WHERE $1 = ANY (pg_blocking_pids(pid))";
+    const waiting = async () => (await pool.query(query, [pid])).rows.map((row) => row.pid);
     await until("a save to wait", async () => (await waiting()).length > 0);
     const [first] = await waiting();
     await until("its connection to end", async () => !(await waiting()).includes(first));
     await locker.query("COMMIT");
     await server.stop();
     assert.equal(await stored("locked"), "kept");
+  });
+
+  test("while a note cannot be saved, its editors are closed and kept out", async (context) => {
+    const server = await startServer(context);
+    const url = `${server.url}/notes/outage`;
+    const { provider, text, confirmed } = await connect(context, url, "outage");
+    const locker = await pool.connect();
+    context.after(() => locker.release(true));
+    await locker.query("BEGIN; SELECT FROM notes WHERE key = 'outage' FOR UPDATE");
+    let closeCode = 0;
+    provider.on("close", (/** @type {any} */ { event }) => (closeCode ||= event.code));
+    text.insert(0, "kept");
+    await confirmed();
+    await until("the connection to close", () => closeCode);
+    assert.equal(closeCode, 1012);
+    await server.logs("SaveOverdue");
+    assert.match(await refusal(url), /503/);
+    await locker.query("COMMIT");
+    const again = await connect(context, url, "outage");
+    again.text.insert(4, " and more");
+    await again.confirmed();
+    await server.stop();
+    assert.equal(await stored("outage"), "kept and more");
   });
 
   test("an uncaught error ends the server, but only after it has saved", async (context) => {
