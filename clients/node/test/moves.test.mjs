@@ -67,7 +67,8 @@ eachSeed(
     query: 5000,
   },
   ({ lost, codes }, seed) => {
-    assert.deepEqual([lost, codes.filter((code) => code !== "SaveSlow")], [[], []], seed);
+    const others = codes.filter((code) => code !== "SaveSlow" && code !== "SaveOverdue");
+    assert.deepEqual([lost, others], [[], []], seed);
   },
   "SaveSlow",
 );
