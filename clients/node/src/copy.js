@@ -47,6 +47,7 @@ const WHY_FORCED = {
   silent: "cannot be reached",
 };
 const STORE_IS_SLOW = "the store has not responded: check it, and give its client timeouts";
+const LATE_CHANGE = "an edit came after the release, and may be lost: stop messages in `onRelease`";
 
 /** @template State */
 class Copy {
@@ -87,6 +88,10 @@ class Copy {
   #idleSince = 0;
   #changes = 0;
   #savedChanges = 0;
+  /** @type {string | undefined} Why this copy will never be saved again. */
+  #discarded;
+  /** @type {Set<() => void>} Each call of `saved` that waits, as the function that checks it. */
+  #watchers = new Set();
   #version = 0;
   /** When an open copy saves next, if it has changed by then. */
   #saveAt = 0;
@@ -107,7 +112,7 @@ class Copy {
   }
 
   get isUnsaved() {
-    return this.#changes > this.#savedChanges;
+    return !this.#discarded && this.#changes > this.#savedChanges;
   }
 
   /** A deletion is meant wherever the room is, so it outranks the users of every router. */
@@ -129,12 +134,12 @@ class Copy {
       const text = "cannot be loaded: check the store, `load` and `serialize`";
       this.failure = roomError("LoadFailed", text, { key: this.key, cause });
       // Nobody has seen what `load` has changed.
-      this.#savedChanges = Infinity;
+      this.#discard("it could not be loaded");
     }
     this.#stopAsking();
     const isClaimed = this.phase !== "claiming";
     await this.#keepSaved();
-    if (this.#version > 0 && this.#savedChanges === this.#changes) await this.#recheck();
+    if (this.#version > 0 && !this.#discarded && !this.isUnsaved) await this.#recheck();
     const pause = this.#isOverdue ? OUTAGE_RETRY_MILLISECONDS : RETRY_MILLISECONDS;
     // These edits exist nowhere else, so only a deletion or the end of the process ends the tries.
     while (isClaimed && (this.isUnsaved || this.deletion === "wanted")) {
@@ -177,8 +182,8 @@ class Copy {
   /**
    * Begins a use.
    * @param {(() => void)[]} listeners Those that are in it at the release are called.
-   * @param {() => void} closeStream Stands in for them if saves fail. After a move the router closes
-   *   the stream, but here nothing else would tell the client that its edits are refused.
+   * @param {() => void} closeStream Stands in for them if a save is overdue. After a move the
+   *   router closes the stream, but here nothing else would tell the client.
    * @returns {() => void} Ends the use.
    */
   join(listeners, closeStream) {
@@ -207,9 +212,39 @@ class Copy {
       this.#expectSave(this.#saveAt);
     } else if (!this.#hasReportedLateChange) {
       this.#hasReportedLateChange = true;
-      const text = "an edit came after the release, and may be lost: stop messages in `onRelease`";
-      this.#pod.report(roomError("LateChange", text, { key: this.key }));
+      this.#pod.report(roomError("LateChange", LATE_CHANGE, { key: this.key }));
     }
+  }
+
+  /**
+   * Has the edits so far saved without delay, and waits for that.
+   * @param {number} milliseconds @returns {Promise<void>}
+   */
+  saved(milliseconds) {
+    const { system } = this.#pod;
+    const changes = this.#changes;
+    return new Promise((resolve, reject) => {
+      /** @param {string} [problem] */
+      const end = (problem) => {
+        cancel();
+        this.#watchers.delete(check);
+        if (problem) reject(roomError("Unsaved", problem, { key: this.key }));
+        else resolve();
+      };
+      const check = () => {
+        if (this.#savedChanges >= changes) end();
+        else if (this.#discarded) end(`its last edits are not saved, because ${this.#discarded}`);
+      };
+      const cancel = system.timer(milliseconds, () => {
+        end(`not saved after ${milliseconds / 1000} s, but may be later: check the store`);
+      });
+      this.#watchers.add(check);
+      if (this.#hasReportedLateChange) end(LATE_CHANGE);
+      else check();
+      if (!this.#watchers.has(check) || this.phase !== "open") return;
+      this.#expectSave(system.now());
+      this.#wake();
+    });
   }
 
   /** Stops accepting edits, and has the last ones saved. */
@@ -411,7 +446,7 @@ class Copy {
       const now = system.now();
       const isUnconfirmed = this.route.token > this.token;
       const idleAt = Math.max(this.#idleAt, retryAt);
-      const saveAt = this.#saveAt;
+      const saveAt = Math.min(this.#saveAt, this.#watchers.size > 0 ? retryAt : Infinity);
       if (now >= idleAt) {
         // A release cannot be undone, and one failed save must not lock returning editors out.
         if (this.isUnsaved && !(await this.#save())) retryAt = system.now() + RETRY_MILLISECONDS;
@@ -421,6 +456,7 @@ class Copy {
       } else if (now >= saveAt) {
         this.#saveAt = now + saveMilliseconds;
         if (this.isUnsaved && !(await this.#save())) {
+          retryAt = system.now() + RETRY_MILLISECONDS;
           // With a long interval, one failure would otherwise make the save overdue.
           this.#saveAt = Math.min(this.#saveAt, now + OUTAGE_RETRY_MILLISECONDS);
         }
@@ -506,7 +542,7 @@ class Copy {
       }
       this.release();
       const data = this.#serialize();
-      this.#savedChanges = Infinity;
+      this.#discard("the store no longer names this process: see the error `Lost`");
       const text =
         "the store no longer names this process, and refuses its last edits: the store has " +
         "failed over, the room was deleted or restored in it, or another pod logs `Forced`. " +
@@ -550,8 +586,15 @@ class Copy {
       this.#due?.cancel();
       this.#due = undefined;
       this.#expectSave(this.#saveAt);
+      for (const check of [...this.#watchers]) check();
     }
     return isSaved;
+  }
+
+  /** @param {string} reason */
+  #discard(reason) {
+    this.#discarded = reason;
+    for (const check of [...this.#watchers]) check();
   }
 
   /** The claim goes with the room, so the store refuses each save that is still on its way. */
@@ -561,7 +604,8 @@ class Copy {
       if (!(await this.#pod.options.store.delete?.(this.key, this.#claim))) {
         throw new Error("the store no longer names this process");
       }
-      [this.deletion, this.#savedChanges] = ["done", Infinity];
+      this.deletion = "done";
+      this.#discard("it was deleted");
     } catch (cause) {
       this.deletion = deleteFailed(this.key, cause);
       this.#wake();

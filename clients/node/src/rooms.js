@@ -11,8 +11,8 @@ const { parseToken } = require("./system.js");
 /** @import { Connection, Options, Room, RoomError, Rooms, RoutedRequest } from "./types" */
 /** @import { System } from "./system.js" */
 
-/** Longer than the patience with a holder that gives no answer. */
-const OPEN_MILLISECONDS = 12_000;
+/** For how long a call waits. Longer than the patience with a holder that gives no answer. */
+const WAIT_MILLISECONDS = 12_000;
 const LOG_PAUSE_MILLISECONDS = 10_000;
 const MAX_WAITING = 10_000;
 const MAX_KEY_BYTES = 1024;
@@ -114,7 +114,7 @@ async function startRooms(options, system) {
   async function waitFor(key, deadline, prepare, connection) {
     const known = byKey.get(key);
     if (known && system.now() >= deadline) {
-      const text = `waited for ${OPEN_MILLISECONDS / 1000} s, and ${known.obstacle}`;
+      const text = `waited for ${WAIT_MILLISECONDS / 1000} s, and ${known.obstacle}`;
       throw roomError("Busy", text, { key });
     }
     if (waiting >= MAX_WAITING) {
@@ -161,7 +161,7 @@ async function startRooms(options, system) {
     checkConnection(connection);
     const token = parseToken(header(request, "slotmesh-token"));
     const previousOwner = header(request, "slotmesh-previous-owner");
-    const deadline = system.now() + OPEN_MILLISECONDS;
+    const deadline = system.now() + WAIT_MILLISECONDS;
     /** @param {Copy<State>} copy */
     const route = (copy) => copy.follow({ token, previousOwner });
     for (;;) {
@@ -180,7 +180,7 @@ async function startRooms(options, system) {
     if (typeof options.store.delete !== "function") {
       throw roomError("BadOption", "this store cannot delete: give it the method `delete`");
     }
-    const deadline = system.now() + OPEN_MILLISECONDS;
+    const deadline = system.now() + WAIT_MILLISECONDS;
     /** @type {Copy<State> | undefined} The copy that has taken the order. */
     let deleter;
     for (;;) {
@@ -247,6 +247,7 @@ function use(copy, connection) {
   const listeners = [];
   const end = copy.join(listeners, () => closeStream(connection));
   let hasLeft = false;
+  let hasRefused = false;
   const leave = () => {
     hasLeft = true;
     connection?.off("close", leave);
@@ -256,7 +257,8 @@ function use(copy, connection) {
   return {
     state: copy.state,
     change(edit) {
-      if (hasLeft || copy.phase !== "open") return false;
+      hasRefused = hasLeft || copy.phase !== "open";
+      if (hasRefused) return false;
       if (edit.constructor.name === "AsyncFunction") {
         throw new TypeError("an async edit could end after the last save: await before `change`");
       }
@@ -264,6 +266,14 @@ function use(copy, connection) {
       copy.changed();
       edit(copy.state);
       return true;
+    },
+    async saved() {
+      // A caller that ignores the result of `change` would confirm an edit that never ran.
+      if (hasRefused) {
+        const text = "`change` has refused an edit: open the room again, and repeat the edit";
+        throw roomError("Unsaved", text, { key: copy.key });
+      }
+      await copy.saved(WAIT_MILLISECONDS);
     },
     onRelease(listener) {
       if (copy.phase === "open") listeners.push(listener);

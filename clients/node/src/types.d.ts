@@ -77,6 +77,15 @@ export interface Room<State> {
    */
   change(edit: (state: State) => void): boolean;
   /**
+   * Saves the room without waiting for `saveSeconds`, and resolves once the store has all edits
+   * that were accepted before the call. Calls that come during a save share the next one.
+   *
+   * @throws {RoomError} `Unsaved`: after 12 s, if the room was lost or deleted first, or if
+   *   `change` has refused an edit of this use. An accepted edit is not undone, and may be saved
+   *   later.
+   */
+  saved(): Promise<void>;
+  /**
    * Calls `listener` before the last save, and does not await it. Close the connection there. If a
    * save is overdue and this use has no listener, its socket or streaming response is destroyed.
    */

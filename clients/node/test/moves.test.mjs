@@ -124,6 +124,13 @@ eachSeed(
   "Forced",
 );
 
+eachSeed(
+  "no crash or outage loses an edit for which `saved` has resolved",
+  { steps: ["crash", "pause", "move", "outage"], apart: RARE, stretch: 2, awaitsSaves: true },
+  ({ lost, durable }, seed) => assert.ok(durable > 0 && !lost.some((edit) => edit.wasSaved), seed),
+  "Forced",
+);
+
 // Edits that only the former primary had are lost here. What every case checks must still hold.
 /** @type {Record<string, Omit<Case, "apart">>} */
 const FORGETFUL = {

@@ -115,7 +115,7 @@ for (const outage of OUTAGES) {
     const accepted = await pod.type(room, 20);
     assert.deepEqual(releases, [12_000]);
     const early = pod.rooms.open("note");
-    const refused = assert.rejects(early, { code: "Busy", message: /not saved yet: check the store/ });
+    const refused = assert.rejects(early, { code: "Busy", message: /not saved yet/ });
     await Promise.all([refused, pod.pass(12_000)]);
     const late = pod.rooms.open("note");
     await pod.pass(1000);
@@ -240,7 +240,8 @@ test("an overdue save closes the streams that have no listener", async () => {
   room.onRelease(() => {});
   pod.store = "fails";
   await pod.type(room, 13);
-  const closed = Object.entries({ ...connections, watched }).filter(([, { destroyed }]) => destroyed);
+  const all = Object.entries({ ...connections, watched });
+  const closed = all.filter(([, connection]) => connection.destroyed);
   assert.deepEqual(closed.map(([name]) => name), ["socket", "events"]);
 });
 
@@ -250,6 +251,79 @@ test("a room that refuses edits calls the store no more often than before", asyn
   Object.assign(pod, { store: "fails", calls: 0 });
   await pod.type(room, 60);
   assert.ok(pod.calls <= 31, `${pod.calls} calls`);
+});
+
+test("`saved` waits for a save that has the edit, and calls share saves", async () => {
+  const pod = await startPod({ saveSeconds: 3600 });
+  const room = await pod.rooms.open("note");
+  Object.assign(pod, { callMilliseconds: 100, calls: 0 });
+  await room.saved();
+  /** @type {number[][]} */
+  const results = [];
+  for (let count = 0; count < 4; count += 1) {
+    edit(room);
+    void room.saved().then(() => results.push([pod.now, pod.stored()]));
+    await pod.pass(10);
+  }
+  await pod.pass(1000);
+  assert.deepEqual([results, pod.calls], [[[100, 1], [200, 4], [200, 4], [200, 4]], 2]);
+});
+
+for (const outage of OUTAGES) {
+  test(`if the store ${outage}, \`saved\` outlasts 3 s of that, and gives up at 12 s`, async () => {
+    const pod = await startPod({ saveSeconds: 3600 });
+    const room = await pod.rooms.open("note");
+    Object.assign(pod, { store: outage, calls: 0 });
+    /** @type {Promise<unknown>[]} */
+    const calls = [];
+    for (let count = 1; count <= 30; count += 1) {
+      edit(room);
+      calls.push(room.saved().then(() => assert.ok(pod.stored() >= count)));
+      await pod.pass(100);
+    }
+    assert.ok(pod.calls <= 7, `${pod.calls} calls`);
+    pod.recover();
+    await Promise.all([...calls, pod.pass(500)]);
+    pod.store = outage;
+    edit(room);
+    const failed = assert.rejects(room.saved(), { code: "Unsaved", message: /after 12 s/ });
+    await Promise.all([failed, pod.pass(12_000)]);
+    assert.equal(edit(room), false);
+  });
+}
+
+test("`saved` resolves with the last save of a release, but not for a refused edit", async () => {
+  const pod = await startPod();
+  const room = await pod.rooms.open("note");
+  pod.callMilliseconds = 100;
+  edit(room);
+  void pod.ask();
+  const stored = room.saved().then(() => pod.stored());
+  edit(room);
+  const refused = assert.rejects(room.saved(), { code: "Unsaved", message: /refused an edit/ });
+  assert.equal((await Promise.all([stored, refused, pod.pass(1000)]))[0], 1);
+});
+
+test("`saved` rejects if the room is lost or deleted, or a library's edit is late", async () => {
+  let changed = () => {};
+  const pod = await startPod({
+    load(data, _key, callback) {
+      changed = callback;
+      return decode(data);
+    },
+  });
+  const lost = await pod.rooms.open("lost");
+  pod.rowOf("lost").holder = "10.0.0.1:7410/another";
+  edit(lost);
+  await assert.rejects(lost.saved(), { code: "Unsaved", message: /no longer names/ });
+  const deleted = await pod.rooms.open("deleted");
+  edit(deleted);
+  await pod.rooms.delete("deleted");
+  await assert.rejects(deleted.saved(), { code: "Unsaved", message: /was deleted/ });
+  const late = await pod.rooms.open("late");
+  await pod.rooms.close();
+  changed();
+  await assert.rejects(late.saved(), { code: "Unsaved", message: /after the release/ });
 });
 
 /** Each of its rooms has an unsaved edit and no user. @param {Partial<Options<Counter>>} options */

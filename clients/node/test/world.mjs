@@ -21,6 +21,7 @@ import { deletionStamp, reclaimer, stamp } from "../src/stores.js";
  * @property {boolean} [isBlocked] Pods cannot reach each other.
  * @property {boolean} [isBehind] One router gets each map 5 s late.
  * @property {boolean} [storeFails] Calls fail, and some of those take effect later.
+ * @property {boolean} [awaitsSaves] Editors call `saved` after each edit.
  * @property {number} [turn] The most milliseconds for a turn of a pod's event loop, in each of
  *   which it accepts one connection and begins one save.
  * @property {number} [query] The most milliseconds for a claim or a load.
@@ -99,6 +100,8 @@ export async function play(setting, seed) {
   /** @type {Set<{ router: number, route: Route, end(): void }>} */
   const streams = new Set();
   let takenFromUsers = 0;
+  /** @type {number[]} The edits for which `saved` has resolved. */
+  const durable = [];
 
   /** @param {number} delay @param {() => void} callback @param {Pod} [pod] */
   function timer(delay, callback, pod) {
@@ -359,7 +362,9 @@ export async function play(setting, seed) {
     timer(1, () => void serve().catch(end), pod);
     while (isOpen && now < endAt) {
       if (pod.state === "up" && now >= editFrom) {
+        const edit = accepted.length;
         room?.change((edits) => edits.push(accepted.push({ token, pod }) - 1));
+        if (setting.awaitsSaves) room?.saved().then(() => durable.push(edit), () => {});
       }
       if (room) await sleep(keys.length * luck(50, 450));
       else await new Promise((resolve) => timer(endAt - now, (wake = () => resolve(undefined))));
@@ -400,6 +405,7 @@ export async function play(setting, seed) {
     .filter(([edit]) => !stored.has(edit) && edit >= deleted.forfeit)
     .map(([edit, { token, pod }]) => ({
       edit,
+      wasSaved: durable.includes(edit),
       isOfFailedPod: failed.has(token),
       isSilent: !reported.has(edit) && pod.state === "up",
     }));
@@ -408,5 +414,5 @@ export async function play(setting, seed) {
   // Each deletion, also one that seemed to fail, allows one new room.
   const madeTwice = Math.max(0, births.size - keys.length - deleted.tries - undoneBirths);
   const counts = { takenFromUsers, cameBack, madeTwice, overwrites, deleted: deleted.gone };
-  return { accepted: accepted.length, lost, codes, ...counts };
+  return { accepted: accepted.length, durable: durable.length, lost, codes, ...counts };
 }
