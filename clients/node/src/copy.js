@@ -98,6 +98,7 @@ class Copy {
   /** @type {{ at: number, cancel: () => void } | undefined} The save that must succeed in time. */
   #due;
   #isOverdue = false;
+  #retryMilliseconds = RETRY_MILLISECONDS;
   #isUnwanted = false;
   #isSealed = false;
   #hasReportedLateChange = false;
@@ -140,11 +141,10 @@ class Copy {
     const isClaimed = this.phase !== "claiming";
     await this.#keepSaved();
     if (this.#version > 0 && !this.#discarded && !this.isUnsaved) await this.#recheck();
-    const pause = this.#isOverdue ? OUTAGE_RETRY_MILLISECONDS : RETRY_MILLISECONDS;
     // These edits exist nowhere else, so only a deletion or the end of the process ends the tries.
     while (isClaimed && (this.isUnsaved || this.deletion === "wanted")) {
       if (this.deletion === "wanted") await this.#delete();
-      else if (!(await this.#save())) await this.sleep(pause);
+      else if (!(await this.#save())) await this.sleep(this.#retryMilliseconds);
     }
     const unload = () => this.#inTime("`unload`", options.unload?.(this.state));
     const unloaded = this.#hasState && this.guard(unload);
@@ -250,6 +250,8 @@ class Copy {
   /** Stops accepting edits, and has the last ones saved. */
   release() {
     this.#isUnwanted = true;
+    // Also for an overdue copy, because a process that ends has few tries left.
+    this.#retryMilliseconds = RETRY_MILLISECONDS;
     this.#asked?.ask.cancel();
     if (this.phase !== "open") return;
     this.obstacle = "its last edits are not saved yet: check the store";
@@ -477,6 +479,7 @@ class Copy {
     const giveUp = () => {
       this.#isOverdue = true;
       this.release();
+      this.#retryMilliseconds = OUTAGE_RETRY_MILLISECONDS;
       const text =
         `a save is ${OVERDUE_MILLISECONDS / 1000} s overdue, so its users are disconnected, and ` +
         "edits are refused until a save succeeds: check the store, and keep this process running";

@@ -245,12 +245,14 @@ test("an overdue save closes the streams that have no listener", async () => {
   assert.deepEqual(closed.map(([name]) => name), ["socket", "events"]);
 });
 
-test("a room that refuses edits calls the store no more often than before", async () => {
+test("a room that refuses edits retries every 2 s, and more often once the pod ends", async () => {
   const pod = await startPod();
   const room = await pod.rooms.open("note");
   Object.assign(pod, { store: "fails", calls: 0 });
   await pod.type(room, 60);
-  assert.ok(pod.calls <= 31, `${pod.calls} calls`);
+  assert.equal(pod.calls, 30);
+  await Promise.all([assert.rejects(pod.rooms.close(10)), pod.pass(10_000)]);
+  assert.equal(pod.calls, 30 + 17);
 });
 
 test("`saved` waits for a save that has the edit, and calls share saves", async () => {
