@@ -113,6 +113,7 @@ server.on("upgrade", async (request, socket, head) => {
     webSocket.on("pong", () => silence.refresh()).on("close", () => clearTimeout(silence));
     // This needs Hocuspocus 3. Version 4 does not listen to the socket, and would never sync.
     room.state.hocuspocus.handleConnection(webSocket, request);
+    // This runs when the note moves, and when it cannot be saved.
     room.onRelease(() => {
       // A closing WebSocket still delivers messages, and Hocuspocus would apply them.
       webSocket.removeAllListeners("message");
