@@ -444,6 +444,14 @@ class Copy {
     const { system, saveMilliseconds } = this.#pod;
     let confirmAt = 0;
     let retryAt = 0;
+    const trySave = async () => {
+      const begunAt = system.now();
+      if (await this.#save()) return true;
+      retryAt = system.now() + RETRY_MILLISECONDS;
+      // With a long interval, one failure would otherwise make the save overdue.
+      this.#saveAt = Math.min(this.#saveAt, begunAt + OUTAGE_RETRY_MILLISECONDS);
+      return false;
+    };
     while (this.phase === "open") {
       const now = system.now();
       const isUnconfirmed = this.route.token > this.token;
@@ -451,17 +459,12 @@ class Copy {
       const saveAt = Math.min(this.#saveAt, this.#watchers.size > 0 ? retryAt : Infinity);
       if (now >= idleAt) {
         // A release cannot be undone, and one failed save must not lock returning editors out.
-        if (this.isUnsaved && !(await this.#save())) retryAt = system.now() + RETRY_MILLISECONDS;
-        else if (now >= this.#idleAt) this.release();
+        if ((!this.isUnsaved || (await trySave())) && now >= this.#idleAt) this.release();
       } else if (isUnconfirmed && now >= confirmAt) {
         if (!(await this.#confirm())) confirmAt = system.now() + RETRY_MILLISECONDS;
       } else if (now >= saveAt) {
         this.#saveAt = now + saveMilliseconds;
-        if (this.isUnsaved && !(await this.#save())) {
-          retryAt = system.now() + RETRY_MILLISECONDS;
-          // With a long interval, one failure would otherwise make the save overdue.
-          this.#saveAt = Math.min(this.#saveAt, now + OUTAGE_RETRY_MILLISECONDS);
-        }
+        if (this.isUnsaved) await trySave();
       } else {
         await this.sleep(Math.min(saveAt, idleAt, isUnconfirmed ? confirmAt : Infinity) - now);
       }

@@ -214,6 +214,13 @@ test("with a long interval, a failed save is tried again before it is overdue", 
   assert.equal(await pod.type(room, 20), 200);
 });
 
+test("the failed save of an idle room is tried again although its editor returns", async () => {
+  const pod = await startOutage({ saveSeconds: 60 });
+  await pod.pass(5100);
+  pod.recover();
+  assert.equal(await pod.type(await pod.rooms.open("key-0"), 20), 200);
+});
+
 test("a process that has stalled tries to save before it disconnects anybody", async () => {
   const pod = await startPod();
   const room = await pod.rooms.open("note");
