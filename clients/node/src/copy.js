@@ -338,20 +338,27 @@ class Copy {
 
   /**
    * An ask outlasts the requests. Otherwise clients that give up sooner would never get the room of
-   * a frozen pod. But requests that have left take no room from a pod that came after them.
+   * a frozen pod. But requests that have left take no room from a pod that came after them,
+   * nor from one that runs behind a blocked port. That pod lets go by itself once it has no users,
+   * so if it has not, the key may have moved back to it.
    */
   get #isWanted() {
     const { holder, ask } = this.#asked ?? {};
     const isAsking = ask !== undefined && !ask.answer;
-    const isPatient = isAsking && (holder === this.#firstHolder || !this.#reasonToForce());
+    const isBlocked = this.#isAskingPreviousOwner && ask?.silence?.connection === "silent";
+    const mayForce = holder === this.#firstHolder && !isBlocked;
+    const isPatient = isAsking && (mayForce || !this.#reasonToForce());
     return !this.#isUnwanted && !this.failure && (this.waiting > 0 || isPatient);
   }
 
+  get #isAskingPreviousOwner() {
+    return this.route.previousOwner.startsWith(`${this.#asked?.host}:`);
+  }
+
   #reasonToForce() {
-    const { holder, host, ask } = this.#asked ?? {};
+    const { holder, ask } = this.#asked ?? {};
     if (!ask?.silence || ask.answer) return undefined;
-    const isNamed = this.route.previousOwner.startsWith(`${host}:`);
-    const isVouchedFor = isNamed || holder !== this.#firstHolder;
+    const isVouchedFor = this.#isAskingPreviousOwner || holder !== this.#firstHolder;
     return reasonToForce(ask.silence, isVouchedFor, this.#pod.system.now());
   }
 

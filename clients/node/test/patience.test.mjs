@@ -1,5 +1,6 @@
 // For how long one pod waits, in virtual time, beside a holder that each test scripts.
 import assert from "node:assert/strict";
+import { PassThrough } from "node:stream";
 import { test } from "node:test";
 import { reasonToForce } from "../src/peers.js";
 import { startRooms } from "../src/rooms.js";
@@ -106,6 +107,18 @@ for (const [name, connection, request, milliseconds] of FAILURES) {
     assert.deepEqual([await opened, pod.forcedAt.get("held")], ["state", milliseconds]);
   });
 }
+
+test("a request that has left forces no previous owner behind a blocked port", async () => {
+  for (const [connection, forced] of /** @type {const} */ ([["silent", 0], ["accepted", 1]])) {
+    const pod = Object.assign(await startPod(), { connection });
+    const client = new PassThrough();
+    void pod.open("held", NAMED, client);
+    await pod.pass(5000);
+    client.destroy();
+    await pod.pass(20_000);
+    assert.equal(pod.forcedAt.size, forced, connection);
+  }
+});
 
 test("a holder that answers about other rooms is never forced, nor flooded", async () => {
   const pod = await startPod();
