@@ -44,7 +44,7 @@ type Config struct {
 	// OnChange is called with the slots that this pod gained and lost, and the epoch of the map that did it. A slot that
 	// another pod owned in between is in both lists, so handle lost first. Calls come one at a time, on a goroutine of
 	// their own. Changes during a call are combined in the next call.
-	OnChange func(gained, lost []int, token uint64)
+	OnChange func(gained, lost []int, epoch uint64)
 	// LongestStep promises, in mode Exclusive, that no piece of work takes longer. Leases then last only a little longer
 	// than that, so another pod acts sooner if this process dies. At most a minute; the default 0 promises nothing.
 	LongestStep time.Duration

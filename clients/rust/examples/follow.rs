@@ -11,8 +11,8 @@ fn main() -> io::Result<()> {
     let knows_itself = !options.me.is_empty();
     let mesh = Client::start(options)?;
     if knows_itself {
-        mesh.on_change(|gained, lost, token| {
-            eprintln!("change {} {} {token}", gained.len(), lost.len());
+        mesh.on_change(|gained, lost, epoch| {
+            eprintln!("change {} {} {epoch}", gained.len(), lost.len());
         })?;
     }
     mesh.wait(Duration::from_secs(60))?;

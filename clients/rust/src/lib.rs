@@ -193,8 +193,8 @@ impl Client {
         Ok(())
     }
 
-    /// Calls `changed(gained, lost, token)` when this pod has gained or lost slots, first with all
-    /// that it has now. `token` is the epoch of the map that did it. A slot in both lists belonged
+    /// Calls `changed(gained, lost, epoch)` when this pod has gained or lost slots, first with all
+    /// that it has now. `epoch` is the number of the map that did it. A slot in both lists belonged
     /// to another pod in between.
     ///
     /// A thread makes the calls, one at a time and in order. Changes during a call are put together
