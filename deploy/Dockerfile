@@ -1,7 +1,7 @@
 # syntax=docker/dockerfile:1.7
 # Both images from one build, tagged as the chart's appVersion; `make images` builds them without Docker:
-#   docker build -f deploy/Dockerfile --target operator -t slotmesh/slotmesh-operator:VERSION .
-#   docker build -f deploy/Dockerfile --target agent    -t slotmesh/slotmesh-agent:VERSION .
+#   docker build -f deploy/Dockerfile --target operator -t localhost/slotmesh/slotmesh-operator:VERSION .
+#   docker build -f deploy/Dockerfile --target agent    -t localhost/slotmesh/slotmesh-agent:VERSION .
 
 # The compiler runs on the builder's own architecture and cross-compiles, which is much faster than emulation.
 FROM --platform=$BUILDPLATFORM rust:1.95.0-bookworm AS build

@@ -65,8 +65,8 @@ fi
 
 version=$(sed -n 's/^appVersion: //p' charts/slotmesh/Chart.yaml)
 for program in operator agent; do
-  image=slotmesh/slotmesh-$program:$version
+  image=localhost/slotmesh/slotmesh-$program:$version
   buildah build --file deploy/Dockerfile --layers --pull-never --network host --target $program --tag "$image" "$@" .
-  buildah push --quiet "$image" "oci-archive:$folder/slotmesh-$program.tar:docker.io/$image"
+  buildah push --quiet "$image" "oci-archive:$folder/slotmesh-$program.tar:$image"
   echo "wrote $folder/slotmesh-$program.tar"
 done

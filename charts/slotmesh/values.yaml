@@ -1,7 +1,7 @@
 # Values of the chart. A comment belongs to the key below it; README.md lists them all (`make chart-docs`).
 
 global:
-  # Registry of every image that names none of its own; empty means the node's default.
+  # Registry of every image that names none of its own. If empty, repositories below `slotmesh/` get `localhost`, for images that are loaded into the nodes.
   imageRegistry: ""
   # Secrets of the operator's namespace with which its image is pulled, as `[{name: ...}]`. Agents run in the namespaces of their clusters and bring their own.
   imagePullSecrets: []

@@ -64,7 +64,7 @@ impl Failure {
                 ))
                 .next(
                     "install SlotMesh: helm install slotmesh charts/slotmesh -n slotmesh-system \
-                 --create-namespace",
+                 --create-namespace --set global.imageRegistry=YOUR_REGISTRY",
                 )
             }
             _ => Self::new(format!("cannot {what}: {}", status.message)),

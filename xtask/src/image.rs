@@ -39,7 +39,7 @@ pub(crate) enum Compression {
 /// An image of one layer.
 #[derive(Debug)]
 pub struct Image {
-    /// The name that it gets when it is loaded, such as `slotmesh/slotmesh-agent:1.2.3`.
+    /// Its whole name once it is loaded, such as `localhost/slotmesh/slotmesh-agent:1.2.3`.
     pub reference: String,
     /// Architecture, by Go's name.
     pub architecture: &'static str,
@@ -75,7 +75,7 @@ impl Image {
         });
         Ok(Self {
             labels: labels.collect(),
-            reference: format!("slotmesh/{name}:{}", env!("CARGO_PKG_VERSION")),
+            reference: format!("localhost/slotmesh/{name}:{}", env!("CARGO_PKG_VERSION")),
             architecture: platform.architecture,
             entrypoint: vec![format!("/{name}")],
             files,
@@ -134,8 +134,8 @@ impl Image {
     }
 }
 
-/// Writes the archive of an image with one layer; `settings` say how its containers run. Returns
-/// the digest of the image.
+/// Writes the archive of an image with one layer; `reference` includes the host, and `settings` say
+/// how its containers run. Returns the digest of the image.
 ///
 /// # Errors
 /// When the archive cannot be written.
@@ -190,7 +190,7 @@ fn write_layout(
         let names = json!({
             // containerd and Docker read the whole name here; others read what the
             // specification demands, which is the tag.
-            "io.containerd.image.name": format!("docker.io/{reference}"),
+            "io.containerd.image.name": reference,
             "org.opencontainers.image.ref.name": tag,
         });
         described.insert("annotations".to_owned(), names);

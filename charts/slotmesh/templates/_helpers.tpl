@@ -84,9 +84,13 @@ istio.io/dataplane-mode: none
 {{- if or .Values.rbac.serviceFailover (.Values.serviceFailover).enabled }}true{{ end -}}
 {{- end -}}
 
-{{/* Whole image reference, from a dict of image and root. */}}
+{{/*
+Whole image reference, from a dict of image and root. Without a host, nodes would pull slotmesh/... from a Docker Hub
+account that is not ours. The fallback is not in values.yaml, because --reuse-values keeps the defaults of the earlier chart.
+*/}}
 {{- define "slotmesh.image" -}}
-{{- with default .root.Values.global.imageRegistry .image.registry -}}{{ . }}/{{- end -}}
+{{- $fallback := hasPrefix "slotmesh/" .image.repository | ternary "localhost" "" -}}
+{{- with coalesce .image.registry .root.Values.global.imageRegistry $fallback -}}{{ . }}/{{- end -}}
 {{- .image.repository -}}
 {{- if .image.digest -}}@{{ .image.digest }}{{- else -}}:{{ default (.root.Chart.AppVersion | replace "+" "_") .image.tag }}{{- end -}}
 {{- end -}}

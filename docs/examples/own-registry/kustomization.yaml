@@ -5,7 +5,7 @@ kind: Kustomization
 resources:
   - ../../../deploy
 images:
-  - name: slotmesh/slotmesh-operator
+  - name: localhost/slotmesh/slotmesh-operator
     newName: registry.example/slotmesh/slotmesh-operator
 patches:
   # The agents' image is a setting of the operator.

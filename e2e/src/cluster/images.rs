@@ -10,7 +10,7 @@ use crate::host::released;
 
 /// On real nodes this image keeps the namespaces of each pod open. Its program only sleeps, so
 /// pods that do nothing use it too.
-pub(crate) const PAUSE: &str = concat!("docker.io/slotmesh/pause:", env!("CARGO_PKG_VERSION"));
+pub(crate) const PAUSE: &str = concat!("localhost/slotmesh/pause:", env!("CARGO_PKG_VERSION"));
 
 /// The program that process nodes run for each image.
 pub type Images = BTreeMap<String, PathBuf>;

@@ -45,7 +45,7 @@ pub(super) fn create(folder: &Path) -> Result<Vec<PathBuf>> {
         let (settings, layer) = (json!({"WorkingDir": "/data"}), valkey_layer(&files)?);
         write_archive(
             &archive,
-            valkey::IMAGE,
+            &format!("docker.io/{}", valkey::IMAGE),
             platform.architecture,
             &settings,
             &layer,

@@ -136,7 +136,7 @@ impl StockImage {
         let (layer, part) = (folder.join(LAYER), folder.join("image.part"));
         write_archive(
             &part,
-            &format!("library/{}", self.name),
+            &format!("docker.io/library/{}", self.name),
             Platform::here()?.architecture,
             &json!({"Env": ["PATH=/usr/local/bin:/usr/bin"], "WorkingDir": "/"}),
             &fs::read(&layer)?,

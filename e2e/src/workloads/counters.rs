@@ -62,7 +62,7 @@ impl Counters {
         let container = json!({
             "name": "server",
             // Process nodes find any program of this build in an image of ours.
-            "image": concat!("slotmesh/slotmesh-agent:", env!("CARGO_PKG_VERSION")),
+            "image": concat!("localhost/slotmesh/slotmesh-agent:", env!("CARGO_PKG_VERSION")),
             "command": ["/slotmesh-e2e", "counters-pod"],
             "env": [
                 {"name": "SLOTMESH_URL", "value": format!("http://{name}-slotmesh:7402")},

@@ -71,7 +71,7 @@ impl Web<'_> {
                 // router.
                 "containers": [{
                     "name": "server",
-                    "image": concat!("slotmesh/slotmesh-agent:", env!("CARGO_PKG_VERSION")),
+                    "image": concat!("localhost/slotmesh/slotmesh-agent:", env!("CARGO_PKG_VERSION")),
                     "command": ["/slotmesh-router", "--url=http://127.0.0.1:1", "--key=path"],
                     "args": ["--pod-ip=$(POD_IP)", format!("--metrics-port={PORT}")],
                     "env": [{"name": "POD_IP", "valueFrom": address}],

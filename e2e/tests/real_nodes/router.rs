@@ -104,7 +104,7 @@ pub async fn install(fixture: &Fixture) -> Result<SocketAddr> {
                 // router.
                 "containers": [{
                     "name": "server",
-                    "image": concat!("slotmesh/slotmesh-agent:", env!("CARGO_PKG_VERSION")),
+                    "image": concat!("localhost/slotmesh/slotmesh-agent:", env!("CARGO_PKG_VERSION")),
                     "command": [
                         "/slotmesh-router", "--url=http://127.0.0.1:1", "--key=path",
                         "--pod-ip=0.0.0.0",

@@ -22,7 +22,10 @@ pub async fn run(test_cluster: &mut TestCluster) -> Result<()> {
     remove_everything(test_cluster).await?;
     // Today's programs: `make test-upgrade` runs earlier ones.
     let tag = env!("CARGO_PKG_VERSION");
-    let images = format!("--set=image.tag={tag},agent.image.tag={tag}");
+    let images = format!(
+        "--set=image.repository=localhost/slotmesh/slotmesh-operator,image.tag={tag},\
+         agent.image.repository=localhost/slotmesh/slotmesh-agent,agent.image.tag={tag}"
+    );
     let new = ["install", "--create-namespace", &images];
     test_cluster.release(&new, CHART_BEFORE).await?;
     let chart = installed(test_cluster).await?;

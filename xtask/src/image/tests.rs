@@ -40,6 +40,11 @@ fn an_image_runs_the_program_and_user_of_the_dockerfile() {
     };
     let manifest = &read("index.json")["manifests"][0];
     assert_eq!(manifest["digest"], archives[0].0);
+    // Nodes find a loaded image only by the very name that the manifests have.
+    let name = &manifest["annotations"]["io.containerd.image.name"];
+    let install = fs::read_to_string(Path::new(DEPLOY).join("install.yaml")).unwrap();
+    let line = format!("value: {}\n", name.as_str().unwrap());
+    assert!(install.contains(&line), "deploy/install.yaml lacks {name}");
     let manifest: Value = serde_json::from_slice(&blob(manifest)).unwrap();
     let config: Value = serde_json::from_slice(&blob(&manifest["config"])).unwrap();
     let layer = blob(&manifest["layers"][0]);

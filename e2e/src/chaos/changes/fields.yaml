@@ -13,7 +13,7 @@
 # Both names are the image of this build.
 - field: agent.image
   kind: Router
-  values: ["slotmesh/slotmesh-agent:$VERSION", "docker.io/slotmesh/slotmesh-agent:$VERSION"]
+  values: ["localhost/slotmesh/slotmesh-agent:$VERSION", "docker.io/slotmesh/slotmesh-agent:$VERSION"]
 - {field: agent.imagePullPolicy, kind: Cookies, values: [IfNotPresent, Never]}
 - {field: agent.imagePullSecrets, kind: Store, values: [[{name: registry}], [{name: mirror}]]}
 - field: agent.nodeSelector

@@ -140,7 +140,9 @@ impl PodWorker {
             return self.refuse("CreateContainerError", &message).await;
         }
         let image = self.container.image.clone().unwrap_or_default();
-        let short = image.trim_start_matches("docker.io/");
+        let short = image
+            .trim_start_matches("docker.io/")
+            .trim_start_matches("localhost/");
         let images = &self.host.images;
         let Some(binary) = images.get(&image).or(images.get(short)).cloned() else {
             let message = format!("process nodes run known images; this is `{image}`");

@@ -92,11 +92,53 @@ pub async fn run(test_cluster: &TestCluster) -> Result<()> {
         "  refused: {} wrong values, each by its name",
         REFUSED.len()
     );
+    image_names(test_cluster).await?;
     names_stay_text(test_cluster).await?;
     unusual_names_and_versions(test_cluster).await?;
     own_runbooks(test_cluster).await?;
     selected_and_evicted(test_cluster).await?;
     another_cluster_label(test_cluster).await
+}
+
+/// Docker Hub's account `slotmesh` is not ours, so no image may come from there by default. Names
+/// that the user chose stay as they are.
+async fn image_names(test_cluster: &TestCluster) -> Result<()> {
+    // Values, and what comes before the name of the operator's image and of the agents'.
+    for (values, operator, agent) in [
+        (&[][..], "localhost/slotmesh", "localhost/slotmesh"),
+        (
+            &["image.registry=a.example"],
+            "a.example/slotmesh",
+            "localhost/slotmesh",
+        ),
+        (
+            &["global.imageRegistry=a.example,agent.image.registry=b.example"],
+            "a.example/slotmesh",
+            "b.example/slotmesh",
+        ),
+        (
+            &[
+                "image.repository=account/slotmesh-operator",
+                "agent.image.repository=a.example/slotmesh/slotmesh-agent",
+            ],
+            "account",
+            "a.example/slotmesh",
+        ),
+    ] {
+        let manifest = render(test_cluster, None, values, &[]).await?;
+        let found: Vec<_> = manifest
+            .split([' ', '"', '\n'])
+            .filter_map(|word| word.strip_suffix(concat!(":", env!("CARGO_PKG_VERSION"))))
+            .collect();
+        let operator = format!("{operator}/slotmesh-operator");
+        let agent = format!("{agent}/slotmesh-agent");
+        // The last is the pod of `helm test`.
+        ensure!(
+            found == [&operator, &agent, &operator],
+            "{values:?}: {found:?}"
+        );
+    }
+    Ok(())
 }
 
 /// Prometheus finds the rules by a label that the chart sets too, and a drain evicts an operator
