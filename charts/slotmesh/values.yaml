@@ -140,7 +140,7 @@ join:
     annotations: {}
 
 networkPolicy:
-  # Let nothing into the operators but joins (7401/udp) and probes and scrapes (8080/tcp). What leaves them stays free: they reach out to the API server and to agents.
+  # Let nothing into the operators but joins (7401/udp), and scrapes (8080/tcp) from the namespace `monitoring` and those labelled `slotmesh.dev/monitoring=true`. What leaves them stays free: they reach out to the API server and to agents.
   enabled: true
 
 logging:

@@ -1,6 +1,7 @@
 # Scrapes each agent, operator and router, for a Prometheus that runs in the Kubernetes cluster. Copy the jobs below
 # `scrape_configs` of its prometheus.yml. From version 2.43 on it can read this file itself: name it below
 # `scrape_config_files`. Its ServiceAccount needs permission to get, list and watch pods in every namespace.
+# Unless it runs in the namespace `monitoring`, label its namespace slotmesh.dev/monitoring=true.
 # Grafana assumes a scrape every 15 s. With Prometheus's default of a minute, the panels that show rates are empty.
 scrape_configs:
   - job_name: slotmesh-agents

@@ -246,6 +246,17 @@ fn network_policy(parent: &Parent<'_>) -> Child {
     });
     let agents = json!({"matchLabels": labels::selector(parent.name, parent.uid)});
     let http = json!({"port": names::PORT_HTTP, "protocol": "TCP"});
+    // Policies add up, so a rule without `from` would override the user's default-deny. The chart
+    // admits the same namespaces to the operators.
+    let scrapers = json!([
+        {"namespaceSelector": {"matchLabels": {"kubernetes.io/metadata.name": "monitoring"}}},
+        {"namespaceSelector": {"matchLabels": {names::LABEL_MONITORING: "true"}}},
+        // `helm test` reads from the metrics whether heartbeats arrive.
+        {"podSelector": {"matchLabels": {
+            "app.kubernetes.io/component": "check",
+            "app.kubernetes.io/part-of": names::PART_OF,
+        }}},
+    ]);
     let body = json!({"spec": {
         "podSelector": agents,
         "policyTypes": ["Ingress"],
@@ -255,7 +266,7 @@ fn network_policy(parent: &Parent<'_>) -> Child {
                 "ports": [{"port": names::PORT_MESH, "protocol": "UDP"}],
             },
             {"from": [{"podSelector": {}}], "ports": [http]},
-            {"ports": [{"port": names::PORT_METRICS, "protocol": "TCP"}]},
+            {"from": scrapers, "ports": [{"port": names::PORT_METRICS, "protocol": "TCP"}]},
         ],
     }});
     child(

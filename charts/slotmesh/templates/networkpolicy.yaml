@@ -9,5 +9,10 @@ spec:
   ingress:
     - ports:
         - {port: join, protocol: UDP}
+    {{- /* The metrics name every tenant's namespace and cluster. The operator admits the same namespaces to agents. */}}
+    - from:
+        - namespaceSelector: {matchLabels: {kubernetes.io/metadata.name: monitoring}}
+        - namespaceSelector: {matchLabels: {slotmesh.dev/monitoring: "true"}}
+      ports:
         - {port: metrics, protocol: TCP}
 {{- end }}

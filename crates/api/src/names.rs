@@ -11,6 +11,8 @@ pub const LABEL_CLUSTER_UID: &str = "slotmesh.dev/cluster-uid";
 /// Label of a router's pod: name of its cluster. These pods have neither label above, because tools
 /// and people find agents by those.
 pub const LABEL_ROUTER: &str = "slotmesh.dev/router";
+/// Label of a namespace: with the value `true`, its pods may scrape operators and agents.
+pub const LABEL_MONITORING: &str = "slotmesh.dev/monitoring";
 /// Begins the key of each [`agent_label`].
 pub const AGENT_LABEL_PREFIX: &str = "agents.slotmesh.dev/";
 /// Annotation of a `GossipCluster` whose keys are lost: with the cluster's UID as value, a user

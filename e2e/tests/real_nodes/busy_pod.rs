@@ -15,7 +15,7 @@ use tokio::time::{sleep, timeout};
 
 use crate::DEADLINE;
 use crate::apps::apply;
-use crate::network_policies::{allow, harness, yaml_after};
+use crate::network_policies::{admit_harness, allow, yaml_after};
 
 const NAME: &str = "busy";
 /// Several times as long as agents need to report a silent pod.
@@ -35,8 +35,7 @@ pub async fn run(fixture: &mut Fixture) -> Result<()> {
         json!([{"ports": [{"port": PORT}]}]),
     )
     .await?;
-    let agents = json!({"app.kubernetes.io/name": "slotmesh-agent"});
-    allow(fixture, "harness", agents, json!([{"from": [harness()]}])).await?;
+    admit_harness(fixture).await?;
     let policies = documented_policies(fixture).await?;
     allow(
         fixture,

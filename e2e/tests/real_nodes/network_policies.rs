@@ -8,6 +8,7 @@ use std::time::Duration;
 use anyhow::{Context, Result, ensure};
 use serde_json::{Value, json};
 use slotmesh_api::names::{PORT_HTTP, PORT_MESH, PORT_METRICS};
+use slotmesh_e2e::cluster::chart::OPERATOR_NAMESPACE;
 use slotmesh_e2e::cluster::test_cluster::NAMESPACE;
 use slotmesh_e2e::host::network::{Namespace, UPLINK_HARNESS};
 use slotmesh_e2e::real_nodes::{CLUSTER, Clients, Fixture, network_policies};
@@ -31,6 +32,12 @@ struct Admitted {
     metrics: bool,
 }
 
+const NOWHERE: Admitted = Admitted {
+    api: false,
+    mesh: false,
+    metrics: false,
+};
+
 pub async fn run(fixture: &mut Fixture) -> Result<()> {
     if let Some(missing) = network_policies::missing() {
         return skip("network_policies", &missing);
@@ -45,10 +52,7 @@ pub async fn run(fixture: &mut Fixture) -> Result<()> {
     };
     admitted(fixture, OTHER_NAMESPACE, everywhere).await?;
 
-    // Tests ask the agents from outside the cluster. This admits no pod.
-    let agents = json!({"app.kubernetes.io/name": "slotmesh-agent"});
-    let rule = json!({"from": [harness()], "ports": [{"port": PORT_HTTP}]});
-    allow(fixture, "harness", agents, json!([rule])).await?;
+    admit_harness(fixture).await?;
     fixture
         .nodes
         .enforce_network_policies(&fixture.test_cluster)
@@ -56,19 +60,12 @@ pub async fn run(fixture: &mut Fixture) -> Result<()> {
     fixture.whole().await?;
     println!("  kube-router runs on all nodes");
     let neighbors = Admitted {
-        mesh: false,
-        ..everywhere
+        api: true,
+        ..NOWHERE
     };
     admitted(fixture, NAMESPACE, neighbors).await?;
-    admitted(
-        fixture,
-        OTHER_NAMESPACE,
-        Admitted {
-            api: false,
-            ..neighbors
-        },
-    )
-    .await?;
+    admitted(fixture, OTHER_NAMESPACE, NOWHERE).await?;
+    a_label_opens_the_metrics(fixture).await?;
     first_day::look_ups(fixture).await?;
     first_day::helm_test(fixture).await?;
 
@@ -79,15 +76,24 @@ pub async fn run(fixture: &mut Fixture) -> Result<()> {
     exclusive(fixture).await.context("Exclusive mode")?;
     valkey::run(fixture).await.context("Valkey")?;
     // Nodes have lost their power meanwhile, and their rules with it.
-    admitted(
-        fixture,
-        OTHER_NAMESPACE,
-        Admitted {
-            api: false,
-            ..neighbors
-        },
-    )
-    .await
+    admitted(fixture, OTHER_NAMESPACE, NOWHERE).await
+}
+
+async fn a_label_opens_the_metrics(fixture: &Fixture) -> Result<()> {
+    let scrapers = Admitted {
+        metrics: true,
+        ..NOWHERE
+    };
+    for (label, expected) in [
+        ("slotmesh.dev/monitoring=true", scrapers),
+        ("slotmesh.dev/monitoring-", NOWHERE),
+    ] {
+        fixture
+            .kubectl(&["label", "namespace", OTHER_NAMESPACE, label])
+            .await?;
+        admitted(fixture, OTHER_NAMESPACE, expected).await?;
+    }
+    Ok(())
 }
 
 /// Waits until the pods of a namespace, one on each node, find each agent's ports as expected.
@@ -214,6 +220,25 @@ pub fn yaml_after(page: &str, words: &str) -> Result<Value> {
     let block = rest.and_then(|rest| rest.split_once("```yaml\n")?.1.split("```").next());
     let block = block.with_context(|| format!("the manual has no YAML after `{words}`"))?;
     Ok(serde_saphyr::from_str(block)?)
+}
+
+/// Tests ask agents and operators from outside the cluster. This admits no pod.
+pub async fn admit_harness(fixture: &Fixture) -> Result<()> {
+    for (namespace, component) in [(NAMESPACE, "agent"), (OPERATOR_NAMESPACE, "operator")] {
+        let policy = json!({
+            "apiVersion": "networking.k8s.io/v1", "kind": "NetworkPolicy",
+            "metadata": {"name": "harness", "namespace": namespace},
+            "spec": {
+                "podSelector": {"matchLabels": {"app.kubernetes.io/component": component}},
+                "ingress": [{"from": [harness()]}],
+            },
+        });
+        let plane = &fixture.test_cluster.plane;
+        plane
+            .kubectl_with_input(&["apply", "-f", "-"], &policy.to_string())
+            .await?;
+    }
+    Ok(())
 }
 
 pub fn harness() -> Value {

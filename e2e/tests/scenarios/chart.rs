@@ -5,6 +5,7 @@ mod deploy;
 mod matrix;
 mod policy;
 mod rbac;
+mod scrapers;
 
 use std::path::Path;
 use std::time::Instant;
@@ -25,6 +26,7 @@ pub async fn run(test_cluster: &mut TestCluster) -> Result<()> {
     matrix::run(test_cluster).await?;
     rbac::run(test_cluster).await?;
     deploy::run(test_cluster).await?;
+    scrapers::run(test_cluster).await?;
     first_cluster_of_the_notes(test_cluster).await?;
     policy::run(test_cluster).await?;
     helm_tests(test_cluster).await

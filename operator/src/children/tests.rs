@@ -114,6 +114,16 @@ fn every_child_is_owned_labelled_and_unversioned() {
     }
 }
 
+/// A rule with no peers admits everybody, whatever the user's own policies say.
+#[test]
+fn no_port_of_an_agent_is_open_to_all() {
+    let policy = network_policy(&parent(&AgentSpec::default())).object;
+    for rule in policy["spec"]["ingress"].as_array().unwrap() {
+        let peers = rule["from"].as_array();
+        assert!(peers.is_some_and(|peers| !peers.is_empty()), "{rule}");
+    }
+}
+
 #[test]
 fn the_service_prefers_the_own_node_on_each_version_of_kubernetes() {
     let service = children().into_iter().find(|child| child.kind == "Service");
