@@ -29,6 +29,10 @@ spec:
   ingress:
     - ports:
         - {port: join, protocol: UDP}
+    - from:
+        - namespaceSelector: {matchLabels: {kubernetes.io/metadata.name: monitoring}}
+        - namespaceSelector: {matchLabels: {slotmesh.dev/monitoring: "true"}}
+      ports:
         - {port: metrics, protocol: TCP}
 ---
 apiVersion: policy/v1
@@ -2620,7 +2624,7 @@ spec:
           type: RuntimeDefault
       containers:
         - name: operator
-          image: slotmesh/slotmesh-operator:0.7.0
+          image: localhost/slotmesh/slotmesh-operator:0.7.0
           imagePullPolicy: IfNotPresent
           args:
             - --leader-elect-lease-name=slotmesh-operator
@@ -2643,7 +2647,7 @@ spec:
                 fieldRef:
                   fieldPath: status.podIP
             - name: SLOTMESH_OPERATOR_AGENT_IMAGE
-              value: slotmesh/slotmesh-agent:0.7.0
+              value: localhost/slotmesh/slotmesh-agent:0.7.0
             - name: SLOTMESH_OPERATOR_JOIN_SERVICE
               value: slotmesh-join
           ports:
