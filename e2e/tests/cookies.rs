@@ -40,11 +40,8 @@ async fn cookies_keep_a_browser_on_its_pod_and_harm_no_login() -> Result<()> {
     for flags in ["", "--cookie-name=route"] {
         link(&mut stage, flags).await.context("a link")?;
     }
-    for (flags, request) in [
-        ("", "new Image().src = '/slow'"),
-        ("--cookie-name=route", "fetch('/slow')"),
-    ] {
-        let outcome = slow_answer(&mut stage, flags, request).await;
+    for request in ["new Image().src = '/slow'", "fetch('/slow')"] {
+        let outcome = slow_answer(&mut stage, request).await;
         outcome.context(request)?;
     }
     posted_form(&mut stage).await.context("a posted form")?;
@@ -68,8 +65,8 @@ async fn link(stage: &mut Stage, flags: &str) -> Result<()> {
 }
 
 /// A request without cookies is answered after the login.
-async fn slow_answer(stage: &mut Stage, flags: &str, request: &str) -> Result<()> {
-    let router = stage.begin("session", flags).await?;
+async fn slow_answer(stage: &mut Stage, request: &str) -> Result<()> {
+    let router = stage.begin("session", "").await?;
     // The router answers this itself, and sets no cookie.
     stage.open(&router.url("/_slotmesh/readyz")).await?;
     stage.browser.value(request).await?;

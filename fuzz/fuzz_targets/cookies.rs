@@ -43,7 +43,7 @@ static CONFIGS: LazyLock<[Config; 4]> = LazyLock::new(|| {
         "",
         "--idle-seconds=60",
         "--idle-seconds=60 --cookie-name=route",
-        "--cookie-max-age-seconds=9 --cookie-same-site=Strict",
+        "--cookie-max-age-seconds=9 --cookie-same-site=Strict --cookie-set-key",
     ];
     flags.map(|flags| {
         let line = format!("router --url=http://a --key=cookie:{KEY} {flags}");
@@ -182,6 +182,7 @@ fn check_response(
         let cache_control = response.headers.get(CACHE_CONTROL).unwrap();
         assert!(cache_control.as_bytes().starts_with(b"private"));
         let (pair, _) = line.to_str().unwrap().split_once(';').unwrap();
+        assert!(config.cookie.set_key || cookie::split(pair.as_bytes(), KEY).is_none());
         let mut next = request_with(HeaderMap::from_iter([(COOKIE, pair.parse().unwrap())]));
         let visit = cookies.take(&mut next, &[].into(), || 42).unwrap();
         assert!(visit.slot() == Some(served.slot) || pair.ends_with("-stream=1"));

@@ -3,8 +3,8 @@
 //!
 //! | cookie | contains | why it is apart |
 //! |---|---|---|
-//! | the one in `router.key` | a [tag], alone or before the application's id | routers of 0.3.0 read only this one, and some CDNs forward no other |
-//! | `KEY-slotmesh`, or `router.cookie.name` | the [`VisitorCookie`] | those routers would pass anything after the tag to the pod |
+//! | the one in `router.key` | a [tag] before the application's id, or alone with `router.cookie.setKey` and from releases up to 0.7.0 | some clients return no other, and some CDNs forward no other |
+//! | `KEY-slotmesh`, or `router.cookie.name` | the [`VisitorCookie`] | the key's cookie may hold a login, which the router must not replace |
 //! | the same with `-stream` | nothing; it says that a stream was opened | a slow answer may overwrite the visitor cookie with one from before the stream |
 //!
 //! [`cookies`] reads and writes them, and [`place`] decides where a visitor goes. A router

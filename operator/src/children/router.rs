@@ -306,6 +306,7 @@ fn environment(
 fn cookie_settings(cookie: &RouterCookieSpec) -> impl Iterator<Item = Value> {
     let settings = [
         ("NAME", cookie.name.as_deref().map(literal)),
+        ("SET_KEY", cookie.set_key.as_ref().map(bool::to_string)),
         ("PATH", cookie.path.as_deref().map(literal)),
         ("DOMAIN", cookie.domain.clone()),
         (

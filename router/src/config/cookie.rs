@@ -6,9 +6,16 @@ use crate::message::cookie::SameSite;
 
 #[derive(Clone, Debug, Args)]
 pub struct CookieConfig {
-    /// Name of the router's own cookie. With it, the router never sets the cookie in --key.
+    /// Name of the router's own cookie. By default it is that in --key, followed by -slotmesh.
     #[arg(long = "cookie-name", env = "SLOTMESH_ROUTER_COOKIE_NAME", value_parser = name)]
     pub name: Option<String>,
+
+    /// Whether the router also sets the cookie in --key for a request that lacks it. That can
+    /// replace an application's cookie of this name.
+    #[arg(long = "cookie-set-key", env = "SLOTMESH_ROUTER_COOKIE_SET_KEY")]
+    #[arg(action = ArgAction::Set, default_value_t = false)]
+    #[arg(num_args = 0..=1, default_missing_value = "true")]
+    pub set_key: bool,
 
     /// Path of the router's cookies.
     #[arg(long = "cookie-path", env = "SLOTMESH_ROUTER_COOKIE_PATH")]

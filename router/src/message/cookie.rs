@@ -24,10 +24,9 @@ pub enum SameSite {
 /// What a browser does with the answer to a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Purpose {
-    /// It shows a page. Clients that do not say what they do count as this.
-    Page,
-    /// A script reads it: `fetch`, a WebSocket, events.
-    Call,
+    /// It shows a page, or a script reads it: `fetch`, a WebSocket, events. Clients that do not say
+    /// what they do count as this.
+    Content,
     Script,
     /// It is an image, a style sheet or the like.
     Asset,
@@ -38,7 +37,7 @@ pub enum Purpose {
 pub struct Context {
     pub purpose: Purpose,
     pub is_https: bool,
-    pub is_cross_site: bool,
+    is_cross_site: bool,
     has_safe_method: bool,
 }
 
@@ -50,14 +49,15 @@ impl Context {
 
         let headers = &request.headers;
         let purpose = match headers::items(headers, DESTINATION).next() {
-            Some(b"document" | b"iframe" | b"frame" | b"embed" | b"object") => Purpose::Page,
-            Some(b"empty" | b"websocket") => Purpose::Call,
+            Some(
+                b"document" | b"iframe" | b"frame" | b"embed" | b"object" | b"empty" | b"websocket",
+            ) => Purpose::Content,
             Some(b"script") => Purpose::Script,
             Some(_) => Purpose::Asset,
             // Browsers send `Sec-Fetch-*` only by HTTPS and to localhost.
             None => match headers::items(headers, ACCEPT).next() {
                 Some(accepted) if accepted.starts_with(b"image/") => Purpose::Asset,
-                _ => Purpose::Page,
+                _ => Purpose::Content,
             },
         };
         let mut forwarded = headers::items(headers, FORWARDED)

@@ -6,7 +6,6 @@ use std::num::NonZeroU32;
 use hyper::HeaderMap;
 use hyper::header::{HeaderValue, SET_COOKIE};
 use hyper::http::{request, response};
-use parking_lot::Mutex;
 use slotmesh_map::slot::Slot;
 
 use super::place::View;
@@ -34,17 +33,6 @@ pub struct Cookies {
     default_visitor_cookie: String,
     config: CookieConfig,
     idle_seconds: Option<u64>,
-    evidence: Mutex<Evidence>,
-}
-
-/// What this router has seen of whether the application uses the key cookie too. Nothing in the
-/// settings says so. Later variants outweigh earlier ones.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-enum Evidence {
-    None,
-    ClientSentBareTag,
-    ClientSentId,
-    PodSetIt,
 }
 
 /// The cookies of a request that concern the router.
@@ -94,7 +82,6 @@ impl Cookies {
             default_visitor_cookie,
             config,
             idle_seconds,
-            evidence: Mutex::new(Evidence::None),
         }
     }
 
@@ -121,11 +108,6 @@ impl Cookies {
             SentKey::Tagged(key) => Some(key),
             SentKey::OfClient => return None,
         };
-        match key {
-            Some(key) if key.is_bare => self.note(Evidence::ClientSentBareTag),
-            Some(_) => self.note(Evidence::ClientSentId),
-            None => {}
-        }
         let mut visitor_cookie = leading_visitor_cookie(&sent.visitor_cookies, key);
         if let Some(visitor_cookie) = &mut visitor_cookie {
             visitor_cookie.has_opened_stream |= sent.has_stream_cookie;
@@ -201,9 +183,6 @@ impl Cookies {
             Change::Set(value) => TaggedKey::parse(value).map_or(Change::Deleted, Change::Set),
             Change::Deleted => Change::Deleted,
         };
-        if from_pod != Change::Untouched {
-            self.note(Evidence::PodSetIt);
-        }
         let cookies = if self.must_leave_alone(visit, served, &response.headers) {
             Vec::new()
         } else {
@@ -237,7 +216,7 @@ impl Cookies {
             Purpose::Asset => !served.is_stream,
             // If the browser has cached the page, its script is the last request before the calls.
             Purpose::Script => caching::is_for_shared_caches(response),
-            Purpose::Page | Purpose::Call => false,
+            Purpose::Content => false,
         };
         is_mere_asset || visit.context.withholds(self.config.same_site)
     }
@@ -251,7 +230,12 @@ impl Cookies {
         view: &View<'_>,
         response: &HeaderMap,
     ) -> Vec<(String, String)> {
-        let may_set_key = from_pod == Change::Untouched && self.may_set_key(visit);
+        // A request without the key cookie does not show that the browser has none: it may withhold
+        // a login from another site's request, or get one while this request runs. So only the user
+        // can allow the router to set it.
+        let may_set_key = self.config.set_key
+            && from_pod == Change::Untouched
+            && visit.key.is_none_or(|key| key.is_bare);
         let is_key_due = may_set_key && visit.key.is_none_or(|key| key.slot != served.slot);
         let new_key = is_key_due.then(|| TaggedKey::parse(tag::tag(served.slot).as_bytes()));
         let visitor_cookie =
@@ -292,13 +276,6 @@ impl Cookies {
         new_key: Option<TaggedKey>,
         response: &HeaderMap,
     ) -> Option<VisitorCookie> {
-        let is_own_tag = |key: TaggedKey| key.is_bare_tag_of(served.slot);
-        let is_tag_enough = self.timeout_seconds().is_none()
-            && from_pod == Change::Untouched
-            && new_key.or(visit.key).is_some_and(is_own_tag);
-        if is_tag_enough {
-            return None;
-        }
         let known_key = match from_pod {
             Change::Set(key) => Some(key),
             // The request's key counts before a new tag: the browser may keep it under another
@@ -323,27 +300,6 @@ impl Cookies {
             None => visit.key.is_none() || !caching::is_for_shared_caches(response),
         };
         is_due.then_some(visitor_cookie)
-    }
-
-    /// Whether a bare tag is unlikely to replace a cookie of the application. The browser may keep
-    /// one back from another site's request, or get one while this request runs. Where the answer
-    /// is no, the visitor cookie leads the visitor.
-    fn may_set_key(&self, visit: &Visit) -> bool {
-        let is_applications = match visit.key {
-            Some(key) => !key.is_bare,
-            None => visit
-                .visitor_cookie
-                .is_some_and(|visitor_cookie| visitor_cookie.key.is_some()),
-        };
-        if self.config.name.is_some() || is_applications {
-            return false;
-        }
-        let evidence = *self.evidence.lock();
-        match visit.context.purpose {
-            Purpose::Page if !visit.context.is_cross_site => true,
-            Purpose::Call if !visit.context.is_cross_site => evidence != Evidence::PodSetIt,
-            _ => evidence == Evidence::ClientSentBareTag,
-        }
     }
 
     fn next_visitor_cookie(
@@ -413,11 +369,6 @@ impl Cookies {
     fn timeout_seconds(&self) -> Option<u64> {
         let timeouts = [self.idle_seconds, self.config.max_age_seconds];
         timeouts.into_iter().flatten().min()
-    }
-
-    fn note(&self, observed: Evidence) {
-        let mut evidence = self.evidence.lock();
-        *evidence = observed.max(*evidence);
     }
 
     /// The value of `Set-Cookie`. What browsers demand of a cookie outranks the settings, because

@@ -343,7 +343,8 @@ impl World {
 }
 
 fn random_cookie_flags(rng: &mut Pcg64Mcg) -> String {
-    let choices: [&[&str]; 3] = [
+    let choices: [&[&str]; 4] = [
+        &["", "", "--cookie-set-key"],
         &["", "--cookie-name=place", "--cookie-name=seat"],
         &["", "", "--cookie-path=/app"],
         &["", "", "--cookie-max-age-seconds=3600"],

@@ -111,12 +111,13 @@ async fn crowd(rig: &Rig) -> Vec<Browser> {
 #[tokio::test]
 async fn a_crowd_whose_pod_loses_the_slot_disperses_alike_through_all_routers() {
     let pods = Pods::start().await;
-    let first = Rig::start(pods.map(1, EVEN), KEEP).await;
+    let flags = format!("{KEEP} --cookie-set-key");
+    let first = Rig::start(pods.map(1, EVEN), &flags).await;
     let crowd = crowd(&first).await;
     let mut moved = pods.map(2, WITHOUT_FIRST);
     moved["moves"] =
         json!([{"slots": EVEN[0], "reason": "OwnersEnded", "previousOwner": pods.0[0]}]);
-    let second = Rig::start(moved.clone(), KEEP).await;
+    let second = Rig::start(moved.clone(), &flags).await;
     switch(&first, moved).await;
 
     let previous = format!("\"slotmesh-previous-owner\": {}", pods.0[0]["address"]);
@@ -131,7 +132,7 @@ async fn a_crowd_whose_pod_loses_the_slot_disperses_alike_through_all_routers() 
             &later,
             &[&format!("pod={pod}"), &previous, "\"cookie\": \"a=1\""],
         );
-        // This is all that a router of 0.3.0 reads, and all that some CDNs forward.
+        // This is all that some CDNs forward.
         assert_eq!(Browser::with(&browser.0["id"]).pod(&second).await, pod);
         reached.insert(pod);
     }
@@ -204,7 +205,8 @@ async fn visitors_go_back_from_a_provisional_owner_or_stay_with_it() {
 #[tokio::test]
 async fn an_idle_visitor_leaves_a_draining_pod_unless_a_stream_may_be_open() {
     let pods = Pods::start().await;
-    let rig = Rig::start(pods.map(1, ONLY_FIRST), &KEEP.replace("600", "1")).await;
+    let flags = KEEP.replace("600", "1 --cookie-set-key");
+    let rig = Rig::start(pods.map(1, ONLY_FIRST), &flags).await;
     let (mut listener, mut reader) = (Browser::default(), Browser::default());
     listener.get(&rig, "/events").await;
     reader.get(&rig, "/").await;
@@ -295,7 +297,8 @@ async fn idle_browsers_of_0_4_0_keep_their_pod_and_spread_after_a_scale_out() {
 
 #[tokio::test]
 async fn only_an_answer_with_a_cookie_is_kept_from_shared_caches() {
-    let rig = Rig::start(Pods::start().await.map(1, EVEN), KEEP).await;
+    let flags = format!("{KEEP} --cookie-set-key");
+    let rig = Rig::start(Pods::start().await.map(1, EVEN), &flags).await;
     let mut browser = Browser::default();
     let first = browser.get(&rig, "/script").await;
     assert_has(

@@ -21,7 +21,7 @@ use super::agent::{AgentResources, any_object};
 #[x_kube(validation = Rule::new("!has(self.cookie) || !has(self.cookie.name) || \
     !has(self.key.cookie) || self.cookie.name != self.key.cookie")
     .message("router.cookie.name must differ from key.cookie; choose another name, or leave it \
-              out if the application sets no cookie of that name"))]
+              out"))]
 #[x_kube(validation = Rule::new("!has(self.cookie) || !has(self.key.cookie) || \
     !(has(self.cookie.name) ? self.cookie.name : self.key.cookie).matches('^(?i)__host-') || \
     !has(self.cookie.domain) && (!has(self.cookie.path) || self.cookie.path == '/')")
@@ -38,9 +38,9 @@ pub struct RouterSpec {
     pub key: RouterKey,
 
     /// How to handle a request without a key. AnyOwner forwards it to any owner. Reject returns a
-    /// 400 error. Assign gives the client a key that routes back to the same pod, by setting a
-    /// cookie (with `key.cookie`) or by prefixing a tag to the ID that the pod returns in the key's
-    /// header or cookie.
+    /// 400 error. Assign picks a pod, and keeps the client there by a tag before the ID that the
+    /// pod returns in the key's header or cookie. With `key.cookie`, routers also set their own
+    /// cookie.
     #[serde(default)]
     pub missing_key: MissingKey,
 
@@ -113,15 +113,19 @@ pub struct RouterSpec {
               router.cookie.secure, and serve the application by HTTPS"))]
 #[serde(rename_all = "camelCase")]
 pub struct RouterCookieSpec {
-    /// Name of the routers' own cookie. Set this if `key.cookie` belongs to the application, so
-    /// that routers never overwrite a login. If unset, routers set `key.cookie` for visitors who
-    /// lack it.
+    /// Name of the routers' own cookie. Defaults to the name in `key.cookie`, followed by
+    /// `-slotmesh`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(min = 1, max = 256))]
     #[x_kube(validation = Rule::new(IS_TOKEN)
         .message("router.cookie.name must be the name of a cookie, such as route, \
                   without =, ; or spaces"))]
     pub name: Option<String>,
+
+    /// If true, routers also set `key.cookie` for visitors who lack it, for a CDN that forwards no
+    /// other cookie. This can overwrite a login if the application sets a cookie of that name.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub set_key: Option<bool>,
 
     /// Path attribute. Defaults to `/`. Must cover every path that browsers use to reach these
     /// routers.

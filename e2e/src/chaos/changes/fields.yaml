@@ -114,6 +114,7 @@
 - {field: router.cookie.path, kind: Cookies, values: [/, /shop]}
 - {field: router.cookie.sameSite, kind: Cookies, values: [Strict, None]}
 - {field: router.cookie.secure, kind: Cookies, values: [true, false]}
+- {field: router.cookie.setKey, kind: Cookies, values: [true, false]}
 - {field: router.drainSeconds, kind: Routed, values: [3600, 5]}
 - {field: router.keepStreamsSeconds, kind: Cookies, values: [3600, 60]}
 # Clients have their key in all these places, so it stays the same key.

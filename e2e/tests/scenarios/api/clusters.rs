@@ -379,6 +379,7 @@ fn cookies() -> Vec<Case> {
         ("a cookie for frames", of(json!({"sameSite": "None", "partitioned": true})), None),
         ("a cookie for a shop", of(json!({"path": "/shop", "domain": ".a-b.test"})), None),
         ("a cookie that is never Secure", of(json!({"secure": false, "sameSite": "Lax"})), None),
+        ("a cookie for a CDN that forwards one", of(json!({"setKey": true})), None),
         ("a cookie without Assign", unassigned, needs),
         ("a cookie beside a header", with_key(json!({"header": "a"}), json!({})), needs),
         ("a cookie named as the key", of(json!({"name": "sid"})), Some("must differ")),
@@ -468,7 +469,7 @@ pub fn make_room_for(cluster: &mut Value, at: &str) {
         spec["router"]["missingKey"] = "Assign".into();
         spec["router"]["cookie"] = json!({
             "name": "route", "path": "/a", "domain": "a.test", "sameSite": "None", "secure": true,
-            "partitioned": true, "maxAgeSeconds": 3600,
+            "partitioned": true, "maxAgeSeconds": 3600, "setKey": true,
         });
     } else if at == "/spec/ownership/mode" {
         spec["owners"]["primaries"] = Value::Null;

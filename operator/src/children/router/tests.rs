@@ -128,7 +128,7 @@ fn each_key_has_its_setting() {
 fn each_field_of_the_cookie_has_its_setting() {
     let cookie = json!({
         "name": "a$$", "path": "/$(b)", "domain": "c.test", "sameSite": "None", "secure": true,
-        "partitioned": false, "maxAgeSeconds": 9,
+        "partitioned": false, "maxAgeSeconds": 9, "setKey": true,
     });
     let [_, routers, _] = specs(&parent(&AgentSpec::default()), json!({"cookie": cookie})).unwrap();
     let variables = routers["template"]["spec"]["containers"][0]["env"].as_array();
@@ -140,8 +140,8 @@ fn each_field_of_the_cookie_has_its_setting() {
     });
     assert_eq!(
         settings.collect::<Vec<_>>().join(" "),
-        "NAME=a$$$$ PATH=/$$(b) DOMAIN=c.test SAME_SITE=None SECURE=true PARTITIONED=false \
-         MAX_AGE_SECONDS=9"
+        "NAME=a$$$$ SET_KEY=true PATH=/$$(b) DOMAIN=c.test SAME_SITE=None SECURE=true \
+         PARTITIONED=false MAX_AGE_SECONDS=9"
     );
 }
 

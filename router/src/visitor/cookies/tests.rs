@@ -11,6 +11,7 @@ use crate::table::Table;
 const LINK: &str = "sec-fetch-site: cross-site\nsec-fetch-dest: document";
 const LOGIN: &str = "set-cookie: id=ada";
 const KEEP: &str = "--idle-seconds=60";
+const SET_KEY: &str = "--cookie-set-key";
 
 fn router(key: &str, flags: &str) -> Cookies {
     let line = format!("router --url=http://a --key=cookie:{key} {flags}");
@@ -37,6 +38,11 @@ fn served(number: u16) -> Served {
 struct Browser(BTreeMap<String, String>);
 
 impl Browser {
+    /// As releases up to 0.7.0 have left it.
+    fn with_bare_tag(slot: u16) -> Self {
+        Self([("id".into(), tag::tag(served(slot).slot))].into())
+    }
+
     fn visit(&self, router: &Cookies, headers: &str) -> Visit {
         let (mut request, ()) = hyper::Request::new(()).into_parts();
         let cookies = self.0.iter();
@@ -139,12 +145,13 @@ fn attributes_follow_the_settings_and_what_browsers_demand() {
 }
 
 #[test]
-fn a_visitor_cookie_is_set_only_where_the_tag_is_not_enough() {
+fn the_router_sets_only_its_own_cookie_unless_it_is_told_to_set_the_key() {
     for (flags, from_pod, names) in [
-        ("", "", &["id"][..]),
+        ("", "", &["id-slotmesh"][..]),
         ("", LOGIN, &["id", "id-slotmesh"]),
-        (KEEP, "", &["id", "id-slotmesh"]),
+        (KEEP, "", &["id-slotmesh"]),
         ("--cookie-name=route", "", &["route"]),
+        (SET_KEY, "", &["id", "id-slotmesh"]),
     ] {
         let (router, mut browser) = (router("id", flags), Browser::default());
         browser.ask(&router, "", &served(1), from_pod);
@@ -158,7 +165,8 @@ fn a_visitor_cookie_is_set_only_where_the_tag_is_not_enough() {
 #[test]
 fn cookies_are_renewed_ten_times_within_their_time_out() {
     for (flags, second, renewed) in [(KEEP, 1, 1), ("--cookie-max-age-seconds=60", 0, 2)] {
-        let (router, mut browser) = (router("id", flags), Browser::default());
+        let router = router("id", &format!("{SET_KEY} {flags}"));
+        let mut browser = Browser::default();
         let mut set_at = |now| {
             let answer = browser.ask(&router, "", &Served { now, ..served(1) }, "");
             answer.matches("set-cookie").count()
@@ -172,7 +180,7 @@ fn cookies_are_renewed_ten_times_within_their_time_out() {
 
 #[test]
 fn a_new_place_changes_the_routers_tag_and_overrides_the_applications() {
-    for (flags, from_pod, tagged) in [("", "", 2), ("", LOGIN, 1), ("--cookie-name=r", LOGIN, 1)] {
+    for (flags, from_pod, tagged) in [(SET_KEY, "", 2), (SET_KEY, LOGIN, 1), ("", LOGIN, 1)] {
         let (router, mut browser) = (router("id", &format!("{KEEP} {flags}")), Browser::default());
         browser.ask(&router, "", &served(1), from_pod);
         browser.ask(&router, "", &served(2), "");
@@ -190,24 +198,21 @@ fn a_new_place_changes_the_routers_tag_and_overrides_the_applications() {
 
 #[test]
 fn a_request_that_lacks_the_login_does_not_replace_it() {
-    for (case, headers, has_visitor_cookie, is_same_router) in [
-        ("a link", LINK, true, false),
-        ("a link without TLS", "", true, false),
-        ("a link after a login through 0.3.0", LINK, false, false),
-        ("a slow image", "sec-fetch-dest: image", false, false),
-        (
-            "a slow image without TLS",
-            "accept: image/avif,*/*",
-            false,
-            false,
-        ),
-        ("a slow call", "sec-fetch-dest: empty", false, true),
+    for (case, headers, has_visitor_cookie) in [
+        ("a link", LINK, true),
+        ("a link without TLS", "", true),
+        ("a link without the visitor cookie", LINK, false),
+        ("a slow page, or any request without TLS", "", false),
+        ("a slow image", "sec-fetch-dest: image", false),
+        ("a slow call", "sec-fetch-dest: empty", false),
     ] {
         let (first, second, mut browser) = (router("id", ""), router("id", ""), Browser::default());
         browser.ask(&first, "", &served(1), LOGIN);
         let (login, mut sent) = (browser.0["id"].clone(), browser.clone());
         sent.0.retain(|name, _| name != "id" && has_visitor_cookie);
-        let router = if is_same_router { &first } else { &second };
+        // This router has seen only visitors who have not logged in.
+        let (router, mut guest) = (&second, Browser::with_bare_tag(2));
+        guest.ask(router, "", &served(2), "");
         let visit = sent.visit(router, headers);
         let slot = visit.slot().map_or(2, Slot::number);
         browser.receive(router, &visit, &served(slot), "");
@@ -220,20 +225,14 @@ fn a_request_that_lacks_the_login_does_not_replace_it() {
 }
 
 #[test]
-fn a_visitor_who_comes_by_a_link_gets_the_tag_once_that_is_safe() {
-    let (router, mut browser) = (router("id", ""), Browser::default());
-    browser.ask(&router, LINK, &served(1), "");
-    assert_eq!(
-        (browser.names(), browser.slot(&router)),
-        (vec!["id-slotmesh"], Some(1))
-    );
-    browser.ask(&router, "", &served(1), "");
-    browser.ask(&router, "", &served(1), "");
-
-    // The router has now seen a bare tag come back, and never an id.
-    let mut next = Browser::default();
-    next.ask(&router, LINK, &served(2), "");
-    assert_eq!(next.names(), ["id"]);
+fn a_bare_tag_leads_until_the_visitor_cookie_overrides_it() {
+    let (router, mut browser) = (router("id", ""), Browser::with_bare_tag(1));
+    assert_eq!(browser.slot(&router), Some(1));
+    for slot in [1, 2, 3] {
+        browser.ask(&router, "", &served(slot), "");
+        assert_eq!(browser.slot(&router), Some(slot));
+    }
+    assert_eq!(browser.0["id"], Browser::with_bare_tag(1).0["id"]);
 }
 
 #[test]
@@ -258,7 +257,11 @@ fn no_cookie_replaces_one_that_the_browser_withholds() {
 #[test]
 fn routers_with_any_names_take_turns_with_a_visitor() {
     for (timeout, from_pod) in [(KEEP, ""), (KEEP, LOGIN), ("", ""), ("", LOGIN)] {
-        let names = ["", "--cookie-name=place", "--cookie-name=seat"];
+        let names = [
+            "",
+            "--cookie-name=place",
+            "--cookie-name=seat --cookie-set-key",
+        ];
         let routers = names.map(|name| router("id", &format!("{timeout} {name}")));
         for first in 0..3 {
             let mut browser = Browser::default();
@@ -360,7 +363,7 @@ fn a_slow_answer_does_not_undo_the_note_of_a_stream() {
 #[test]
 fn a_tag_alone_gets_a_visitor_cookie_but_not_at_the_cost_of_a_cache() {
     let router = router("id", KEEP);
-    let mut browser = Browser([("id".into(), tag::tag(served(1).slot))].into());
+    let mut browser = Browser::with_bare_tag(1);
     let public = "cache-control: public, max-age=9";
     assert_eq!(browser.ask(&router, "", &served(1), public), public);
     browser.ask(&router, "", &served(1), "");
