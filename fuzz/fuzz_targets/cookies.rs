@@ -12,12 +12,13 @@ use hyper::http::request::Parts;
 use hyper::{HeaderMap, Request, Response};
 use slotmesh_fuzz::config::Config;
 use slotmesh_fuzz::message::key::KeySource;
+use slotmesh_fuzz::message::tag::Tag;
 use slotmesh_fuzz::message::{cookie, headers, tag};
 use slotmesh_fuzz::table::Table;
 use slotmesh_fuzz::visitor::cookies::{Cookies, Served};
 use slotmesh_fuzz::visitor::place::View;
 use slotmesh_fuzz::visitor::{SlotOwner, Visit, VisitorCookie};
-use slotmesh_fuzz::{CONSTANT, within_memory};
+use slotmesh_fuzz::{CONSTANT, hash, within_memory};
 use slotmesh_map::slot::Slot;
 
 /// The name of the cookie or header that has the key.
@@ -38,7 +39,7 @@ const MULTIPLE: usize = 32;
 
 static CONFIGS: LazyLock<[Config; 4]> = LazyLock::new(|| {
     // The first tag fills a table, which is no memory of a request.
-    tag::tag(SERVED.slot);
+    Tag::plain(SERVED.slot);
     let flags = [
         "",
         "--idle-seconds=60",
@@ -107,16 +108,17 @@ fn check_tag(id: &[u8]) {
     if id.is_empty() || !id.iter().all(is_allowed) {
         return;
     }
+    let tag = Tag::near(hash::fingerprint(id)).next().unwrap();
     let (name, pair) = (HeaderName::from_static(KEY), [b"id=", id].concat());
     for (source, set, sent, value) in [
         (KeySource::Header(name.clone()), &name, &name, id),
         (KeySource::Cookie(KEY.into()), &SET_COOKIE, &COOKIE, &pair),
     ] {
         let mut response = HeaderMap::from_iter([(set.clone(), value.try_into().unwrap())]);
-        tag::add(&source, &mut response, SERVED.slot);
+        tag::add(&source, &mut response, |_| tag);
         let returned = [(sent.clone(), response.remove(set).unwrap())];
         let mut request = request_with(HeaderMap::from_iter(returned));
-        assert_eq!(source.slot(&request).unwrap(), Some(SERVED.slot));
+        assert_eq!(source.slot(&request).unwrap(), Some(tag.slot()));
         tag::remove(&source, &mut request.headers);
         assert_eq!(request.headers.get(sent).unwrap().as_bytes(), value);
     }
@@ -173,7 +175,9 @@ fn check_response(
         idle_seconds: config.idle_seconds,
     };
     within_memory(limit, || {
-        tag::add(&config.key, &mut response.headers, served.slot);
+        tag::add(&config.key, &mut response.headers, |_| {
+            Tag::plain(served.slot)
+        });
         cookies.write(visit, served, &view, &mut response);
     });
     let lines = response.headers.get_all(SET_COOKIE);
@@ -184,8 +188,14 @@ fn check_response(
         let (pair, _) = line.to_str().unwrap().split_once(';').unwrap();
         assert!(config.cookie.set_key || cookie::split(pair.as_bytes(), KEY).is_none());
         let mut next = request_with(HeaderMap::from_iter([(COOKIE, pair.parse().unwrap())]));
-        let visit = cookies.take(&mut next, &[].into(), || 42).unwrap();
-        assert!(visit.slot() == Some(served.slot) || pair.ends_with("-stream=1"));
+        let next_visit = cookies.take(&mut next, &[].into(), || 42).unwrap();
+        // A tag that is only renewed keeps its slot.
+        let is_renewed = next_visit
+            .key
+            .is_some_and(|next| visit.key.is_some_and(|key| key.tag == next.tag));
+        assert!(
+            next_visit.slot() == Some(served.slot) || is_renewed || pair.ends_with("-stream=1")
+        );
     }
 }
 
@@ -198,6 +208,7 @@ fn seeds() -> Vec<Vec<u8>> {
         "cookie: id={user:42}.cart",
         "cookie: id-slotmesh=1-a1-3fff-b2-6b2e0000-1-c3-d4-2a-7-e5-6b2dffff\nsec-fetch-dest: empty",
         "cookie: id=TAG; route=1-a1-7-b2-6b2e0000-1-c3-d4-2a-7-e5-6b2dffff-9-3c; route-stream=1",
+        "cookie: id={sm.0aBcD}; id-slotmesh=1-a1-7-0-6b2e0000-0-c3-d4-2a-0-0-0-1-0-0",
     ];
     let responses = [
         "content-type: text/event-stream; charset=utf-8",
@@ -208,7 +219,8 @@ fn seeds() -> Vec<Vec<u8>> {
     let mut seeds = Vec::new();
     for request in requests {
         for (settings, response) in (0..).zip(responses) {
-            let text = format!("{request}\n\n{response}").replace("TAG", &tag::tag(SERVED.slot));
+            let text = format!("{request}\n\n{response}")
+                .replace("TAG", &Tag::plain(SERVED.slot).to_string());
             seeds.push([&[settings], text.as_bytes()].concat());
         }
     }

@@ -26,7 +26,6 @@ use tokio::time::Instant;
 use self::body::ResponseBody;
 use self::client::Client;
 use self::deliver::Delivery;
-use self::prepare::Destination;
 use crate::message::error::Refusal;
 use crate::message::login::Step;
 use crate::message::request::{self, Kind};
@@ -101,7 +100,7 @@ async fn forward(
     }
     let prepared = prepare::prepare(client, kind, &mut head, upload).await?;
     if let Some(entry) = &mut entry
-        && let Destination::Slot(slot) = prepared.destination
+        && let Some(slot) = prepared.destination.slot_of_key()
     {
         entry.set_slot(slot);
     }

@@ -13,7 +13,7 @@ use slotmesh_map::slot_use::is_reserved;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
-use crate::table::{Assignment, Table};
+use crate::table::{Assignment, Pod, Table};
 use crate::upstream::{Pool, Upstream};
 
 /// Slots that are tried for a request without a key before it waits.
@@ -35,6 +35,8 @@ pub struct Route {
     pub slot: Slot,
     pub assignment: Assignment,
     pub upstream: Arc<Upstream>,
+    /// It is that of a visitor, whom a move of the slot alone does not take from the pod.
+    pub stays_with_pod: bool,
 }
 
 impl Routes {
@@ -83,6 +85,7 @@ impl Routes {
             slot,
             assignment: *assignment,
             upstream,
+            stays_with_pod: false,
         })
     }
 
@@ -110,18 +113,20 @@ impl Routes {
     }
 
     /// Whether the route's pod has had the slot all the time. A changed token shows that another
-    /// pod had it in between.
+    /// pod had it in between. A visitor's pod needs only to have any slot, and not to be leaving.
     pub fn still_has(&self, route: &Route) -> bool {
-        self.table.get(route.slot).is_some_and(|(assignment, pod)| {
-            assignment.token == route.assignment.token
-                && pod.uid == route.upstream.uid
-                && pod.address == route.upstream.address
-        })
+        let is_its_pod =
+            |pod: &Pod| pod.address == route.upstream.address && pod.uid == route.upstream.uid;
+        let has_slot = self.table.get(route.slot).is_some_and(|(assignment, pod)| {
+            assignment.token == route.assignment.token && is_its_pod(pod)
+        });
+        let keeps_visitors = |pod: &Pod| is_its_pod(pod) && !pod.draining && !pod.slots.is_empty();
+        has_slot || route.stays_with_pod && self.table.pods.iter().any(keeps_visitors)
     }
 }
 
 impl Route {
-    /// Returns when the slot has moved.
+    /// Returns when the key or the visitor has moved.
     pub async fn moved(&self, routes: &watch::Sender<Arc<Routes>>) {
         let _ = routes
             .subscribe()

@@ -3,9 +3,11 @@
 //!
 //! | cookie | contains | why it is apart |
 //! |---|---|---|
-//! | the one in `router.key` | a [tag] before the application's id, or alone with `router.cookie.setKey` and from releases up to 0.7.0 | some clients return no other, and some CDNs forward no other |
+//! | the one in `router.key` | a [`Tag`] before the application's id, or alone with `router.cookie.setKey` and from releases up to 0.7.0 | some clients return no other, and some CDNs forward no other |
 //! | `KEY-slotmesh`, or `router.cookie.name` | the [`VisitorCookie`] | the key's cookie may hold a login, which the router must not replace |
 //! | the same with `-stream` | nothing; it says that a stream was opened | a slow answer may overwrite the visitor cookie with one from before the stream |
+//!
+//! A client whose key is a header has only the tag.
 //!
 //! [`cookies`] reads and writes them, and [`place`] decides where a visitor goes. A router
 //! remembers nothing about a visitor, so all routers with the same map decide alike.
@@ -19,17 +21,17 @@ mod visitor_cookie;
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use percent_encoding::percent_decode;
-use slotmesh_map::slot::{Slot, slot_of_key};
+use slotmesh_map::slot::Slot;
 
 pub use self::visitor_cookie::{SlotOwner, VisitorCookie};
 use crate::hash;
 use crate::message::cookie::Context;
-use crate::message::tag;
+use crate::message::tag::Tag;
 
 /// What a request says about its visitor.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Visit {
-    key: Option<TaggedKey>,
+    pub key: Option<TaggedKey>,
     /// Missing if it was made for another key.
     pub visitor_cookie: Option<VisitorCookie>,
     /// That of the visitor cookie, or else a random one.
@@ -44,32 +46,40 @@ impl Visit {
         let recorded = self
             .visitor_cookie
             .map(|visitor_cookie| visitor_cookie.slot);
-        recorded.or(self.key.map(|key| key.slot))
+        recorded.or(self.key.map(|key| key.tag.slot()))
     }
 }
 
-/// A value of the cookie in `router.key` that begins with a tag.
+/// A value of `router.key` that begins with a tag.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-struct TaggedKey {
-    slot: Slot,
-    /// The tag is all of it, so the cookie is the router's and not the application's.
+pub struct TaggedKey {
+    pub tag: Tag,
+    /// The tag is all of it, so the key is the router's and not the application's.
     is_bare: bool,
     fingerprint: u32,
 }
 
 impl TaggedKey {
-    fn parse(value: &[u8]) -> Option<Self> {
-        let is_bare = tag::untagged(value)?.is_empty();
+    pub fn parse(value: &[u8]) -> Option<Self> {
+        let (tag, id) = Tag::split(value)?;
         let decoded: std::borrow::Cow<[u8]> = percent_decode(value).into();
         Some(Self {
-            slot: slot_of_key(&decoded),
-            is_bare,
+            tag,
+            is_bare: id.is_empty(),
             fingerprint: hash::fingerprint(&decoded),
         })
     }
 
-    fn is_bare_tag_of(self, slot: Slot) -> bool {
-        self.is_bare && self.slot == slot
+    pub fn has_id(self, id: &[u8]) -> bool {
+        Self::parse(&self.tag.before(id)) == Some(self)
+    }
+
+    /// Whether a router may have set this beside the visitor cookie.
+    fn is_bare_tag_of(self, visitor_cookie: &VisitorCookie) -> bool {
+        let names = |owner: SlotOwner| self.tag.distance_from(owner.pod).is_some();
+        self.is_bare
+            && (self.tag.slot() == visitor_cookie.slot
+                || visitor_cookie.session_owner.is_some_and(names))
     }
 }
 

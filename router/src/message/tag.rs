@@ -1,7 +1,13 @@
 //! `missingKey: Assign`. A tag such as `{sm.1a2b3}` before an id leads to one slot, whatever the id
 //! is. It is a hash tag, so every router, agent and client finds that slot without any state. Only
 //! the client sees it: the router puts it on in responses, and takes it off in requests.
+//!
+//! A tag can also name a pod, so that the id stays there when the slot moves. Routers up to 0.7.0
+//! strip only five digits, which leaves no room for a name beside the slot. So the choice of the
+//! tag says it: all tags form a ring, each pod has a position on it, and the tags that closely
+//! follow name that pod. Clients keep tags, so none of these numbers may change.
 
+use std::fmt;
 use std::sync::LazyLock;
 
 use hyper::HeaderMap;
@@ -10,44 +16,112 @@ use slotmesh_map::slot::{SLOT_COUNT, Slot, slot_of_key};
 
 use super::key::KeySource;
 use super::{cookie, headers};
+use crate::hash;
 
 const PREFIX: &str = "sm.";
 const DIGITS: usize = 5;
+/// Both cases count, which makes five times as many tags.
+const ALPHABET: &[u8] = b"0123456789abcdefABCDEF";
+const HEXADECIMAL: u32 = 16;
+const BASE: u32 = ALPHABET.len() as u32;
+const RING: u32 = BASE.pow(DIGITS as u32);
+/// So many tags follow a pod's position and may name it. Among 1,000 pods, about four of them lead
+/// to its slots.
+const REACH: u32 = 4096;
 
-/// For each slot, the first number whose tag hashes to it.
-static NUMBERS: LazyLock<Vec<Option<u32>>> = LazyLock::new(|| {
-    let mut numbers = vec![None; SLOT_COUNT.into()];
-    let mut missing = numbers.len();
-    for number in 0..1 << (4 * DIGITS) {
-        let slot = slot_of_key(tag_of(number).as_bytes());
-        if let Some(place @ None) = numbers.get_mut(usize::from(slot.number())) {
-            *place = Some(number);
+/// The [plain](Tag::plain) tag of each slot: the first in lower case that hashes to it.
+static PLAIN: LazyLock<Vec<Option<Tag>>> = LazyLock::new(|| {
+    let mut tags = vec![None; SLOT_COUNT.into()];
+    let mut missing = tags.len();
+    for number in 0..HEXADECIMAL.pow(DIGITS as u32) {
+        let tag = Tag::spell(number, HEXADECIMAL);
+        if let Some(place @ None) = tags.get_mut(usize::from(tag.slot().number())) {
+            *place = Some(tag);
             missing -= 1;
         }
         if missing == 0 {
             break;
         }
     }
-    numbers
+    tags
 });
 
-fn tag_of(number: u32) -> String {
-    format!("{{{PREFIX}{number:0DIGITS$x}}}")
+/// The digits of a tag.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Tag([u8; DIGITS]);
+
+impl Tag {
+    /// The tag that leads to this slot and names no pod. Releases up to 0.7.0 made no others.
+    pub fn plain(slot: Slot) -> Self {
+        let tag = PLAIN.get(usize::from(slot.number())).copied().flatten();
+        tag.unwrap_or(Self([b'0'; DIGITS]))
+    }
+
+    /// The tags that may name the pod with this fingerprint, the nearest first.
+    pub fn near(pod: u32) -> impl Iterator<Item = Self> {
+        let position = position(pod);
+        (0..REACH).map(move |distance| Self::spell((position + distance) % RING, BASE))
+    }
+
+    /// The tag of a value, and the id behind it. A front end that parses cookies and writes them
+    /// anew may have percent-encoded the braces.
+    pub fn split(value: &[u8]) -> Option<(Self, &[u8])> {
+        let (digits, rest) = strip_brace(value, b'{', b"%7B")?
+            .strip_prefix(PREFIX.as_bytes())?
+            .split_first_chunk()?;
+        let id = strip_brace(rest, b'}', b"%7D")?;
+        let is_tag = digits.iter().all(u8::is_ascii_hexdigit);
+        is_tag.then_some((Self(*digits), id))
+    }
+
+    pub fn slot(self) -> Slot {
+        let mut hashed = [0; PREFIX.len() + DIGITS];
+        let (prefix, digits) = hashed.split_at_mut(PREFIX.len());
+        prefix.copy_from_slice(PREFIX.as_bytes());
+        digits.copy_from_slice(&self.0);
+        slot_of_key(&hashed)
+    }
+
+    /// How far it follows the position of the pod with this fingerprint, if it may name that pod.
+    pub fn distance_from(self, pod: u32) -> Option<u32> {
+        let number = self.0.iter().fold(0, |number, digit| {
+            let value = match digit {
+                b'A'..=b'F' => HEXADECIMAL + u32::from(digit - b'A'),
+                _ => char::from(*digit).to_digit(HEXADECIMAL).unwrap_or(0),
+            };
+            number * BASE + value
+        });
+        let distance = (number + RING - position(pod)) % RING;
+        (distance < REACH && self != Self::plain(self.slot())).then_some(distance)
+    }
+
+    pub fn before(self, id: &[u8]) -> Vec<u8> {
+        [b"{", PREFIX.as_bytes(), &self.0, b"}", id].concat()
+    }
+
+    fn spell(mut number: u32, base: u32) -> Self {
+        let mut digits = [b'0'; DIGITS];
+        for digit in digits.iter_mut().rev() {
+            *digit = *ALPHABET.get((number % base) as usize).unwrap_or(&b'0');
+            number /= base;
+        }
+        Self(digits)
+    }
 }
 
-pub fn tag(slot: Slot) -> String {
-    let number = NUMBERS.get(usize::from(slot.number())).copied().flatten();
-    tag_of(number.unwrap_or_default())
+impl fmt::Display for Tag {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        formatter.write_str(&String::from_utf8_lossy(&self.before(b"")))
+    }
 }
 
-/// The id behind the tag, if the value has a tag. A front end that parses cookies and writes them
-/// anew may have percent-encoded the braces.
+fn position(pod: u32) -> u32 {
+    (hash::mix(pod.into()) % u64::from(RING)) as u32
+}
+
+/// The id behind the tag, if the value has a tag.
 pub fn untagged(value: &[u8]) -> Option<&[u8]> {
-    let (digits, rest) = strip_brace(value, b'{', b"%7B")?
-        .strip_prefix(PREFIX.as_bytes())?
-        .split_at_checked(DIGITS)?;
-    let rest = strip_brace(rest, b'}', b"%7D")?;
-    digits.iter().all(u8::is_ascii_hexdigit).then_some(rest)
+    Tag::split(value).map(|(_, id)| id)
 }
 
 fn strip_brace<'a>(text: &'a [u8], brace: u8, encoded: &[u8]) -> Option<&'a [u8]> {
@@ -79,17 +153,17 @@ pub fn remove(key: &KeySource, request: &mut HeaderMap) {
     }
 }
 
-/// Tags the id in a response.
-pub fn add(key: &KeySource, response: &mut HeaderMap, slot: Slot) {
+/// Puts the tag that `choose` returns for an id in a response before that id.
+pub fn add(key: &KeySource, response: &mut HeaderMap, choose: impl Fn(&[u8]) -> Tag) {
     match key {
         KeySource::Header(name) => headers::edit(response, name, |id| {
-            (!id.is_empty()).then(|| [tag(slot).as_bytes(), id].concat())
+            (!id.is_empty()).then(|| choose(id).before(id))
         }),
         KeySource::Cookie(name) => headers::edit(response, &SET_COOKIE, |line| {
-            let (before, value) = cookie::split(line, name)?;
+            let (before, rest) = cookie::split(line, name)?;
+            let id = rest.split(|byte| b";\"".contains(byte)).next()?;
             // An empty value deletes the cookie.
-            value.first().filter(|byte| !b";\"".contains(byte))?;
-            Some([before, tag(slot).as_bytes(), value].concat())
+            (!id.is_empty()).then(|| [before, &choose(id).before(rest)].concat())
         }),
         _ => {}
     }
@@ -100,6 +174,10 @@ mod tests {
     use super::*;
 
     const SLOT: Slot = Slot::new(7).unwrap();
+
+    fn tag(slot: Slot) -> String {
+        Tag::plain(slot).to_string()
+    }
 
     /// `TAG` stands for the tag of [`SLOT`].
     fn edited(key: &str, lines: &str, edit: impl Fn(&KeySource, &mut HeaderMap)) -> String {
@@ -115,6 +193,31 @@ mod tests {
             assert_eq!(slot_of_key(key.as_bytes()), slot);
             assert_eq!(untagged(key.as_bytes()), Some(&b"{other}"[..]));
         }
+    }
+
+    /// Clients keep tags, and routers of all releases must read them alike.
+    #[test]
+    fn tags_are_the_published_ones() {
+        assert_eq!(tag(SLOT), "{sm.40d80}");
+        assert_eq!(Tag::near(0xd4).next().unwrap().to_string(), "{sm.02B0B}");
+    }
+
+    #[test]
+    fn a_tag_that_names_a_pod_has_the_form_of_a_plain_one_but_is_none() {
+        let mut plain = 0;
+        for pod in 1..=100 {
+            for (distance, tag) in (0..).zip(Tag::near(pod)) {
+                let key = tag.before(b"id");
+                // This is what routers up to 0.7.0 strip and hash.
+                assert!(key.starts_with(b"{sm.") && key[9..] == *b"}id");
+                assert!(key[4..9].iter().all(u8::is_ascii_hexdigit));
+                assert_eq!(slot_of_key(&key), tag.slot());
+                let is_plain = tag == Tag::plain(tag.slot());
+                assert_eq!(tag.distance_from(pod), (!is_plain).then_some(distance));
+                plain += u32::from(is_plain);
+            }
+        }
+        assert!(plain > 0);
     }
 
     #[test]
@@ -168,7 +271,9 @@ mod tests {
             ("cookie:id", "set-cookie: id=; a", "set-cookie: id=; a"),
             ("cookie:id", "set-cookie: id=\"\"", "set-cookie: id=\"\""),
         ] {
-            let add = |key: &KeySource, response: &mut HeaderMap| add(key, response, SLOT);
+            let add = |key: &KeySource, response: &mut HeaderMap| {
+                add(key, response, |_| Tag::plain(SLOT))
+            };
             assert_eq!(edited(key, before, add), after);
         }
     }

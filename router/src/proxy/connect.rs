@@ -73,6 +73,7 @@ fn pick(router: &Router, destination: Destination, now: Instant) -> Option<Route
         Destination::Slot(slot) => routes.get(slot),
         Destination::AnyOwner => routes.any(random::number(), now),
         Destination::NewKey => routes.for_new_key(random::number(), &router.config, now),
+        Destination::Tagged(key) => routes.for_tagged_key(key, &router.config),
         Destination::Visitor { visit, arrived_at } => {
             routes.for_visitor(&visit, arrived_at, &router.config, now, unix_seconds())
         }

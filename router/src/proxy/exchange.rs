@@ -57,7 +57,8 @@ impl Exchange {
     }
 
     pub fn add_cost(&self, messages: u64) {
-        if self.has_key {
+        // A visitor's load does not move with its slot, so balancing would move slots in vain.
+        if self.has_key && !self.route.stays_with_pod {
             self.router().usage.add_cost(self.route.slot, messages);
         }
     }

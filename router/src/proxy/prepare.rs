@@ -12,12 +12,13 @@ use tokio::time::{Instant, timeout};
 use super::client::Client;
 use crate::config::{MissingKey, OwnerProtocol};
 use crate::message::error::{Reason, Refusal};
+use crate::message::key::KeySource;
 use crate::message::request::{self, Kind};
 use crate::message::{login, tag};
 use crate::random;
 use crate::router::Router;
 use crate::upstream::upload::Upload;
-use crate::visitor::Visit;
+use crate::visitor::{TaggedKey, Visit};
 
 /// How long a request of HTTP/2 without a length waits for the end of its body.
 const LENGTH_WAIT: Duration = Duration::from_millis(100);
@@ -29,6 +30,8 @@ pub enum Destination {
     AnyOwner,
     /// The router chooses a slot, and tags an id in the response so that it leads there.
     NewKey,
+    /// The key is a header with such a tag.
+    Tagged(TaggedKey),
     /// The visitor's cookies and the map decide, and the response gets the cookies that are due.
     Visitor {
         visit: Visit,
@@ -37,10 +40,19 @@ pub enum Destination {
 }
 
 impl Destination {
+    /// The slot, where the key alone tells it.
+    pub fn slot_of_key(&self) -> Option<Slot> {
+        match self {
+            Self::Slot(slot) => Some(*slot),
+            Self::Tagged(key) => Some(key.tag.slot()),
+            Self::AnyOwner | Self::NewKey | Self::Visitor { .. } => None,
+        }
+    }
+
     /// Whether the router may choose the pod.
     pub fn is_open(&self) -> bool {
         match self {
-            Self::Slot(_) => false,
+            Self::Slot(_) | Self::Tagged(_) => false,
             Self::AnyOwner | Self::NewKey => true,
             Self::Visitor { visit, .. } => visit.slot().is_none(),
         }
@@ -117,7 +129,14 @@ fn destination(
     }
     if let Some(slot) = key.slot(head)? {
         router.metrics.with_key.inc();
-        return Ok(Destination::Slot(slot));
+        let tagged = match (router.config.missing_key, key) {
+            (MissingKey::Assign, KeySource::Header(name)) => head.headers.get(name),
+            _ => None,
+        };
+        // Headers are hashed as they are, so an encoded tag leads elsewhere and is none.
+        let tagged = tagged.and_then(|value| TaggedKey::parse(value.as_bytes()));
+        let tagged = tagged.filter(|key| key.tag.slot() == slot);
+        return Ok(tagged.map_or(Destination::Slot(slot), Destination::Tagged));
     }
     // A browser's CORS preflight has neither the cookies nor the headers of the request that it
     // asks about.

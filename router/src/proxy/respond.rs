@@ -5,6 +5,7 @@ use hyper::header::{CONTENT_ENCODING, CONTENT_LENGTH, CONTENT_TYPE, TRAILER};
 use hyper::http::response::Parts;
 use hyper::upgrade::OnUpgrade;
 use hyper::{Response, StatusCode};
+use slotmesh_map::slot::slot_of_key;
 
 use super::body::{Events, Plain, ResponseBody};
 use super::client::Admission;
@@ -18,6 +19,7 @@ use crate::message::error::{Reason, Refusal};
 use crate::message::grpc::Protocol;
 use crate::message::login::Step;
 use crate::message::request::Kind;
+use crate::message::tag::Tag;
 use crate::message::{headers, response, tag};
 use crate::visitor::unix_seconds;
 
@@ -129,7 +131,18 @@ fn add_key(head: &mut Parts, has_length: bool, exchange: &Exchange, prepared: &P
     let router = exchange.router();
     let route = &exchange.route;
     if router.config.missing_key == MissingKey::Assign {
-        tag::add(&router.config.key, &mut head.headers, route.slot);
+        let choose = |id: &[u8]| match prepared.destination {
+            // A client may insist that its id never changes.
+            Destination::Tagged(key) if key.has_id(id) => key.tag,
+            // The client has chosen this key, and others may share it.
+            Destination::Slot(slot) if slot_of_key(id) == slot => Tag::plain(slot),
+            _ => {
+                let routes = router.routes.borrow();
+                let view = routes.view(&router.config);
+                view.tag_for(route.upstream.fingerprint, route.slot)
+            }
+        };
+        tag::add(&router.config.key, &mut head.headers, choose);
     }
     if let Destination::Visitor { visit, arrived_at } = &prepared.destination
         && let Some(cookies) = &router.cookies

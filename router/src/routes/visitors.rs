@@ -3,31 +3,31 @@
 
 use std::time::Duration;
 
+use slotmesh_map::slot::Slot;
 use tokio::time::Instant;
 
 use super::{Route, Routes};
 use crate::config::Config;
 use crate::visitor::cookies::Served;
 use crate::visitor::place::{Place, View};
-use crate::visitor::{SlotOwner, Visit};
+use crate::visitor::{SlotOwner, TaggedKey, Visit};
 
 /// How long a request waits for a map that its cookie knows and this router does not. After that it
 /// goes by the map at hand: a router that is cut off must still serve.
 const MAP_WAIT: Duration = Duration::from_secs(3);
 
 impl Routes {
-    /// The route for a key that the router makes, by a random id. If all pods are draining, one of
-    /// them is still better than an error.
+    /// The route for a request whose response may get a tagged id, by a random number. Its slot is
+    /// that of the tag, so that the pod sees the same slot in later requests.
     pub fn for_new_key(&self, id: u32, config: &Config, now: Instant) -> Option<Route> {
-        let load = |pod: usize| {
-            let upstream = self.upstreams.get(pod)?;
-            upstream.is_usable(now).then(|| upstream.load())
-        };
-        match self.view(config).place_newcomer(id, load) {
-            Some(slot) => self
-                .get(slot)
-                .inspect(|route| route.upstream.expect_visitor()),
-            None => self.any(id, now),
+        let Route { slot, upstream, .. } = self.for_newcomer(id, config, now)?;
+        self.staying_in(self.view(config).tag_for(upstream.fingerprint, slot).slot())
+    }
+
+    pub fn for_tagged_key(&self, key: TaggedKey, config: &Config) -> Option<Route> {
+        match self.view(config).place_by_tag(key) {
+            Some(slot) => self.staying_in(slot),
+            None => self.get(key.tag.slot()),
         }
     }
 
@@ -40,19 +40,26 @@ impl Routes {
         unix_seconds: u64,
     ) -> Option<Route> {
         let Some(visitor_cookie) = &visit.visitor_cookie else {
-            return match visit.slot() {
-                Some(slot) => self.get(slot),
-                None => self.for_new_key(visit.id, config, now),
+            let route = match visit.key {
+                Some(key) => self.for_tagged_key(key, config),
+                None => self.for_newcomer(visit.id, config, now),
             };
+            // The response's visitor cookie will name the pod.
+            return self.staying_in(route?.slot);
         };
         let view = self.view(config);
         let longest_wait = MAP_WAIT.min(Duration::from_secs(config.wait_seconds) / 2);
-        let (slot, former) = match view.place(visitor_cookie, unix_seconds) {
+        let slot = match view.place(visitor_cookie, unix_seconds) {
             Place::AwaitMap if now < arrived_at + longest_wait => return None,
-            Place::AwaitMap | Place::Same => (visitor_cookie.slot, visitor_cookie.former),
-            Place::New(slot) => (slot, visitor_cookie.left(unix_seconds)),
+            Place::AwaitMap | Place::Same => visitor_cookie.slot,
+            Place::New(slot) => slot,
         };
-        let mut route = self.get(slot)?;
+        let mut route = self.staying_in(slot)?;
+        let former = if slot == visitor_cookie.slot {
+            visitor_cookie.former
+        } else {
+            visitor_cookie.former_at(route.upstream.fingerprint, unix_seconds)
+        };
         if let Some(address) = former.and_then(|former| view.previous_owner(former, unix_seconds))
             && address != route.upstream.address
         {
@@ -66,6 +73,27 @@ impl Routes {
             table: &self.table,
             idle_seconds: config.idle_seconds,
         }
+    }
+
+    /// If all pods are draining, one of them is still better than an error.
+    fn for_newcomer(&self, id: u32, config: &Config, now: Instant) -> Option<Route> {
+        let load = |pod: usize| {
+            let upstream = self.upstreams.get(pod)?;
+            upstream.is_usable(now).then(|| upstream.load())
+        };
+        match self.view(config).place_newcomer(id, load) {
+            Some(slot) => self
+                .get(slot)
+                .inspect(|route| route.upstream.expect_visitor()),
+            None => self.any(id, now),
+        }
+    }
+
+    /// The route of a visitor who stays with the slot's present owner, unless that is provisional.
+    fn staying_in(&self, slot: Slot) -> Option<Route> {
+        let mut route = self.get(slot)?;
+        route.stays_with_pod = !route.assignment.is_provisional;
+        Some(route)
     }
 }
 

@@ -12,8 +12,8 @@ use super::place::View;
 use super::visitor_cookie::{Activity, Renewal, SlotOwner, VisitorCookie};
 use super::{TaggedKey, Visit};
 use crate::config::cookie::CookieConfig;
+use crate::message::caching;
 use crate::message::cookie::{self, Change, Context, Purpose, SameSite};
-use crate::message::{caching, tag};
 
 /// Makes the name of the stream's cookie from that of the visitor cookie.
 const STREAM_SUFFIX: &str = "-stream";
@@ -236,19 +236,26 @@ impl Cookies {
         let may_set_key = self.config.set_key
             && from_pod == Change::Untouched
             && visit.key.is_none_or(|key| key.is_bare);
-        let is_key_due = may_set_key && visit.key.is_none_or(|key| key.slot != served.slot);
-        let new_key = is_key_due.then(|| TaggedKey::parse(tag::tag(served.slot).as_bytes()));
-        let visitor_cookie =
-            self.due_visitor_cookie(visit, served, from_pod, new_key.flatten(), response);
+        let tag = may_set_key.then(|| view.tag_for(served.owner.pod, served.slot));
+        // A provisional owner may be revoked, and the tag must then lead back.
+        let is_outdated = |key: TaggedKey| {
+            Some(key.tag) != tag
+                && key.tag.distance_from(served.owner.pod).is_none()
+                && !served.is_provisional
+        };
+        let new_tag = tag.filter(|_| visit.key.is_none_or(is_outdated));
+        let new_key = new_tag.and_then(|tag| TaggedKey::parse(&tag.before(b"")));
+        let visitor_cookie = self.due_visitor_cookie(visit, served, from_pod, new_key, response);
         // The key's cookie must last as long as the visitor cookie.
         let renews_key =
             may_set_key && visitor_cookie.is_some() && self.config.max_age_seconds.is_some();
+        let renewed_tag = visit.key.filter(|_| renews_key).map(|key| key.tag);
         let can_fall_idle =
             self.idle_seconds.is_some() && visitor_cookie.or(visit.visitor_cookie).is_some();
 
         let mut cookies = Vec::new();
-        if is_key_due || renews_key {
-            cookies.push((self.key.clone(), tag::tag(served.slot)));
+        if let Some(tag) = new_tag.or(renewed_tag) {
+            cookies.push((self.key.clone(), tag.to_string()));
         }
         if let Some(mut visitor_cookie) = visitor_cookie {
             // The id is new, or it is one of 0.4.0, which has nothing to do with the visitor's pod.
@@ -320,7 +327,7 @@ impl Cookies {
         };
         let former = match stayed {
             Some(before) => before.former,
-            None => before.and_then(|before| before.left(served.now)),
+            None => before.and_then(|before| before.former_at(served.owner.pod, served.now)),
         };
         let has_opened_stream = served.is_stream
             || visit.has_stream_cookie
@@ -336,13 +343,14 @@ impl Cookies {
             activity: Activity::SeenAt(served.now),
             has_opened_stream: has_opened_stream && places_anew,
             history: served.history,
-            session_owner: session_owner.filter(|_| places_anew),
+            session_owner,
             former,
             revision: Some(last_revision.map_or(NonZeroU32::MIN, |last| last.saturating_add(1))),
             renewal: match self.renewal_seconds() {
                 Some(seconds) if places_anew && before.is_some() => Renewal::Within { seconds },
                 _ => Renewal::Unproven,
             },
+            is_slot_kept: places_anew,
         }
     }
 
@@ -410,7 +418,7 @@ fn leading_visitor_cookie(sent: &[VisitorCookie], key: Option<TaggedKey>) -> Opt
     // a router of 0.3.0 has placed the visitor.
     let fitting = sent.iter().filter(|visitor_cookie| {
         key.is_none_or(|key| {
-            visitor_cookie.key == Some(key.fingerprint) || key.is_bare_tag_of(visitor_cookie.slot)
+            visitor_cookie.key == Some(key.fingerprint) || key.is_bare_tag_of(visitor_cookie)
         })
     });
     // A visitor cookie of 0.4.0 has no revision, and its successor has another id.

@@ -1,8 +1,11 @@
 //! Decides where a visitor goes. Time, load and randomness are parameters.
 //!
-//! Each visitor has a random id, and by rendezvous hashing each id has a *home* among the pods. A
-//! new visitor gets an id whose home is the pod that serves it. The home changes only when pods
-//! come or go, and then for as few ids as possible.
+//! A visitor's cookie or tag names a slot and a pod. If balancing takes the slot from that pod, the
+//! visitor uses another of its slots. So the operator need not know where visitors are.
+//!
+//! With `keepSlotsInUse`, idle visitors move. Each visitor has a random id, and by rendezvous
+//! hashing each id has a *home* among the pods. A new visitor gets an id whose home is the pod that
+//! serves it. The home changes only when pods come or go, and then for as few ids as possible.
 //!
 //! Only a new visitor's place depends on what one router has seen. All others follow from the
 //! cookie, the map and the time, so that parallel requests agree, also through several routers.
@@ -12,14 +15,19 @@ use std::net::SocketAddr;
 use slotmesh_map::slot::{SLOT_COUNT, Slot};
 use slotmesh_map::slot_use::is_reserved;
 
+use super::TaggedKey;
 use super::visitor_cookie::{Activity, FormerPlace, Renewal, VisitorCookie};
 use crate::hash;
-use crate::table::{Assignment, Pod, Table};
+use crate::message::tag::Tag;
+use crate::table::{Pod, Table};
 
 /// With `keepSlotsInUse`, a pod's visitors share so many slots. They are few, so that most slots
 /// stay idle and can move to a new pod; and more than one, so that keys which cannot be placed anew
 /// go to several pods when theirs dies.
 const SHARED_SLOTS: u16 = 32;
+/// Tags that name a pod lead to so many of its slots. More would spread its ids better when it
+/// dies, but lie further from its position, where another pod's may come between.
+const TAGS_PER_POD: usize = 8;
 /// Near the golden section of the ring, so that successive slots lie far apart. It is odd, so the
 /// steps reach every slot.
 const STRIDE: u64 = 10_127;
@@ -94,13 +102,38 @@ impl View<'_> {
         found.unwrap_or(first)
     }
 
+    /// A tag that names the pod with this fingerprint and leads to one of its slots, if possible to
+    /// this one. A pod with very few slots may have none, and its ids then follow this slot.
+    pub fn tag_for(&self, fingerprint: u32, slot: Slot) -> Tag {
+        let tags = self.pod_with(fingerprint).map_or_else(Vec::new, |pod| {
+            let is_open = self.open_slots(pod);
+            let tags = Tag::near(fingerprint).filter(|tag| is_open(tag.slot()));
+            let tags = tags.take(TAGS_PER_POD);
+            tags.filter(|tag| self.named_pod(*tag, None) == Some(pod))
+                .collect()
+        });
+        let drawn = usize::from(slot.number()).checked_rem(tags.len());
+        let same = tags.iter().find(|tag| tag.slot() == slot);
+        let tag = same.or_else(|| tags.get(drawn?));
+        tag.copied().unwrap_or_else(|| Tag::plain(slot))
+    }
+
+    /// A slot of the pod that the key's tag names, while that pod keeps its visitors. Otherwise the
+    /// key follows the slot of its tag.
+    pub fn place_by_tag(&self, key: TaggedKey) -> Option<Slot> {
+        let slot = key.tag.slot();
+        let owner = self.table.get(slot).map(|(assignment, _)| assignment.pod);
+        self.stay(self.named_pod(key.tag, owner)?, slot, key.fingerprint)
+    }
+
     /// Where a visitor with a visitor cookie goes at that Unix time. The first row that fits
     /// decides:
     ///
-    /// 1. Without `keepSlotsInUse`, or if the cookie names no pod: the visitor follows the slot.
+    /// 1. Its slot was not kept for it, and its pod keeps visitors: it stays with that pod.
     /// 2. The visitor cookie knows a later owner of the slot than the map does: the request waits.
-    /// 3. The client has not shown that it stores renewed cookies: it follows the slot. It might
-    ///    never learn of another place, and its visitor cookie says nothing about its last request.
+    /// 3. Without `keepSlotsInUse`, if the cookie names no pod, or if the client has not shown that
+    ///    it stores renewed cookies: it follows the slot. Such a client might never learn of
+    ///    another place, and its visitor cookie says nothing about its last request.
     /// 4. The slot has a provisional owner: the visitor follows the slot, also back to a pod that
     ///    was not dead after all.
     /// 5. The visitor is idle: it goes to its home.
@@ -110,9 +143,18 @@ impl View<'_> {
     /// 8. Otherwise the session is lost: it goes to its home.
     pub fn place(&self, visitor_cookie: &VisitorCookie, now: u64) -> Place {
         // Row 1.
-        let Some((idle_seconds, (assignment, owner))) =
-            self.idle_seconds.zip(self.table.get(visitor_cookie.slot))
-        else {
+        if !(visitor_cookie.is_slot_kept && self.idle_seconds.is_some())
+            && let Some(owner) = visitor_cookie.session_owner
+            && let Some(pod) = self.pod_with(owner.pod)
+            && let Some(slot) = self.stay(pod, visitor_cookie.slot, visitor_cookie.id)
+        {
+            return if slot == visitor_cookie.slot {
+                Place::Same
+            } else {
+                Place::New(slot)
+            };
+        }
+        let Some((assignment, owner)) = self.table.get(visitor_cookie.slot) else {
             return Place::Same;
         };
         let Some(session_owner) = visitor_cookie.session_owner_in(assignment.history) else {
@@ -130,6 +172,9 @@ impl View<'_> {
             };
         }
         // Rows 3 and 4.
+        let Some(idle_seconds) = self.idle_seconds else {
+            return Place::Same;
+        };
         if visitor_cookie.renewal == Renewal::Unproven
             || assignment.is_provisional && !has_same_owner
         {
@@ -161,10 +206,44 @@ impl View<'_> {
         }
     }
 
+    /// The slot in which a visitor stays with its pod: the one that it has, or else another.
+    ///
+    /// A pod that looks unhealthy keeps its visitors for as long as it keeps its slots. One that
+    /// leaves is waited for only with `keepSlotsInUse`.
+    fn stay(&self, pod: PodIndex, slot: Slot, id: u32) -> Option<Slot> {
+        let Pod {
+            slots, draining, ..
+        } = self.table.pods.get(pod)?;
+        if self.is_settled_at(pod, slot) {
+            Some(slot)
+        } else if slots.is_empty() || *draining && self.idle_seconds.is_none() {
+            None
+        } else {
+            self.slot_for(id, pod)
+        }
+    }
+
+    /// The pod whose position the tag follows most closely. A later pod may have come between by
+    /// chance, so the `owner` of the tag's slot counts as much as all others together.
+    fn named_pod(&self, tag: Tag, owner: Option<PodIndex>) -> Option<PodIndex> {
+        let pods = &self.table.pods;
+        let candidates = pods.iter().enumerate().filter_map(|(index, pod)| {
+            let distance = tag.distance_from(pod.fingerprint)? as usize;
+            let factor = if Some(index) == owner { 1 } else { pods.len() };
+            Some((distance * factor, pod.fingerprint, index))
+        });
+        candidates.min().map(|(.., index)| index)
+    }
+
+    fn pod_with(&self, fingerprint: u32) -> Option<PodIndex> {
+        let mut pods = self.table.pods.iter();
+        pods.position(|pod| pod.fingerprint == fingerprint)
+    }
+
     /// The pod with this fingerprint, if it takes visitors.
     fn taking_pod(&self, fingerprint: u32) -> Option<PodIndex> {
-        let mut pods = self.table.pods.iter();
-        pods.position(|pod| pod.fingerprint == fingerprint && takes_visitors(pod))
+        let pod = self.pod_with(fingerprint)?;
+        takes_visitors(self.table.pods.get(pod)?).then_some(pod)
     }
 
     fn home(&self, id: u32) -> Option<PodIndex> {
@@ -195,16 +274,22 @@ impl View<'_> {
         };
         let count = u64::from(SLOT_COUNT);
         let start = hash::mix(u64::from(id % u32::from(starts))) % count;
-        let is_settled_there =
-            |assignment: &Assignment| assignment.pod == pod && !assignment.is_provisional;
-        let has_only_reserved_slots = owned.iter().all(is_reserved);
+        let is_open = self.open_slots(pod);
         (0..count)
             .filter_map(|step| Slot::new(((start + step * STRIDE) % count) as u16))
-            .filter(|slot| has_only_reserved_slots || !is_reserved(*slot))
-            .find(|slot| {
-                let found = self.table.get(*slot);
-                found.is_some_and(|(assignment, _)| is_settled_there(assignment))
-            })
+            .find(|slot| is_open(*slot))
+    }
+
+    /// Tells the slots in which visitors may be placed with this pod.
+    fn open_slots(&self, pod: PodIndex) -> impl Fn(Slot) -> bool {
+        let owned = self.table.pods.get(pod).map(|pod| &pod.slots);
+        let has_only_reserved_slots = owned.is_some_and(|owned| owned.iter().all(is_reserved));
+        move |slot| (has_only_reserved_slots || !is_reserved(slot)) && self.is_settled_at(pod, slot)
+    }
+
+    fn is_settled_at(&self, pod: PodIndex, slot: Slot) -> bool {
+        let found = self.table.get(slot);
+        found.is_some_and(|(assignment, _)| assignment.pod == pod && !assignment.is_provisional)
     }
 }
 

@@ -1,9 +1,10 @@
 //! A property test of what visitors are promised. It drives the real routing of several routers and
 //! the real planner in virtual time; only sockets, Kubernetes and the mesh are models.
 //!
-//! **A client that returns cookies, and pauses for less than `idleSeconds`, keeps its healthy pod
-//! until that pod's deadline.** [`World::excuse`] lists the limits that the manual states. And each
-//! new pod has a slot for visitors within 15 s.
+//! **A client that returns cookies keeps its healthy pod until that pod terminates. With
+//! `keepSlotsInUse` it does so until the pod's deadline, if it pauses for less than
+//! `idleSeconds`.** [`World::excuse`] lists the limits that the manual states. And with
+//! `keepSlotsInUse`, each new pod has a slot for visitors within 15 s.
 //!
 //! `SLOTMESH_VISITOR_SEEDS=100..200` tries other seeds. A single seed prints what happens.
 
@@ -87,10 +88,11 @@ struct World {
 }
 
 impl World {
-    fn new(seed: u64, is_verbose: bool) -> Self {
+    fn new(seed: u64, keeps_slots: bool, is_verbose: bool) -> Self {
         let mut rng = Pcg64Mcg::seed_from_u64(seed);
+        let idle_seconds = IDLE_SECONDS[usize::from(rng.random_ratio(1, 4))];
         let settings = Settings {
-            idle_seconds: IDLE_SECONDS[usize::from(rng.random_ratio(1, 4))],
+            idle_seconds: keeps_slots.then_some(idle_seconds),
             cookie: random_cookie_flags(&mut rng),
         };
         let pods_set_key = rng.random_ratio(1, 3);
@@ -124,7 +126,10 @@ impl World {
             self.run_routers();
             self.run_operator();
             self.run_clients()?;
-            self.check_new_pods()?;
+            // Otherwise balancing waits for the end of a rollout.
+            if self.settings.idle_seconds.is_some() {
+                self.check_new_pods()?;
+            }
         }
         Ok(())
     }
@@ -169,7 +174,8 @@ impl World {
                 self.roll_routers();
             }
             Incident::ChangeIdleSeconds => {
-                self.settings.idle_seconds = *IDLE_SECONDS.choose(&mut self.rng).unwrap();
+                let idle_seconds = *IDLE_SECONDS.choose(&mut self.rng).unwrap();
+                self.settings.idle_seconds = self.settings.idle_seconds.and(Some(idle_seconds));
                 self.cluster
                     .set_idle_seconds(self.now, self.settings.idle_seconds);
                 self.roll_routers();
@@ -257,9 +263,9 @@ impl World {
     }
 
     fn run_clients(&mut self) -> Result<(), String> {
-        let now = self.now;
+        let (now, idle) = (self.now, self.shortest_idle_time());
         for (number, client) in self.clients.iter_mut().enumerate() {
-            for _ in 0..client.requests_due(now, &mut self.rng) {
+            for _ in 0..client.requests_due(now, idle, &mut self.rng) {
                 let serving = self.routers.iter().filter(|(_, router)| router.serves(now));
                 match serving.choose(&mut self.rng) {
                     Some((uid, router)) => {
@@ -286,9 +292,16 @@ impl World {
         Ok(())
     }
 
+    /// Without `keepSlotsInUse`, no pause is too long.
+    fn shortest_idle_time(&self) -> Duration {
+        self.settings
+            .idle_seconds
+            .map_or(LIFE, |_| seconds(IDLE_SECONDS[0]))
+    }
+
     fn check_session(&mut self, number: usize, served: &Served) -> Result<(), String> {
         let client = &self.clients[number];
-        let Some(before) = client.session(served.at, seconds(IDLE_SECONDS[0])) else {
+        let Some(before) = client.session(served.at, self.shortest_idle_time()) else {
             // Its requests may have waited until it was idle.
             self.clients[number].is_placed_anew = true;
             return Ok(());
@@ -297,7 +310,7 @@ impl World {
             self.kept_sessions += 1;
             return Ok(());
         }
-        let excuse = self.excuse(before).ok_or_else(|| {
+        let excuse = self.excuse(client, before).ok_or_else(|| {
             format!(
                 "client {number} ({:?}) has changed its pod: {before:?}, then {served:?}",
                 client.habit
@@ -305,11 +318,12 @@ impl World {
         })?;
         self.say(|| format!("client {number} has changed its pod, because {excuse}"));
         self.clients[number].is_placed_anew = true;
+        self.clients[number].has_changed_pod = true;
         Ok(())
     }
 
     /// Why a client may have lost the session of its last request.
-    fn excuse(&self, before: &Served) -> Option<&'static str> {
+    fn excuse(&self, client: &Client, before: &Served) -> Option<&'static str> {
         let is_failing_over = |Crash { slots, outage, .. }: &Crash| {
             slots.contains(before.slot)
                 && (outage.start..outage.end + FAIL_OVER).contains(&before.at)
@@ -324,6 +338,9 @@ impl World {
             Some("the pod's time is over")
         } else if self.crashes.iter().any(is_failing_over) {
             Some("the session began in the middle of a failover")
+        } else if self.settings.idle_seconds.is_none() {
+            (client.habit == Habit::KeepsFirst && client.has_changed_pod)
+                .then_some("it has not stored the cookie that names its next pod")
         } else if last_answer.is_some_and(|at| *at <= before.at) {
             Some("its router has ended before it could report the request")
         } else if last_answer.is_some() && self.takeovers.iter().any(is_forgotten) {
@@ -353,7 +370,16 @@ fn random_cookie_flags(rng: &mut Pcg64Mcg) -> String {
 }
 
 #[test]
-fn an_active_visitor_keeps_its_healthy_pod() {
+fn a_visitor_keeps_its_healthy_pod_by_default() {
+    live_all_seeds(false);
+}
+
+#[test]
+fn an_active_visitor_keeps_its_healthy_pod_until_the_deadline() {
+    live_all_seeds(true);
+}
+
+fn live_all_seeds(keeps_slots: bool) {
     let seeds = std::env::var("SLOTMESH_VISITOR_SEEDS").map_or(SEEDS, |range| {
         let (first, end) = range.split_once("..").expect("write the seeds as 100..200");
         first.parse().unwrap()..end.parse().unwrap()
@@ -361,7 +387,7 @@ fn an_active_visitor_keeps_its_healthy_pod() {
     let count = seeds.clone().count();
     let (mut failures, mut kept_sessions) = (Vec::new(), 0);
     for seed in seeds {
-        let mut world = World::new(seed, count == 1);
+        let mut world = World::new(seed, keeps_slots, count == 1);
         if let Err(failure) = world.live() {
             failures.push(format!("seed {seed} at {:?}: {failure}", world.now));
         }

@@ -32,6 +32,9 @@ pub struct VisitorCookie {
     /// or domain, and the highest revision is the newest. Routers of 0.4.0 write none.
     pub revision: Option<NonZeroU32>,
     pub renewal: Renewal,
+    /// It was written with `keepSlotsInUse`, so its slot stays with the pod while the visitor is
+    /// active. Routers up to 0.7.0 name a pod only then.
+    pub is_slot_kept: bool,
 }
 
 /// What a visitor did last. A later time is greater.
@@ -89,13 +92,18 @@ impl VisitorCookie {
         self.session_owner.filter(|_| self.history == history)
     }
 
-    /// The place of this visitor cookie, for a visitor who leaves it now.
-    pub fn left(&self, now: u64) -> Option<FormerPlace> {
-        Some(FormerPlace {
+    /// The former place of a visitor who gets another slot now, at the pod with that fingerprint.
+    pub fn former_at(&self, pod: u32, now: u64) -> Option<FormerPlace> {
+        let left = FormerPlace {
             slot: self.slot,
             pod: self.session_owner?.pod,
             left_at: now,
-        })
+        };
+        if left.pod == pod {
+            self.former
+        } else {
+            Some(left)
+        }
     }
 
     pub fn parse(value: &[u8]) -> Option<Self> {
@@ -120,6 +128,7 @@ impl VisitorCookie {
         // The visitor cookies of 0.4.0 end here.
         let mut appended = || u32::try_from(fields.next()??).ok();
         let (revision, renewal_seconds) = (appended(), appended());
+        let is_slot_kept = appended().is_none_or(|number| number != 0);
         let session_owner = SlotOwner {
             pod: pod.try_into().ok()?,
             token,
@@ -146,6 +155,7 @@ impl VisitorCookie {
                 None | Some(0) => Renewal::Unproven,
                 Some(seconds) => Renewal::Within { seconds },
             },
+            is_slot_kept,
         })
     }
 }
@@ -173,7 +183,8 @@ impl fmt::Display for VisitorCookie {
             Renewal::Unproven => 0,
             Renewal::Within { seconds } => seconds,
         };
-        let appended = [self.revision.map_or(0, NonZeroU32::get), renewal_seconds].map(u64::from);
+        let revision = self.revision.map_or(0, NonZeroU32::get);
+        let appended = [revision, renewal_seconds, self.is_slot_kept.into()].map(u64::from);
         write!(formatter, "{VERSION:x}")?;
         let numbers = visitor.into_iter().chain(session_owner).chain(former);
         let mut numbers = numbers.chain(appended);
@@ -187,7 +198,8 @@ mod tests {
 
     /// Browsers keep such values, so these forms must stay readable.
     const OF_0_4: &str = "1-a1-3fff-b2-6b2e0000-1-c3-d4-2a-7-e5-6b2dffff";
-    const WHOLE: &str = "1-a1-3fff-b2-6b2e0000-1-c3-d4-2a-7-e5-6b2dffff-9-3c";
+    const OF_0_7: &str = "1-a1-3fff-b2-6b2e0000-1-c3-d4-2a-7-e5-6b2dffff-9-3c";
+    const WHOLE: &str = "1-a1-3fff-b2-6b2e0000-1-c3-d4-2a-7-e5-6b2dffff-9-3c-1";
 
     #[test]
     fn a_visitor_cookie_is_read_as_it_was_written() {
@@ -200,6 +212,7 @@ mod tests {
             history: 0xc3,
             revision: NonZeroU32::new(9),
             renewal: Renewal::Within { seconds: 60 },
+            is_slot_kept: true,
             session_owner: Some(SlotOwner {
                 pod: 0xd4,
                 token: 42,
@@ -216,6 +229,7 @@ mod tests {
             has_opened_stream: false,
             session_owner: None,
             former: None,
+            is_slot_kept: false,
             activity: Activity::LoggedOut,
             renewal: Renewal::Unproven,
             ..whole
@@ -226,6 +240,7 @@ mod tests {
             ..whole
         };
         assert_eq!(VisitorCookie::parse(OF_0_4.as_bytes()), Some(earlier));
+        assert_eq!(VisitorCookie::parse(OF_0_7.as_bytes()), Some(whole));
         for visitor_cookie in [whole, least] {
             assert_eq!(
                 VisitorCookie::parse(visitor_cookie.to_string().as_bytes()),

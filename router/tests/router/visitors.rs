@@ -1,5 +1,5 @@
-//! `missingKey: Assign` with a cookie: where visitors go when maps change and differ, and what pods
-//! and caches see of it.
+//! `missingKey: Assign`: where visitors go when maps change and differ, and what pods and caches
+//! see of it.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -7,14 +7,19 @@ use std::time::Duration;
 use futures::StreamExt;
 use serde_json::{Value, json};
 use slotmesh_map::slot::{SlotSet, slot_of_key};
+use tokio::io::AsyncBufReadExt;
 
-use crate::rig::{Rig, closed_port, map, owner, pod};
+use crate::rig::{Rig, closed_port, map, owner, pod, slot};
 use crate::wire::{self, Wire, assert_has, soon};
 
+const BY_COOKIE: &str = "--key=cookie:id --missing-key=Assign";
+const BY_HEADER: &str = "--key=header:id --missing-key=Assign";
 const KEEP: &str = "--key=cookie:id --missing-key=Assign --idle-seconds=600";
 const EVEN: [&str; 3] = ["0-5460", "5461-10922", "10923-16383"];
 /// Pod 1 has got all slots of pod 0.
 const WITHOUT_FIRST: [&str; 3] = ["", "0-10922", "10923-16383"];
+/// Each pod has given up all its slots, and got others.
+const ROTATED: [&str; 3] = ["10923-16383", "0-5460", "5461-10922"];
 const ONLY_FIRST: [&str; 3] = ["0-16383", "", ""];
 /// A tag as 0.3.0 sets it. Its slot is one of pod 0.
 const TAG: &str = "{sm.00000}";
@@ -31,6 +36,9 @@ impl Pods {
                 let (name, value) = match call.0.uri().path() {
                     "/events" => ("content-type", "text/event-stream"),
                     "/script" => ("cache-control", "public, max-age=60"),
+                    "/session" => ("id", "ada"),
+                    "/other-session" => ("id", "bob"),
+                    "/login" => ("set-cookie", "id=ada"),
                     _ => ("content-type", "text/html"),
                 };
                 let received = format!("pod={number} {:?}\n", call.0.headers());
@@ -93,10 +101,23 @@ impl Browser {
     }
 
     async fn pod(&mut self, rig: &Rig) -> usize {
-        let answer = self.get(rig, "/").await;
-        let received = answer.split_once("pod=").unwrap().1;
-        received.split(' ').next().unwrap().parse().unwrap()
+        pod_of(&self.get(rig, "/").await)
     }
+}
+
+fn pod_of(answer: &str) -> usize {
+    let received = answer.split_once("pod=").unwrap().1;
+    received.split(' ').next().unwrap().parse().unwrap()
+}
+
+/// Sends an id in the header, if it is not empty. Returns the pod, and the id in its answer.
+async fn call(rig: &Rig, path: &str, id: &str) -> (usize, String) {
+    let request = format!("GET {path} HTTP/1.1\nhost: h\nconnection: close\nid: {id}\n\n");
+    let answer = Wire::to(rig.address, &request).await.rest().await;
+    let (head, received) = answer.split_once("pod=").unwrap();
+    assert_has(received, &["no {sm."]);
+    let id = head.lines().find_map(|line| line.strip_prefix("id: "));
+    (pod_of(&answer), id.unwrap().into())
 }
 
 /// Browsers that share one slot of pod 0, and have shown that they store renewed cookies.
@@ -106,6 +127,127 @@ async fn crowd(rig: &Rig) -> Vec<Browser> {
         assert_eq!([browser.pod(rig).await, browser.pod(rig).await], [0, 0]);
     }
     crowd
+}
+
+#[tokio::test]
+async fn by_default_a_browser_stays_on_its_pod_whichever_cookie_it_returns() {
+    let pods = Pods::start().await;
+    for (flags, path, returned) in [
+        ("", "/", "id-slotmesh"),
+        ("", "/login", "id"),
+        ("--cookie-set-key", "/", "id"),
+    ] {
+        let rig = Rig::start(pods.map(1, EVEN), &format!("{BY_COOKIE} {flags}")).await;
+        let mut placed = Vec::new();
+        for _ in 0..10 {
+            let mut browser = Browser::default();
+            let pod = pod_of(&browser.get(&rig, path).await);
+            let mut behind_cdn = browser.clone();
+            behind_cdn.0.retain(|name, _| name == returned);
+            placed.push((pod, browser, behind_cdn));
+        }
+        for (epoch, shares) in [(2, ROTATED), (3, EVEN)] {
+            switch(&rig, pods.map(epoch, shares)).await;
+            for (pod, browser, behind_cdn) in &mut placed {
+                let answer = browser.get(&rig, "/").await;
+                assert_has(&answer, &[&format!("pod={pod}"), "no previous-owner"]);
+                assert_has(&browser.get(&rig, "/").await, &["no set-cookie"]);
+                assert_eq!(behind_cdn.clone().pod(&rig).await, *pod, "{flags} {path}");
+            }
+        }
+    }
+}
+
+#[tokio::test]
+async fn a_browser_with_a_bare_tag_stays_on_its_pod_and_then_on_the_next() {
+    let pods = Pods::start().await;
+    let rig = Rig::start(pods.map(1, EVEN), BY_COOKIE).await;
+    let mut browser = Browser::with(TAG);
+    assert_eq!(browser.pod(&rig).await, 0);
+    let to_second = ["", "0-16383", ""];
+    for (epoch, shares, pod) in [(2, ROTATED, 0), (3, to_second, 1), (4, EVEN, 1)] {
+        switch(&rig, pods.map(epoch, shares)).await;
+        assert_eq!(browser.pod(&rig).await, pod);
+    }
+    assert_eq!(browser.0["id"], TAG);
+}
+
+#[tokio::test]
+async fn a_tagged_header_stays_on_its_pod_and_never_changes() {
+    let pods = Pods::start().await;
+    let first = Rig::start(pods.map(1, EVEN), BY_HEADER).await;
+    let rotated = Rig::start(pods.map(2, ROTATED), BY_HEADER).await;
+    let without_first = Rig::start(pods.map(3, WITHOUT_FIRST), BY_HEADER).await;
+    for _ in 0..30 {
+        let (pod, id) = call(&first, "/session", "").await;
+        // Routers of 0.7.0 go by the slot.
+        let share: SlotSet = EVEN[pod].parse().unwrap();
+        assert!(share.contains(slot_of_key(id.as_bytes())), "{id}");
+        assert_eq!(call(&rotated, "/session", &id).await, (pod, id.clone()));
+        let (next_pod, next_id) = call(&without_first, "/other-session", &id).await;
+        assert_eq!(next_pod, pod.max(1));
+        assert_eq!(call(&rotated, "/session", &next_id).await.0, next_pod);
+    }
+    let earlier = format!("{TAG}ada");
+    assert_eq!(call(&first, "/session", &earlier).await, (0, earlier));
+}
+
+#[tokio::test]
+async fn a_key_that_clients_share_follows_its_slot_although_a_pod_returns_it() {
+    let pods = Pods::start().await;
+    let first = Rig::start(pods.map(1, EVEN), BY_HEADER).await;
+    let rotated = Rig::start(pods.map(2, ROTATED), BY_HEADER).await;
+    let (pod, tagged) = call(&first, "/session", "ada").await;
+    for key in ["ada", &tagged] {
+        assert_eq!(call(&rotated, "/session", key).await.0, (pod + 1) % 3);
+    }
+}
+
+async fn receive(client: &mut Wire, event: &str) {
+    let mut received = String::new();
+    while !received.contains(event) {
+        let length = soon(client.0.read_line(&mut received)).await.unwrap();
+        assert!(length > 0, "the stream has ended: {received}");
+    }
+}
+
+#[tokio::test]
+async fn a_visitors_stream_outlasts_its_slot_and_ends_when_the_pod_leaves() {
+    for flags in [BY_COOKIE, BY_HEADER] {
+        let ((listener, address), (_other_listener, other)) = (pod().await, pod().await);
+        let rig = Rig::start(map(1, address), flags).await;
+        let (mut client, (mut events, _)) = (rig.ask("GET /").await, Wire::at(&listener).await);
+        let head = "HTTP/1.1 200 OK\ncontent-type: text/event-stream\n\n";
+        events.send(&format!("{head}data: first\n\n")).await;
+        receive(&mut client, "first").await;
+
+        // The pod keeps a reserved slot, which no visitor has got.
+        let mut balanced = map(2, other);
+        balanced["owners"] = json!([owner(address, "63"), owner(other, "0-62,64-16383")]);
+        rig.publish(balanced.clone());
+        rig.shows("/metrics", &format!("pod-{}", other.port()))
+            .await;
+        events.send("data: second\n\n").await;
+        receive(&mut client, "second").await;
+        rig.counts("streams 1").await;
+
+        balanced["epoch"] = 3.into();
+        balanced["owners"][0]["draining"] = true.into();
+        rig.publish(balanced);
+        client.rest().await;
+    }
+}
+
+#[tokio::test]
+async fn only_load_that_would_move_with_its_slot_is_reported() {
+    let mut rig = Rig::start(Pods::start().await.map(1, EVEN), BY_COOKIE).await;
+    let mut visitor = Browser::default();
+    for _ in 0..2 {
+        visitor.pod(&rig).await;
+    }
+    Browser::with("lobby").pod(&rig).await;
+    let (_, report) = soon(rig.agent.loads.recv()).await.unwrap();
+    assert_eq!(report, json!({"slots": {slot("lobby"): 1}}));
 }
 
 #[tokio::test]
@@ -212,12 +354,11 @@ async fn an_idle_visitor_leaves_a_draining_pod_unless_a_stream_may_be_open() {
     reader.get(&rig, "/").await;
     let mut only_key = Browser::with(&reader.0["id"]);
     let keeps_first_cookies = reader.clone();
-    listener.get(&rig, "/").await;
-    reader.get(&rig, "/").await;
-
     let mut own = SlotSet::empty();
-    for browser in [&listener, &reader] {
-        own.insert(slot_of_key(browser.0["id"].as_bytes()));
+    for browser in [&mut listener, &mut reader] {
+        let answer = browser.get(&rig, "/").await;
+        let (_, rest) = answer.split_once("\"slotmesh-slot\": \"").unwrap();
+        own = own.union(&rest.split('"').next().unwrap().parse().unwrap());
     }
     let others = SlotSet::full().difference(&own).to_string();
     let mut map = pods.map(2, [&own.to_string(), &others, ""]);

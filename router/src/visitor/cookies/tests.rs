@@ -6,6 +6,7 @@ use super::*;
 use crate::config::Config;
 use crate::message::headers::text;
 use crate::message::key::KeySource;
+use crate::message::tag::{self, Tag};
 use crate::table::Table;
 
 const LINK: &str = "sec-fetch-site: cross-site\nsec-fetch-dest: document";
@@ -34,13 +35,17 @@ fn served(number: u16) -> Served {
     }
 }
 
+fn plain_tag(slot: u16) -> String {
+    Tag::plain(served(slot).slot).to_string()
+}
+
 #[derive(Clone, Default)]
 struct Browser(BTreeMap<String, String>);
 
 impl Browser {
     /// As releases up to 0.7.0 have left it.
     fn with_bare_tag(slot: u16) -> Self {
-        Self([("id".into(), tag::tag(served(slot).slot))].into())
+        Self([("id".into(), plain_tag(slot))].into())
     }
 
     fn visit(&self, router: &Cookies, headers: &str) -> Visit {
@@ -66,7 +71,7 @@ impl Browser {
         tag::add(
             &KeySource::Cookie(router.key.clone()),
             &mut response.headers,
-            served.slot,
+            |_| Tag::plain(served.slot),
         );
         let view = View {
             table: &Table::default(),
@@ -186,12 +191,10 @@ fn a_new_place_changes_the_routers_tag_and_overrides_the_applications() {
         browser.ask(&router, "", &served(2), "");
         assert_eq!(browser.slot(&router), Some(2));
         assert_eq!(browser.visitor_cookie(&router).former.unwrap().pod, 1);
-        assert!(browser.0["id"].starts_with(&tag::tag(served(tagged).slot)));
+        assert!(browser.0["id"].starts_with(&plain_tag(tagged)));
 
         // A router of 0.3.0 tags a new session, and knows nothing of the visitor cookie.
-        browser
-            .0
-            .insert("id".into(), tag::tag(served(1).slot) + "bob");
+        browser.0.insert("id".into(), plain_tag(1) + "bob");
         assert_eq!(browser.slot(&router), Some(1));
     }
 }

@@ -1,6 +1,7 @@
 use std::collections::BTreeSet;
 
 use serde_json::{Value, json};
+use slotmesh_map::slot::SlotSet;
 
 use super::*;
 use crate::table::maps::Maps;
@@ -61,6 +62,7 @@ fn visitor(id: u32, slot: Slot, table: &Table) -> VisitorCookie {
         former: None,
         revision: 2.try_into().ok(),
         renewal: Renewal::Within { seconds: 6 },
+        is_slot_kept: true,
     }
 }
 
@@ -331,7 +333,7 @@ fn a_reserved_slot_is_handed_out_only_by_a_pod_that_has_no_other() {
 
 #[test]
 fn the_former_pod_is_named_while_it_lives_and_for_some_minutes() {
-    let former = visitor_of_pod_0(1).left(NOW).unwrap();
+    let former = visitor_of_pod_0(1).former_at(0, NOW).unwrap();
     let address = "10.0.0.0:80".parse().ok();
     let mut planned = after_loss();
     planned["moves"] = json!([{"slots": "0-4095", "reason": "OwnersEnded", "previousOwner": {"address": address}}]);
@@ -353,6 +355,135 @@ fn a_visitor_whose_slot_has_moved_stays_with_a_pod_that_has_others() {
         assert_eq!(
             pod(&table, new_slot(&view(&table), &visitor_of_pod_0(id))),
             0
+        );
+    }
+}
+
+fn by_default(table: &Table) -> View<'_> {
+    View {
+        table,
+        idle_seconds: None,
+    }
+}
+
+fn key_with(tag: Tag) -> TaggedKey {
+    TaggedKey::parse(&tag.before(b"id")).unwrap()
+}
+
+#[test]
+fn cookie_and_tag_stay_with_a_pod_for_as_long_as_it_keeps_visitors() {
+    let before = table(four_pods());
+    let tag = by_default(&before).tag_for(before.pods[0].fingerprint, Slot::new(7).unwrap());
+    let visitor_cookie = VisitorCookie {
+        renewal: Renewal::Unproven,
+        is_slot_kept: false,
+        ..visitor(1, tag.slot(), &before)
+    };
+    let moved = SlotSet::from_iter([tag.slot()]);
+    let (rest, moved) = (before.pods[0].slots.difference(&moved), moved.to_string());
+    let balanced = map(6, &[&rest.to_string(), &moved, "4096-16383"]);
+    let with = |pointer: &str, field: &str, value: Value| {
+        let mut map = balanced.clone();
+        map.pointer_mut(pointer).unwrap()[field] = value;
+        map
+    };
+    let mut provisional = with("", "provisional", true.into());
+    provisional["tokens"] = json!([{"slots": moved, "token": 7}]);
+    // The pod by default, and with `keepSlotsInUse`.
+    for (case, map, pods) in [
+        ("balanced", balanced.clone(), [0, 0]),
+        ("the slot's next owner has died", provisional, [0, 0]),
+        ("no owner", with("/owners/1", "slots", "".into()), [0, 0]),
+        ("another era", with("", "era", 1.into()), [0, 0]),
+        (
+            "unhealthy",
+            with("/owners/0", "unhealthy", true.into()),
+            [0, 0],
+        ),
+        (
+            "draining",
+            with("/owners/0", "draining", true.into()),
+            [1, 0],
+        ),
+        ("without slots", after_loss(), [1, 1]),
+        ("replaced", with("/owners/0", "uid", "next".into()), [1, 1]),
+    ] {
+        let table = table(map);
+        for (view, expected) in [by_default(&table), view(&table)].iter().zip(pods) {
+            let by_cookie = match view.place(&visitor_cookie, NOW) {
+                Place::New(slot) => slot,
+                _ => tag.slot(),
+            };
+            let by_tag = view.place_by_tag(key_with(tag)).unwrap_or(tag.slot());
+            let found = [by_cookie, by_tag].map(|slot| pod(&table, slot));
+            assert_eq!(found, [expected; 2], "{case}");
+        }
+    }
+}
+
+#[test]
+fn a_plain_tag_names_no_pod() {
+    let shares = Vec::from_iter((0..64).map(|pod| format!("{}-{}", 256 * pod, 256 * pod + 255)));
+    let table = table(map(1, &Vec::from_iter(shares.iter().map(String::as_str))));
+    for slot in (0..SLOT_COUNT).filter_map(Slot::new) {
+        assert_eq!(
+            by_default(&table).place_by_tag(key_with(Tag::plain(slot))),
+            None
+        );
+    }
+}
+
+/// Each of the first `old` pods has an equal range, and has given the end of it to further pods.
+fn scaled_out(cluster: usize, old: usize, pods: usize) -> Table {
+    let count = usize::from(SLOT_COUNT);
+    let mut shares = vec![SlotSet::empty(); pods];
+    for number in 0..count {
+        let is_kept = (number * old % count) * pods < old * count;
+        let pod = if is_kept {
+            number * old / count
+        } else {
+            old + number % (pods - old)
+        };
+        shares[pod].insert(Slot::new(number as u16).unwrap());
+    }
+    let owners = shares.iter().enumerate().map(|(pod, slots)| {
+        let (uid, slots) = (format!("{cluster}/{pod}"), slots.to_string());
+        json!({"name": uid, "uid": uid, "address": "10.0.0.1:80", "slots": slots})
+    });
+    let mut map = map(1, &[]);
+    map["owners"] = Vec::from_iter(owners).into();
+    table(map)
+}
+
+/// `docs/cookies.md` has these figures.
+#[test]
+fn a_tag_is_seldom_taken_for_that_of_another_pod() {
+    for (old, pods, clusters, moved_max_in_1000) in [
+        (3, 5, 100, 0),
+        (20, 40, 40, 1),
+        (100, 200, 10, 5),
+        (500, 1000, 1, 60),
+    ] {
+        let (mut ids, mut moved) = (0, 0);
+        for cluster in 0..clusters {
+            let (before, after) = (
+                scaled_out(cluster, old, old),
+                scaled_out(cluster, old, pods),
+            );
+            for (index, first) in before.pods.iter().enumerate() {
+                for slot in first.slots.iter().take(TAGS_PER_POD) {
+                    let tag = by_default(&before).tag_for(first.fingerprint, slot);
+                    assert_eq!(pod(&before, tag.slot()), index);
+                    let slot = by_default(&after).place_by_tag(key_with(tag));
+                    ids += 1;
+                    moved += usize::from(pod(&after, slot.unwrap_or(tag.slot())) != index);
+                }
+            }
+        }
+        println!("{old} to {pods} pods: {moved} of {ids} ids move");
+        assert!(
+            1000 * moved <= moved_max_in_1000 * ids,
+            "{old} pods: {moved} of {ids}"
         );
     }
 }

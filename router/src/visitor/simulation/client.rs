@@ -52,6 +52,7 @@ pub struct Client {
     last: Option<Served>,
     /// The running requests get a new place. Routers with different maps may disagree about it.
     pub is_placed_anew: bool,
+    pub has_changed_pod: bool,
     /// The pods that have answered the latest requests.
     answered_by: BTreeSet<String>,
 }
@@ -66,27 +67,24 @@ impl Client {
             running: 0,
             last: None,
             is_placed_anew: false,
+            has_changed_pod: false,
             answered_by: BTreeSet::new(),
         }
     }
 
     /// How many requests the client sends now. Now and then a new visitor takes its place.
-    pub fn requests_due(&mut self, now: Duration, rng: &mut Pcg64Mcg) -> usize {
+    pub fn requests_due(&mut self, now: Duration, idle: Duration, rng: &mut Pcg64Mcg) -> usize {
         if self.running > 0 || now < self.asks_at {
             return 0;
         }
         if rng.random_ratio(1, 25) {
             *self = Self::new(self.habit, self.pods_set_key);
         }
-        let idle = Duration::from_secs(IDLE_SECONDS[0]);
         let is_returning = self.last.as_ref().is_none_or(|last| now >= last.at + idle);
         self.is_placed_anew = is_returning || self.answered_by.len() > 1;
         self.answered_by.clear();
-        let longest_pause = if rng.random_ratio(1, 10) {
-            4 * idle
-        } else {
-            idle
-        };
+        let factor = if rng.random_ratio(1, 10) { 4 } else { 1 };
+        let longest_pause = Duration::from_secs(factor * IDLE_SECONDS[0]);
         self.asks_at = now + longest_pause.mul_f64(rng.random());
         let has_page = self.habit == Habit::StoresAndAsksInParallel && !self.jar.is_empty();
         self.running = if has_page { 3 } else { 1 };

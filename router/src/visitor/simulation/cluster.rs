@@ -111,7 +111,7 @@ fn planner() -> Planner {
 }
 
 impl Cluster {
-    pub fn new(replicas: usize, idle_seconds: u64) -> Self {
+    pub fn new(replicas: usize, idle_seconds: Option<u64>) -> Self {
         let mut cluster = Self {
             replicas,
             revision: 0,
@@ -135,8 +135,8 @@ impl Cluster {
         cluster
     }
 
-    pub fn set_idle_seconds(&mut self, now: Duration, idle_seconds: u64) {
-        self.policy.balancing.keep_slots_in_use = Some(UsePolicy {
+    pub fn set_idle_seconds(&mut self, now: Duration, idle_seconds: Option<u64>) {
+        self.policy.balancing.keep_slots_in_use = idle_seconds.map(|idle_seconds| UsePolicy {
             idle: seconds(idle_seconds),
             max_wait: seconds(3600),
             routers_assign_keys: true,
@@ -190,7 +190,8 @@ impl Cluster {
 
     pub fn is_past_deadline(&self, name: &str, now: Duration) -> bool {
         let since = self.pods[name].terminates_since;
-        since.is_some_and(|since| now + BEFORE_KILL >= since + GRACE_PERIOD)
+        let waits = self.policy.balancing.keep_slots_in_use.is_some();
+        since.is_some_and(|since| !waits || now + BEFORE_KILL >= since + GRACE_PERIOD)
     }
 
     /// A pod that has been well since that time, and has never had a slot.

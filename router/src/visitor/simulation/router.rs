@@ -30,7 +30,8 @@ const QUIET: Duration = seconds(2);
 
 #[derive(Clone, Debug)]
 pub struct Settings {
-    pub idle_seconds: u64,
+    /// Set with `keepSlotsInUse`.
+    pub idle_seconds: Option<u64>,
     /// Flags.
     pub cookie: String,
 }
@@ -63,10 +64,11 @@ pub struct Router {
 impl Router {
     pub fn new(settings: &Settings, starts_at: Duration, process: u64) -> Self {
         let line = format!(
-            "router --url=http://a --key=cookie:{KEY} --missing-key=Assign --idle-seconds={} {}",
-            settings.idle_seconds, settings.cookie
+            "router --url=http://a --key=cookie:{KEY} --missing-key=Assign {}",
+            settings.cookie
         );
-        let config = Config::parse_from(line.split_whitespace());
+        let mut config = Config::parse_from(line.split_whitespace());
+        config.idle_seconds = settings.idle_seconds;
         let origin = Instant::now();
         Self {
             settings: settings.clone(),
@@ -153,8 +155,9 @@ impl Router {
         let line = key_from_pod.map(|value| format!("{KEY}={value}; Path=/"));
         head.headers
             .extend(line.map(|line| (SET_COOKIE, line.try_into().unwrap())));
-        tag::add(&config.key, &mut head.headers, slot);
         let view = routes.view(config);
+        let choose = |_: &[u8]| view.tag_for(route.upstream.fingerprint, slot);
+        tag::add(&config.key, &mut head.headers, choose);
         self.cookies
             .write(visit, &route.served(false, unix), &view, &mut head);
         let lines = head.headers.get_all(SET_COOKIE).into_iter();
