@@ -2,7 +2,6 @@
 //! Under work it is upgraded to this tree, loses an owner, and is installed again as
 //! `docs/upgrading.md` says.
 
-mod browsers;
 mod installation;
 pub mod routers;
 

@@ -19,6 +19,7 @@ mod applied_again;
 mod backup_restored;
 mod baseline;
 mod beside_pods;
+mod browsers;
 mod changes;
 mod chart;
 mod children;
@@ -71,6 +72,7 @@ mod router;
 mod router_objects;
 mod router_readiness;
 mod router_sessions;
+mod router_visitors;
 mod runner;
 mod scale;
 mod sessions_cells;
@@ -234,6 +236,7 @@ const QUIET: &[Scenario] = &[
     ("pace", "the heartbeat of a running cluster is made slower, and fast again: no agent is reported as failed", |s| Box::pin(pace::run(s))),
     ("applied_again", "a cluster is deleted with --cascade=orphan and applied again: its routers serve on", |s| Box::pin(applied_again::routers(s))),
     ("old_leases", "a cluster in Exclusive mode is applied again: no lease begins before the old ones end", |s| Box::pin(applied_again::leases(s))),
+    ("router_visitors", "by default, a scale-out moves no browser off its pod, also with objective: Load", |s| Box::pin(router_visitors::run(s))),
     ("router_readiness", "behind a router, a pod whose port is open gets no requests before it is Ready", |s| Box::pin(router_readiness::run(s))),
     ("agents_pair", "one of two agents is killed: the operator is the second witness", |s| Box::pin(agents_fail::run(s, agents_fail::PAIR))),
     ("no_majority", "two of three agents are killed: no majority is left, the operator probes them itself", |s| Box::pin(agents_fail::too_many::no_majority(s))),
@@ -491,7 +494,7 @@ fn missing<'a>(name: &str, form: &'a Form) -> Option<&'a str> {
             "across_cells" | "nodes_lost" | "monitoring" | "rooms" | "rooms_clients"
             | "router_objects" | "exclusive" | "slow_api" | "hung_webhook" | "router_readiness"
             | "router_sessions" | "sessions_cells" | "groups" | "key_rotation" | "from_routers"
-            | "applied_again" | "old_leases",
+            | "applied_again" | "old_leases" | "router_visitors",
             _,
         ) if programs::python().is_none() => Some("its pods run Python, and python3 is missing"),
         (name, _) if FROM_NPM.contains(&name) && routed::images().len() < 2 => {

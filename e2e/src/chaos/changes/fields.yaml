@@ -44,7 +44,6 @@
   kind: Cookies
   with: {router: {keepStreamsSeconds: 300}} # Its default depends on this field.
   values: [null, {maxWaitSeconds: 900}, {idleSeconds: null}]
-  cost: {allows: [SessionLost], words: "Without it, slots move whether they are in use or not"}
 - {field: balancing.keepSlotsInUse.idleSeconds, kind: Cookies, values: [3600, null]}
 - {field: balancing.keepSlotsInUse.maxWaitSeconds, kind: Cookies, values: [600, 60]}
 - {field: balancing.maxMovesPerMinute, kind: Routed, with: *load, values: [16384, 1], moves: true}

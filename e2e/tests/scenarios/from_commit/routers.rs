@@ -10,8 +10,8 @@ use slotmesh_e2e::wait;
 use slotmesh_e2e::workloads::routed::{self, Requests, Service};
 use slotmesh_map::map::WIRE_VERSION_WITH_SESSIONS;
 
-use super::browsers;
 use crate::DEADLINE;
+use crate::browsers::Crowd;
 use crate::expect::condition;
 use crate::router_objects::kubectl;
 use crate::router_sessions::{NAME, VISITS, apply_sample, delete_sample};
@@ -58,7 +58,8 @@ pub async fn run(test_cluster: &mut TestCluster) -> Result<()> {
         )
         .await?;
     } else {
-        browsers = Some(browsers::start(service.address).await?);
+        let crowd = Crowd::place(service.address).await?;
+        browsers = Some(crowd.keep_visiting(service.address));
     }
     let client = test_cluster.plane.client();
     let pinned_routers = VISITS.routers(&client).await?;

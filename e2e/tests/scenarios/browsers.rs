@@ -1,0 +1,94 @@
+//! Visitors whose place is only in their cookies.
+
+use std::net::SocketAddr;
+use std::sync::Arc;
+
+use anyhow::{Context, Result, ensure};
+use bytes::Bytes;
+use http_body_util::{BodyExt, Empty};
+use hyper::header::COOKIE;
+use hyper_util::client::legacy::Client;
+use hyper_util::rt::TokioExecutor;
+use slotmesh_e2e::workloads::cookie_jar::CookieJar;
+use slotmesh_e2e::workloads::routed::Requests;
+use tokio::sync::Mutex;
+
+use crate::DEADLINE;
+
+/// If two of five pods are new, routers that go by the slot leave all in place less than once in a
+/// million runs.
+const BROWSERS: u32 = 30;
+
+#[derive(Default)]
+pub struct Browser {
+    cookies: CookieJar,
+}
+
+impl Browser {
+    /// Sends a request, and returns the pod that answered.
+    pub async fn visit(&mut self, router: SocketAddr) -> Result<String> {
+        let mut request = hyper::Request::get(format!("http://{router}/"));
+        if let Some(cookies) = self.cookies.header() {
+            request = request.header(COOKIE, cookies);
+        }
+        let client = Client::builder(TokioExecutor::new()).build_http();
+        let response = client.request(request.body(Empty::<Bytes>::new())?);
+        let (head, body) = tokio::time::timeout(DEADLINE, response)
+            .await??
+            .into_parts();
+        ensure!(head.status.is_success(), "status {}", head.status);
+        self.cookies.store(&head.headers)?;
+        let body = body.collect().await?.to_bytes();
+        let (pod, _) = str::from_utf8(&body)?
+            .split_once(' ')
+            .context("no pod in the answer")?;
+        Ok(pod.to_owned())
+    }
+}
+
+/// Browsers, each with the pod that has answered it first.
+#[derive(Clone)]
+pub struct Crowd(Arc<Vec<(String, Mutex<Browser>)>>);
+
+impl Crowd {
+    pub async fn place(router: SocketAddr) -> Result<Self> {
+        let mut placed = Vec::new();
+        for _ in 0..BROWSERS {
+            let mut browser = Browser::default();
+            let pod = browser.visit(router).await?;
+            ensure!(
+                browser.cookies.header().is_some(),
+                "the router set no cookie"
+            );
+            placed.push((pod, Mutex::new(browser)));
+        }
+        Ok(Self(Arc::new(placed)))
+    }
+
+    /// A request fails if another pod answers it than the browser's first.
+    pub fn keep_visiting(&self, router: SocketAddr) -> Requests {
+        let crowd = self.clone();
+        Requests::by(BROWSERS / 3, move |number| {
+            let crowd = crowd.clone();
+            async move {
+                crowd.visit(router, number % BROWSERS).await?;
+                Ok(String::new())
+            }
+        })
+    }
+
+    /// Fails unless each browser still reaches its first pod.
+    pub async fn visit_once(&self, router: SocketAddr) -> Result<()> {
+        for number in 0..BROWSERS {
+            self.visit(router, number).await?;
+        }
+        Ok(())
+    }
+
+    async fn visit(&self, router: SocketAddr, number: u32) -> Result<()> {
+        let (first, browser) = self.0.get(number as usize).context("no such browser")?;
+        let pod = browser.lock().await.visit(router).await?;
+        ensure!(pod == *first, "a visitor moved from {first} to {pod}");
+        Ok(())
+    }
+}
