@@ -9,7 +9,7 @@ spec:
       matchLabels: {app: streamlit}
     port: 8501
   router:
-    # The router sets this cookie at the first visit. Streamlit does not know it.
+    # The router sets the cookie visitor-slotmesh at the first visit. Streamlit does not see it.
     key: {cookie: visitor}
     missingKey: Assign
     # To show the app in a frame of another site, by HTTPS (docs/cookies.md):
