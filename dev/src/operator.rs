@@ -335,6 +335,7 @@ fn as_owner(pod: &Pod) -> SelectedPod {
         ending: state.deleted_at.is_some(),
         ending_since: state.deleted_at,
         ends_at: state.deleted_at.map(|at| at + pod.template.grace),
+        has_claim: false,
         workload: "Deployment/local".into(),
         revision: pod.revision.to_string(),
     }

@@ -84,6 +84,25 @@ impl Connection {
         Ok(Info::read(&text))
     }
 
+    /// Whether the server saves snapshots. The agents' user need not have `CONFIG GET`, and the
+    /// command may be renamed: then the server may.
+    pub(super) async fn may_save(&mut self) -> RedisResult<bool> {
+        if self.hides_settings {
+            return Ok(true);
+        }
+        match self
+            .ask::<HashMap<String, String>>(cmd("CONFIG").arg(("GET", "save")))
+            .await
+        {
+            Ok(settings) => Ok(settings.get("save").is_none_or(|times| !times.is_empty())),
+            Err(error) if matches!(error.code(), Some("NOPERM" | "ERR")) => {
+                self.hides_settings = true;
+                Ok(true)
+            }
+            Err(error) => Err(error),
+        }
+    }
+
     /// Whether a command may have given slots to the server since its start.
     pub(super) async fn has_got_slots(&mut self) -> RedisResult<bool> {
         let text: String = self.ask(cmd("INFO").arg("commandstats")).await?;

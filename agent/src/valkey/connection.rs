@@ -48,6 +48,8 @@ pub(super) struct Connection {
     pub(super) commands: MultiplexedConnection,
     /// Empty until it is given one.
     pub(super) name: String,
+    /// The server has refused to show its settings. Asking again would fill its `ACL LOG`.
+    pub(super) hides_settings: bool,
     task: AbortOnDropHandle<()>,
 }
 
@@ -174,6 +176,7 @@ impl Access {
         Ok(Connection {
             commands,
             name: String::new(),
+            hides_settings: false,
             task: AbortOnDropHandle::new(tokio::spawn(driver)),
         })
     }

@@ -12,7 +12,7 @@ use std::time::{Duration, SystemTime};
 
 use redis::RedisResult;
 use slotmesh_map::identity::Uid;
-use slotmesh_map::map::ServerId;
+use slotmesh_map::map::{Folders, ServerId};
 use slotmesh_mesh::limits;
 use slotmesh_mesh::server_reports::{Loss, ServerProblem};
 use slotmesh_mesh::time::Instant;
@@ -316,7 +316,9 @@ impl Server {
         let may_have_restarted_empty = info.has_started_empty
             && info.uptime < LOSS_REPEATED_FOR
             && !report.me().slots.is_empty();
+        let is_on_claim = desired.folders.as_ref().is_some_and(Folders::are_on_claims);
         let activity = Activity {
+            may_save: is_on_claim && server.may_save().await?,
             has_restarted_empty: may_have_restarted_empty && !server.has_got_slots().await?,
             is_migrating: migrations.iter().any(|migration| migration.is_running),
             is_writable: !differs || info.migrates_keys || server.is_writable().await?,

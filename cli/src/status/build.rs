@@ -95,7 +95,12 @@ pub fn report(gathered: &Gathered, now: Timestamp) -> Result<ClusterReport, Fail
         waiting_slots: status.waiting_slots.clone(),
         replication: status.replication.clone(),
         held_slots: status.held_slots.clone(),
-        holds_without_end: gathered.cluster.holds_without_end(),
+        holds_without_end: gathered.cluster.holds_without_end()
+            || gathered
+                .records
+                .iter()
+                .filter_map(|record| record.spec.folders.as_ref())
+                .any(|folders| folders.hold_seconds == i32::MAX),
         problems,
         missing,
         owners,

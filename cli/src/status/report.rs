@@ -45,7 +45,7 @@ pub struct ClusterReport {
     /// Slots that wait for a pod to return with its disk; left out if there are none.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub held_slots: Option<HeldSlots>,
-    /// Why a wait in `held_slots` has no end: the spec asks for that.
+    /// Why a wait in `held_slots` has no end: the hold time has none.
     #[serde(skip)]
     pub holds_without_end: bool,
     /// What is wrong or waits, the gravest first.

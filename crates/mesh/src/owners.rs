@@ -96,7 +96,10 @@ pub enum ProbeResult {
     /// Some slots that the owner has under this token had a provisional owner, for which this
     /// agent gave out a higher token.
     OutdatedToken(Uid, Epoch),
-    /// Whether a Valkey server on this agent's node writes its keys to disk. It is reported only
+    /// A Valkey server on this agent's node saves snapshots, or does not tell whether it does. It
+    /// is reported only where the pods have volume claims.
+    MaySave(Uid),
+    /// Whether a Valkey server on this agent's node logs its writes to disk. It is reported only
     /// while the map says otherwise.
     Persistent(bool, Uid),
     /// This member is the only subject of the agent that has missed a beat, and no owner on its
@@ -123,6 +126,7 @@ impl ProbeResult {
             Self::OnlyFailure(uid) => (uid, 7),
             Self::CannotMigrate(uid) => (uid, 8),
             Self::Blocked(uid) => (uid, 9),
+            Self::MaySave(uid) => (uid, 10),
             Self::OutdatedToken(uid, token) => (uid, 256 + token % (1 << 32)),
             Self::Synced {
                 replica,

@@ -97,8 +97,11 @@ pub(crate) fn are_in_use(facts: &Facts<'_>) -> bool {
     facts.policy.primaries.is_some()
         || facts.policy.hold.is_some_and(|time| !time.is_zero())
         || facts.records.all().any(|map| {
-            let reported = &facts.observations.of(&map.cell).copies.persistent;
-            !map.replicas.is_empty() || !map.disks.is_empty() || !reported.is_empty()
+            let reported = &facts.observations.of(&map.cell).copies;
+            !map.replicas.is_empty()
+                || !map.disks.is_empty()
+                || !reported.persistent.is_empty()
+                || !reported.may_save.is_empty()
         })
 }
 

@@ -97,6 +97,7 @@ impl Deselected {
                     ending: true,
                     ending_since: None,
                     ends_at: ends_at.map(|unix| clock.instant(unix)),
+                    has_claim: false,
                     workload: String::new(),
                     revision: String::new(),
                 };

@@ -87,6 +87,8 @@ pub struct SelectedPod {
     /// When the grace period of a terminating pod ends: its deletionTimestamp. For a Valkey server
     /// on a node that is being removed, that of its agent if it is earlier.
     pub ends_at: Option<Instant>,
+    /// It can write to a volume claim.
+    pub has_claim: bool,
     /// What controls the pod, such as a Deployment; empty if nothing does.
     pub workload: String,
     /// The version of that workload's pod template that the pod was made from.

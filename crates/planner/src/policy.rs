@@ -39,8 +39,8 @@ pub struct Policy {
     /// So many pods own slots, and each other one is a replica; `None` where all own slots.
     pub primaries: Option<u16>,
     /// How long slots wait for any selected pod that is away; zero for not at all. With `None` they
-    /// wait [`slotmesh_map::map::HOLD_DEFAULT`], and only for Valkey servers of a StatefulSet that
-    /// write to disk.
+    /// wait only for Valkey servers of a StatefulSet that write to disk: without end if the pods
+    /// have volume claims, and otherwise [`slotmesh_map::map::HOLD_DEFAULT`].
     pub hold: Option<Duration>,
     pub balancing: Balancing,
     pub splitting: Splitting,

@@ -59,6 +59,8 @@ pub struct PlannerReport {
     pub replication: Option<Replication>,
     /// The pods that are away and whose data is waited for, sorted by name.
     pub held: Vec<HeldSlots>,
+    /// The hold time has no end, by the spec or by default.
+    pub is_hold_endless: bool,
     pub awaited_servers: Option<copies::AwaitedServers>,
     pub quarantines: Vec<QuarantinedSlots>,
 }

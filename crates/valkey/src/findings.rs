@@ -10,9 +10,12 @@ use crate::sync::Replicas;
 
 /// What one poll has shown about a server.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[expect(clippy::struct_excessive_bools, reason = "they are independent")]
 pub struct Findings {
     /// Whether it logs every write to its disk, if that is known.
     pub is_persistent: Option<bool>,
+    /// See [`Activity::may_save`](crate::Activity::may_save).
+    pub may_save: bool,
     /// It cannot migrate keys.
     pub cannot_migrate: bool,
     /// Its primary in the map, and whether it could take over from that one.
@@ -82,6 +85,9 @@ impl Findings {
         let has_disk = map.disk(&owner.name).is_some();
         if self.is_persistent == Some(!has_disk) {
             results.push(ProbeResult::Persistent(!has_disk, pod));
+        }
+        if self.may_save {
+            results.push(ProbeResult::MaySave(pod));
         }
         if self.cannot_migrate && has_disk {
             results.push(ProbeResult::CannotMigrate(pod));

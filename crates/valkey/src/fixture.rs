@@ -22,6 +22,7 @@ pub(crate) const IDLE: Activity = Activity {
     is_writable: true,
     may_change_role: true,
     has_restarted_empty: false,
+    may_save: false,
 };
 
 pub(crate) fn id(number: u8) -> String {

@@ -202,6 +202,7 @@ impl Follower {
             now,
             desired,
             hold_time: desired.hold_time(known_for),
+            may_save: poll.activity.may_save,
             survey,
             replicas: &self.replicas,
             absences: &self.absences,
@@ -258,6 +259,7 @@ impl Follower {
         let loss = self.restarts.loss(now, survey, has_restarted_empty);
         decision.loss = loss.filter(|_| !is_cache);
         decision.findings = Findings::of(desired, &survey.own, &self.replicas);
+        decision.findings.may_save = poll.activity.may_save;
         decision.findings.is_blocked = self.life.is_blocked(now);
         Next::Done(decision)
     }

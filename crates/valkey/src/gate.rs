@@ -25,7 +25,8 @@
 //! | 2 | this server is a replica, or knows one that a map lists or has listed | no |
 //! | 3 | the hold time is 0 | yes |
 //! | 4 | the map lists a disk, the spec sets `holdSeconds`, or a server logs its writes or loads | no |
-//! | 5 | anything else | yes |
+//! | 5 | the pods have volume claims, and this server may save snapshots | no |
+//! | 6 | anything else | yes |
 
 mod members;
 mod outdated;
@@ -138,6 +139,8 @@ pub(crate) struct Gate<'a> {
     pub(crate) desired: &'a Desired,
     /// How long keys on a disk are waited for; `None` for without end.
     pub(crate) hold_time: Option<Duration>,
+    /// See [`Activity::may_save`](crate::Activity::may_save).
+    pub(crate) may_save: bool,
     pub(crate) survey: &'a Survey,
     pub(crate) replicas: &'a Replicas,
     pub(crate) absences: &'a Absences,
@@ -171,6 +174,7 @@ impl Gate<'_> {
         !self.desired.disks.is_empty()
             || folders.is_some_and(|folders| folders.every_pod_has_disk)
             || self.survey.reports().any(may_write_log)
+            || self.may_save
     }
 
     pub(crate) fn is_cache(&self) -> bool {
@@ -186,7 +190,7 @@ impl Gate<'_> {
         if self.hold_time == Some(Duration::ZERO) {
             return true; // Row 3.
         }
-        !self.has_disks() // Rows 4 and 5.
+        !self.has_disks() // Rows 4 to 6.
     }
 
     /// These servers have been asked in this poll, whether they have answered or not.

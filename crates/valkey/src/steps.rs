@@ -44,6 +44,8 @@ pub struct Activity {
     pub may_change_role: bool,
     /// It has started without keys a short time ago, and has its slots from its `nodes.conf`.
     pub has_restarted_empty: bool,
+    /// The pods have volume claims, and it saves snapshots or does not tell whether it does.
+    pub may_save: bool,
 }
 
 /// Plans the steps for one server, and remembers what it needs from one poll to the next.

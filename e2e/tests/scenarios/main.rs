@@ -215,6 +215,7 @@ const QUIET: &[Scenario] = &[
     ("valkey_chart_upgrade", "a store of the chart of 0.6.0 upgrades with its values, alone and as a dependency, and cannot be renamed", |s| Box::pin(valkey::store::chart::upgrade(s))),
     ("valkey_chart_without_replicas", "the Valkey chart from 6 pods to 3 and back under writes, and a rollout of servers that would evict", |s| Box::pin(valkey::store::chart::without_replicas(s))),
     ("valkey_chart_protected", "the Valkey chart with a password, TLS and an ACL file", |s| Box::pin(valkey::store::chart::protected(s))),
+    ("valkey_snapshots", "slots wait for a Valkey server that saves snapshots to a claim, and not for one that saves nothing", |s| Box::pin(valkey::store::snapshots::run(s))),
     ("valkey_frozen", "a frozen Valkey primary is replaced, a stale replica never wins; a second database and functions in a move", |s| Box::pin(valkey::store::frozen::run(s))),
     ("router_sessions", "no session is reset by a scale-out, a scale-in, a new leader, new routers or a crashed one", |s| Box::pin(router_sessions::run(s))),
     ("reconcile_killed", "operators are killed at each step in which a cluster is made", |s| Box::pin(reconcile_killed::run(s))),

@@ -153,6 +153,7 @@ impl<'a> Cluster<'a> {
             ending: false,
             ending_since: None,
             ends_at: None,
+            has_claim: false,
             workload: NAME.into(),
             revision: String::new(),
         };

@@ -95,6 +95,7 @@ mod tests {
             ending: ends_at.is_some(),
             ending_since: None,
             ends_at,
+            has_claim: false,
             workload: "StatefulSet/cache".into(),
             revision: String::new(),
         };

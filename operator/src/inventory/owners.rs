@@ -7,7 +7,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use k8s_openapi::api::core::v1::{Container, Pod, PodCondition};
+use k8s_openapi::api::core::v1::{Container, Pod, PodCondition, Volume};
 use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
 use kube::ResourceExt;
 use kube::core::{Selector, SelectorExt};
@@ -217,6 +217,14 @@ fn containers(pod: &Pod) -> impl Iterator<Item = &Container> {
         .chain(sidecars)
 }
 
+/// Whether what a pod writes to this volume can outlive the pod.
+pub(crate) fn is_writable_claim(volume: &Volume) -> bool {
+    volume
+        .persistent_volume_claim
+        .as_ref()
+        .is_some_and(|claim| claim.read_only != Some(true))
+}
+
 /// The facts about a pod that has an address on a node.
 fn facts(
     pod: &Pod,
@@ -230,6 +238,7 @@ fn facts(
     let NodeFacts { weight, ready, .. } = nodes.get(&node).cloned().unwrap_or_default();
     let conditions = status.conditions.as_deref().unwrap_or_default();
     let (workload, revision) = made_from(pod);
+    let mut volumes = pod.spec.as_ref()?.volumes.iter().flatten();
     let annotation = pod.annotations().get(ANNOTATION_CAPACITY);
     let deletion = pod.metadata.deletion_timestamp.as_ref();
     let grace = pod.metadata.deletion_grace_period_seconds;
@@ -251,6 +260,7 @@ fn facts(
             .zip(grace)
             .map(|(at, grace)| clock.instant(at.0) - grace),
         ends_at: deletion.map(|at| clock.instant(at.0)),
+        has_claim: volumes.any(is_writable_claim),
         workload,
         revision,
     };

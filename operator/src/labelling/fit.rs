@@ -242,6 +242,7 @@ mod tests {
                 ending: false,
                 ending_since: None,
                 ends_at: None,
+                has_claim: false,
                 workload: String::new(),
                 revision: String::new(),
             };

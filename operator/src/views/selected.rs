@@ -104,6 +104,12 @@ fn trim(pod: &mut Pod) {
             .map(|all| all.into_iter().map(container).collect()),
         node_name: spec.node_name,
         readiness_gates: spec.readiness_gates,
+        volumes: spec
+            .volumes
+            .into_iter()
+            .flatten()
+            .find(crate::inventory::owners::is_writable_claim)
+            .map(|claim| vec![claim]),
         ..PodSpec::default()
     });
     let crashed = |status: ContainerStatus| {

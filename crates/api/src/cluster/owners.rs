@@ -59,10 +59,10 @@ pub struct OwnersSpec {
     pub primaries: Option<i32>,
 
     /// Seconds to hold the slots of a failed pod without a ready replica, until a pod of the same
-    /// name returns with its disk. Held slots are unavailable. Defaults to 600 for StatefulSet pods
-    /// whose Valkey server has `appendonly yes`, and to no hold for others. A positive value
-    /// applies to all selected pods, and 2147483647 holds indefinitely. 0 disables holding and ends
-    /// current holds, losing their data.
+    /// name returns with its disk. Held slots are unavailable. By default, only Valkey servers of a
+    /// StatefulSet are awaited: indefinitely if they save to a volume claim, and for 600 seconds if
+    /// they have `appendonly yes` and no claim. A positive value applies to all selected pods, and
+    /// 2147483647 holds indefinitely. 0 disables holding and ends current holds, losing their data.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(range(min = 0, max = 2147483647))]
     pub hold_seconds: Option<i32>,

@@ -38,8 +38,8 @@ pub struct AwaitedPod {
     pub name: String,
     /// Number of slots held for this pod.
     pub slots: i32,
-    /// Time at which other pods get the slots, without their data. Unset if `owners.holdSeconds` is
-    /// 2147483647 or no pod can take them.
+    /// Time at which other pods get the slots, without their data. Unset if the wait has no time
+    /// limit, or no pod can take them.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub until: Option<Time>,
 }

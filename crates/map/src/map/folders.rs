@@ -16,7 +16,7 @@ use super::{Map, MapError, inconsistent, limit, text};
 /// [`Folders`].
 pub const WIRE_VERSION_WITH_FOLDERS: u16 = 5;
 
-/// How long slots wait for a pod whose data is on its disk, unless the spec sets a time.
+/// How long slots wait for a pod with a disk that is no volume claim, unless the spec sets a time.
 pub const HOLD_DEFAULT: Duration = Duration::from_secs(600);
 
 const SERVER_ID_DIGITS: usize = 16;
@@ -77,6 +77,13 @@ pub struct Folders {
 impl Folders {
     /// The hold time that never ends. It is the largest number that a spec can have.
     pub const HOLD_WITHOUT_END: u32 = i32::MAX.unsigned_abs();
+
+    /// Whether the pods have volume claims, and the spec sets no hold time. A snapshot then counts
+    /// as a disk too.
+    #[must_use]
+    pub fn are_on_claims(&self) -> bool {
+        !self.every_pod_has_disk && self.hold_time().is_none()
+    }
 
     /// How long keys on a disk are waited for; `None` for without end.
     #[must_use]

@@ -13,8 +13,10 @@ use crate::statement::StatementStore;
 pub struct CopyReports {
     /// Whether replicas are ready, by the UIDs of replica and primary.
     pub ready: BTreeMap<(Uid, Uid), bool>,
-    /// Whether servers write their keys to disk, by the UIDs of their pods.
+    /// Whether servers log their writes to disk, by the UIDs of their pods.
     pub persistent: BTreeMap<Uid, bool>,
+    /// Servers that save snapshots, or do not tell.
+    pub may_save: BTreeSet<Uid>,
     /// Servers with a disk that cannot migrate keys.
     pub cannot_migrate: BTreeSet<Uid>,
     /// Servers that live, and that a client's script or pause blocks.
@@ -52,6 +54,9 @@ impl CopyReports {
                         .map(|entry| (entry.uid, entry.primary));
                     let pair = pair.filter(|pair| says(member, synced(*pair, value)));
                     reports.ready.extend(pair.map(|pair| (pair, value)));
+                }
+                if says(member, ProbeResult::MaySave(owner.uid)) {
+                    reports.may_save.insert(owner.uid);
                 }
                 if says(member, ProbeResult::CannotMigrate(owner.uid)) {
                     reports.cannot_migrate.insert(owner.uid);

@@ -199,6 +199,7 @@ fn only_its_own_agent_says_that_a_server_has_synced_with_its_primary() {
     let said = [
         synced(listed.primary, true),
         ProbeResult::Persistent(true, listed.uid),
+        ProbeResult::MaySave(listed.uid),
     ];
     let read = |signer, said: &[ProbeResult], gone: &[MemberId]| {
         CopyReports::of(
@@ -210,6 +211,7 @@ fn only_its_own_agent_says_that_a_server_has_synced_with_its_primary() {
     let reports = read(1, &said, &[]);
     assert_eq!(reports.ready, [(pair, true)].into());
     assert_eq!(reports.persistent, [(listed.uid, true)].into());
+    assert_eq!(reports.may_save, [listed.uid].into());
     assert_eq!(read(2, &said, &[]), CopyReports::default());
     assert_eq!(
         read(1, &said, &[map.members[1].id()]),

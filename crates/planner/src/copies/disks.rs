@@ -45,10 +45,34 @@ pub(super) fn keeps_name(pod: &SelectedPod) -> bool {
     pod.workload.starts_with("StatefulSet/")
 }
 
+/// Whether the pods of a StatefulSet have volume claims. While there is no pod, no hold time runs.
+fn are_on_claims(facts: &Facts<'_>) -> bool {
+    facts
+        .inventory
+        .selected
+        .iter()
+        .flat_map(|selected| selected.pods.values())
+        .any(|pod| pod.has_claim && keeps_name(pod))
+}
+
+/// The hold time that the spec sets, or else the default for these pods.
+pub(super) fn hold_or_default(facts: &Facts<'_>) -> Option<Duration> {
+    let default = || {
+        if are_on_claims(facts) {
+            Duration::from_secs(Folders::HOLD_WITHOUT_END.into())
+        } else {
+            HOLD_DEFAULT
+        }
+    };
+    facts
+        .policy
+        .hold
+        .or_else(|| facts.policy.servers_follow.then(default))
+}
+
 /// How long the slots of a map wait for a pod; `None` if the map is to have no disks.
 pub(super) fn hold_time(facts: &Facts<'_>, map: &Map) -> Option<Duration> {
-    let default = facts.policy.servers_follow.then_some(HOLD_DEFAULT);
-    facts.policy.hold.or(default).filter(|time| {
+    hold_or_default(facts).filter(|time| {
         !time.is_zero()
             && facts.inventory.selected.is_some()
             && map.protocol.wire_version >= WIRE_VERSION_WITH_REPLICAS
@@ -114,7 +138,7 @@ pub(crate) struct HoldClock {
 impl HoldClock {
     pub(super) fn update(&mut self, facts: &Facts<'_>, pods: &Pods, drafts: &mut [Draft]) {
         let has_taker = has_taker(facts, pods);
-        if self.lacked_taker && has_taker && !facts.policy.hold.is_some_and(is_endless) {
+        if self.lacked_taker && has_taker && !hold_or_default(facts).is_some_and(is_endless) {
             let now = facts.clock.unix_seconds(facts.now);
             let disks = drafts.iter_mut().flat_map(|draft| &mut draft.map.disks);
             for disk in disks.filter(|disk| !disk.slots.is_empty()) {
@@ -365,19 +389,21 @@ pub(super) fn update_entries(
     if hold_time(facts, map).is_none() {
         return;
     }
-    let reported = &facts.observations.of(&map.cell).copies.persistent;
+    let reported = &facts.observations.of(&map.cell).copies;
     let healthy = pods
         .all()
         .filter(|pod| pod.state == CopyState::Healthy && pod.cell == map.cell);
     for pod in healthy.collect::<Vec<_>>() {
-        let is_persistent = reported.get(&pod.uid).copied();
+        let logs_writes = reported.persistent.get(&pod.uid).copied();
+        let logs_writes = logs_writes.unwrap_or_else(|| known.contains(&pod.name));
         let has_disk = facts
             .inventory
             .selected_pod(pod.uid)
             .is_some_and(|selected| {
+                // Snapshots are on by default, also in a cache whose folder ends with its pod.
+                let saves_to_claim = selected.has_claim && reported.may_save.contains(&pod.uid);
                 facts.policy.hold.is_some()
-                    || keeps_name(selected)
-                        && is_persistent.unwrap_or_else(|| known.contains(&pod.name))
+                    || keeps_name(selected) && (logs_writes || saves_to_claim)
             });
         match map.disks.binary_search_by(|disk| disk.name.cmp(&pod.name)) {
             Err(place) if has_disk && map.disks.len() < limits::DISKS_MAX => {

@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 
 use slotmesh_map::identity::Uid;
-use slotmesh_map::map::{Folder, Folders, HOLD_DEFAULT, WIRE_VERSION_WITH_FOLDERS};
+use slotmesh_map::map::{Folder, Folders, WIRE_VERSION_WITH_FOLDERS};
 use slotmesh_map::slot::SlotSet;
 use slotmesh_mesh::load::LoadReport;
 use slotmesh_mesh::server_reports::ServerReport;
@@ -14,7 +14,7 @@ use slotmesh_mesh::server_reports::ServerReport;
 use crate::draft::Draft;
 use crate::facts::Facts;
 
-use super::disks::keeps_name;
+use super::disks::{hold_or_default, keeps_name};
 
 /// What agents last saw of the server in each pod, by cell.
 #[derive(Clone, Debug, Default)]
@@ -67,8 +67,8 @@ impl ServerReports {
         }
         let names_return = selected.pods.values().any(keeps_name);
         for Draft { map, .. } in drafts {
-            let default = (names_return || !map.disks.is_empty()).then_some(HOLD_DEFAULT);
-            let hold = facts.policy.hold.or(default).unwrap_or_default();
+            let holds = facts.policy.hold.is_some() || names_return || !map.disks.is_empty();
+            let hold = hold_or_default(facts).filter(|_| holds).unwrap_or_default();
             let known = map.disks.iter().filter_map(|disk| known.get(&disk.name));
             let folders = Folders {
                 hold_seconds: u32::try_from(hold.as_secs()).unwrap_or(Folders::HOLD_WITHOUT_END),

@@ -20,6 +20,7 @@ impl Copies {
         report: &mut PlannerReport,
     ) {
         report.awaited_servers.clone_from(&self.first_slots.awaited);
+        report.is_hold_endless = disks::hold_or_default(facts).is_some_and(disks::is_endless);
         let is_away = |disk: &&Disk| disk.away_since.is_some();
         let has_waits = cells
             .iter()

@@ -25,6 +25,7 @@ pub(super) fn pod(n: u8, node: u8) -> SelectedPod {
         ending: false,
         ending_since: None,
         ends_at: None,
+        has_claim: false,
         workload: "Deployment/rooms".into(),
         revision: "a".into(),
     }

@@ -429,6 +429,7 @@ fn selected_pods(settings: &Settings, probe: Option<OwnerProbe>) -> SelectedPods
             ending: false,
             ending_since: None,
             ends_at: None,
+            has_claim: false,
             workload: String::new(),
             revision: String::new(),
         };

@@ -9,6 +9,7 @@ pub mod late;
 pub mod protection;
 pub mod returns;
 pub mod settings;
+pub mod snapshots;
 
 use std::cell::Cell;
 use std::time::{Duration, Instant};

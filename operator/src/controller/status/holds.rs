@@ -160,6 +160,9 @@ fn for_disks(
         None if cluster.holds_without_end() => {
             "has no time limit, as set in owners.holdSeconds".to_owned()
         }
+        None if cell.planner.is_hold_endless => {
+            "has no time limit, because the pod saves its keys to a volume claim".to_owned()
+        }
         None if cluster.is_beside_pods() => "has no deadline while that pod is back and waiting \
                                              for its agent, or while no other pod could take the \
                                              slots"

@@ -64,6 +64,7 @@ fn a_pod_is_read_as_an_owner() {
         ending: false,
         ending_since: None,
         ends_at: None,
+        has_claim: false,
         workload: "ReplicaSet/rooms".into(),
         revision: "5d8f".into(),
     };

@@ -317,6 +317,7 @@ impl Cluster {
             ending: false,
             ending_since: None,
             ends_at: None,
+            has_claim: false,
             workload: "Deployment/web".into(),
             revision: self.revision.to_string(),
         };

@@ -13,6 +13,8 @@ const START: Duration = Duration::from_secs(1_800_000_000);
 struct Store {
     cell: Cell,
     has_disks: bool,
+    /// Whether the servers save snapshots.
+    saves: bool,
     /// Pods whose process has ended.
     down: BTreeSet<Uid>,
     /// Whether replicas finish their first sync.
@@ -68,6 +70,7 @@ impl Store {
         let mut store = Self {
             cell,
             has_disks,
+            saves: false,
             down: BTreeSet::new(),
             syncs: true,
             migrates: true,
@@ -119,6 +122,7 @@ impl Store {
                 if map.disk(&owner.name).is_some() != self.has_disks {
                     copies.persistent.insert(owner.uid, self.has_disks);
                 }
+                copies.may_save.extend(self.saves.then_some(owner.uid));
                 let syncing = map
                     .replica(owner.uid)
                     .filter(|replica| !replica.ready && self.syncs);

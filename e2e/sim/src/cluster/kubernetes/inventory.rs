@@ -131,6 +131,7 @@ impl Kubernetes {
             ending: pod.terminating,
             ending_since: pod.deleted_at,
             ends_at: pod.ends_at,
+            has_claim: false,
             workload: match self.setup.store {
                 Some(_) => "StatefulSet/app".to_owned(),
                 None => "Deployment/app".to_owned(),

@@ -42,6 +42,7 @@ fn with_pods(count: u8, node: &str) -> Selection {
             ending: false,
             ending_since: None,
             ends_at: None,
+            has_claim: false,
             workload: String::new(),
             revision: String::new(),
         };

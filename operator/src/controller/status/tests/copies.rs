@@ -164,9 +164,20 @@ fn a_wait_without_an_end_says_why_it_has_none() {
         until: None,
     }];
     for (seconds, words) in [
-        (i32::MAX, "has no time limit, as set in owners.holdSeconds"),
-        (600, "runs only while another pod could take the slots"),
+        (
+            Some(i32::MAX),
+            "has no time limit, as set in owners.holdSeconds",
+        ),
+        (
+            None,
+            "has no time limit, because the pod saves its keys to a volume claim",
+        ),
+        (
+            Some(600),
+            "runs only while another pod could take the slots",
+        ),
     ] {
+        cell.planner.is_hold_endless = seconds != Some(600);
         let spec = json!({"owners": {"selector": {}, "port": 1, "holdSeconds": seconds}});
         let cluster = GossipCluster::new("db", serde_json::from_value(spec).unwrap());
         let rollout = Rollout::default();

@@ -95,6 +95,41 @@ fn only_persistent_servers_of_a_stateful_set_are_waited_for_by_default() {
     assert_eq!(store.map().disks.len(), 3);
 }
 
+fn on_claims(logs_writes: bool, saves: bool) -> Store {
+    let mut store = Store::starting(None, logs_writes, &[1, 2, 3]);
+    store.saves = saves;
+    for pod in store.cell.pods().values_mut() {
+        pod.has_claim = true;
+    }
+    store.run(5);
+    store
+}
+
+#[test]
+fn slots_wait_without_end_for_a_server_that_saves_to_a_claim() {
+    for (logs_writes, saves) in [(true, false), (false, true)] {
+        let mut store = on_claims(logs_writes, saves);
+        assert!(store.map().folders.as_ref().unwrap().are_on_claims());
+        store.delete(101);
+        let maps = store.run(2 * HOLD_DEFAULT.as_secs());
+        assert_eq!(outcomes(&maps), [("store-1", KeyOutcome::Held)]);
+        assert!(store.cell.report().is_hold_endless);
+        store.change_policy(|policy| policy.hold = Some(Duration::from_secs(30)));
+        assert_eq!(outcomes(&store.run(2)), [("store-1", KeyOutcome::Expired)]);
+    }
+}
+
+#[test]
+fn a_snapshot_without_a_claim_is_no_disk_and_neither_is_a_claim_alone() {
+    assert_eq!(on_claims(false, false).map().disks, []);
+    let mut store = on_claims(false, true);
+    store.cell.pod(100).has_claim = false;
+    store.cell.pod(101).workload = "Deployment/store".into();
+    store.run(2);
+    let names = Vec::from_iter(store.map().disks.iter().map(|disk| &disk.name));
+    assert_eq!(names, ["store-2"]);
+}
+
 #[test]
 fn the_entry_stays_after_a_planned_move() {
     let mut store = three();
