@@ -398,10 +398,10 @@ spec:
                   holdSeconds:
                     description: |-
                       Seconds to hold the slots of a failed pod without a ready replica, until a pod of the same
-                      name returns with its disk. Held slots are unavailable. Defaults to 600 for StatefulSet pods
-                      whose Valkey server has `appendonly yes`, and to no hold for others. A positive value
-                      applies to all selected pods, and 2147483647 holds indefinitely. 0 disables holding and ends
-                      current holds, losing their data.
+                      name returns with its disk. Held slots are unavailable. By default, only Valkey servers of a
+                      StatefulSet are awaited: indefinitely if they save to a volume claim, and for 600 seconds if
+                      they have `appendonly yes` and no claim. A positive value applies to all selected pods, and
+                      2147483647 holds indefinitely. 0 disables holding and ends current holds, losing their data.
                     format: int32
                     maximum: 2147483647.0
                     minimum: 0.0
@@ -693,9 +693,8 @@ spec:
                         type: integer
                       name:
                         description: |-
-                          Name of the routers' own cookie. Set this if `key.cookie` belongs to the application, so
-                          that routers never overwrite a login. If unset, routers set `key.cookie` for visitors who
-                          lack it.
+                          Name of the routers' own cookie. Defaults to the name in `key.cookie`, followed by
+                          `-slotmesh`.
                         maxLength: 256
                         minLength: 1
                         nullable: true
@@ -738,6 +737,12 @@ spec:
                         description: |-
                           Secure attribute. Defaults to true for HTTPS requests, and where browsers require it: with
                           `sameSite: None`, `partitioned`, or a name such as `__Host-route`.
+                        nullable: true
+                        type: boolean
+                      setKey:
+                        description: |-
+                          If true, routers also set `key.cookie` for visitors who lack it, for a CDN that forwards no
+                          other cookie. This can overwrite a login if the application sets a cookie of that name.
                         nullable: true
                         type: boolean
                     type: object
@@ -827,9 +832,9 @@ spec:
                     default: AnyOwner
                     description: |-
                       How to handle a request without a key. AnyOwner forwards it to any owner. Reject returns a
-                      400 error. Assign gives the client a key that routes back to the same pod, by setting a
-                      cookie (with `key.cookie`) or by prefixing a tag to the ID that the pod returns in the key's
-                      header or cookie.
+                      400 error. Assign picks a pod, and keeps the client there by a tag before the ID that the
+                      pod returns in the key's header or cookie. With `key.cookie`, routers also set their own
+                      cookie.
                     enum:
                     - AnyOwner
                     - Reject
@@ -926,7 +931,7 @@ spec:
                   rule: "!has(self.cookie) || self.missingKey == 'Assign' && has(self.key.cookie)"
                 - message: >-
                     router.cookie.name must differ from key.cookie; choose another name, or leave
-                    it out if the application sets no cookie of that name
+                    it out
                   rule: "!has(self.cookie) || !has(self.cookie.name) || !has(self.key.cookie) || self.cookie.name != self.key.cookie"
                 - message: >-
                     browsers drop a cookie named __Host-... that has a domain, or a path other than
@@ -1215,8 +1220,8 @@ spec:
                           type: integer
                         until:
                           description: |-
-                            Time at which other pods get the slots, without their data. Unset if `owners.holdSeconds` is
-                            2147483647 or no pod can take them.
+                            Time at which other pods get the slots, without their data. Unset if the wait has no time
+                            limit, or no pod can take them.
                           format: date-time
                           nullable: true
                           type: string
