@@ -52,8 +52,10 @@ acl:
 settings: {}
 
 networkPolicy:
-  # Admit everybody to all ports but the cluster bus, as without a policy. **Set `false` if policies of your own guard these pods**: policies add up.
+  # Admit the pods of this namespace and of `clientNamespaces` to all ports but the cluster bus. With `false`, only agents get in, and your own policies admit the clients.
   admitClients: true
+  # Other namespaces [whose pods are admitted](#clients-in-other-namespaces), by name. `"*"` admits everybody.
+  clientNamespaces: []
 
 # The time that a primary has to hand over its keys. Large servers need more.
 terminationGracePeriodSeconds: 60

@@ -1,5 +1,6 @@
 # A Valkey cluster that keeps its keys: three primaries, a replica for each, and a disk for every server. It needs Valkey 9
-# and a default StorageClass. It has no password. Clients begin with the address store:6379.
+# and a default StorageClass. Clients begin with the address store:6379. Create its password first:
+#   kubectl create secret generic store-password --from-literal=password="$(openssl rand -hex 24)"
 # Made by `make manifests` from charts/slotmesh-valkey. Install that chart for a store of your own: docs/replicas.md.
 # The cluster bus has no password, and believes whoever has a known node ID, such as a restored copy of a server.
 apiVersion: networking.k8s.io/v1
@@ -14,8 +15,10 @@ spec:
     - from:
         - podSelector:
             matchLabels: {app: "store"}
-    # All other ports stay open, as without a policy. Policies add up: if yours guard these pods, take this rule out.
-    - ports:
+    # Clients and agents of this namespace. Policies add up, so one of your own can admit other namespaces.
+    - from:
+        - podSelector: {}
+      ports:
         - {port: 6379}
         - {port: 1, endPort: 16378}
         - {port: 16380, endPort: 65535}
@@ -89,6 +92,32 @@ spec:
           # The server keeps its keys and nodes.conf here.
           workingDir: /data
           command:
+            - sh
+            - -c
+            - |
+              # Editors begin a file with a byte order mark, or end it with line ends. Agents leave those out too.
+              export PASSWORD_AS_SAVED="$REDISCLI_AUTH"
+              REDISCLI_AUTH=${REDISCLI_AUTH#"$(printf '\357\273\277')"}
+              line_ends=$(printf '\n\r')
+              REDISCLI_AUTH=${REDISCLI_AUTH%"${REDISCLI_AUTH##*[!"$line_ends"]}"}
+              [ -n "$REDISCLI_AUTH" ] || { echo "the password is empty: put one into the Secret, and delete this pod"; exit 1; }
+              export REPLICATION_PASSWORD="$REDISCLI_AUTH"
+              # Valkey takes its users from one file, so this adds ours to those of acl.secretName. Agents can read no key.
+              hash=$(printf %s "$REDISCLI_AUTH" | sha256sum) && hash="#${hash%% *}"
+              # An application that takes the password from the Secret sends it with its line end.
+              as_saved=$(printf %s "$PASSWORD_AS_SAVED" | sha256sum) && as_saved="#${as_saved%% *}"
+              {
+                LC_ALL=C awk -v hashes="$hash $as_saved" '
+                  { sub(/^\357\273\277/, ""); sub(/\r$/, "") }
+                  NF && $1 !~ /^#/ { print; if ($2 == "default") has_default = 1 }
+                  END { if (!has_default) print "user default on", hashes, "~* &* +@all" }' "${ACL_FILE:-/dev/null}" &&
+                echo "user $REPLICATION_USER on $hash ~* +@all" &&
+                echo "user $AGENT_USER on $hash -@all +info +multi +exec +cluster|nodes +cluster|info +cluster|meet +cluster|forget" \
+                  "+cluster|addslotsrange +cluster|delslotsrange +cluster|setslot +cluster|bumpepoch +cluster|slot-stats" \
+                  "+cluster|migrateslots +cluster|getslotmigrations +cluster|replicate +cluster|failover +client|pause" \
+                  "+client|unpause +bgrewriteaof +function|list +function|load"
+              } > "$USERS_FILE.new" && mv "$USERS_FILE.new" "$USERS_FILE" || exit 1
+              exec valkey-server "$@" --aclfile "$USERS_FILE" --primaryauth "$REPLICATION_PASSWORD"
             - valkey-server
             - --port 6379
             - --protected-mode no
@@ -112,11 +141,6 @@ spec:
             - --cluster-slot-stats-enabled yes
             # A replica syncs from whichever server has its primary's address. One of another installation lacks this user.
             - --primaryuser $(REPLICATION_USER)
-            # In an argument of its own, a password may have any character.
-            - --primaryauth
-            - $(REPLICATION_PASSWORD)
-            - --user $(REPLICATION_USER) on ~* +@all
-            - ">$(REPLICATION_PASSWORD)"
           env:
             - name: POD_UID
               valueFrom:
@@ -134,8 +158,14 @@ spec:
               valueFrom:
                 fieldRef: {fieldPath: "metadata.labels['app']"}
             - {name: REPLICATION_USER, value: $(APP).$(POD_NAMESPACE)}
-            # These servers let everybody in. If you give them a password, take this one from a Secret too.
-            - {name: REPLICATION_PASSWORD, value: no-secret}
+            - name: REDISCLI_AUTH
+              valueFrom:
+                secretKeyRef: {name: "store-password", key: "password"}
+            - {name: AGENT_USER, value: slotmesh}
+            - {name: USERS_FILE, value: /users/users.acl}
+            # An ACL file may restrict the user `default`, so the probes take another.
+            - name: CLI_OPTIONS
+              value: --user $(REPLICATION_USER)
           ports:
             - {name: valkey, containerPort: 6379}
           # A new pod is Ready once it has its keys, as a replica or as a primary, so roll-outs and drains wait for each sync.
@@ -147,6 +177,13 @@ spec:
                 - sh
                 - -c
                 - |
+                  # Editors begin a file with a byte order mark, or end it with line ends. Agents leave those out too.
+                  export PASSWORD_AS_SAVED="$REDISCLI_AUTH"
+                  REDISCLI_AUTH=${REDISCLI_AUTH#"$(printf '\357\273\277')"}
+                  line_ends=$(printf '\n\r')
+                  REDISCLI_AUTH=${REDISCLI_AUTH%"${REDISCLI_AUTH##*[!"$line_ends"]}"}
+                  [ -n "$REDISCLI_AUTH" ] || { echo "the password is empty: put one into the Secret, and delete this pod"; exit 1; }
+                  export REPLICATION_PASSWORD="$REDISCLI_AUTH"
                   cli() { timeout "${seconds:-4}" valkey-cli ${CLI_OPTIONS-} "$@"; }
                   # The agent speaks through the name of its connection. Redis cannot filter the list by a name.
                   agent() { { cli -e client list "$@" 2> /dev/null || cli client list; } | grep " user=${AGENT_USER:-[^ ]*} "; }
@@ -175,6 +212,13 @@ spec:
                 - sh
                 - -c
                 - |
+                  # Editors begin a file with a byte order mark, or end it with line ends. Agents leave those out too.
+                  export PASSWORD_AS_SAVED="$REDISCLI_AUTH"
+                  REDISCLI_AUTH=${REDISCLI_AUTH#"$(printf '\357\273\277')"}
+                  line_ends=$(printf '\n\r')
+                  REDISCLI_AUTH=${REDISCLI_AUTH%"${REDISCLI_AUTH##*[!"$line_ends"]}"}
+                  [ -n "$REDISCLI_AUTH" ] || { echo "the password is empty: put one into the Secret, and delete this pod"; exit 1; }
+                  export REPLICATION_PASSWORD="$REDISCLI_AUTH"
                   cli() { timeout "${seconds:-4}" valkey-cli ${CLI_OPTIONS-} "$@"; }
                   # The agent speaks through the name of its connection. Redis cannot filter the list by a name.
                   agent() { { cli -e client list "$@" 2> /dev/null || cli client list; } | grep " user=${AGENT_USER:-[^ ]*} "; }
@@ -201,6 +245,9 @@ spec:
           resources: {"limits":{"memory":"512Mi"},"requests":{"cpu":"100m","memory":"256Mi"}}
           volumeMounts:
             - {name: data, mountPath: /data}
+            - {name: users, mountPath: /users}
+      volumes:
+        - {name: users, emptyDir: {medium: Memory}}
   volumeClaimTemplates:
     - apiVersion: v1
       kind: PersistentVolumeClaim
@@ -220,7 +267,9 @@ spec:
     selector:
       matchLabels: {app: "store"}
     port: 6379
-    valkey: {}
+    valkey:
+      username: slotmesh
+      passwordSecretRef: {name: "store-password", key: "password"}
     # So many pods own slots. Each other pod is a replica.
     primaries: 3
     # Slots wait for a pod's disk without end. To give its keys up, set 0 for a moment.

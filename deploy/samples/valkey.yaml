@@ -1,5 +1,7 @@
 # A Valkey cluster that heals by itself when a pod or a node dies, is scaled or rolled. It is a cache: the keys of a pod
 # that dies are lost. docs/valkey.md says what else to know. Clients begin with the address cache:6379.
+# Create its password first:
+#   kubectl create secret generic cache-password --from-literal=password="$(openssl rand -hex 24)"
 apiVersion: slotmesh.dev/v1alpha1
 kind: GossipCluster
 metadata:
@@ -9,7 +11,9 @@ spec:
     selector:
       matchLabels: {app: cache}
     port: 6379
-    valkey: {}
+    valkey:
+      username: default
+      passwordSecretRef: {name: cache-password, key: password}
   balancing:
     # Also when most pods are gone simultaneously, the others take over: there is nothing to lose.
     maxUnhealthyPercent: 100
@@ -23,6 +27,27 @@ spec:
   selector: {app: cache}
   ports:
     - {name: valkey, port: 6379}
+---
+apiVersion: networking.k8s.io/v1
+kind: NetworkPolicy
+metadata:
+  name: cache-servers
+spec:
+  podSelector:
+    matchLabels: {app: cache}
+  policyTypes: [Ingress]
+  ingress:
+    # The cluster bus has no password.
+    - from:
+        - podSelector:
+            matchLabels: {app: cache}
+    # Clients and agents of this namespace. Policies add up, so one of your own can admit other namespaces.
+    - from:
+        - podSelector: {}
+      ports:
+        - {port: 6379}
+        # Agents try this port to tell a busy pod from a dead one.
+        - {port: 9}
 ---
 apiVersion: apps/v1
 kind: StatefulSet
@@ -68,6 +93,17 @@ spec:
             - --cluster-node-timeout 5000
             # For balancing.objective: Load.
             - --cluster-slot-stats-enabled yes
+            - --requirepass
+            - $(REDISCLI_AUTH)
+            # Servers log in to each other to migrate keys.
+            - --primaryuser default
+            - --primaryauth
+            - $(REDISCLI_AUTH)
+          env:
+            # valkey-cli reads this variable too.
+            - name: REDISCLI_AUTH
+              valueFrom:
+                secretKeyRef: {name: cache-password, key: password}
           ports:
             - {name: valkey, containerPort: 6379}
           # The Service must lead no client to a new server before that can redirect it: until the server has heard

@@ -5,7 +5,7 @@ pub mod monitoring;
 
 use std::path::Path;
 
-use anyhow::{Result, ensure};
+use anyhow::{Context, Result, ensure};
 
 use crate::helm::{CHART, Helm, RELEASE, STORE_CHART};
 
@@ -24,13 +24,24 @@ pub const HELM_ARGUMENTS: [&str; 8] = [
     "crds.keep=false",
 ];
 /// The sample of a Valkey store, and the arguments for Helm that render it.
-pub const STORE_SAMPLE: &str = "samples/valkey-replicas.yaml";
-pub const STORE_ARGUMENTS: [&str; 4] =
+const STORE_SAMPLE: &str = "samples/valkey-replicas.yaml";
+const STORE_ARGUMENTS: [&str; 4] = [
+    "template",
+    "store",
+    STORE_CHART,
+    "--set=password.secretName=store-password",
+];
+/// The arguments for Helm that render a store without a password.
+pub const OPEN_STORE_ARGUMENTS: [&str; 4] =
     ["template", "store", STORE_CHART, "--set=password.none=true"];
 const STORE_HEAD: &str = "\
 # A Valkey cluster that keeps its keys: three primaries, a replica for each, and a disk for every server. It needs Valkey 9
-# and a default StorageClass. It has no password. Clients begin with the address store:6379.
+# and a default StorageClass. Clients begin with the address store:6379. Create its password first:
+#   kubectl create secret generic store-password --from-literal=password=\"$(openssl rand -hex 24)\"
 # Made by `make manifests` from charts/slotmesh-valkey. Install that chart for a store of your own: docs/replicas.md.
+";
+const OPEN_HEAD: &str = "\
+# The sample of this name without its password, for the tests' many clients. Made by `make manifests`.
 ";
 const HEAD: &str = "\
 # SlotMesh as its chart installs it by default; made by `make manifests`, not by hand.
@@ -58,12 +69,40 @@ pub fn install_yaml(rendered: &str) -> Result<String> {
     without_helm(HEAD, rendered)
 }
 
-/// The same for the sample of a store.
+/// The arguments for Helm whose output [`valkey_files`] takes.
+pub const VALKEY_ARGUMENTS: [[&str; 4]; 2] = [STORE_ARGUMENTS, OPEN_STORE_ARGUMENTS];
+
+/// The sample of a store, and the tests' copies of both Valkey samples: the path of each from
+/// `deploy/`, and its content.
 ///
 /// # Errors
-/// As [`install_yaml`].
-pub fn store_sample(rendered: &str) -> Result<String> {
-    without_helm(STORE_HEAD, rendered.trim_start_matches("---\n"))
+/// As [`install_yaml`], or when the sample of a cache has changed its password.
+pub fn valkey_files([store, open_store]: [&str; 2]) -> Result<[(&'static str, String); 3]> {
+    let cache = std::fs::read_to_string(Path::new(DEPLOY).join("samples/valkey.yaml"))?;
+    let store_file = |head, text: &str| without_helm(head, text.trim_start_matches("---\n"));
+    Ok([
+        (STORE_SAMPLE, store_file(STORE_HEAD, store)?),
+        (
+            "../e2e/manifests/valkey-replicas.yaml",
+            store_file(OPEN_HEAD, open_store)?,
+        ),
+        ("../e2e/manifests/valkey.yaml", without_password(&cache)?),
+    ])
+}
+
+fn without_password(cache: &str) -> Result<String> {
+    let mut text = cache.to_owned();
+    for (from, until, replacement) in [
+        ("# A Valkey cluster", "apiVersion", OPEN_HEAD),
+        ("valkey:\n", "  balancing:", "valkey: {}\n"),
+        ("  - --requirepass", "ports:", ""),
+    ] {
+        let missing = || format!("deploy/samples/valkey.yaml has no `{from}` before `{until}`");
+        let (before, rest) = text.split_once(from).with_context(missing)?;
+        let (_, after) = rest.split_once(until).with_context(missing)?;
+        text = [before, replacement, until, after].concat();
+    }
+    Ok(text)
 }
 
 fn without_helm(head: &str, rendered: &str) -> Result<String> {
@@ -77,7 +116,8 @@ fn without_helm(head: &str, rendered: &str) -> Result<String> {
         file.push_str(line);
         file.push('\n');
     }
-    Ok(file)
+    // Helm 4.2 ends each object with an empty line, and earlier versions do not.
+    Ok(file.replace("\n\n---\n", "\n---\n"))
 }
 
 /// Chart.yaml with the version of the application from Cargo.toml, the only place where a person
@@ -102,8 +142,10 @@ pub fn write(helm: &Helm) -> Result<()> {
     let deploy = Path::new(DEPLOY);
     let install = install_yaml(&helm.run(&HELM_ARGUMENTS)?)?;
     std::fs::write(deploy.join("install.yaml"), install)?;
-    let sample = store_sample(&helm.run(&STORE_ARGUMENTS)?)?;
-    std::fs::write(deploy.join(STORE_SAMPLE), sample)?;
+    let [store, open_store] = VALKEY_ARGUMENTS.map(|arguments| helm.run(&arguments));
+    for (path, text) in valkey_files([&store?, &open_store?])? {
+        std::fs::write(deploy.join(path), text)?;
+    }
     let rendered = helm.run(&monitoring::HELM_ARGUMENTS)?;
     std::fs::create_dir_all(deploy.join("monitoring/dashboards"))?;
     for (path, text) in monitoring::files(&rendered)? {

@@ -16,10 +16,44 @@
 {{- fail "podLabels.app is the label by which the chart selects its pods: remove it; for a new store, fullnameOverride sets it" -}}
 {{- else if and (.Values.hostnames).prefer (not (.Values.hostnames).announce) -}}
 {{- fail "hostnames.prefer needs hostnames.announce: set both for a new store, and one after the other for a running one" -}}
+{{- else if and .Values.networkPolicy.clientNamespaces (not .Values.networkPolicy.admitClients) -}}
+{{- fail "networkPolicy.clientNamespaces has no effect with networkPolicy.admitClients=false: remove one" -}}
 {{- end -}}
+{{- include "store.checkAliases" . -}}
 {{- include "store.checkSizes" . -}}
 {{- include "store.checkSettings" . -}}
 {{- if .Release.IsUpgrade }}{{ include "store.checkUpgrade" . }}{{ end -}}
+{{- include "store.checkClients" . -}}
+{{- end -}}
+
+{{/*
+Of two objects with one name, Helm silently keeps the last. `.Release` is the only value that all charts of a release
+share, so each store notes its name there.
+*/}}
+{{- define "store.checkAliases" -}}
+{{- $name := include "store.name" . -}}
+{{- $key := printf "slotmesh-valkey/%s" $name -}}
+{{- $chart := dir .Template.BasePath -}}
+{{- with get .Release $key -}}
+{{- fail (printf "%s and %s would both make the store %s, and one would get the other's settings: give each its own fullnameOverride. If the store is installed, its name stays with the chart that its StatefulSet's annotation slotmesh.dev/chart shows" . $chart $name) -}}
+{{- end -}}
+{{- $_ := set .Release $key $chart -}}
+{{- end -}}
+
+{{/* A running store that admits everybody may have clients anywhere. `helm template` and Argo CD cannot see that. */}}
+{{- define "store.checkClients" -}}
+{{- $name := include "store.name" . -}}
+{{- $policy := .Values.networkPolicy -}}
+{{- if and $policy.admitClients (not $policy.clientNamespaces) (lookup "apps/v1" "StatefulSet" .Release.Namespace $name) -}}
+{{- $installed := lookup "networking.k8s.io/v1" "NetworkPolicy" .Release.Namespace (printf "%s-bus" $name) -}}
+{{- $isOpen := not $installed -}}
+{{- range dig "spec" "ingress" list $installed -}}
+{{- $isOpen = or $isOpen (not .from) -}}
+{{- end -}}
+{{- if $isOpen -}}
+{{- fail (printf "the store %s admits every namespace now, and would cut off clients outside of %s: list the namespaces of all its clients, as in --set 'networkPolicy.clientNamespaces={%[2]s}'. To go on admitting everybody, list *" $name .Release.Namespace) -}}
+{{- end -}}
+{{- end -}}
 {{- end -}}
 
 {{- define "store.checkSizes" -}}

@@ -13,8 +13,20 @@ spec:
         - podSelector:
             matchLabels: {app: {{ quote $name }}}
     {{- if .Values.networkPolicy.admitClients }}
-    # All other ports stay open, as without a policy. Policies add up: if yours guard these pods, take this rule out.
+    {{- $others := default list .Values.networkPolicy.clientNamespaces }}
+    {{- if has "*" $others }}
     - ports:
+    {{- else }}
+    # Clients and agents of this namespace. Policies add up, so one of your own can admit other namespaces.
+    - from:
+        - podSelector: {}
+        {{- with $others }}
+        - namespaceSelector:
+            matchExpressions:
+              - {key: kubernetes.io/metadata.name, operator: In, values: {{ toJson . }}}
+        {{- end }}
+      ports:
+    {{- end }}
         - {port: 6379}
         - {port: 1, endPort: 16378}
         - {port: 16380, endPort: 65535}

@@ -3,7 +3,7 @@
 use std::net::IpAddr;
 use std::ops::RangeInclusive;
 use std::os::unix::fs::PermissionsExt;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 
 use anyhow::{Context, Result};
 use k8s_openapi::api::apps::v1::StatefulSet;
@@ -18,7 +18,6 @@ use super::history::Source;
 use crate::cluster::chart::{CHART, OPERATOR_NAMESPACE, RELEASE};
 use crate::cluster::control_plane::ControlPlane;
 use crate::cluster::test_cluster::{NAMESPACE, TestCluster};
-use crate::host::released;
 use crate::workloads::{valkey, wide};
 
 pub const NODES: u8 = wide::NODES;
@@ -191,13 +190,10 @@ impl Workload {
 
     /// The objects of its sample. Where an earlier commit is tested, they are those of that commit.
     fn sample(self) -> Result<Vec<Value>> {
-        let tree = released::folder();
-        let tree = tree.unwrap_or_else(|| Path::new(env!("CARGO_MANIFEST_DIR")).join(".."));
-        let file = match self {
-            Self::Store => "deploy/samples/valkey-replicas.yaml",
-            _ => "deploy/samples/valkey.yaml",
-        };
-        let text = std::fs::read_to_string(tree.join(file))?;
+        let text = std::fs::read_to_string(valkey::manifest(match self {
+            Self::Store => "valkey-replicas.yaml",
+            _ => "valkey.yaml",
+        }))?;
         let objects = text.split("\n---\n").map(serde_saphyr::from_str);
         Ok(objects.collect::<Result<_, _>>()?)
     }

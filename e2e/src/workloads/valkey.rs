@@ -15,6 +15,7 @@ use redis::io::tcp::TcpSettings;
 use slotmesh_map::slot::slot_of_key;
 
 use crate::cluster::test_cluster::TestCluster;
+use crate::host::released;
 use crate::host::run_folder::cache_folder;
 use crate::observe::record::Record;
 use crate::wait;
@@ -26,8 +27,8 @@ pub use connection::Connection;
 pub const NAME: &str = "cache";
 /// Pods of the StatefulSet.
 pub const PODS: usize = 6;
-/// What `kubectl apply -f` is given.
-pub const MANIFEST: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../deploy/samples/valkey.yaml");
+/// What `kubectl apply -f` is given: the sample without its password.
+pub const MANIFEST: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/manifests/valkey.yaml");
 /// The image that the sample names.
 pub const IMAGE: &str = "valkey/valkey:9";
 /// The oldest server that is supported.
@@ -42,6 +43,20 @@ const TIMEOUT: Duration = Duration::from_millis(500);
 /// a server that is gone, and its caller then needs a new one.
 const READ_DEADLINE: Duration = Duration::from_secs(10);
 const PAUSE: Duration = Duration::from_millis(10);
+
+/// The Valkey sample with that file name and without a password, of the earlier commit if one is
+/// tested. Up to 0.7.0, the samples themselves had none.
+#[must_use]
+pub fn manifest(name: &str) -> PathBuf {
+    let tree =
+        released::folder().unwrap_or_else(|| Path::new(env!("CARGO_MANIFEST_DIR")).join(".."));
+    let copy = tree.join("e2e/manifests").join(name);
+    if copy.exists() {
+        copy
+    } else {
+        tree.join("deploy/samples").join(name)
+    }
+}
 
 /// Gets the servers as images for process nodes, if they are not there yet. This needs the
 /// machine's network.

@@ -69,7 +69,7 @@ pub async fn run(fixture: &mut Fixture) -> Result<()> {
     first_day::look_ups(fixture).await?;
     first_day::helm_test(fixture).await?;
 
-    store_keeps_its_bus_to_itself(fixture).await?;
+    store_keeps_to_its_namespace(fixture).await?;
     allow_as_the_manual_says(fixture).await?;
     tutorial::run(fixture).await.context("the tutorial")?;
     println!("  the tutorial has passed");
@@ -145,27 +145,38 @@ fn send(pod: &Namespace, address: SocketAddr) -> Result<()> {
     }
 }
 
-/// A restored copy in another namespace reaches no cluster bus, and clients there reach the store.
-async fn store_keeps_its_bus_to_itself(fixture: &Fixture) -> Result<()> {
+/// Only pods of its namespace reach a store, and none of them its bus.
+async fn store_keeps_to_its_namespace(fixture: &Fixture) -> Result<()> {
     let test_cluster = &fixture.test_cluster;
+    let from_harness = json!([{"from": [harness()]}]);
+    allow(
+        fixture,
+        "store-harness",
+        json!({"app": "store"}),
+        from_harness,
+    )
+    .await?;
     fixture.kubectl(&["apply", "-f", store::MANIFEST]).await?;
     store::serving(test_cluster, store::PODS, store::PRIMARIES).await?;
-    let clients = Clients::in_namespace(test_cluster, OTHER_NAMESPACE, NODES.into()).await?;
-    for node in fixture.nodes.names() {
-        let pod = clients.network_on(&node)?;
-        for server in store::pods(test_cluster).await? {
-            let bus = SocketAddr::new(server.address.ip(), 16379);
-            wait::until("the bus to be closed", DEADLINE, async || {
-                ensure!(
-                    got_through(pod.connect(server.address).await)?,
-                    "6379 is closed"
-                );
-                Ok((!got_through(pod.connect(bus).await)?).then_some(()))
-            })
-            .await?;
+    for (namespace, is_admitted) in [(NAMESPACE, true), (OTHER_NAMESPACE, false)] {
+        let clients = Clients::in_namespace(test_cluster, namespace, NODES.into()).await?;
+        for node in fixture.nodes.names() {
+            let pod = clients.network_on(&node)?;
+            for server in store::pods(test_cluster).await? {
+                let bus = SocketAddr::new(server.address.ip(), 16379);
+                wait::until("the policy to be in force", DEADLINE, async || {
+                    let reaches = got_through(pod.connect(server.address).await)?;
+                    ensure!(
+                        reaches == is_admitted,
+                        "{namespace} reaches 6379: {reaches}"
+                    );
+                    Ok((!got_through(pod.connect(bus).await)?).then_some(()))
+                })
+                .await?;
+            }
         }
     }
-    println!("  pods of another namespace reach each server of a store, and not its bus");
+    println!("  only pods of its namespace reach the servers of a store, and none its bus");
     fixture.kubectl(&["delete", "-f", store::MANIFEST]).await?;
     // Nobody takes their slots, so the pods would wait for their whole grace period.
     let rest = [
@@ -204,14 +215,9 @@ async fn allow_as_the_manual_says(fixture: &Fixture) -> Result<()> {
     )
     .await?;
 
-    let servers = json!({"app": "cache"});
-    let agents =
-        json!({"podSelector": {"matchLabels": {"app.kubernetes.io/name": "slotmesh-agent"}}});
-    let rules = json!([
-        {"from": [{"podSelector": {"matchLabels": servers}}], "ports": [{"port": 6379}, {"port": 16379}]},
-        {"from": [agents, harness()], "ports": [{"port": 6379}, {"port": 9}]},
-    ]);
-    allow(fixture, "cache", servers, rules).await
+    // The sample of a cache has its own policy.
+    let from_harness = json!([{"from": [harness()]}]);
+    allow(fixture, "cache", json!({"app": "cache"}), from_harness).await
 }
 
 /// The first block of YAML after these words of a page.

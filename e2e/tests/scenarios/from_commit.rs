@@ -26,8 +26,6 @@ use installation::{Direction, Installation, THERE_AND_BACK};
 
 const ROOMS: &str = "examples/rooms/rooms.yaml";
 const JOBS: &str = "examples/jobs/jobs.yaml";
-const VALKEY: &str = "deploy/samples/valkey.yaml";
-const STORE: &str = "deploy/samples/valkey-replicas.yaml";
 const KEYS: usize = 2000;
 
 /// Whether a scenario belongs to this run: those here need a commit that has their kind of cluster.
@@ -37,8 +35,8 @@ pub fn applies(scenario: &str) -> bool {
         "from_routers" => "bin/slotmesh-router",
         "from_pods" | "from_cells" => ROOMS,
         "from_exclusive" => JOBS,
-        "from_valkey" => VALKEY,
-        "from_valkey_replicas" => STORE,
+        "from_valkey" => "deploy/samples/valkey.yaml",
+        "from_valkey_replicas" => "deploy/samples/valkey-replicas.yaml",
         _ => return true,
     };
     released::folder().is_some_and(|folder| folder.join(needed).exists())
@@ -205,12 +203,12 @@ impl Sample {
 /// Valkey servers keep their keys, and hand them over afterwards.
 pub async fn servers(test_cluster: &mut TestCluster, sample: Sample) -> Result<()> {
     let (name, file) = match sample {
-        Sample::Cache => (valkey::NAME, VALKEY),
-        Sample::Store => (store::NAME, STORE),
+        Sample::Cache => (valkey::NAME, valkey::manifest("valkey.yaml")),
+        Sample::Store => (store::NAME, valkey::manifest("valkey-replicas.yaml")),
     };
     let installed = Installation::create(test_cluster, name, 3).await?;
     let test_cluster = installed.test_cluster;
-    installed.apply(file).await?;
+    installed.apply(&file.display().to_string()).await?;
     let mut client = valkey::client_of(&sample.serving(test_cluster).await?).await?;
     installed.store().await?;
     for key in 0..KEYS {

@@ -5,6 +5,7 @@ mod by_hand;
 pub mod cells;
 pub mod moves;
 pub mod node_removed;
+pub mod password;
 mod protected;
 pub mod store;
 

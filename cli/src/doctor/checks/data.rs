@@ -10,7 +10,7 @@ use super::sessions::hook_seconds;
 use crate::doctor::facts::Facts;
 use crate::doctor::report::{Check, Finding};
 
-/// As in deploy/samples/valkey-replicas.yaml.
+/// What the Valkey chart renders with `password.none`. Users copy that and add a password.
 const SAMPLE_PASSWORD: &str = "no-secret";
 /// The Valkey chart sets it: a line for each warning, with the next step after the last colon.
 const ANNOTATION_CHART_WARNINGS: &str = "slotmesh.dev/chart-warnings";
@@ -100,8 +100,8 @@ fn replicates_with_anybody(cluster: &GossipCluster, pods: &[Pod]) -> Option<Find
     if valkey.password_secret_ref.is_some() {
         let pod = pods.find(|pod| has_word(pod, |word| word == SAMPLE_PASSWORD))?;
         let what = format!(
-            "{place}: {} has the sample's REPLICATION_PASSWORD. That password is public, and gives \
-             read access to all keys",
+            "{place}: {} has the REPLICATION_PASSWORD of a store without a password. It is public, \
+             and gives read access to all keys",
             pod.name_any()
         );
         return Some(Finding::wrong(

@@ -587,7 +587,7 @@ fn pods_that_cannot_keep_their_data_are_named() {
         "primaries: 3, valkey: {}",
         "primaries: 3, valkey: {passwordSecretRef: {name: a, key: b}}",
     );
-    let sample = include_str!("../../../../deploy/samples/valkey-replicas.yaml");
+    let sample = include_str!("../../../../e2e/manifests/valkey-replicas.yaml");
     assert!(sample.contains("{name: REPLICATION_PASSWORD, value: no-secret}"));
     let old_probes = format!(
         "{logs_in}, readinessProbe: {{exec: {{command: [grep, paused_timeout_milliseconds]}}}}"

@@ -7,10 +7,10 @@ use slotmesh_map::slot::SLOT_COUNT;
 
 use super::{DEADLINE, NODES};
 use crate::cluster::test_cluster::{NAMESPACE, TestCluster};
-use crate::host::released;
 use crate::wait;
 use crate::workloads::rooms::{self, Pod};
-use crate::workloads::valkey::store::{self, MANIFEST, PODS, PRIMARIES, Shard};
+use crate::workloads::valkey;
+use crate::workloads::valkey::store::{self, PODS, PRIMARIES, Shard};
 use crate::workloads::valkey::{Connection, PORT};
 
 /// The name of the StatefulSet that SlotMesh knows nothing of.
@@ -76,8 +76,7 @@ pub(crate) async fn apply(test_cluster: &TestCluster, changes: &[(&str, &str)]) 
 
 /// Where an earlier commit is tested, it is the sample of that commit.
 fn sample(changes: &[(&str, &str)]) -> Result<String> {
-    let released = released::folder().map(|tree| tree.join("deploy/samples/valkey-replicas.yaml"));
-    let mut text = std::fs::read_to_string(released.unwrap_or_else(|| MANIFEST.into()))?;
+    let mut text = std::fs::read_to_string(valkey::manifest("valkey-replicas.yaml"))?;
     for (old, new) in changes {
         ensure!(text.contains(old), "the sample no longer has `{old}`");
         text = text.replace(old, new);

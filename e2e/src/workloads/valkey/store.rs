@@ -23,10 +23,10 @@ pub const NAME: &str = "store";
 pub const PODS: usize = 6;
 /// Pods that own slots.
 pub const PRIMARIES: usize = 3;
-/// What `kubectl apply -f` is given.
+/// What `kubectl apply -f` is given: the sample without its password.
 pub const MANIFEST: &str = concat!(
     env!("CARGO_MANIFEST_DIR"),
-    "/../deploy/samples/valkey-replicas.yaml"
+    "/manifests/valkey-replicas.yaml"
 );
 /// Each check asks every server twice, which at the usual pace would keep a core busy.
 const CHECK_PAUSE: Duration = Duration::from_millis(250);

@@ -3,11 +3,12 @@
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result, ensure};
-use serde_json::json;
+use serde_json::{Value, json};
 use slotmesh_e2e::cluster::test_cluster::TestCluster;
 use slotmesh_xtask::helm::STORE_CHART;
 use slotmesh_xtask::manifests::{
-    DEPLOY, HELM_ARGUMENTS, STORE_ARGUMENTS, STORE_SAMPLE, install_yaml, monitoring, store_sample,
+    DEPLOY, HELM_ARGUMENTS, OPEN_STORE_ARGUMENTS, VALKEY_ARGUMENTS, install_yaml, monitoring,
+    valkey_files,
 };
 
 use super::accepted;
@@ -89,7 +90,7 @@ pub async fn run(test_cluster: &TestCluster) -> Result<()> {
 }
 
 /// Values that are easily misread, whether the chart accepts them, and words of its output.
-const STORE_VALUES: [(&str, bool, &str); 16] = [
+const STORE_VALUES: [(&str, bool, &str); 19] = [
     ("maxmemory=100Mi", true, "--maxmemory 104857600"),
     ("maxmemory=0.125gb", true, "--maxmemory 134217728"),
     ("maxmemory=240", false, "means 240 bytes"),
@@ -118,17 +119,39 @@ const STORE_VALUES: [(&str, bool, &str); 16] = [
     ("hostnames.prefer=true", false, "needs hostnames.announce"),
     ("podLabels.app=web", false, "selects its pods"),
     ("global.storageClass=fast", true, "is ignored"),
+    (
+        "networkPolicy.clientNamespaces={shop}",
+        true,
+        "values: [\\\"shop",
+    ),
+    (
+        "networkPolicy.clientNamespaces={Shop}",
+        false,
+        "clientNamespaces",
+    ),
+    (
+        "networkPolicy.clientNamespaces={shop},networkPolicy.admitClients=false",
+        false,
+        "remove one",
+    ),
 ];
 
 /// The chart of a store renders the sample, is accepted with all its values, and explains wrong
 /// ones.
 async fn store_chart(test_cluster: &TestCluster) -> Result<()> {
     let plane = &test_cluster.plane;
-    let sample = std::fs::read_to_string(Path::new(DEPLOY).join(STORE_SAMPLE))?;
-    ensure!(
-        sample == store_sample(&plane.helm(&STORE_ARGUMENTS).await?)?,
-        "deploy/{STORE_SAMPLE} is stale: run `make manifests`"
-    );
+    let [store, open_store] = VALKEY_ARGUMENTS;
+    let (store, open_store) = (plane.helm(&store).await?, plane.helm(&open_store).await?);
+    let read = |path| std::fs::read_to_string(Path::new(DEPLOY).join(path));
+    for (path, text) in valkey_files([&store, &open_store])? {
+        ensure!(
+            read(path)? == text,
+            "deploy/{path} is stale: run `make manifests`"
+        );
+    }
+    for path in ["samples/valkey.yaml", "samples/valkey-replicas.yaml"] {
+        ensure_closed(&read(path)?).context(path)?;
+    }
     let values = format!("{STORE_CHART}/ci/everything-values.yaml");
     let everything = ["template", "yes", STORE_CHART, "-f", &values];
     let rendered = plane.helm(&everything).await?;
@@ -177,7 +200,7 @@ async fn store_chart(test_cluster: &TestCluster) -> Result<()> {
     }
     for (values, is_accepted, words) in STORE_VALUES {
         let outcome = plane
-            .helm(&[&STORE_ARGUMENTS[..], &["--set", values]].concat())
+            .helm(&[&OPEN_STORE_ARGUMENTS[..], &["--set", values]].concat())
             .await;
         ensure!(
             outcome.is_ok() == is_accepted && format!("{outcome:?}").contains(words),
@@ -185,6 +208,72 @@ async fn store_chart(test_cluster: &TestCluster) -> Result<()> {
         );
     }
     println!("  accepted: the chart of a store, whose sample is current");
+    aliases(test_cluster).await
+}
+
+/// Policies add up, so a rule without peers would override a user's default-deny policy.
+fn ensure_closed(sample: &str) -> Result<()> {
+    let objects = sample.split("\n---\n").map(serde_saphyr::from_str::<Value>);
+    let objects = objects.collect::<Result<Vec<_>, _>>()?;
+    let of_kind = |kind: &str| {
+        let object = objects.iter().find(|object| object["kind"] == kind);
+        object.with_context(|| format!("it has no {kind}"))
+    };
+    let rules = of_kind("NetworkPolicy")?["spec"]["ingress"].as_array();
+    for rule in rules.context("it has no rules")? {
+        let peers = rule["from"].as_array().context("a rule admits everybody")?;
+        ensure!(
+            peers
+                .iter()
+                .all(|peer| peer.get("namespaceSelector").is_none())
+        );
+    }
+    let valkey = &of_kind("GossipCluster")?["spec"]["owners"]["valkey"];
+    ensure!(
+        valkey.get("passwordSecretRef").is_some(),
+        "it has no password"
+    );
+    Ok(())
+}
+
+/// A parent has the chart under aliases. One alone keeps the release's name.
+async fn aliases(test_cluster: &TestCluster) -> Result<()> {
+    let (parent, plane) = (test_cluster.folder("aliases")?, &test_cluster.plane);
+    let path = parent.to_str().context("no path")?;
+    plane
+        .helm(&["package", STORE_CHART, "-d", &format!("{path}/charts")])
+        .await?;
+    let alias = |name| json!({"name": "slotmesh-valkey", "version": "*", "alias": name, "condition": format!("{name}.enabled")});
+    let chart = json!({
+        "apiVersion": "v2", "name": "shop", "version": "1.0.0",
+        "dependencies": [alias("queue"), alias("sessions")],
+    });
+    std::fs::write(parent.join("Chart.yaml"), chart.to_string())?;
+    for (values, expected) in [
+        ("queue.enabled=true", "give each its own fullnameOverride"),
+        (
+            "queue.fullnameOverride=a,sessions.fullnameOverride=a",
+            "give each its own",
+        ),
+        ("queue.fullnameOverride=queue", r#"["queue", "shop"]"#),
+        ("queue.enabled=false", r#"["shop"]"#),
+    ] {
+        let open = "--set=queue.password.none=true,sessions.password.none=true";
+        let rendered = plane
+            .helm(&["template", "shop", path, open, "--set", values])
+            .await;
+        let outcome = match rendered {
+            Ok(text) => {
+                let lines = text
+                    .lines()
+                    .filter_map(|line| line.strip_prefix("  serviceName: "));
+                format!("[{}]", Vec::from_iter(lines).join(", "))
+            }
+            Err(error) => format!("{error:#}"),
+        };
+        ensure!(outcome.contains(expected), "{values}: {outcome}");
+    }
+    println!("  aliases of the chart give different stores, or an error");
     Ok(())
 }
 

@@ -15,6 +15,7 @@ use crate::DEADLINE;
 use crate::valkey::protected;
 
 const SAMPLE_OF_0_5: &str = include_str!("../../../../released/valkey-replicas-0739a855.yaml");
+const SAMPLE: &str = include_str!("../../../../../deploy/samples/valkey-replicas.yaml");
 const CHART_OF_0_6: &str = concat!(
     env!("CARGO_MANIFEST_DIR"),
     "/released/slotmesh-valkey-50aca28c.tgz"
@@ -62,7 +63,8 @@ impl Store<'_> {
     }
 }
 
-/// A store of 0.5.0 takes the sample, then the chart, then a password, then another one.
+/// A store of 0.5.0 takes today's manifests, then the sample with its password, then the chart, then
+/// another password.
 pub async fn from_the_sample(test_cluster: &mut TestCluster) -> Result<()> {
     let nodes = test_cluster.add_nodes("to-chart", NODES).await?;
     let store = Store(test_cluster);
@@ -77,11 +79,8 @@ pub async fn from_the_sample(test_cluster: &mut TestCluster) -> Result<()> {
     store.apply().await?;
     store.fill(4, 2).await?;
     write_smaller(&std::fs::read_to_string(MANIFEST)?)?;
-    let what = "the sample was applied over that of 0.5.0";
+    let what = "the manifests were applied over those of 0.5.0";
     store.under_writes(what, store.roll_out()).await?;
-    let flags = ["--take-ownership", "--server-side=false"];
-    let adopt = store.helm("install", &flags, &["password.none=true"]);
-    store.under_writes("the chart took it over", adopt).await?;
 
     store
         .set_secret("store-password", "password", "first\n")
@@ -89,7 +88,11 @@ pub async fn from_the_sample(test_cluster: &mut TestCluster) -> Result<()> {
     let agent = ["acl", "setuser", "slotmesh", "on", "nopass", "+@all"];
     store.on_each_server(&agent).await?;
     let values = ["password.secretName=store-password"];
-    store.helm("upgrade", &[], &values).await?;
+    write_smaller(SAMPLE)?;
+    store.roll_out().await?;
+    ensure!(count_keys(&store, &["-a", "first"]).await? == KEYS);
+    let flags = ["--take-ownership", "--server-side=false"];
+    store.helm("install", &flags, &values).await?;
     ensure!(count_keys(&store, &["-a", "first"]).await? == KEYS);
     ensure!(count_keys(&store, &["-a", "first\n"]).await? == KEYS);
     ensure!(count_keys(&store, &[]).await? == 0, "it needs no password");
@@ -168,8 +171,11 @@ pub async fn upgrade(test_cluster: &mut TestCluster) -> Result<()> {
             Ok(())
         };
         rename().await?;
+        let refused = format!("{:?}", plane.helm(&upgrade).await);
+        ensure!(refused.contains("would cut off clients"), "{refused}");
         let rollout = async {
-            plane.helm(&upgrade).await?;
+            let clients = set("networkPolicy.clientNamespaces={shop}");
+            plane.helm(&[&upgrade[..], &[&clients]].concat()).await?;
             store.rolled_out().await
         };
         store

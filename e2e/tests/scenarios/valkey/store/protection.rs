@@ -134,7 +134,7 @@ async fn step(store: &Store<'_>, edits: &[Edit<'_>]) -> Result<()> {
 }
 
 /// Runs `valkey-cli` with these arguments and that input, and returns what it printed.
-pub(super) async fn valkey_cli(server: &Pod, arguments: &[&str], input: &str) -> Result<String> {
+pub async fn valkey_cli(server: &Pod, arguments: &[&str], input: &str) -> Result<String> {
     let mut cli = tokio::process::Command::new(programs::valkey().await?.join("valkey-cli"))
         .args([
             "-c",
