@@ -17,10 +17,7 @@ pub(super) fn of_waits(
     missing: u16,
     unix_seconds: impl Fn(Instant) -> u64,
 ) -> Option<ServerProblem> {
-    let name = |address: &SocketAddr| match desired.servers.get(address) {
-        Some(pod) => Cause::from(&pod.name),
-        None => Cause::from(address.to_string()),
-    };
+    let name = |address: &SocketAddr| name_of(desired, *address);
     if let Some(twin) = decision.twin {
         return Some(ServerProblem::twin_at(twin.ip()));
     }
@@ -72,6 +69,25 @@ pub(super) fn of_waits(
             _ => None,
         });
     problems.min().map(|(_, problem)| problem)
+}
+
+/// The first move that waits for the replica of its target.
+pub(super) fn of_awaited_replica(desired: &Desired, decision: &Decision) -> Option<ServerProblem> {
+    decision.waits.iter().find_map(|waiting| match waiting {
+        (Command::Migrate(moved), Wait::Replica(replica)) => {
+            let target = name_of(desired, moved.address);
+            let cause = format!("to {target} until its replica {replica} is in sync");
+            Some(ServerProblem::MoveFailed(cause.into()))
+        }
+        _ => None,
+    })
+}
+
+fn name_of(desired: &Desired, address: SocketAddr) -> Cause {
+    match desired.servers.get(&address) {
+        Some(pod) => Cause::from(&pod.name),
+        None => Cause::from(address.to_string()),
+    }
 }
 
 fn describe(server: Option<&(String, Option<SocketAddr>)>) -> String {

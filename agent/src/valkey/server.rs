@@ -48,6 +48,8 @@ const ALERT_FOR: Duration = Duration::from_secs(10);
 const MISSING_SLOTS_TIMEOUT: Duration = Duration::from_secs(30);
 /// A replica whose sync has not begun after this time is reported.
 const SYNC_TIMEOUT: Duration = Duration::from_secs(60);
+/// A move that waits for a replica is reported after this time. A sync takes 5 s to begin.
+const REPLICA_TIMEOUT: Duration = Duration::from_secs(15);
 /// For this long a loss is reported, because a poll can fail and the operator can change.
 const LOSS_REPEATED_FOR: Duration = Duration::from_secs(600);
 /// Time for a sign of life after a poll has timed out. A script that began just before that poll
@@ -71,6 +73,7 @@ pub(super) struct Server {
     lacks_since: Option<Instant>,
     /// Since when it is a replica that gets nothing from its living primary.
     unlinked_since: Option<Instant>,
+    awaits_replica_since: Option<Instant>,
     losses: Vec<Loss>,
     verdict: Verdict,
     /// The Unix time of [`Instant::ZERO`]. It is read once, so that a deadline does not jitter.
@@ -112,6 +115,7 @@ impl Server {
             role_change: Attempts::default(),
             lacks_since: None,
             unlinked_since: None,
+            awaits_replica_since: None,
             losses: Vec::new(),
             verdict: Verdict::default(),
             unix_offset: unix_time.saturating_sub(clock::now().saturating_since(Instant::ZERO)),
@@ -381,7 +385,7 @@ impl Server {
             match (problem_of(&error), command) {
                 (
                     ServerProblem::Unreachable | ServerProblem::Busy,
-                    Command::Attach(_) | Command::Detach | Command::SwitchOver { .. },
+                    Command::Attach { .. } | Command::Detach | Command::SwitchOver { .. },
                 ) => {
                     tracing::warn!(server = %address, ?command, %error, "the role was not changed");
                     self.role_change.failed(clock::now(), error.to_string());
@@ -445,7 +449,15 @@ impl Server {
         let is_unlinked = own.topology.primary().is_some_and(|primary| primary.is_up) && !is_linked;
         let never_syncs = lasts(&mut self.unlinked_since, is_unlinked, SYNC_TIMEOUT);
 
-        let waits = problems::of_waits(desired, decision, missing, |at| self.unix_seconds(at));
+        let replica = problems::of_awaited_replica(desired, decision);
+        let lacks_replica = lasts(
+            &mut self.awaits_replica_since,
+            replica.is_some(),
+            REPLICA_TIMEOUT,
+        );
+
+        let waits = problems::of_waits(desired, decision, missing, |at| self.unix_seconds(at))
+            .or(replica.filter(|_| lacks_replica));
         let mut handovers = self.handovers.values();
         if waits.is_some() {
             waits

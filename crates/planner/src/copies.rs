@@ -33,7 +33,7 @@ use slotmesh_mesh::time::Instant;
 use crate::draft::Draft;
 use crate::facts::Facts;
 use crate::owners::roles::{JudgedCell, Reason};
-use crate::{KeyChange, KeyOutcome, ReplicationBlocked};
+use crate::{KeyChange, KeyOutcome, Readiness, ReplicationBlocked};
 
 pub(crate) use adoption::adopt;
 use disks::HoldClock;
@@ -88,6 +88,8 @@ pub(crate) struct Round {
     owners: Vec<Vec<SlotOwner>>,
     /// For each draft, the number of slots that went from failed primaries to their replicas.
     failed_over: Vec<u16>,
+    /// The pods that have slots before placement, and so their keys.
+    with_keys: BTreeSet<Uid>,
     /// Pods whose slots went to a replica, or wait for them.
     pub(crate) protected: BTreeSet<Uid>,
 }
@@ -269,8 +271,15 @@ impl Copies {
         for stays in owners.iter().flatten() {
             protected.remove(&stays.uid);
         }
+        let with_keys = drafts
+            .iter()
+            .flat_map(|draft| draft.map.owners())
+            .filter(|(_, owner)| !owner.slots.is_empty())
+            .map(|(_, owner)| owner.uid)
+            .collect();
         Round {
             pods,
+            with_keys,
             owners,
             failed_over,
             protected,
@@ -304,7 +313,8 @@ impl Copies {
                     STABLE_AFTER_CHANGES
                 };
                 let is_stable = || self.has_been_stable(facts, delay);
-                primaries::choose(cell, desired, balances, is_stable);
+                let coming = coming_pods(facts, cell);
+                primaries::choose(cell, desired, balances, coming, is_stable);
             }
         }
     }
@@ -342,9 +352,27 @@ impl Copies {
                 STABLE_AFTER
             };
             let is_stable = || self.has_been_stable(facts, delay);
-            pairing::pair(facts, &round.pods, map, is_stable);
+            pairing::pair(facts, &round.pods, &round.with_keys, map, is_stable);
         }
     }
+}
+
+/// The number of selected pods that have no address yet, or still start.
+fn coming_pods(facts: &Facts<'_>, cell: &JudgedCell<'_>) -> usize {
+    let Some(selected) = &facts.inventory.selected else {
+        return 0;
+    };
+    let started: BTreeSet<Uid> = cell
+        .owners
+        .iter()
+        .filter(|judged| pods::copy_state(judged) != CopyState::Starting)
+        .map(|judged| judged.owner.uid)
+        .collect();
+    let starting = selected
+        .pods
+        .iter()
+        .filter(|(uid, pod)| pod.readiness == Readiness::NotYet && !started.contains(uid));
+    selected.pending.len() + starting.count()
 }
 
 /// Notes the slots that placement took from pods, with or without their keys.

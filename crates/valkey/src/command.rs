@@ -23,8 +23,11 @@ pub enum Command {
     BumpEpoch(SocketAddr),
     /// `MIGRATESLOTS`: give slots to another server with their keys.
     Migrate(SlotMigration),
-    /// `REPLICATE`: drop all keys, and copy that primary.
-    Attach(String),
+    /// `REPLICATE`: the replica drops all keys, and copies that primary.
+    Attach {
+        replica: SocketAddr,
+        primary: String,
+    },
     /// `REPLICATE NO ONE`: drop all keys, and become a primary without slots.
     Detach,
     /// `FAILOVER TAKEOVER`: a replica becomes the primary. The old one will drop its keys and copy

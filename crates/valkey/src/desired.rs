@@ -173,9 +173,31 @@ impl Desired {
 
     /// The servers that should be replicas of this one.
     pub(crate) fn replicas(&self) -> impl Iterator<Item = (SocketAddr, &Listed)> {
-        let servers = self.servers.iter();
-        let servers = servers.map(|(address, server)| (*address, server));
-        servers.filter(|(_, server)| server.replica_of == Some(self.address))
+        self.replicas_of(self.address)
+    }
+
+    pub(crate) fn replicas_of(
+        &self,
+        primary: SocketAddr,
+    ) -> impl Iterator<Item = (SocketAddr, &Listed)> {
+        self.servers
+            .iter()
+            .map(|(address, server)| (*address, server))
+            .filter(move |(_, server)| server.replica_of == Some(primary))
+    }
+
+    /// Whether the server's pod terminates. Every other pod has slots or a primary, in a map that
+    /// has replicas.
+    pub(crate) fn terminates(&self) -> bool {
+        self.slots.is_empty() && self.primary().is_none()
+    }
+
+    /// Whether that primary is to give all its slots away.
+    pub(crate) fn is_emptied(&self, primary: &Node) -> bool {
+        !primary.slots.is_empty()
+            && self
+                .server(primary.address)
+                .is_none_or(|listed| listed.slots.is_empty())
     }
 
     /// Whether the server should be a replica, or have one.

@@ -340,6 +340,16 @@ impl Follower {
                 _ => decision.submit(gate, Some(step.clone()))?,
             }
         }
+        let unreplicated = decision.waits.iter().filter_map(|waiting| match waiting {
+            (Command::Migrate(moved), Wait::Replica(_)) => survey.of(&moved.target),
+            _ => None,
+        });
+        let attachments: Vec<Command> = unreplicated
+            .flat_map(|target| roles::attach_to_new_primary(desired, survey, target))
+            .collect();
+        for attach in attachments {
+            decision.submit(gate, Some(attach))?;
+        }
         Ok(())
     }
 

@@ -9,6 +9,7 @@
 //! | claim, bump an epoch, migrate | `gate/slots.rs` |
 //! | take over, switch over, attach, detach | `gate/replicas.rs` |
 //! | meet, forget | `gate/members.rs` |
+//! | for a migration: when its target needs a replica first | `gate/unreplicated.rs` |
 //! | for all: when the keys of a server that does not answer are given up | `gate/silent.rs` |
 //! | for all: when an outdated record makes a higher epoch unsafe | `gate/outdated.rs` |
 //!
@@ -33,6 +34,7 @@ mod outdated;
 mod replicas;
 mod silent;
 mod slots;
+mod unreplicated;
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
@@ -118,6 +120,8 @@ pub enum Wait {
     /// The server at that address is of another cluster with some of the same slots. A person has
     /// to give one of the two up.
     Decision(SocketAddr),
+    /// The target's replica in that pod is not in sync yet.
+    Replica(String),
     /// The agent's own server cannot take all keys along, for that cause.
     Migration(String),
 }
@@ -157,7 +161,8 @@ impl Gate<'_> {
             Command::Migrate(moved) => self.migrate(moved),
             Command::TakeOver { replica, .. } => self.take_over(*replica),
             Command::SwitchOver { primary, address } => self.switch_over(primary, *address),
-            Command::Attach(_) | Command::Detach => self.drop_copy(),
+            Command::Attach { replica, .. } => self.drop_copy(*replica),
+            Command::Detach => self.drop_copy(self.survey.own.address),
             Command::Meet(address) => self.meet(*address),
             Command::Forget(id) => self.forget(id),
         }?;

@@ -17,12 +17,16 @@
 //! Before all that, a replica that copies a stranger detaches. It then has no copy, so that nobody
 //! has to remember where its keys came from. So does a former primary that needs a full sync, for
 //! which Valkey has no other command.
+//!
+//! A new primary has no slots yet, so its replicas stay where they are. The agent that has keys for
+//! it attaches them, because that one waits for their sync.
 
 use slotmesh_map::slot::SlotSet;
 
 use crate::command::Command;
 use crate::desired::Desired;
 use crate::info::{Info, Link};
+use crate::survey::{ServerAnswer, Survey};
 use crate::topology::{Node, Topology};
 
 pub(crate) fn propose(desired: &Desired, observed: &Topology) -> Option<Command> {
@@ -37,17 +41,51 @@ pub(crate) fn propose(desired: &Desired, observed: &Topology) -> Option<Command>
             let (primary, address) = (primary.id.clone(), primary.address?);
             return (next.id == me.id).then_some(Command::SwitchOver { primary, address });
         }
-        let listed = desired.server(primary.address);
-        let is_emptied = listed.is_none_or(|listed| listed.slots.is_empty());
-        if is_emptied && desired.slots.is_empty() {
+        if desired.is_emptied(primary) && desired.slots.is_empty() {
             return None; // Row 3.
         }
     }
     match source(desired, observed) {
         Some(source) if me.replica_of.as_ref() == Some(&source.id) => None,
-        Some(source) => Some(Command::Attach(source.id.clone())), // Row 4.
+        // Row 4.
+        Some(source) => Some(Command::Attach {
+            replica: desired.address,
+            primary: source.id.clone(),
+        }),
         None => (!me.is_primary && !desired.slots.is_empty()).then_some(Command::Detach), // Row 5.
     }
+}
+
+/// Whether a server must keep its role until slots have migrated: rows 1 and 3.
+pub(crate) fn has_keys_to_migrate(desired: &Desired, server: &ServerAnswer) -> bool {
+    let primary = server.topology.primary();
+    !server.me().slots.is_empty() || primary.is_some_and(|primary| desired.is_emptied(primary))
+}
+
+/// Attaches the replicas of a primary that is to get its first slots.
+pub(crate) fn attach_to_new_primary(
+    desired: &Desired,
+    survey: &Survey,
+    primary: &ServerAnswer,
+) -> Vec<Command> {
+    let id = &primary.me().id;
+    let can_attach = |replica: &&ServerAnswer| {
+        let known = replica.topology.node(id);
+        known.is_some_and(|node| node.is_up && node.is_primary && !node.is_new)
+            && replica.me().replica_of.as_ref() != Some(id)
+            && !replica.info.is_loading
+            && !has_keys_to_migrate(desired, replica)
+    };
+    desired
+        .replicas_of(primary.address)
+        .filter(|_| primary.me().slots.is_empty())
+        .filter_map(|(address, _)| survey.at(Some(address)))
+        .filter(can_attach)
+        .map(|replica| Command::Attach {
+            replica: replica.address,
+            primary: id.clone(),
+        })
+        .collect()
 }
 
 /// Whether the server is not too busy for that change.

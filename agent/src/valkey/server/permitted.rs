@@ -108,9 +108,11 @@ impl Server {
                     None => Ok(PermitResult::Postponed),
                 }
             }
-            (Command::Attach(primary), _) => {
-                server.ask::<()>(cluster("REPLICATE").arg(primary)).await?;
-                Ok(PermitResult::Done)
+            (Command::Attach { replica, primary }, _) if *replica == own.address => {
+                attach(server, primary).await
+            }
+            (Command::Attach { replica, primary }, _) => {
+                attach(&mut self.connect_to(*replica).await?, primary).await
             }
             (Command::Detach, _) => {
                 detach(server, own.info.is_persistent).await?;
@@ -282,7 +284,7 @@ fn metric_label(command: &Command) -> &'static str {
         Command::Forget(_) => "forget",
         Command::Claim(_) | Command::BumpEpoch(_) => "claim",
         Command::Migrate(_) => "migrate",
-        Command::Attach(_) | Command::Detach => "replicate",
+        Command::Attach { .. } | Command::Detach => "replicate",
         Command::TakeOver { .. } => "failover",
         Command::SwitchOver { .. } => "switchover",
     }
@@ -334,6 +336,16 @@ async fn bump_epoch(server: &mut Connection, mut commands: Pipeline) -> RedisRes
     } else {
         Ok(Bump::Still)
     }
+}
+
+/// The agents of several sources can attach one replica, and a second command would restart its sync.
+async fn attach(replica: &mut Connection, primary: &str) -> RedisResult<PermitResult> {
+    let topology = replica.topology().await?;
+    if topology.is_none_or(|topology| topology.me.replica_of.as_deref() == Some(primary)) {
+        return Ok(PermitResult::Postponed);
+    }
+    replica.ask::<()>(cluster("REPLICATE").arg(primary)).await?;
+    Ok(PermitResult::Done)
 }
 
 /// Makes a replica an empty primary. Valkey 9.1 leaves the discarded keys in its log, and fails at

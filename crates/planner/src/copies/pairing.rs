@@ -2,13 +2,17 @@
 //! on another node.
 //!
 //! A replica that changes its shard loses its copy, so pairs change only to repair a shard, and
-//! only while no other replica syncs. Two shards exchange replicas in two steps, during which the
+//! only while no other replica syncs. The exception is a new primary: agents take it for one that
+//! is to have no replica, unless the map that gives it slots also names one.
+//!
+//! Two shards exchange replicas in two steps, during which the
 //! sound shard always has a ready one:
 //!
 //! ```text
 //!   A: a (beside A)  B: b   ──▶   A: none  B: b, a   ── a is ready ──▶   A: b  B: a
 //! ```
 
+use std::cmp::Reverse;
 use std::collections::BTreeSet;
 
 use slotmesh_map::identity::Uid;
@@ -57,14 +61,30 @@ impl<'a> Shard<'a> {
             .unwrap_or(UNPAIRED)
     }
 
+    /// The replicas without which it still has one, and a ready one if it has that now.
+    fn spare_replicas(&self) -> impl Iterator<Item = &'a Pod> {
+        let ready_count = self.replicas.iter().filter(|(_, ready)| *ready).count();
+        self.replicas
+            .iter()
+            .filter(move |(_, ready)| self.replicas.len() > 1 && (!ready || ready_count > 1))
+            .map(|(pod, _)| *pod)
+    }
+
     fn pods(&self) -> impl Iterator<Item = &'a Pod> {
         self.replicas.iter().map(|(pod, _)| *pod)
     }
 }
 
 /// Updates the replicas of a map whose slots are placed. `is_stable` says whether a shard may be
-/// without a ready replica for a while in order to get a better one.
-pub(super) fn pair(facts: &Facts<'_>, pods: &Pods, map: &mut Map, is_stable: impl Fn() -> bool) {
+/// without a ready replica for a while in order to get a better one. `with_keys` are the pods that had
+/// slots before placement.
+pub(super) fn pair(
+    facts: &Facts<'_>,
+    pods: &Pods,
+    with_keys: &BTreeSet<Uid>,
+    map: &mut Map,
+    is_stable: impl Fn() -> bool,
+) {
     let owners = map.owners().filter(|(_, owner)| !owner.slots.is_empty());
     let listed: BTreeSet<Uid> = owners.map(|(_, owner)| owner.uid).collect();
     let awaited = map.disks.iter().filter(|disk| !disk.slots.is_empty());
@@ -93,11 +113,12 @@ pub(super) fn pair(facts: &Facts<'_>, pods: &Pods, map: &mut Map, is_stable: imp
             primary,
             replicas: shard(primary),
         });
-    let shards: Vec<Shard<'_>> = shards.collect();
+    let mut shards: Vec<Shard<'_>> = shards.collect();
     let free = pods.all().filter(|pod| pod.runs() && !is_primary(&pod.uid));
     let free = free.filter(|pod| map.replica(pod.uid).is_none());
     let room = limits::REPLICAS_MAX.saturating_sub(map.replicas.len());
     let mut pairs = join(&shards, free.take(room).collect());
+    share_out(&mut shards, with_keys, &mut pairs);
     let is_syncing = shards
         .iter()
         .flat_map(|shard| &shard.replicas)
@@ -158,6 +179,35 @@ fn join<'a>(shards: &[Shard<'a>], mut free: Vec<&'a Pod>) -> Vec<Pair<'a>> {
         }
     }
     pairs
+}
+
+/// Gives each new primary without a replica one that another shard can spare.
+fn share_out<'a>(shards: &mut [Shard<'a>], with_keys: &BTreeSet<Uid>, pairs: &mut Vec<Pair<'a>>) {
+    let is_paired = |primary: &Pod| pairs.iter().any(|(_, taken)| taken.uid == primary.uid);
+    let unpaired: Vec<&Pod> = shards
+        .iter()
+        .filter(|shard| shard.replicas.is_empty())
+        .map(|shard| shard.primary)
+        .filter(|primary| !with_keys.contains(&primary.uid) && !is_paired(primary))
+        .collect();
+    for primary in unpaired {
+        let spare = shards
+            .iter()
+            .filter(|donor| donor.primary.lasts())
+            .flat_map(|donor| donor.spare_replicas().map(move |replica| (donor, replica)))
+            .min_by_key(|(donor, replica)| {
+                let added_risk =
+                    risk(primary, replica) + donor.risk_without(replica) - donor.risk();
+                (added_risk, Reverse(donor.replicas.len()))
+            });
+        let Some((_, replica)) = spare else {
+            return;
+        };
+        pairs.push((replica, primary));
+        for shard in &mut *shards {
+            shard.replicas.retain(|(pod, _)| pod.uid != replica.uid);
+        }
+    }
 }
 
 /// The shards that lack a good replica, and whose primary can feed one.

@@ -201,7 +201,7 @@ fn zone_of<'a>(facts: &'a Facts<'_>, judged: &Judged<'a>) -> &'a str {
     }
 }
 
-fn copy_state(judged: &Judged<'_>) -> CopyState {
+pub(super) fn copy_state(judged: &Judged<'_>) -> CopyState {
     match judged.liveness {
         Liveness::Alive if judged.is_healthy() => CopyState::Healthy,
         Liveness::Alive if !judged.evidence.is_node_lost() => CopyState::Terminating,

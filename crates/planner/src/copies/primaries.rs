@@ -108,12 +108,13 @@ fn can_take(pod: &Judged<'_>) -> bool {
     matches!(pod.role(), Role::Takes | Role::StandsBy) && pod.owner.capacity > 0
 }
 
-/// Sets the roles. `balances` says whether slots may leave living owners, and `is_stable` whether
-/// no more pods are expected.
+/// Sets the roles. `balances` says whether slots may leave living owners, `coming` how many pods
+/// are still starting, and `is_stable` whether no more are expected.
 pub(super) fn choose(
     cell: &mut JudgedCell<'_>,
     desired: usize,
     balances: bool,
+    coming: usize,
     is_stable: impl Fn() -> bool,
 ) {
     let stays = |pod: &&Judged<'_>| match pod.role() {
@@ -132,6 +133,7 @@ pub(super) fn choose(
         cell,
         &primaries,
         desired.saturating_sub(count),
+        coming,
         &mut spread,
         is_stable,
     );
@@ -159,6 +161,7 @@ fn to_add<'a>(
     cell: &JudgedCell<'a>,
     primaries: &[Judged<'a>],
     missing: usize,
+    coming: usize,
     spread: &mut Spread<'a>,
     is_stable: impl Fn() -> bool,
 ) -> BTreeSet<Uid> {
@@ -170,6 +173,13 @@ fn to_add<'a>(
 
     let slotless = cell.owners.iter().filter(|pod| pod.owner.slots.is_empty());
     let candidates: Vec<&Judged<'a>> = slotless.filter(|pod| can_take(pod)).collect();
+    // Keys that have a replica do not move to a primary whose own replica is still to come.
+    let lacks_replicas = candidates.len() < primaries.len() + 2 * missing;
+    let will_have_replicas = coming > 0 && candidates.len() + coming > missing;
+    let is_replicated = map.replicas.iter().any(|replica| replica.ready);
+    if unplaced.is_empty() && is_replicated && lacks_replicas && will_have_replicas {
+        return BTreeSet::new();
+    }
     let mut reserves = Reserves::of(map, primaries, &candidates);
     let mut chosen = BTreeSet::new();
     while chosen.len() < missing {

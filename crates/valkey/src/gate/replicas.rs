@@ -155,22 +155,26 @@ impl Gate<'_> {
         Ok(Proof::NewerCopyStays) // Row 5.
     }
 
-    pub(super) fn drop_copy(&self) -> Result<Proof, Wait> {
-        let own = &self.survey.own;
-        if self.survey.copies_stranger(own) {
-            return Ok(Proof::ForeignCopy); // Row 1.
+    pub(super) fn drop_copy(&self, address: SocketAddr) -> Result<Proof, Wait> {
+        let server = self.survey.at(Some(address)).ok_or(Wait::Servers)?;
+        let primary = server.topology.primary();
+        let recorded = primary.and_then(|primary| primary.address);
+        self.require_asked(recorded.into_iter().chain(server.source()))?;
+        if self.survey.copies_stranger(server) {
+            // Row 1. Only the server's own agent can report that under the right name.
+            require(address == self.survey.own.address)?;
+            return Ok(Proof::ForeignCopy);
         }
-        if own.me().is_primary || !own.may_have_copy() {
+        if server.me().is_primary || !server.may_have_copy() {
             return Ok(Proof::NoKeys); // Row 2.
         }
-        let primary = own.topology.primary();
         let Some(primary) = primary.filter(|primary| !primary.slots.is_empty()) else {
             return Ok(Proof::Migrated); // Row 3.
         };
         // Row 4.
-        self.require_unblocked(own.address)?;
+        self.require_unblocked(address)?;
         let answer = self.survey.of(&primary.id).ok_or(Wait::Servers)?;
-        require(answer.me().is_primary && !has_restarted_behind(answer, own))?;
+        require(answer.me().is_primary && !has_restarted_behind(answer, server))?;
         Ok(Proof::NewerCopyStays) // Row 5.
     }
 }

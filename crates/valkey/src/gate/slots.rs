@@ -37,7 +37,8 @@
 //! | 5 | may be cut off, [was replaced](crate::replaced), or it or its target has missed the loss of a slot | wait |
 //! | 6 | has a target that [may be mistaken for an absent owner](super::outdated) | wait |
 //! | 7 | is empty, and has a replica with keys of another history, or a silent one that lives or has a disk | wait: it may have restarted, and that replica takes over |
-//! | 8 | any other | `Migrated` |
+//! | 8 | has a target that [needs a replica first](super::unreplicated) | wait |
+//! | 9 | any other | `Migrated` |
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -221,7 +222,8 @@ impl Gate<'_> {
         if own.info.is_empty() {
             self.require_no_fuller_replica()?; // Row 7.
         }
-        Ok(Proof::Migrated) // Row 8.
+        self.require_replica_in_sync(target)?; // Row 8.
+        Ok(Proof::Migrated) // Row 9.
     }
 
     fn require_no_fuller_replica(&self) -> Result<(), Wait> {

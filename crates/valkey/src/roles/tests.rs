@@ -6,6 +6,14 @@ fn changes(servers: &Servers) -> Vec<(u8, Command)> {
     (1..=4).filter_map(of).collect()
 }
 
+fn attach(replica: u8, primary: u8) -> (u8, Command) {
+    let command = Command::Attach {
+        replica: address(replica),
+        primary: id(primary),
+    };
+    (replica, command)
+}
+
 fn switchover() -> Command {
     Command::SwitchOver {
         primary: id(1),
@@ -18,7 +26,7 @@ fn an_empty_server_attaches_to_a_primary_that_lives_and_has_slots() {
     let mut servers = Servers::new();
     assert_eq!(changes(&servers), []);
     servers.empty(2);
-    assert_eq!(changes(&servers), [(2, Command::Attach(id(1)))]);
+    assert_eq!(changes(&servers), [attach(2, 1)]);
     servers.at(1).node = node(1, "");
     assert_eq!(changes(&servers), []);
 }
@@ -34,7 +42,7 @@ fn the_replica_that_the_map_names_gets_a_switchover_and_no_migration() {
     assert!(awaits(&servers, node(4, "9000")));
     // If it has restarted empty, it first copies the server that has the keys.
     servers.empty(2);
-    assert_eq!(changes(&servers), [(2, Command::Attach(id(1)))]);
+    assert_eq!(changes(&servers), [attach(2, 1)]);
     assert!(awaits(&servers, node(2, "")));
     // With slots of its own it cannot.
     servers.at(2).node = node(2, "16000");
@@ -66,6 +74,5 @@ fn replicas_stay_with_a_primary_until_its_keys_have_left() {
     servers.dissolve();
     assert_eq!(changes(&servers), []);
     servers.at(1).node = node(1, "");
-    let attach = Command::Attach(id(4));
-    assert_eq!(changes(&servers), [(2, attach.clone()), (3, attach)]);
+    assert_eq!(changes(&servers), [attach(2, 4), attach(3, 4)]);
 }

@@ -21,7 +21,13 @@ impl Servers {
                 return Ok(self.meet(own, self.reach(link, Some(*address))).is_some());
             }
             Command::Forget(id) => return Ok(self.forget(own, id).is_some()),
-            Command::Attach(primary) => (Some(own), self.attach(own, primary)),
+            Command::Attach { replica, primary } => {
+                let replica = self.reach(link, Some(*replica));
+                (
+                    replica,
+                    replica.and_then(|replica| self.attach(replica, primary)),
+                )
+            }
             Command::Detach => (Some(own), self.detach(own)),
             Command::Claim(claim) => (Some(own), self.claim(own, &claim.slots)),
             Command::BumpEpoch(address) => {

@@ -1,0 +1,54 @@
+//! When a migration waits for its target's replica. Keys that had two copies would otherwise have
+//! one, and a target with `min-replicas-to-write` would refuse them.
+//!
+//! | | what map and survey show | outcome |
+//! |---|---|---|
+//! | 1 | the source has no replica, or terminates | it may begin |
+//! | 2 | a replica of the target is in sync | it may begin |
+//! | 3 | the target is to have a replica that has no keys which must migrate first | wait |
+//! | 4 | a replica of the target is away, and expected back | wait |
+//! | 5 | any other | it may begin: the target can have no replica, or only afterwards |
+
+use super::{Gate, Wait};
+use crate::desired::Listed;
+use crate::info::Link;
+use crate::roles::has_keys_to_migrate;
+use crate::survey::ServerAnswer;
+
+impl Gate<'_> {
+    pub(super) fn require_replica_in_sync(&self, target: &ServerAnswer) -> Result<(), Wait> {
+        if !self.survey.own.topology.has_replica() || self.desired.terminates() {
+            return Ok(()); // Row 1.
+        }
+        let listed = || self.desired.replicas_of(target.address);
+        self.require_asked(listed().map(|(address, _)| address))?;
+        let answers = || listed().map(|(address, pod)| (self.survey.at(Some(address)), pod));
+        if answers().any(|(answer, pod)| answer.is_some_and(|its| is_in_sync(its, pod, target))) {
+            return Ok(()); // Row 2.
+        }
+        let free = answers()
+            .find(|(answer, _)| answer.is_none_or(|its| !has_keys_to_migrate(self.desired, its)))
+            .map(|(_, pod)| &pod.name);
+        let away = target
+            .topology
+            .replicas_of(target.me())
+            .filter_map(|replica| Some(&self.desired.folder_of(&replica.id)?.pod))
+            .find(|pod| {
+                self.desired
+                    .disks
+                    .get(*pod)
+                    .is_some_and(|disk| disk.is_of_replica)
+            });
+        // Rows 3 to 5.
+        free.or(away)
+            .map_or(Ok(()), |pod| Err(Wait::Replica(pod.clone())))
+    }
+}
+
+/// A link can look up while the replica falls behind, which only its shard's agents can tell. A
+/// primary without slots has no writes to miss.
+fn is_in_sync(replica: &ServerAnswer, pod: &Listed, primary: &ServerAnswer) -> bool {
+    replica.info.link == Link::Up
+        && replica.info.replication_id == primary.info.replication_id
+        && (pod.is_ready || primary.me().slots.is_empty())
+}
