@@ -27,7 +27,8 @@ pub use cells::{Delegation, DirectoryEntry};
 pub use delays_successors::WIRE_VERSION_WITH_FIRST_SUCCESSORS;
 pub use disks::Disk;
 pub use folders::{
-    Folder, Folders, HOLD_DEFAULT, ServerId, ServerIdError, WIRE_VERSION_WITH_FOLDERS,
+    Folder, Folders, HOLD_DEFAULT, SCALED_AWAY_LISTED_FOR, ServerId, ServerIdError,
+    WIRE_VERSION_WITH_FOLDERS,
 };
 pub use idle_owners::WIRE_VERSION_WITH_IDLE_OWNERS;
 pub use leases::Leases;

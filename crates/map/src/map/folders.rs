@@ -19,6 +19,9 @@ pub const WIRE_VERSION_WITH_FOLDERS: u16 = 5;
 /// How long slots wait for a pod with a disk that is no volume claim, unless the spec sets a time.
 pub const HOLD_DEFAULT: Duration = Duration::from_secs(600);
 
+/// How long a map lists the disk of a pod that is gone, if no slots wait for it.
+pub const SCALED_AWAY_LISTED_FOR: Duration = Duration::from_secs(300);
+
 const SERVER_ID_DIGITS: usize = 16;
 
 /// The first 64 bits of a Valkey server's node ID (its first 16 hex digits). It stands for the

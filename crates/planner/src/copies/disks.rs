@@ -10,7 +10,7 @@
 //! |---|---|---|
 //! | 1 | the hold time is 0 | at once |
 //! | 2 | is that of a Valkey replica | not, unless [the replica was scaled away](HoldClock::release_replicas) |
-//! | 3 | has no slots | after the hold time, or [`HOLD_DEFAULT`] if that is without end |
+//! | 3 | has no slots | for Valkey after [`SCALED_AWAY_LISTED_FOR`], once no pod has its name; else after the hold time, or [`HOLD_DEFAULT`] if that is without end |
 //! | 4 | has slots, and no pod could take them | not: the hold time begins anew with the first such pod |
 //! | 5 | is back as a new pod, which waits for the agent of its node | not: the data is there |
 //! | 6 | has slots | after the hold time, if that has an end |
@@ -21,7 +21,8 @@ use std::time::Duration;
 use slotmesh_map::identity::Uid;
 use slotmesh_map::limits;
 use slotmesh_map::map::{
-    Disk, Folders, HOLD_DEFAULT, Map, Replica, Transfer, WIRE_VERSION_WITH_REPLICAS,
+    Disk, Folders, HOLD_DEFAULT, Map, Replica, SCALED_AWAY_LISTED_FOR, Transfer,
+    WIRE_VERSION_WITH_REPLICAS,
 };
 use slotmesh_map::slot::SlotSet;
 use slotmesh_mesh::time::Instant;
@@ -87,8 +88,14 @@ pub(super) fn deadline(facts: &Facts<'_>, pods: &Pods, map: &Map, disk: &Disk) -
         return None; // Row 2.
     }
     if disk.slots.is_empty() {
-        if is_endless(time) {
-            time = HOLD_DEFAULT; // Row 3.
+        // Row 3.
+        if facts.policy.servers_follow {
+            if has_pod(facts, disk) {
+                return None;
+            }
+            time = SCALED_AWAY_LISTED_FOR;
+        } else if is_endless(time) {
+            time = HOLD_DEFAULT;
         }
     } else if !has_taker(facts, pods) || is_endless(time) {
         return None; // Rows 4 and 6.
@@ -97,6 +104,14 @@ pub(super) fn deadline(facts: &Facts<'_>, pods: &Pods, map: &Map, disk: &Disk) -
         return None; // Row 5.
     }
     Some(facts.clock.instant(since.saturating_add(time)))
+}
+
+/// Whether a pod of the disk's name exists, even a Pending one.
+fn has_pod(facts: &Facts<'_>, disk: &Disk) -> bool {
+    facts.inventory.selected.as_ref().is_some_and(|selected| {
+        selected.pending.contains(&disk.name)
+            || selected.pods.values().any(|pod| pod.name == disk.name)
+    })
 }
 
 /// Whether a new pod of the disk's name has no agent yet, or one that has just come. Its startup
@@ -162,10 +177,9 @@ impl HoldClock {
     /// Takes Valkey replicas that were scaled away out of their shards, so that no server will ever
     /// wait for their old copies. That happens only while their shards go on without them.
     pub(super) fn release_replicas(&mut self, facts: &Facts<'_>, pods: &Pods, draft: &mut Draft) {
-        let selected = facts.inventory.selected.as_ref();
-        let Some(selected) = selected.filter(|_| facts.policy.servers_follow) else {
+        if !facts.policy.servers_follow || facts.inventory.selected.is_none() {
             return;
-        };
+        }
         if !draft.before.held().is_empty() || !draft.map.held().is_empty() {
             self.waited_at = facts.now;
         }
@@ -173,13 +187,10 @@ impl HoldClock {
             let (Some(primary), Some(since)) = (disk.replica_of, disk.away_since) else {
                 continue;
             };
-            let mut names = selected.pods.values().map(|pod| &pod.name);
-            let exists =
-                selected.pending.contains(&disk.name) || names.any(|name| *name == disk.name);
             let gone_at = facts
                 .clock
                 .instant(Duration::from_secs(since) + SCALED_AWAY_AFTER);
-            if !exists
+            if !has_pod(facts, disk)
                 && pods.state(primary) == CopyState::Healthy
                 && facts.is_due_or_schedule(gone_at)
                 && !self.may_wait(facts, &draft.before.cell)

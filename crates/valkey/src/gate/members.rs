@@ -23,20 +23,27 @@
 //! | 1 | has slots | wait while a healthy server is silent, or its replica answers; then as [`super::silent`] says of it and its replicas |
 //! | 2 | is the replica of a silent server with slots | wait |
 //! | 3 | has no disk, or its pod has returned with another folder | `NoKeys` |
-//! | 4 | is a replica that has been away for [`REPLICA_REMEMBERED_FOR`], and that the map does not expect | `NoKeys` |
-//! | 5 | has been gone longer than [`REMEMBERED_MAX`] others | `NoKeys` |
+//! | 4 | is a replica that the map lists as scaled away, and has been away for [`REPLICA_REMEMBERED_FOR`] | `NoKeys` |
+//! | 5 | is not in the map, has been away for [`REMEMBERED_FOR`], and is a replica or cannot have any slot | `NoKeys` |
 //! | 6 | any other | wait: it may return |
+//!
+//! The map lists the disk of a pod for as long as a pod of that name exists, so no server is
+//! forgotten in a rollout. Until a former primary is forgotten, clients such as Lettuce fail the
+//! commands that they send to all primaries.
 
 use std::net::SocketAddr;
 use std::time::Duration;
 
+use slotmesh_map::map::SCALED_AWAY_LISTED_FOR;
+use slotmesh_map::slot::SlotSet;
+
 use super::{Gate, Proof, Wait, require};
 use crate::survey::ServerAnswer;
 
-/// Servers that are gone, and are remembered because their folders may return.
-const REMEMBERED_MAX: usize = 32;
-/// Half of the time for which the map goes on listing a pod without slots.
-const REPLICA_REMEMBERED_FOR: Duration = Duration::from_secs(300);
+/// As long as the map goes on listing a pod that was scaled away.
+const REMEMBERED_FOR: Duration = SCALED_AWAY_LISTED_FOR;
+/// A replica goes sooner, because keys would wait for it once the map no longer says why it is gone.
+const REPLICA_REMEMBERED_FOR: Duration = Duration::from_secs(SCALED_AWAY_LISTED_FOR.as_secs() / 2);
 
 impl Gate<'_> {
     pub(super) fn meet(&self, address: SocketAddr) -> Result<Proof, Wait> {
@@ -105,15 +112,20 @@ impl Gate<'_> {
         if !self.has_disks() || self.desired.is_folder_lost(id) {
             return Ok(Proof::NoKeys); // Row 3.
         }
-        let since = self.absences.since(id).filter(|_| !server.is_primary);
-        if since.is_some_and(|since| self.now >= since + REPLICA_REMEMBERED_FOR)
-            && self.desired.expects(id) != Some(true)
-        {
-            return Ok(Proof::NoKeys); // Row 4.
-        }
-        let gone = observed.others.iter().filter(|node| !node.is_up);
-        let gone_later = gone.filter(|node| node.heard_at >= server.heard_at);
-        require(gone_later.count() > REMEMBERED_MAX)?; // Row 6.
-        Ok(Proof::NoKeys) // Row 5.
+        let is_away_for = |time| {
+            self.absences
+                .since(id)
+                .is_some_and(|since| self.now >= since + time)
+        };
+        // A server that is known only from gossip shows no slots, and may have some.
+        let present = observed.nodes().filter(|node| node.is_up);
+        let served: SlotSet = present.map(|node| &node.slots).collect();
+        let has_no_slots = !server.is_primary || served == SlotSet::full();
+        require(match self.desired.expects(id) {
+            Some(false) => !server.is_primary && is_away_for(REPLICA_REMEMBERED_FOR), // Row 4.
+            None => has_no_slots && is_away_for(REMEMBERED_FOR),                      // Row 5.
+            Some(true) => false,                                                      // Row 6.
+        })?;
+        Ok(Proof::NoKeys)
     }
 }

@@ -136,13 +136,25 @@ fn the_entry_stays_after_a_planned_move() {
     store.cell.pod(101).ending = true;
     assert_eq!(outcomes(&store.run(2)), [("store-1", KeyOutcome::Moved)]);
     store.delete(101);
-    store.run(590);
+    store.run(290);
     assert_eq!(
         store.map().disk("store-1").unwrap().address,
         server(101, 2).address
     );
     assert_eq!(outcomes(&store.run(20)), []);
     assert_eq!(store.map().disk("store-1"), None);
+}
+
+#[test]
+fn the_entry_stays_while_the_next_pod_is_pending() {
+    let mut store = three();
+    store.cell.pod(101).ending = true;
+    store.run(2);
+    store.delete(101);
+    let selected = store.cell.inventory.selected.as_mut().unwrap();
+    selected.pending.insert("store-1".into());
+    store.run(700);
+    assert!(store.map().disk("store-1").is_some());
 }
 
 #[test]
