@@ -25,6 +25,7 @@ mod pause;
 mod problems;
 mod server;
 mod survey;
+mod witness;
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;

@@ -95,10 +95,16 @@ impl Access {
 
     /// Reads the secrets anew, as they may have changed since the last time.
     pub(super) async fn connect(&self, server: SocketAddr) -> Result<Connection, ServerProblem> {
-        let opened = tokio::time::timeout(CONNECT_TIMEOUT, TcpStream::connect(server)).await;
-        let Ok(Ok(stream)) = opened else {
-            return Err(ServerProblem::Unreachable);
-        };
+        let stream = dial(server).await.map_err(|_| ServerProblem::Unreachable)?;
+        self.open(server, stream).await
+    }
+
+    /// The part of [`Self::connect`] that follows [`dial`].
+    pub(super) async fn open(
+        &self,
+        server: SocketAddr,
+        stream: TcpStream,
+    ) -> Result<Connection, ServerProblem> {
         // The commands are short, and each is waited for.
         let _ = stream.set_nodelay(true);
         if !self.with_tls {
@@ -201,6 +207,10 @@ impl Access {
         let client = client.with_custom_certificate_verifier(Arc::new(AnyName(verifier)));
         Some(client.with_no_client_auth())
     }
+}
+
+pub(super) async fn dial(server: SocketAddr) -> std::io::Result<TcpStream> {
+    tokio::time::timeout(CONNECT_TIMEOUT, TcpStream::connect(server)).await?
 }
 
 /// Why TLS failed, and what helps.

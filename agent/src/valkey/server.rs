@@ -30,6 +30,7 @@ use super::connection::{ANSWER_TIMEOUT, Access, CONNECT_TIMEOUT, Connection, Sig
 use super::desired::desired;
 use super::handover::Handover;
 use super::survey::Surveyor;
+use super::witness::Witness;
 use super::{load, problems};
 use crate::metrics::Metrics;
 use crate::shared::{ServerState, Shared};
@@ -67,6 +68,7 @@ pub(super) struct Server {
     metrics: Metrics,
     follower: Follower,
     surveyor: Surveyor,
+    witness: Witness,
     /// By the ID of the target.
     handovers: BTreeMap<String, Handover>,
     role_change: Attempts,
@@ -111,6 +113,7 @@ impl Server {
             metrics,
             follower: Follower::default(),
             surveyor: Surveyor::default(),
+            witness: Witness::default(),
             handovers: BTreeMap::new(),
             role_change: Attempts::default(),
             lacks_since: None,
@@ -135,9 +138,14 @@ impl Server {
             let desired = desired(&table, self.owner, self.address);
             let pod = desired.servers.get(&self.address);
             self.has_listed_disk = pod.is_some_and(|pod| desired.disks.contains_key(&pod.name));
-            // From here on, a new table makes this poll outdated.
-            let Some((state, pause)) = self.poll(&mut connection, &desired, tables.clone()).await
-            else {
+            let witness = self.witness.clone().watch(self.access.clone());
+            let polled = tokio::select! {
+                // From here on, a new table makes this poll outdated.
+                polled = self.poll(&mut connection, &desired, tables.clone()) => polled,
+                never = witness => match never {},
+            };
+            self.witness.tell(&mut self.follower);
+            let Some((state, pause)) = polled else {
                 continue;
             };
             self.shared.servers.set(self.owner, state);
@@ -222,6 +230,7 @@ impl Server {
             activity,
             migrations,
         } = answer;
+        self.witness.note_shard(&report);
         let mut poll = match self.follower.begin(clock::now(), desired, report, activity) {
             Ok(poll) => poll,
             Err(problem) => return Some((self.failed(desired, problem, Failure::Refused), PAUSE)),
@@ -339,6 +348,7 @@ impl Server {
     async fn decide(&mut self, desired: &Desired, poll: &mut Poll) -> Decision {
         self.surveyor.begin_poll();
         loop {
+            self.witness.tell(&mut self.follower);
             match self.follower.advance(clock::now(), desired, poll) {
                 Next::Done(decision) => return decision,
                 Next::Ask(addresses) => {

@@ -1,6 +1,7 @@
 //! Asks other servers what they say about themselves.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::io::ErrorKind;
 use std::net::SocketAddr;
 use std::time::Duration;
 
@@ -8,7 +9,7 @@ use futures::StreamExt;
 use slotmesh_mesh::server_reports::ServerProblem;
 use slotmesh_valkey::{Block, Desired, Reply};
 
-use super::connection::{ANSWER_TIMEOUT, Access, Connection, Sign, problem_of};
+use super::connection::{ANSWER_TIMEOUT, Access, Connection, Sign, dial, problem_of};
 
 /// Time for the answer of a server that the map does not call healthy. A fail-over waits for this,
 /// and most such servers never answer.
@@ -44,7 +45,7 @@ impl Surveyor {
             let timeout = if is_healthy { TIMEOUT } else { DEAD_TIMEOUT };
             let answer = tokio::time::timeout(timeout, reply(access, address, open));
             if let Ok(answer) = answer.await {
-                return answer.map(|(reply, connection)| (address, reply, Some(connection)));
+                return answer.map(|(reply, connection)| (address, reply, connection));
             }
             let is_paused = is_healthy
                 && access.sign_of_life(address, LIFE_TIMEOUT).await == Some(Sign::IsPaused);
@@ -68,14 +69,19 @@ async fn reply(
     access: &Access,
     address: SocketAddr,
     open: Option<Connection>,
-) -> Option<(Reply, Connection)> {
+) -> Option<(Reply, Option<Connection>)> {
     // A server that has restarted must not look silent because its old connection is closed.
     if let Some(mut server) = open
         && let Ok(Some(report)) = server.report(address).await
     {
-        return Some((Reply::Answer(report), server));
+        return Some((Reply::Answer(report), Some(server)));
     }
-    let mut server = access.connect(address).await.ok()?;
+    let mut server = match dial(address).await {
+        Err(error) if error.kind() == ErrorKind::ConnectionRefused => {
+            return Some((Reply::Refused(address), None));
+        }
+        stream => access.open(address, stream.ok()?).await.ok()?,
+    };
     let reply = match server.report(address).await {
         Err(error) if problem_of(&error) == ServerProblem::NotInClusterMode => {
             Reply::Standalone(address, server.info().await.ok()?)
@@ -85,5 +91,5 @@ async fn reply(
         }
         report => Reply::Answer(report.ok()??),
     };
-    Some((reply, server))
+    Some((reply, Some(server)))
 }

@@ -22,6 +22,8 @@ use crate::demotion::Demotion;
 use crate::desired::Desired;
 use crate::findings::Findings;
 use crate::gate::{Gate, Permit, Proof, Wait};
+use crate::info::Info;
+use crate::lag::Histories;
 use crate::life::{Failure, Life};
 use crate::missed_moves::MissedMoves;
 use crate::replaced::{self, Replaced};
@@ -38,6 +40,7 @@ use crate::{failover, roles};
 pub struct Follower {
     steps: StepPlanner,
     replicas: Replicas,
+    histories: Histories,
     absences: Absences,
     missed_moves: MissedMoves,
     first_answered_at: Option<Instant>,
@@ -147,6 +150,12 @@ impl Follower {
         }
     }
 
+    /// Takes what the primary of the server's shard has said at that time. A replica that stalls
+    /// also stalls the polls, so the agent asks the primary separately meanwhile.
+    pub fn note_primary(&mut self, at: Instant, address: SocketAddr, info: &Info) {
+        self.histories.note_primary(at, address, info);
+    }
+
     /// Begins a poll with the answer of the agent's own server.
     ///
     /// # Errors
@@ -196,6 +205,12 @@ impl Follower {
         }
         if !std::mem::replace(&mut poll.has_compared_offsets, true) {
             self.replicas.update(now, desired, survey, self.demotion);
+            if let Some(primary) = survey.shard_primary() {
+                self.note_primary(now, primary.address, &primary.info);
+            }
+        }
+        for address in &survey.refused {
+            self.histories.note_refusal(*address);
         }
         let known_for = now.saturating_since(*self.first_answered_at.get_or_insert(now));
         let gate = Gate {
@@ -205,6 +220,7 @@ impl Follower {
             may_save: poll.activity.may_save,
             survey,
             replicas: &self.replicas,
+            histories: &self.histories,
             absences: &self.absences,
             missed_moves: &self.missed_moves,
             once_listed: self.steps.once_listed(),
@@ -255,13 +271,37 @@ impl Follower {
         if decision.replaced.is_some() || decision.permits.iter().any(gives_up) {
             self.restarts.write_off(now, &survey.own);
         }
+        if decision.permits.iter().any(gives_up) {
+            // The permit reports that loss.
+            self.histories = Histories::default();
+        }
         let has_restarted_empty = poll.activity.has_restarted_empty;
         let loss = self.restarts.loss(now, survey, has_restarted_empty);
-        decision.loss = loss.filter(|_| !is_cache);
+        decision.loss = loss
+            .filter(|_| !is_cache)
+            .or_else(|| self.loss_by_lag(survey));
         decision.findings = Findings::of(desired, &survey.own, &self.replicas);
         decision.findings.may_save = poll.activity.may_save;
         decision.findings.is_blocked = self.life.is_blocked(now);
         Next::Done(decision)
+    }
+
+    /// The writes that the shard's primary lacked when it took over. Its own agent reports them,
+    /// and so does that of the former primary, which alone has seen those behind a partition.
+    fn loss_by_lag(&mut self, survey: &Survey) -> Option<KeyLoss> {
+        let primary = survey
+            .shard_primary()
+            .filter(|primary| !primary.me().slots.is_empty())?;
+        let former = self
+            .histories
+            .take_lossy_takeover(primary.address, &primary.info)?;
+        [primary.address, former]
+            .contains(&survey.own.address)
+            .then_some(KeyLoss {
+                slots: primary.me().slots.len(),
+                cause: LossCause::NoCopy,
+                took_old_copy: true,
+            })
     }
 
     /// Passes the commands that are due through the gate. Returns the servers that it has to hear

@@ -46,6 +46,7 @@ use slotmesh_mesh::time::Instant;
 use crate::absences::Absences;
 use crate::command::Command;
 use crate::desired::Desired;
+use crate::lag::Histories;
 use crate::life::Block;
 use crate::missed_moves::MissedMoves;
 use crate::survey::{ServerAnswer, Survey};
@@ -147,6 +148,7 @@ pub(crate) struct Gate<'a> {
     pub(crate) may_save: bool,
     pub(crate) survey: &'a Survey,
     pub(crate) replicas: &'a Replicas,
+    pub(crate) histories: &'a Histories,
     pub(crate) absences: &'a Absences,
     pub(crate) missed_moves: &'a MissedMoves,
     /// The IDs of servers that a map lists or has listed.

@@ -30,6 +30,10 @@ pub struct Info {
     pub has_unprepared_module: bool,
     /// It logs every write to its disk.
     pub is_persistent: bool,
+    /// The size of that log, once it has all writes up to the offset.
+    pub log_bytes: Option<u64>,
+    /// A count that changes with each write.
+    pub changes: u64,
     /// It writes that log anew. After a sync, its disk has the keys only when that is over.
     pub is_rewriting: bool,
     /// It reads its keys from a file, or from its primary.
@@ -112,6 +116,9 @@ impl Info {
                 line.starts_with("module:") && !line.contains("handle-atomic-slot-migration")
             }),
             is_persistent: is("aof_enabled", "1"),
+            log_bytes: number("aof_current_size")
+                .map(|bytes| bytes.saturating_add(number("aof_buffer_length").unwrap_or(0))),
+            changes: number("rdb_changes_since_last_save").unwrap_or(0),
             is_rewriting: is("aof_rewrite_in_progress", "1") || is("aof_rewrite_scheduled", "1"),
             is_loading,
             is_syncing: is("master_sync_in_progress", "1"),

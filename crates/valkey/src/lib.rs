@@ -32,6 +32,7 @@ mod fixture;
 mod follower;
 pub mod gate;
 mod info;
+mod lag;
 mod life;
 mod missed_moves;
 pub mod replaced;

@@ -58,6 +58,8 @@ pub enum Reply {
     Standalone(SocketAddr, Info),
     /// The server at that address lives, and answers no question.
     Blocked(SocketAddr, Block),
+    /// The node of that address lives, and no server listens there.
+    Refused(SocketAddr),
 }
 
 /// The answers of the agent's own server and of others.
@@ -67,6 +69,7 @@ pub struct Survey {
     others: Vec<ServerAnswer>,
     standalone: BTreeMap<SocketAddr, Info>,
     blocked: BTreeMap<SocketAddr, Block>,
+    pub(crate) refused: BTreeSet<SocketAddr>,
     /// Its answer is not among the others.
     pub(crate) twin: Option<Twin>,
     /// Those of them without a report have not answered.
@@ -80,6 +83,7 @@ impl Survey {
             others: Vec::new(),
             standalone: BTreeMap::new(),
             blocked: BTreeMap::new(),
+            refused: BTreeSet::new(),
             twin: None,
             own,
         }
@@ -93,6 +97,7 @@ impl Survey {
                 Reply::Answer(report) => self.others.push(report),
                 Reply::Standalone(address, info) => drop(self.standalone.insert(address, info)),
                 Reply::Blocked(address, block) => drop(self.blocked.insert(address, block)),
+                Reply::Refused(address) => drop(self.refused.insert(address)),
             }
         }
     }
@@ -143,6 +148,13 @@ impl Survey {
     pub fn at(&self, address: Option<SocketAddr>) -> Option<&ServerAnswer> {
         self.reports()
             .find(|report| Some(report.address) == address)
+    }
+
+    /// The answer of the agent's own server, or of its primary if it is a replica.
+    pub(crate) fn shard_primary(&self) -> Option<&ServerAnswer> {
+        let me = self.own.me();
+        self.of(me.replica_of.as_ref().unwrap_or(&me.id))
+            .filter(|answer| answer.me().is_primary)
     }
 
     pub(crate) fn replicas_of(

@@ -102,6 +102,11 @@ pub(crate) fn server_lost_keys(name: &str, reported: &ServerLoss) -> Event {
             "the pod that had them returned with an empty or different volume. Look for its old \
              volume, or restore a backup; next: kubectl get pvc,pv"
         }
+        LossCause::NoCopy if loss.took_old_copy => {
+            "a replica that was behind has taken over, because its primary did not return in time \
+             with a newer disk. Find out why the replica stalled or was cut off; next: kubectl get \
+             pods -o wide"
+        }
         LossCause::NoCopy => {
             "the server that had them is gone or restarted empty, and had neither a disk nor a \
              replica in sync. Find out why it stopped; next: kubectl get pods -o wide"
@@ -116,7 +121,13 @@ pub(crate) fn server_lost_keys(name: &str, reported: &ServerLoss) -> Event {
         );
         warning(events::FOREIGN_COPY_DROPPED, "Rehome", note)
     } else {
-        let note = format!("{name} took {slots} slots{at} {what}: {why}");
+        // Any agent of a shard can report a takeover.
+        let whose = if loss.took_old_copy {
+            "the shard of "
+        } else {
+            ""
+        };
+        let note = format!("{whose}{name} took {slots} slots{at} {what}: {why}");
         warning(events::DATA_LOST, "Rehome", note)
     };
     let (cause, old) = (loss.cause as u8, u8::from(loss.took_old_copy));

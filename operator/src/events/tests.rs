@@ -73,7 +73,7 @@ fn a_reported_loss_says_where_when_and_why_under_a_name_of_its_own() {
         } = server_lost_keys("db-3", &reported);
         assert_eq!((type_, reason.as_str()), ("Warning", "DataLost"));
         assert!(
-            note.starts_with("db-3 took 5461 slots at 1970-01-01T00:10:00Z"),
+            note.contains("db-3 took 5461 slots at 1970-01-01T00:10:00Z"),
             "{note}"
         );
         assert!(

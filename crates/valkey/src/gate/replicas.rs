@@ -8,13 +8,15 @@
 //! | 2 | a later owner of the slots answers, or its replica does | wait: this replica has missed a move |
 //! | 3 | the primary answers, and has other slots than the replica knows, has a later owner, or has not restarted behind the replica | wait |
 //! | 4 | it has restarted without any key, and all replicas that it hears were asked | `NewerCopyStays` |
-//! | 5 | it has restarted, and the agent saw the replica catch up within [`LAG_MAX`], and not fall behind the log since | `InSync` |
-//! | 6 | it has restarted without `appendonly`, and the replica is in sync | `InSync` |
-//! | 7 | it has restarted otherwise | wait: the replica syncs from it |
-//! | 8 | it does not answer and lives, or another replica does that may have more | wait |
-//! | 9 | it has ended, no later owner is known, and the replica is in sync, or as new as one that is | `InSync` |
-//! | 10 | a healthy server does not answer or is not joined with the replica, or another replica still loads | wait: a better copy may turn up |
-//! | 11 | the primary has ended | as [`super::silent`] says of it, the other replicas and later owners |
+//! | 5 | it has restarted, the replica [is behind](crate::lag), and the primary's disk is newer or still loads | wait: the replica syncs from it |
+//! | 6 | it has restarted, and the agent saw the replica catch up within [`LAG_MAX`], and not fall behind the log since | `InSync` |
+//! | 7 | it has restarted without `appendonly`, and the replica is in sync | `InSync` |
+//! | 8 | it has restarted otherwise | wait: the replica syncs from it |
+//! | 9 | it does not answer and lives, or another replica does that may have more | wait |
+//! | 10 | it has ended, the replica is behind, and its [restart is awaited](crate::lag) | wait |
+//! | 11 | it has ended, no later owner is known, and the replica is in sync, or as new as one that is | `InSync` |
+//! | 12 | a healthy server does not answer or is not joined with the replica, or another replica still loads | wait: a better copy may turn up |
+//! | 13 | the primary has ended | as [`super::silent`] says of it, the other replicas and later owners |
 //!
 //! **A switchover** holds writes back until the replica has them all.
 //!
@@ -64,10 +66,10 @@ impl Gate<'_> {
             // Row 3.
             let has_same_slots = answer.me().slots == primary.slots;
             require(later.is_empty() && has_same_slots && has_restarted_behind(answer, replica))?;
-            return self.replace_restarted(answer, replica); // Rows 4 to 7.
+            return self.replace_restarted(answer, replica); // Rows 4 to 8.
         }
 
-        // Row 8.
+        // Row 9.
         self.require_ended(primary)?;
         let siblings = replica.topology.replicas_of(primary);
         for sibling in siblings.filter(|node| self.desired.is_healthy(node.address)) {
@@ -76,7 +78,9 @@ impl Gate<'_> {
             }
         }
 
-        // Row 9.
+        require(!self.histories.awaits_restart(self.now, &replica.info))?; // Row 10.
+
+        // Row 11.
         let is_as_new = |other: &ServerAnswer| {
             let (ours, theirs) = (&replica.info, &other.info);
             ours.replication_id == theirs.replication_id && ours.offset >= theirs.offset
@@ -88,13 +92,13 @@ impl Gate<'_> {
             return Ok(Proof::InSync);
         }
 
-        // Row 10.
+        // Row 12.
         self.require_all_answers()?;
         let mut siblings = self.survey.replicas_of(primary);
         require(!siblings.any(|sibling| sibling.info.is_loading))?;
         self.require_joined_with_all(replica)?;
         later.insert(0, primary);
-        self.give_up_shards(&later).map(Proof::GivenUp) // Row 11.
+        self.give_up_shards(&later).map(Proof::GivenUp) // Row 13.
     }
 
     /// After a restart the offsets of the two cannot be compared. The primary's file may lack its
@@ -114,17 +118,20 @@ impl Gate<'_> {
             self.require_asked(heard.filter_map(|node| node.address))?;
             return Ok(Proof::NewerCopyStays); // Row 4.
         }
+        // Row 5.
+        let may_load_more = info.is_loading && self.histories.is_behind_log(&replica.info);
+        require(!may_load_more && !self.histories.is_disk_newer(&replica.info))?;
         if self
             .replicas
             .has_just_caught_up(self.now, replica.me(), primary.me())
         {
-            return Ok(Proof::InSync); // Row 5.
+            return Ok(Proof::InSync); // Row 6.
         }
         let has_log = info.is_persistent || info.is_loading;
         if !has_log && self.replicas.is_in_sync(self.desired, replica) {
-            return Ok(Proof::InSync); // Row 6.
+            return Ok(Proof::InSync); // Row 7.
         }
-        Err(Wait::Servers) // Row 7.
+        Err(Wait::Servers) // Row 8.
     }
 
     pub(super) fn switch_over(&self, primary: &str, address: SocketAddr) -> Result<Proof, Wait> {

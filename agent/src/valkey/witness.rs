@@ -1,0 +1,67 @@
+//! Watches the primary of a server's shard while a poll is stuck. A replica that stalls holds up the
+//! polls of all agents of its shard, just when they need to know how far the primary gets.
+
+use std::collections::VecDeque;
+use std::convert::Infallible;
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use slotmesh_mesh::time::Instant;
+use slotmesh_transport::clock;
+use slotmesh_valkey::{Follower, Info, ServerAnswer};
+
+use super::connection::Access;
+
+/// Time before the first question, and between two. Most polls take a few milliseconds.
+const PAUSE: Duration = Duration::from_millis(250);
+/// More than fit into the longest poll.
+const ANSWERS_MAX: usize = 64;
+
+#[derive(Clone, Debug, Default)]
+pub(super) struct Witness {
+    /// None if the shard has no replica.
+    primary: Option<SocketAddr>,
+    answers: Arc<Mutex<VecDeque<(Instant, SocketAddr, Info)>>>,
+}
+
+impl Witness {
+    pub(super) fn note_shard(&mut self, own: &ServerAnswer) {
+        self.primary = match own.topology.primary() {
+            Some(primary) => primary.address,
+            None => own.topology.has_replica().then_some(own.address),
+        };
+    }
+
+    /// Asks the primary until it is dropped.
+    pub(super) async fn watch(self, access: Arc<Access>) -> Infallible {
+        let Some(primary) = self.primary else {
+            return std::future::pending().await;
+        };
+        loop {
+            tokio::time::sleep(PAUSE).await;
+            let Ok(mut server) = access.connect(primary).await else {
+                continue;
+            };
+            while let Ok(info) = server.info().await {
+                self.note_answer(primary, info);
+                tokio::time::sleep(PAUSE).await;
+            }
+        }
+    }
+
+    fn note_answer(&self, primary: SocketAddr, info: Info) {
+        let mut answers = self.answers.lock();
+        if answers.len() == ANSWERS_MAX {
+            answers.pop_front();
+        }
+        answers.push_back((clock::now(), primary, info));
+    }
+
+    pub(super) fn tell(&self, follower: &mut Follower) {
+        for (at, primary, info) in self.answers.lock().drain(..) {
+            follower.note_primary(at, primary, &info);
+        }
+    }
+}

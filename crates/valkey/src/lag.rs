@@ -1,0 +1,178 @@
+//! Whether a replica lacks writes that its primary had, and whether the primary's disk has them.
+//!
+//! An offset does not survive a restart, so the agents of a shard note how far its primary has got,
+//! and how large its log was then.
+//!
+//! | | what the agent has seen | so |
+//! |---|---|---|
+//! | 1 | the primary ran for [`BEHIND_AFTER`] with a write that the replica lacks | the replica is behind |
+//! | 2 | row 1, the primary had a log, and its node refuses connections to it | its restart is awaited, for [`RESTART_WAIT`] |
+//! | 3 | row 1, and it has restarted with a log as large as it was at some later offset than the replica's | its disk is newer |
+//!
+//! Row 3 shows that the disk has all that the replica has, and so every write that `WAIT` has
+//! confirmed. A log that has lost its end, or was just written anew, is smaller and proves nothing.
+
+use std::collections::VecDeque;
+use std::net::SocketAddr;
+use std::time::Duration;
+
+use slotmesh_mesh::time::Instant;
+
+use crate::info::Info;
+
+/// A replica in sync lacks only the last milliseconds, also under heavy writes.
+const BEHIND_AFTER: Duration = Duration::from_secs(1);
+/// A kubelet restarts a container within about two seconds, unless it has crashed before.
+const RESTART_WAIT: Duration = Duration::from_secs(8);
+/// A primary begins one at each start, and another one when its first replica attaches.
+const HISTORIES_MAX: usize = 8;
+/// They cover more than the time for which a replica that is behind counts as ready.
+const SIGHTINGS_MAX: usize = 128;
+
+/// A primary at one offset.
+#[derive(Clone, Copy, Debug)]
+struct Sighting {
+    since: Instant,
+    offset: u64,
+    changes: u64,
+    log_bytes: Option<u64>,
+}
+
+/// A primary under one replication ID.
+#[derive(Clone, Debug)]
+struct History {
+    id: u64,
+    address: SocketAddr,
+    /// The size of its log when it was first seen.
+    first_log_bytes: Option<u64>,
+    /// The oldest first.
+    sightings: VecDeque<Sighting>,
+    seen_at: Instant,
+    /// Its node has refused a connection to it since then.
+    has_refused: bool,
+}
+
+impl History {
+    /// The sightings that a replica at that offset has not reached.
+    fn beyond(&self, offset: u64) -> impl Iterator<Item = &Sighting> {
+        self.sightings
+            .iter()
+            .filter(move |seen| seen.offset > offset)
+    }
+
+    /// Row 1. The offset of an idle primary grows too, because it pings its replicas.
+    fn is_ahead_of(&self, offset: u64) -> bool {
+        let reached = self.sightings.iter().rfind(|seen| seen.offset <= offset);
+        self.beyond(offset)
+            .filter(|seen| self.seen_at >= seen.since + BEHIND_AFTER)
+            .any(|seen| reached.is_none_or(|reached| reached.changes != seen.changes))
+    }
+}
+
+/// What an agent has seen of the primaries of its server's shard, the oldest first.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Histories(VecDeque<History>);
+
+impl Histories {
+    pub(crate) fn note_primary(&mut self, now: Instant, address: SocketAddr, info: &Info) {
+        if info.is_loading || info.source.is_some() {
+            return;
+        }
+        if self
+            .0
+            .back()
+            .is_none_or(|last| last.id != info.replication_id)
+        {
+            self.0.push_back(History {
+                id: info.replication_id,
+                address,
+                first_log_bytes: info.log_bytes,
+                sightings: VecDeque::new(),
+                seen_at: now,
+                has_refused: false,
+            });
+        }
+        if self.0.len() > HISTORIES_MAX {
+            self.0.pop_front();
+        }
+        let Some(history) = self.0.back_mut() else {
+            return;
+        };
+        (history.seen_at, history.has_refused) = (now.max(history.seen_at), false);
+        let sightings = &mut history.sightings;
+        if sightings
+            .back()
+            .is_none_or(|last| last.offset < info.offset)
+        {
+            sightings.push_back(Sighting {
+                since: now,
+                offset: info.offset,
+                changes: info.changes,
+                log_bytes: info.log_bytes,
+            });
+        }
+        if sightings.len() > SIGHTINGS_MAX {
+            sightings.pop_front();
+        }
+    }
+
+    /// A process that starts may miss a question, so one refusal shows that its node lives.
+    pub(crate) fn note_refusal(&mut self, address: SocketAddr) {
+        if let Some(last) = self.0.back_mut().filter(|last| last.address == address) {
+            last.has_refused = true;
+        }
+    }
+
+    /// The history in which that replica is behind, and then all later ones.
+    fn since_lag(&self, replica: &Info) -> impl Iterator<Item = &History> {
+        self.0.iter().skip_while(|history| {
+            history.id != replica.replication_id || !history.is_ahead_of(replica.offset)
+        })
+    }
+
+    /// Whether the replica is behind a primary that had a log.
+    pub(crate) fn is_behind_log(&self, replica: &Info) -> bool {
+        self.since_lag(replica).next().is_some_and(|history| {
+            history
+                .beyond(replica.offset)
+                .any(|seen| seen.log_bytes.is_some())
+        })
+    }
+
+    /// Row 2.
+    pub(crate) fn awaits_restart(&self, now: Instant, replica: &Info) -> bool {
+        self.is_behind_log(replica)
+            && self
+                .since_lag(replica)
+                .next()
+                .is_some_and(|history| history.has_refused && now < history.seen_at + RESTART_WAIT)
+    }
+
+    /// Row 3.
+    pub(crate) fn is_disk_newer(&self, replica: &Info) -> bool {
+        let mut histories = self.since_lag(replica);
+        let (Some(before), Some(restarted)) = (histories.next(), histories.next()) else {
+            return false;
+        };
+        before
+            .beyond(replica.offset)
+            .filter_map(|seen| seen.log_bytes)
+            .any(|bytes| restarted.first_log_bytes >= Some(bytes))
+    }
+
+    /// The address of the primary from which this one has taken over, if it was behind that one.
+    /// Each such takeover is found once.
+    pub(crate) fn take_lossy_takeover(
+        &mut self,
+        address: SocketAddr,
+        primary: &Info,
+    ) -> Option<SocketAddr> {
+        let (id, next_offset) = primary.continued?;
+        let place = self.0.iter().position(|history| {
+            history.id == id
+                && history.address != address
+                && history.is_ahead_of(next_offset.saturating_sub(1))
+        })?;
+        self.0.remove(place).map(|history| history.address)
+    }
+}
