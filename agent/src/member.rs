@@ -4,6 +4,7 @@ mod telemetry;
 
 use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use slotmesh_map::identity::{Epoch, MemberId, Uid};
@@ -100,6 +101,7 @@ struct View {
     conflict: bool,
     silent_for: Duration,
     is_alone: bool,
+    is_cut_off: bool,
     needs_check_in: bool,
     /// This member's leases, and those among them whose slots a newer map gives to other owners.
     permits: (Vec<Permit>, Vec<Permit>),
@@ -417,6 +419,7 @@ impl Member {
             conflict: mesh.has_map_conflict(),
             silent_for: clock::now().saturating_since(mesh.heard_anybody_at()),
             is_alone: mesh.is_alone(clock::now()),
+            is_cut_off: mesh.is_cut_off(clock::now()),
             needs_check_in: mesh.needs_check_in(clock::now()),
             permits: mesh.permits(clock::now()),
         });
@@ -429,6 +432,9 @@ impl Member {
         let snapshot = Arc::new(self.snapshot(&view, shown));
         self.prober.set_snapshot(&snapshot);
         self.shared.publish(snapshot);
+        self.shared
+            .is_cut_off
+            .store(view.is_cut_off, Ordering::Relaxed);
         self.pace.taken(view.taken_at, clock::now(), view.reported);
         self.snapshot_due = self.provisional_owners.due();
         self.report_tokens().await;

@@ -7,6 +7,7 @@ mod probe_requests;
 mod server_states;
 
 use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
 
 use arc_swap::ArcSwapOption;
 use tokio::sync::{Notify, watch};
@@ -47,6 +48,8 @@ pub(crate) struct SharedState {
     pub(crate) loads: LoadMeter,
     /// How well the Valkey servers of this node follow the map.
     pub(crate) servers: ServerStates,
+    /// Whether this agent may be on the smaller side of a partition.
+    pub(crate) is_cut_off: AtomicBool,
     /// The pods of this node that may have crashed.
     pub(crate) probe_requests: ProbeRequests,
     /// Which processes of this node may act for slots.

@@ -8,6 +8,7 @@ mod verdict;
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::{Duration, SystemTime};
 
 use redis::RedisResult;
@@ -331,6 +332,7 @@ impl Server {
             && !report.me().slots.is_empty();
         let is_on_claim = desired.folders.as_ref().is_some_and(Folders::are_on_claims);
         let activity = Activity {
+            is_cut_off: self.shared.is_cut_off.load(Ordering::Relaxed),
             may_save: is_on_claim && server.may_save().await?,
             has_restarted_empty: may_have_restarted_empty && !server.has_got_slots().await?,
             is_migrating: migrations.iter().any(|migration| migration.is_running),

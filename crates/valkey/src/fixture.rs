@@ -23,6 +23,7 @@ pub(crate) const IDLE: Activity = Activity {
     may_change_role: true,
     has_restarted_empty: false,
     may_save: false,
+    is_cut_off: false,
 };
 
 pub(crate) fn id(number: u8) -> String {

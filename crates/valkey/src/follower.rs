@@ -244,6 +244,11 @@ impl Follower {
             }
             decision.replaced = replaced::judge(desired, survey);
         }
+        if poll.activity.is_cut_off {
+            decision.replaced = decision
+                .replaced
+                .or_else(|| replaced::behind_partition(desired, survey));
+        }
         // These answers permit no command, so they must delay none.
         let sources = self.steps.sources(&survey.own.topology);
         if decision.permits.is_empty() && !desired.is_stale {

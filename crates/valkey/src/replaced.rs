@@ -20,6 +20,9 @@
 //!
 //! Rows 4 and 5 leave out a move whose target has failed. Only a replica can have taken over
 //! without the server's part in it.
+//!
+//! Behind a partition nobody can be asked. Valkey stops a primary that reaches no majority of the
+//! primaries, but a single one is its own majority. See [`behind_partition`].
 
 use std::net::SocketAddr;
 
@@ -35,6 +38,21 @@ pub enum Replaced {
     ByServer,
     /// That ends with the wait for the disk.
     ByDisk,
+    /// It may have been. That ends when the server or its agent hears the others again.
+    BehindPartition,
+}
+
+/// For a server whose agent is cut off: whether a ready replica is on the other side. An agent that
+/// is only missing, or hears no other, stops no server that still reaches its replicas.
+pub(crate) fn behind_partition(desired: &Desired, survey: &Survey) -> Option<Replaced> {
+    let observed = &survey.own.topology;
+    let heard = observed.heard_addresses();
+    let is_beyond = |address: SocketAddr| {
+        !heard.iter().any(|other| other.ip() == address.ip()) && survey.at(Some(address)).is_none()
+    };
+    let mut replicas = desired.replicas();
+    let may_be_replaced = replicas.any(|(address, pod)| pod.is_ready && is_beyond(address));
+    (may_be_replaced && !observed.me.slots.is_empty()).then_some(Replaced::BehindPartition)
 }
 
 /// Rows 2 to 8. The survey has asked the peers that the server does not hear.

@@ -46,6 +46,8 @@ pub struct Activity {
     pub has_restarted_empty: bool,
     /// The pods have volume claims, and it saves snapshots or does not tell whether it does.
     pub may_save: bool,
+    /// Its agent may be on the smaller side of a partition.
+    pub is_cut_off: bool,
 }
 
 /// Plans the steps for one server, and remembers what it needs from one poll to the next.

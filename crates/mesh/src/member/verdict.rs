@@ -49,6 +49,14 @@ impl MemberMachine {
             && (heard.len() >= 3 * unheard.len() || is_one_link && !heard.is_empty())
     }
 
+    /// Whether this member may be on the smaller side of a cut, so that the others may have
+    /// replaced the owners on its node.
+    #[must_use]
+    pub fn is_cut_off(&self, now: Instant) -> bool {
+        let has_peers = self.map().active().nth(1).is_some();
+        has_peers && !self.hears_operator(now) && !self.hears_enough(now, &self.verdict.failed)
+    }
+
     fn standing(&mut self, now: Instant) -> Standing {
         let computed = self.cached_verdict.verdict();
         if self.caution.withholds(now, self.signed.map(), computed) {
