@@ -64,8 +64,11 @@ pub enum Rule {
     /// Always: no key that a Valkey server has acknowledged is dropped while a copy is still to
     /// come. `servers/keys.rs` has the cases in which one may be.
     KeysAreKept,
+    /// Always: the keys of a Valkey server with a replica migrate only to one whose replica is in
+    /// sync, unless the source terminates or the target is to have no replica.
+    KeysStayReplicated,
     /// Always: a Valkey server that was replaced takes no write once its agent could have known
-    /// that for a second.
+    /// that for a second, or has been cut off from a ready replica for `cluster-node-timeout`.
     ReplacedTakeNoWrites,
     /// Always: no Valkey server serves the keys of a stranger, if its agent has seen it copy them.
     NoForeignKeys,

@@ -9,6 +9,7 @@
 mod agents;
 mod blocks;
 mod commands;
+mod copies;
 mod gossip;
 mod keys;
 mod replaced;
@@ -56,8 +57,8 @@ pub(super) struct Servers {
     pub(super) has_strangers: bool,
     /// The folders that exist.
     all: BTreeMap<Folder, Server>,
-    /// Those of the pods that exist.
-    addresses: BTreeSet<SocketAddr>,
+    /// Those of the pods that exist, with the links of their nodes.
+    addresses: BTreeMap<SocketAddr, Link>,
     /// With disks by the name of the pod, otherwise by its UID.
     volumes: BTreeMap<String, Folder>,
     folders_made: Folder,
@@ -80,7 +81,7 @@ impl Servers {
                 .unwrap_or_default(),
             has_strangers: false,
             all: BTreeMap::new(),
-            addresses: BTreeSet::new(),
+            addresses: BTreeMap::new(),
             volumes: BTreeMap::new(),
             folders_made: 0,
             agents: Agents::default(),
@@ -161,7 +162,7 @@ impl Servers {
         }
         self.addresses = kubernetes
             .owners()
-            .map(|(_, pod)| pod.address(PORT))
+            .map(|(_, pod)| (pod.address(PORT), kubernetes.link(pod.node)))
             .collect();
         for (name, folder) in &self.volumes {
             let exists = kubernetes.owners().any(|(_, pod)| pod.name == *name);
@@ -224,7 +225,10 @@ impl Servers {
         };
         match file {
             ServerFile::NodesConf => server.lose_identity(folder, self.rng.random()),
-            ServerFile::Log => (server.keys, server.has_lost_log) = (BTreeSet::new(), true),
+            ServerFile::Log => {
+                (server.keys, server.log_bytes) = (BTreeSet::new(), 0);
+                server.has_lost_log = true;
+            }
         }
         self.write_off_destroyed_keys();
     }

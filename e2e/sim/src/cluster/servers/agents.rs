@@ -18,6 +18,8 @@ use slotmesh_valkey::{
     Replaced, Reply, Share, Wait,
 };
 
+use super::copies::Watch;
+use super::gossip::NODE_TIMEOUT;
 use super::valkey::Replication;
 use super::{Folder, PORT, Servers};
 use crate::cluster::incidents::Incident;
@@ -56,6 +58,9 @@ struct Task {
     replaced: Option<Replaced>,
     /// Since when the agent could know that its server was replaced.
     could_know_since: Option<Instant>,
+    /// Since when it has been cut off from a replica that has replaced its server.
+    cut_off_since: Option<Instant>,
+    watch: Option<Watch>,
 }
 
 impl Cluster {
@@ -157,6 +162,8 @@ impl Cluster {
                     waits: Vec::new(),
                     replaced: None,
                     could_know_since: None,
+                    cut_off_since: None,
+                    watch: None,
                 });
                 task.cell.clone_from(&map.cell);
                 (task.desired, task.versions) = (desired, versions);
@@ -246,12 +253,17 @@ impl Cluster {
     }
 
     fn poll(&mut self, task: &mut Task, pod: Uid, link: Link) -> Result<Findings, Violation> {
+        let is_cut_off = self.is_on_smaller_side(link);
         let (servers, desired) = (&mut self.servers, task.desired.clone());
         let flaw = self.setup.flaw;
+        if let Some(own) = servers.in_pod(pod) {
+            servers.watch(own, link, &mut task.watch);
+        }
+        servers.witness(&mut task.follower, pod, link);
         let reached = servers.reach(link, Some(desired.address));
         let Some(own) = reached.filter(|own| !servers.is_busy(*own)) else {
             task.waits.clear();
-            (task.replaced, task.could_know_since) = (None, None);
+            (task.replaced, task.could_know_since, task.cut_off_since) = (None, None, None);
             let failure = match (reached, servers.in_pod(pod)) {
                 (Some(_), _) if flaw != Some(Flaw::IgnoresBlocks) => Failure::Blocked,
                 (_, Some(_)) => Failure::Silent,
@@ -260,15 +272,17 @@ impl Cluster {
             return Ok(task.follower.note_failure(self.now, &desired, failure));
         };
         self.trace.counts.torn_replicas += u64::from(servers.is_torn(own));
-        let decided = servers.decide(&mut task.follower, &desired, own, link, flaw);
+        let decided = servers.decide(&mut task.follower, &desired, own, link, is_cut_off, flaw);
         let Some(decision) = decided else {
             return Ok(Findings::default());
         };
         servers.check_findings(own, &decision.findings)?;
+        let is_lag = decision.loss.is_some_and(|loss| loss.took_old_copy);
+        self.trace.counts.losses += u64::from(is_lag);
         if !desired.is_stale {
             servers.note_poll(own);
         }
-        self.pause_if_replaced(task, own, decision.replaced)?;
+        self.pause_if_replaced(task, own, is_cut_off, decision.replaced)?;
         let servers = &mut self.servers;
         let waits: Vec<Wait> = decision
             .waits
@@ -301,6 +315,7 @@ impl Cluster {
         for (command, proof) in permitted.chain(refused) {
             if proof.is_some() {
                 servers.check_command(own, link, command)?;
+                servers.check_copies(own, link, &desired, task.watch, command)?;
             }
             let outcome = servers.execute(own, link, command);
             if outcome != Ok(false) {
@@ -317,15 +332,30 @@ impl Cluster {
         Ok(decision.findings)
     }
 
+    /// Whether a node with that link is cut off from the operator, and from half of the nodes.
+    fn is_on_smaller_side(&self, link: Link) -> bool {
+        let nodes = self
+            .kubernetes
+            .nodes
+            .iter()
+            .filter(|node| !node.is_deleted());
+        let beside = nodes.clone().filter(|node| node.link == link);
+        link != Link::Up && 2 * beside.count() <= nodes.count()
+    }
+
     fn pause_if_replaced(
         &mut self,
         task: &mut Task,
         own: Folder,
+        is_cut_off: bool,
         replaced: Option<Replaced>,
     ) -> Result<(), Violation> {
         let now = self.now;
         let could_know = self.servers.is_visibly_replaced(own, &task.desired) == Some(true);
         task.could_know_since = could_know.then(|| task.could_know_since.unwrap_or(now));
+        let is_cut_off =
+            is_cut_off && self.servers.is_cut_off_from_replica(own, &task.desired) == Some(true);
+        task.cut_off_since = is_cut_off.then(|| task.cut_off_since.unwrap_or(now));
         let before = std::mem::replace(&mut task.replaced, replaced);
         if before != replaced {
             self.trace
@@ -342,7 +372,9 @@ impl Cluster {
             process.paused_until = now;
         }
         let is_due = |since| now >= since + Duration::from_secs(1);
-        let is_late = task.could_know_since.is_some_and(is_due) && now >= process.paused_until;
+        let timed_out_at = task.cut_off_since.map(|since| since + NODE_TIMEOUT);
+        let mut known_since = task.could_know_since.into_iter().chain(timed_out_at);
+        let is_late = known_since.any(is_due) && now >= process.paused_until;
         Rule::ReplacedTakeNoWrites.demands(!is_late, || format!("server {own} takes writes"))
     }
 
@@ -408,6 +440,15 @@ impl Cluster {
 }
 
 impl Servers {
+    /// The agent of a replica that does not answer goes on asking its primary.
+    fn witness(&self, follower: &mut Follower, pod: Uid, link: Link) -> Option<()> {
+        let replica = self.all.get(&self.in_pod(pod)?)?;
+        let primary = self.reach(link, replica.topology.primary()?.address)?;
+        let answer = self.all.get(&primary)?.report(self.now, self.has_disks)?;
+        follower.note_primary(self.now, answer.address, &answer.info);
+        Some(())
+    }
+
     /// One poll, as the agent drives it.
     fn decide(
         &self,
@@ -415,6 +456,7 @@ impl Servers {
         desired: &Desired,
         own: Folder,
         link: Link,
+        is_cut_off: bool,
         flaw: Option<Flaw>,
     ) -> Option<Decision> {
         let sees_strangers = flaw != Some(Flaw::IgnoresStrangers);
@@ -434,6 +476,7 @@ impl Servers {
         let activity = Activity {
             is_writable: true,
             may_change_role: true,
+            is_cut_off,
             ..Activity::default()
         };
         let mut poll = follower
@@ -459,7 +502,15 @@ impl Servers {
                         sees_blocks && server.is_some_and(|server| self.is_busy(server))
                     });
                     let busy = busy.map(|address| Reply::Blocked(*address, Block::Script));
-                    let replies = reports.chain(strangers).chain(busy).collect();
+                    let refused = addresses
+                        .iter()
+                        .filter(|address| self.refuses(link, **address));
+                    let refused = refused.copied().map(Reply::Refused);
+                    let replies = reports
+                        .chain(strangers)
+                        .chain(busy)
+                        .chain(refused)
+                        .collect();
                     poll.survey.add(addresses, replies);
                 }
             }

@@ -151,6 +151,8 @@ impl Servers {
         receiver.current_epoch = receiver.current_epoch.max(epoch);
         receiver.assign(&moved.target, &moved.slots);
         receiver.bump_epoch();
+        // The target passes the keys on to its replicas while they arrive.
+        self.replicate();
         Some(Change::Migration(moved.slots.clone()))
     }
 

@@ -11,7 +11,7 @@ use super::valkey::{Server, blank_node};
 use super::{Folder, Servers};
 
 /// `cluster-node-timeout`.
-const NODE_TIMEOUT: Duration = Duration::from_secs(5);
+pub(super) const NODE_TIMEOUT: Duration = Duration::from_secs(5);
 
 impl Servers {
     /// Each server pings most of those that it knows.

@@ -6,7 +6,7 @@
 //! | | case |
 //! |---|---|
 //! | 1 | No folder and no memory has it any more: a crash or a person has destroyed it |
-//! | 2 | A replica takes over, and the key reached the primary within [`CRASH_WINDOW`] before that last worked |
+//! | 2 | A replica takes over, and the key was written within [`CRASH_WINDOW`] before its primary last worked. [`super::copies`] narrows this |
 //! | 3 | All servers that have it have been away for the hold time, which without disks is zero, or are replicas that were scaled away |
 //! | 4 | The servers are a cache. Without disks they are one until every agent knows of a replica |
 //! | 5 | The slot moves on from a replaced server, and every server that has heard of the replacement is away |
@@ -15,6 +15,7 @@
 //! | 8 | Its server has no pod, and no running server has a record of it |
 //! | 9 | Its primary's folder is gone, and of the replicas that have restarted since, one with more keys takes over (docs/replicas.md, "Disks") |
 //! | 10 | Its slot waited for a disk when the GossipCluster was deleted, and migrates from an older copy after that disk's pod was scaled away, `primaries` was removed, or the hold time is over (docs/replicas.md, "Rarer losses") |
+//! | 11 | Its primary has lost its `nodes.conf`, and a replica of its former ID takes over (the same table) |
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -29,8 +30,8 @@ use super::valkey::{Key, Replication, Server};
 use super::{Folder, IDLE_TICK, Servers};
 use crate::cluster::{Rule, Violation};
 
-/// A replica counts as in sync for 10 s after it last had what its primary had at the poll before.
-const CRASH_WINDOW: Duration = Duration::from_secs(25);
+/// The manual's 10 s for which a replica counts as ready, and two polls of the agent.
+const CRASH_WINDOW: Duration = Duration::from_secs(12);
 /// Enough to have some in every move.
 const KEYS_MAX: u32 = 400;
 
@@ -46,8 +47,8 @@ pub(super) enum Change {
 /// The acknowledged keys that must be kept.
 #[derive(Debug, Default)]
 pub(super) struct Keys {
-    /// The server that is to serve each, and when the key reached it.
-    homes: BTreeMap<Key, (Folder, Instant)>,
+    /// The server that is to serve each, and when the key was written.
+    pub(super) homes: BTreeMap<Key, (Folder, Instant)>,
     /// When each server last worked, also if its folder is gone.
     worked_at: BTreeMap<Folder, Instant>,
     /// Those that their cluster has rightly given up, while a server of another one still has them.
@@ -92,7 +93,7 @@ impl Servers {
             let homes = &mut self.keys.homes;
             homes.retain(|key, (home, _)| home != folder || server.keys.contains(key));
         }
-        // The manual promises nothing for a server that was replaced and does not know it yet.
+        // These writes are lost. `ReplacedTakeNoWrites` limits for how long they are accepted.
         if !server.superseded.contains(key.0) {
             self.keys.homes.insert(key, (*folder, self.now));
         }
@@ -192,19 +193,16 @@ impl Servers {
             homes.retain(|key, _| !unwitnessed.contains(key.0)); // Case 5.
         }
         let (mut written_off, mut left_to_rivals) = (Vec::new(), Vec::new());
-        for (key, (home, arrived_at)) in homes.iter_mut().filter(|(key, _)| slots.contains(key.0)) {
+        for (key, (home, written_at)) in homes.iter_mut().filter(|(key, _)| slots.contains(key.0)) {
             if owner.keys.contains(key) {
                 *home = folder;
-                if matches!(change, Change::Migration(_)) {
-                    *arrived_at = self.now;
-                }
             } else if self
                 .all
                 .iter()
                 .all(|(other, server)| related.contains(other) || !server.keys.contains(key))
             {
                 Rule::KeysAreKept.demands(
-                    self.may_lose(*key, *home, *arrived_at, change)
+                    self.may_lose(*key, *home, *written_at, change)
                         || matches!(change, Change::Takeover(_))
                             && self.is_only_in_smaller_copies(*key, *home, owner)
                         || matches!(change, Change::Migration(_))
@@ -218,7 +216,7 @@ impl Servers {
                     },
                 )?;
                 written_off.push(*key);
-            } else if self.may_lose(*key, *home, *arrived_at, change) {
+            } else if self.may_lose(*key, *home, *written_at, change) {
                 left_to_rivals.push(*key);
             }
         }
@@ -263,9 +261,9 @@ impl Servers {
         unknown.map(|(_, server)| &server.me().slots).collect()
     }
 
-    fn may_lose(&self, key: Key, home: Folder, arrived_at: Instant, change: &Change) -> bool {
+    fn may_lose(&self, key: Key, home: Folder, written_at: Instant, change: &Change) -> bool {
         let worked_at = self.keys.worked_at.get(&home).copied();
-        let is_recent = worked_at.is_some_and(|worked_at| arrived_at + CRASH_WINDOW >= worked_at);
+        let is_recent = worked_at.is_some_and(|worked_at| written_at + CRASH_WINDOW >= worked_at);
         // A former owner may still have the key, and is about to delete it.
         let copies = self.all.iter().filter(|(folder, server)| {
             let primary = server.topology.primary();
@@ -294,7 +292,8 @@ impl Servers {
                     _ => false,
                 }
         });
-        matches!(change, Change::Takeover(_)) && is_recent
+        let has_new_id = self.all.get(&home).is_some_and(|home| home.me().epoch == 0);
+        matches!(change, Change::Takeover(_)) && (is_recent || has_new_id)
             || is_diverged
             || matches!(change, Change::Claim(_)) && self.is_forgotten(home)
             || copies.map(|(_, server)| server).all(is_given_up)

@@ -7,6 +7,18 @@ use super::valkey::Server;
 use super::{Folder, Servers};
 
 impl Servers {
+    /// Whether the agent's map has a ready replica of that server, which the server cannot reach.
+    pub(super) fn is_cut_off_from_replica(&self, own: Folder, desired: &Desired) -> Option<bool> {
+        let server = self.all.get(&own)?;
+        let link = server.process.as_ref()?.link;
+        let mut replicas = desired
+            .servers
+            .iter()
+            .filter(|(_, pod)| pod.is_ready && pod.replica_of == Some(desired.address));
+        let is_apart = replicas.any(|(address, _)| self.reach(link, Some(*address)).is_none());
+        Some(is_apart && server.me().has_any_of(&server.superseded))
+    }
+
     /// Whether the server still claims slots that another one has got since, and its agent can see
     /// that: the other one answers, or the map gives the slots to that one or its disk.
     pub(super) fn is_visibly_replaced(&self, own: Folder, desired: &Desired) -> Option<bool> {

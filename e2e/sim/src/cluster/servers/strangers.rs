@@ -16,7 +16,8 @@ const FOREIGN_KEY: u32 = u32::MAX;
 impl Servers {
     /// What a stranger at that address says to a node with that link.
     pub(super) fn stranger(&self, from: Link, address: SocketAddr) -> Option<Info> {
-        let is_there = self.has_strangers && from == Link::Up && !self.addresses.contains(&address);
+        let is_there =
+            self.has_strangers && from == Link::Up && !self.addresses.contains_key(&address);
         is_there.then(|| Info {
             replication_id: HISTORY,
             ..Info::default()

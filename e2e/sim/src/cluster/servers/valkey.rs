@@ -32,6 +32,7 @@ pub(super) struct Server {
     /// Slots whose recorded owner has stopped claiming them. Any epoch wins those.
     pub(super) unclaimed: SlotSet,
     pub(super) keys: BTreeSet<Key>,
+    pub(super) log_bytes: u64,
     pub(super) process: Option<Process>,
     /// What only the simulation knows: slots that it has lost without having heard of it, when it
     /// last worked, and for how long it has been away while another server could take its slots.
@@ -142,6 +143,7 @@ impl Server {
             shard,
             unclaimed: SlotSet::empty(),
             keys: BTreeSet::new(),
+            log_bytes: 0,
             process: None,
             superseded: SlotSet::empty(),
             worked_at: Instant::ZERO,
@@ -189,6 +191,8 @@ impl Server {
             uptime: now.saturating_since(process.started_at),
             migrates_keys: true,
             is_persistent: has_disk,
+            log_bytes: has_disk.then_some(self.log_bytes),
+            changes: process.offset,
             keys: self.keys.len() as u64,
             offset: process.offset,
             replication_id: process.history,
@@ -224,6 +228,7 @@ impl Server {
 
     /// Its replicas have something to copy.
     pub(super) fn note_write(&mut self) {
+        self.log_bytes += 1;
         if let Some(process) = &mut self.process {
             process.offset += 1;
         }

@@ -297,6 +297,69 @@ fn a_replaced_primary_returns_while_its_successor_is_away() {
 }
 
 #[test]
+fn a_single_primary_that_is_cut_off_stops_taking_writes() {
+    let counts = needs(Flaw::NoPause, Rule::ReplacedTakeNoWrites, |cluster| {
+        let primary = cluster.records.maps.values().next().unwrap().replicas[0].primary;
+        let node = Nodes::from([cluster.kubernetes.pods[&primary].node]);
+        vec![
+            (Incident::SetLink(node.clone(), Link::Cut), 200),
+            (Incident::SetLink(node, Link::Up), 30),
+        ]
+    });
+    assert!(counts.takeovers == 1 && counts.pauses == 1, "{counts:?}");
+}
+
+/// The replica stalls under writes, and wakes up when its primary has crashed.
+fn stall_and_crash(cluster: &Cluster, late: Vec<String>) -> [(Incident, u64); 5] {
+    let [replica, primary] = cluster.pair();
+    [
+        (
+            Incident::SetDefect(replica.clone(), Some(Defect::Paused)),
+            4,
+        ),
+        (Incident::LateVolumes(late), 0),
+        (Incident::Kill(primary), 0),
+        (Incident::SetDefect(replica, None), 20),
+        (on_time(), 30),
+    ]
+}
+
+#[test]
+fn a_replica_that_is_behind_waits_for_the_restart_of_its_primary() {
+    for seed in 1..=5 {
+        let mut cluster = settled(store(2, Some(1), seed));
+        cluster
+            .go_through(&stall_and_crash(&cluster, Vec::new()))
+            .unwrap();
+        assert_eq!(cluster.trace.counts.losses, 0);
+    }
+}
+
+#[test]
+fn a_replica_that_is_behind_takes_over_from_a_late_primary_and_reports_the_loss() {
+    let mut cluster = settled(store(2, Some(1), 1));
+    let [_, primary] = cluster.pair();
+    cluster
+        .go_through(&stall_and_crash(&cluster, primary))
+        .unwrap();
+    let counts = cluster.trace.counts;
+    assert!(counts.takeovers == 1 && counts.losses > 0, "{counts:?}");
+}
+
+#[test]
+fn a_new_primary_has_a_replica_before_it_has_keys() {
+    for (seed, pods) in (1..=6).zip([6, 8].into_iter().cycle()) {
+        let mut cluster = settled(store(6, Some(2), seed));
+        cluster.inflict(Incident::Scale(pods));
+        cluster.inflict(Incident::SetPrimaries(Some(3)));
+        cluster.time_until(|cluster| cluster.servers.replicas_in_sync().len() == 3);
+        let replicas = cluster.servers.replicas_in_sync();
+        assert!(!replicas.contains(&0), "seed {seed}: {replicas:?}");
+        cluster.settle().unwrap();
+    }
+}
+
+#[test]
 fn a_replica_returns_before_its_primary_and_finds_a_stranger() {
     let counts = needs(Flaw::IgnoresStrangers, Rule::NoForeignKeys, |cluster| {
         let [replica, primary] = cluster.pair();
