@@ -51,6 +51,7 @@ spec:
   replicas: 6
   # With OrderedReady, a replica that waits for its primary would keep that primary from starting.
   podManagementPolicy: Parallel
+  # No minReadySeconds: Kubernetes 1.33 ignores it here, and with it 1.37 deletes several Ready servers at once.
   selector:
     matchLabels: {app: "store"}
   template:
@@ -94,7 +95,8 @@ spec:
             - --protected-mode no
             - --save ""
             - --appendonly yes
-            # A power cut can lose the last second or two. With `always` it loses nothing, and writes are slower.
+            # The file can lack the last second or two after a power cut. `always` prevents that, and makes writes slower. With
+            # either, a replica can take over without the last writes: only WAIT protects those.
             - --appendfsync everysec
             - --maxmemory 200mb
             - --maxmemory-policy noeviction
@@ -161,8 +163,8 @@ spec:
                   grep -qs "$POD_UID" synced || cli info replication | grep -q master_link_status:up || {
                     grep -q 'myself.* connected [0-9]' nodes.conf && cli cluster info | grep -q cluster_state:ok
                   } || { echo "has no slots, and is not in sync with a primary"; exit 1; }
+                  cli config set cluster-node-timeout 5000 | grep OK || exit 1
                   echo "$POD_UID" > synced
-                  cli config set cluster-node-timeout 5000 | grep OK
             periodSeconds: 2
             timeoutSeconds: 5
             # An hour, to load and to sync.

@@ -9,5 +9,4 @@ done
 grep -qs "$POD_UID" synced || cli info replication | grep -q master_link_status:up || {
   grep -q 'myself.* connected [0-9]' nodes.conf && cli cluster info | grep -q cluster_state:ok
 } || { echo "has no slots, and is not in sync with a primary"; exit 1; }
-echo "$POD_UID" > synced
-cli config set cluster-node-timeout 5000 | grep OK
+cli config set cluster-node-timeout 5000 | grep OK || exit 1

@@ -14,10 +14,7 @@ spec:
   replicas: {{ int .Values.pods }}
   # With OrderedReady, a replica that waits for its primary would keep that primary from starting.
   podManagementPolicy: Parallel
-  {{- if (.Values.hostnames).prefer }}
-  # Clients can cache a replaced pod's old address for 30 s, so a rollout must not promote it sooner.
-  minReadySeconds: 35
-  {{- end }}
+  # No minReadySeconds: Kubernetes 1.33 ignores it here, and with it 1.37 deletes several Ready servers at once.
   selector:
     matchLabels: {app: {{ $name }}}
   template:
@@ -96,7 +93,8 @@ spec:
             - --protected-mode no
             - --save ""
             - --appendonly yes
-            # A power cut can lose the last second or two. With `always` it loses nothing, and writes are slower.
+            # The file can lack the last second or two after a power cut. `always` prevents that, and makes writes slower. With
+            # either, a replica can take over without the last writes: only WAIT protects those.
             - --appendfsync everysec
             - --maxmemory {{ include "store.maxmemory" . }}
             - --maxmemory-policy noeviction
@@ -176,7 +174,8 @@ spec:
           startupProbe:
             exec:
               command:
-                {{- include "store.script" (concat $login (list "probes" "startup-probe")) | nindent 16 }}
+                {{- $delay := ternary (list "dns-delay") list (not (empty (.Values.hostnames).prefer)) }}
+                {{- include "store.script" (concat $login (list "probes" "startup-probe") $delay (list "started")) | nindent 16 }}
             periodSeconds: 2
             timeoutSeconds: 5
             # An hour, to load and to sync.

@@ -88,6 +88,13 @@ fn hasty_roll_out(found: &BesidePods) -> Option<Finding> {
         place(&found.cluster),
         pod.name_any()
     );
+    if controller.kind == "StatefulSet" {
+        // With `minReadySeconds`, Kubernetes 1.37 can delete all pods of a parallel set at once.
+        return Some(Finding::wrong(
+            what,
+            "add the startup probe from docs/placement.md",
+        ));
+    }
     let hash = pod.labels().get("pod-template-hash");
     let deployment = hash.and_then(|hash| controller.name.strip_suffix(&format!("-{hash}")));
     let (kind, name) = deployment.map_or((controller.kind.as_str(), &*controller.name), |name| {
@@ -137,7 +144,7 @@ mod tests {
                     "labels": {"pod-template-hash": "5d"}, "ownerReferences": [controller]},
                 "spec": {"containers": [{"name": "web", "startupProbe": probe}]},
             });
-            let found = BesidePods {
+            let mut found = BesidePods {
                 cluster: slotmesh_api::GossipCluster::new(
                     "web",
                     from_value(json!({"ownership": {"mode": mode}})).unwrap(),
@@ -149,6 +156,13 @@ mod tests {
             let patch =
                 r#"kubectl -n team patch deployment web -p '{"spec":{"minReadySeconds":10}}'"#;
             assert_eq!(next.as_deref(), is_hasty.then_some(patch));
+
+            found.owners[0].owner_references_mut()[0].kind = "StatefulSet".to_owned();
+            let next = hasty_roll_out(&found).and_then(|finding| finding.next);
+            assert_eq!(
+                next.is_some_and(|next| next.contains("startup probe")),
+                is_hasty
+            );
         }
     }
 }
