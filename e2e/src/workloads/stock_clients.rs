@@ -50,8 +50,11 @@ macro_rules! sources {
 }
 pub(crate) use sources;
 
+const BUILD_JAVA: &str = "mvn --quiet --batch-mode dependency:copy-dependencies -DoutputDirectory=lib \
+    && javac -cp 'lib/*' Client.java";
+
 /// All stock clients of Valkey.
-pub const ALL: [StockClient; 6] = [
+pub const ALL: [StockClient; 7] = [
     StockClient {
         name: "redis-py",
         needs: "Python 3 with pip",
@@ -77,9 +80,15 @@ pub const ALL: [StockClient; 6] = [
         name: "Jedis",
         needs: "a JDK 17 and Maven",
         sources: sources!("jedis": "Client.java", "pom.xml"),
-        build: "mvn --quiet --batch-mode dependency:copy-dependencies -DoutputDirectory=lib \
-            && javac -cp 'lib/*' Client.java",
+        build: BUILD_JAVA,
         start: "java -cp 'lib/*:.' Client",
+    },
+    StockClient {
+        name: "Lettuce",
+        needs: "a JDK 17 and Maven",
+        sources: sources!("lettuce": "Client.java", "pom.xml"),
+        build: BUILD_JAVA,
+        start: "java -XX:TieredStopAtLevel=1 -cp 'lib/*:.' Client",
     },
     StockClient {
         name: "redis-rs",
