@@ -91,6 +91,8 @@ pub(crate) struct Servers {
     pub(crate) standalone: BTreeMap<u8, Info>,
     /// Servers that live, and answer no question.
     pub(crate) blocked: BTreeMap<u8, Block>,
+    /// Servers whose node refuses connections while they do not answer.
+    pub(crate) refusing: Vec<u8>,
     pub(crate) activity: Activity,
     pub(crate) folders: Folders,
     /// The map is of 0.3.0, and so has no folders.
@@ -144,6 +146,7 @@ impl Servers {
             away: BTreeMap::new(),
             standalone: BTreeMap::new(),
             blocked: BTreeMap::new(),
+            refusing: Vec::new(),
             activity: IDLE,
             map_is_old: false,
             folders: Folders {
@@ -361,7 +364,12 @@ impl Servers {
                     let blocked = blocked.filter(|(server, _)| addresses.contains(server));
                     let blocked = blocked.map(|(server, block)| Reply::Blocked(server, block));
                     let replies = reports.map(Reply::Answer).chain(standalone);
-                    let replies = replies.chain(blocked).collect();
+                    let refused = self
+                        .refusing
+                        .iter()
+                        .filter(|number| !self.all[number].answers);
+                    let refused = refused.map(|number| Reply::Refused(address(*number)));
+                    let replies = replies.chain(blocked).chain(refused).collect();
                     poll.survey.add(addresses, replies);
                 }
             }

@@ -1,6 +1,8 @@
 //! Stories, each as the agent of one server lives it.
 
-use slotmesh_map::map::{Folders, ServerId};
+mod copies;
+
+use slotmesh_map::map::{Folder, Folders, ServerId};
 use slotmesh_map::slot::SlotSet;
 
 use super::*;
@@ -935,7 +937,7 @@ fn a_server_that_is_cut_off_is_replaced_while_the_maps_successor_is_in_a_script(
 }
 
 #[test]
-fn a_replica_that_the_map_does_not_expect_is_forgotten_after_five_minutes() {
+fn a_replica_that_the_map_does_not_expect_is_forgotten_before_the_map_forgets_it() {
     for is_of_replica in [true, false] {
         let mut servers = Servers::new().with_disks();
         servers.kill(3);
@@ -946,8 +948,36 @@ fn a_replica_that_the_map_does_not_expect_is_forgotten_after_five_minutes() {
         };
         servers.away.insert(3, disk);
         assert_eq!(forgetting(&mut servers, 4), Some(Err(Wait::Servers)));
-        servers.run(4, 300);
+        servers.run(4, 150);
         assert_eq!(forgetting(&mut servers, 4).unwrap().is_err(), is_of_replica);
+    }
+}
+
+#[test]
+fn a_former_primary_is_forgotten_once_the_map_has_dropped_its_pod() {
+    for (is_listed, are_all_served, is_forgotten) in [
+        (false, true, true),
+        (true, true, false),
+        (false, false, false),
+    ] {
+        let mut servers = Servers::new().with_disks();
+        servers.remembered.push(Node {
+            is_up: false,
+            ..node(9, "")
+        });
+        if is_listed {
+            servers.folders.known.push(Folder {
+                pod: name(9),
+                server: ServerId(9),
+                lost: None,
+            });
+        }
+        if !are_all_served {
+            servers.at(4).node.slots = "8000".parse().unwrap();
+        }
+        servers.run(1, 270);
+        assert_eq!(forgetting(&mut servers, 1), Some(Err(Wait::Servers)));
+        assert_eq!(forgetting(&mut servers, 1).unwrap().is_ok(), is_forgotten);
     }
 }
 

@@ -4,6 +4,7 @@
 pub mod blocked;
 pub mod chart;
 mod contents;
+pub mod copies;
 pub mod frozen;
 pub mod late;
 pub mod protection;

@@ -1,10 +1,12 @@
 //! The chart `slotmesh-valkey`, by the commands of docs/replicas.md and of its README.
 
 use std::path::Path;
+use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use slotmesh_e2e::cluster::test_cluster::{NAMESPACE, TestCluster};
 use slotmesh_e2e::wait;
+use slotmesh_e2e::workloads::rooms::Pod;
 use slotmesh_e2e::workloads::valkey;
 use slotmesh_e2e::workloads::valkey::store::{self, MANIFEST, NAME};
 use slotmesh_xtask::helm::STORE_CHART;
@@ -19,6 +21,10 @@ const SAMPLE: &str = include_str!("../../../../../deploy/samples/valkey-replicas
 const CHART_OF_0_6: &str = concat!(
     env!("CARGO_MANIFEST_DIR"),
     "/released/slotmesh-valkey-50aca28c.tgz"
+);
+const CHART_OF_0_7: &str = concat!(
+    env!("CARGO_MANIFEST_DIR"),
+    "/released/slotmesh-valkey-56fe69c9.tgz"
 );
 const SMALL: [&str; 3] = ["pods=4", "primaries=2", "terminationGracePeriodSeconds=15"];
 /// It has what a shell or `valkey.conf` would take for its own.
@@ -190,6 +196,97 @@ pub async fn upgrade(test_cluster: &mut TestCluster) -> Result<()> {
     }
     nodes.remove().await;
     Ok(())
+}
+
+/// Each upgrade begins as soon as all servers are Ready, which `make test-versions` tries on the
+/// oldest and the newest Kubernetes.
+pub async fn hostnames(test_cluster: &mut TestCluster) -> Result<()> {
+    const ANNOUNCE: &str = "hostnames.announce=true";
+    const PREFER: &str = "hostnames.announce=true,hostnames.prefer=true";
+    let nodes = test_cluster.add_nodes("hostnames", NODES).await?;
+    let from_0_7 = format!("{PREFER},networkPolicy.clientNamespaces={{shop}}");
+    for (first, installed, upgrades) in [
+        (
+            STORE_CHART,
+            "hostnames.announce=false",
+            &[ANNOUNCE, PREFER][..],
+        ),
+        (CHART_OF_0_7, PREFER, &[&from_0_7]),
+    ] {
+        let store = Store(test_cluster);
+        let release = async |chart, values: &str| {
+            let values = format!("--set=password.none=true,pods=3,primaries=1,{values}");
+            let words = [
+                "upgrade",
+                "--install",
+                NAME,
+                chart,
+                "-n",
+                NAMESPACE,
+                &values,
+            ];
+            store.0.plane.helm(&words).await
+        };
+        release(first, installed).await?;
+        let primary = store.paired(3, 1).await?.remove(0).primary;
+        ask::<()>(&primary, &["SET", "key", "kept"]).await?;
+        let upgrade = async {
+            for values in upgrades {
+                release(STORE_CHART, values).await?;
+                store
+                    .kubectl(&["rollout", "status", "statefulset/store"])
+                    .await?;
+            }
+            anyhow::Ok(())
+        };
+        tokio::select! {
+            done = upgrade => done?,
+            failed = stops_one_at_a_time(&store, 3) => failed?,
+        }
+
+        let shard = store.paired(3, 1).await?.remove(0);
+        ensure!(ask::<String>(&shard.primary, &["GET", "key"]).await? == "kept");
+        for replica in &shard.replicas {
+            ensure!(
+                uptime(replica).await? >= 30,
+                "{} did not wait",
+                replica.name
+            );
+        }
+        let replica = &shard.replicas[0];
+        nodes.kill(NAMESPACE, &replica.name)?;
+        wait::until("the replica to restart", DEADLINE, async || {
+            Ok((uptime(replica).await? < 30).then_some(()))
+        })
+        .await?;
+        store.paired(3, 1).await?;
+        ensure!(uptime(replica).await? < 30, "a restarted container waits");
+        println!("  {upgrades:?}: one server at a time");
+        store.uninstall(&[]).await?;
+    }
+    nodes.remove().await;
+    Ok(())
+}
+
+async fn uptime(server: &Pod) -> Result<u64> {
+    let info = store::Info::of(server.address, "server").await?;
+    Ok(info
+        .get("uptime_in_seconds")
+        .context("no uptime")?
+        .parse()?)
+}
+
+/// Returns only if two of so many pods are missing, terminating or not Ready.
+async fn stops_one_at_a_time(store: &Store<'_>, count: usize) -> Result<()> {
+    loop {
+        let pods = store::pods(store.0).await?;
+        let ready = pods.iter().filter(|pod| pod.ready).count();
+        ensure!(
+            ready + 1 >= count,
+            "only {ready} servers are Ready: {pods:?}"
+        );
+        tokio::time::sleep(Duration::from_millis(250)).await;
+    }
 }
 
 /// The primaries end up too full to take each other's keys without evicting.

@@ -261,3 +261,41 @@ fn an_unready_primary_gives_slots_only_to_its_replica_and_after_a_wait() {
     let handed_over = KeyOutcome::HandedOver("store-2".into());
     assert_eq!(outcomes(&maps)[0], ("store-0", handed_over));
 }
+
+#[test]
+fn the_map_that_gives_a_new_primary_slots_also_gives_it_a_replica() {
+    let mut store = Store::new(Some(1), true, &[1, 2, 3, 4, 1, 3]);
+    store.syncs = false;
+    store.change_policy(|policy| policy.primaries = Some(3));
+    while store.slots().len() == 1 {
+        store.cell.run_for(100);
+    }
+    let shards = store.replication().shards;
+    assert_eq!(
+        Vec::from_iter(shards.iter().map(|shard| shard.replicas.len())),
+        [1, 1, 1]
+    );
+    assert!(shards.iter().any(|shard| shard.replicas[0].ready));
+}
+
+#[test]
+fn a_new_primary_waits_for_the_pod_that_is_to_be_its_replica() {
+    let mut store = Store::new(Some(1), true, &[1, 3]);
+    let pending = |store: &mut Store, names: &[&str]| {
+        let selected = store.cell.inventory.selected.as_mut().unwrap();
+        selected.pending = names.iter().map(|name| (*name).to_owned()).collect();
+    };
+    store.add(102, 2);
+    pending(&mut store, &["store-3"]);
+    store.change_policy(|policy| policy.primaries = Some(2));
+    store.run(60);
+    assert_eq!(store.slots().len(), 1);
+    store.add(103, 4);
+    pending(&mut store, &[]);
+    store.run(5);
+    let shards = store.replication().shards;
+    assert_eq!(
+        Vec::from_iter(shards.iter().map(|shard| shard.replicas.len())),
+        [1, 1]
+    );
+}

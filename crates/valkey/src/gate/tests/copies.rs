@@ -1,0 +1,203 @@
+//! Stories in which keys could be left with one copy, or with an old one.
+
+use super::*;
+
+/// The map makes 2 a primary with the replica 3, and gives it some slots of 1. 2 has detached.
+fn with_new_primary() -> Servers {
+    let mut servers = Servers::new().with_disks().watched();
+    servers.listed(1).slots = "0-3999".parse().unwrap();
+    let new = servers.listed(2);
+    (new.slots, new.replica_of) = ("4000-7999".parse().unwrap(), None);
+    let replica = servers.listed(3);
+    (replica.replica_of, replica.is_ready) = (Some(address(2)), false);
+    servers.empty(2);
+    servers.at(2).info.replication_id = 2;
+    servers.remembered.push(Node {
+        is_primary: false,
+        replica_of: Some(id(1)),
+        ..node(9, "")
+    });
+    servers
+}
+
+fn migration(decision: &Decision) -> Option<Result<Proof, Wait>> {
+    outcome(decision, |command| matches!(command, Command::Migrate(_)))
+}
+
+#[test]
+fn the_source_attaches_the_replica_of_a_new_primary_and_waits_for_its_sync() {
+    let mut servers = with_new_primary();
+    let waits = Some(Err(Wait::Replica(name(3))));
+    let decision = servers.run(1, 1);
+    let attach = Command::Attach {
+        replica: address(3),
+        primary: id(2),
+    };
+    assert_eq!(migration(&decision), waits);
+    assert_eq!(
+        Vec::from_iter(decision.permits.iter().map(Permit::command)),
+        [&attach]
+    );
+
+    let replica = servers.at(3);
+    (replica.node.replica_of, replica.info.link) = (Some(id(2)), Link::None);
+    let decision = servers.run(1, 1);
+    assert_eq!(
+        (migration(&decision), decision.permits),
+        (waits.clone(), vec![])
+    );
+    let replica = &mut servers.at(3).info;
+    (replica.link, replica.replication_id) = (Link::Up, 2);
+    assert_eq!(migration(&servers.run(1, 1)), Some(Ok(Proof::Migrated)));
+
+    // Once the target takes writes, a link is no proof.
+    servers.at(2).node.slots = "4000".parse().unwrap();
+    servers.at(1).node.slots = "0-3999,4001-7999".parse().unwrap();
+    assert_eq!(migration(&servers.run(1, 1)), waits);
+    servers.listed(3).is_ready = true;
+    assert_eq!(migration(&servers.run(1, 1)), Some(Ok(Proof::Migrated)));
+}
+
+#[test]
+fn a_migration_waits_only_for_a_replica_that_can_come_in_time() {
+    type Change = fn(&mut Servers);
+    let cases: [(&str, Change, bool); 5] = [
+        (
+            "it is to have none",
+            |servers| servers.listed(3).replica_of = Some(address(1)),
+            false,
+        ),
+        (
+            "the source terminates",
+            |servers| {
+                servers.kill(3);
+                servers.listed(1).slots = SlotSet::empty();
+            },
+            false,
+        ),
+        (
+            "it stays with the source until that is empty",
+            |servers| {
+                let source = servers.listed(1);
+                (source.slots, source.replica_of) = (SlotSet::empty(), Some(address(4)));
+            },
+            false,
+        ),
+        ("it is down", |servers| servers.kill(3), true),
+        (
+            "its pod is being replaced",
+            |servers| {
+                servers.kill(3);
+                (servers.at(3).listed, servers.at(3).node.replica_of) = (None, Some(id(2)));
+                let disk = Disk {
+                    is_of_replica: true,
+                    ..Disk::default()
+                };
+                servers.away.insert(3, disk);
+            },
+            true,
+        ),
+    ];
+    for (case, change, waits) in cases {
+        let mut servers = with_new_primary();
+        change(&mut servers);
+        let expected = if waits {
+            Err(Wait::Replica(name(3)))
+        } else {
+            Ok(Proof::Migrated)
+        };
+        assert_eq!(migration(&servers.run(1, 1)), Some(expected), "{case}");
+    }
+}
+
+const LOG_BYTES: u64 = 5000;
+
+/// 1 crashes after its only replica 2 has missed a write for so many polls.
+fn crashed_ahead(polls: u64, changes: u64) -> Servers {
+    let mut servers = Servers::new().with_disks();
+    servers.kill(3);
+    servers.at(1).info.log_bytes = Some(LOG_BYTES - 100);
+    servers.run(2, 2);
+    let info = &mut servers.at(1).info;
+    (info.offset, info.changes, info.log_bytes) = (600, changes, Some(LOG_BYTES));
+    servers.run(2, polls);
+    servers.refusing.push(1);
+    let mut servers = failed_over(servers);
+    servers.listed(3).is_ready = false;
+    servers
+}
+
+fn restart(servers: &mut Servers, log_bytes: u64) {
+    servers.restart(1);
+    let primary = servers.at(1);
+    (primary.answers, primary.info.log_bytes) = (true, Some(log_bytes));
+}
+
+#[test]
+fn only_a_replica_that_is_behind_on_a_living_node_waits_for_a_restart() {
+    let takes_over = Some((address(2), Proof::InSync));
+    assert_eq!(
+        takeover(&mut crashed_ahead(1, 1), 2, 1),
+        takes_over,
+        "the last second"
+    );
+    assert_eq!(
+        takeover(&mut crashed_ahead(3, 0), 2, 1),
+        takes_over,
+        "only a ping"
+    );
+    let mut servers = crashed_ahead(3, 1);
+    servers.refusing.clear();
+    assert_eq!(takeover(&mut servers, 2, 1), takes_over, "the node is lost");
+
+    let mut servers = crashed_ahead(3, 1);
+    assert_eq!(takeover(&mut servers, 2, 1), None);
+    servers.refusing.clear();
+    assert_eq!(takeover(&mut servers, 2, 6), None);
+    assert_eq!(takeover(&mut servers, 2, 1), takes_over);
+}
+
+#[test]
+fn a_restarted_primary_stays_only_if_its_log_has_all_that_the_replica_has() {
+    for (log_bytes, stays) in [(LOG_BYTES, true), (LOG_BYTES - 1, false)] {
+        let mut servers = crashed_ahead(2, 1);
+        restart(&mut servers, 0);
+        servers.at(1).info.is_loading = true;
+        assert_eq!(takeover(&mut servers, 2, 2), None);
+        let info = &mut servers.at(1).info;
+        (info.is_loading, info.log_bytes) = (false, Some(log_bytes));
+        assert_eq!(takeover(&mut servers, 2, 1).is_none(), stays);
+        // Writing the log anew changes nothing.
+        servers.at(1).info.log_bytes = Some(10);
+        assert_eq!(takeover(&mut servers, 2, 1).is_none(), stays);
+    }
+}
+
+#[test]
+fn a_takeover_that_loses_more_than_a_second_is_reported_once() {
+    for (polls, is_reported) in [(1, false), (3, true)] {
+        let mut servers = crashed_ahead(polls, 1);
+        servers.at(1).node.slots = SlotSet::empty();
+        let successor = servers.at(2);
+        successor.node = node(2, FIRST);
+        (successor.info.replication_id, successor.info.continued) = (7, Some((0, 501)));
+        let loss = servers.run(2, 1).loss;
+        assert_eq!(loss.is_some_and(|loss| loss.took_old_copy), is_reported);
+        assert_eq!(servers.run(2, 1).loss, None);
+    }
+}
+
+#[test]
+fn a_primary_stops_only_if_both_it_and_its_agent_are_cut_off() {
+    for (is_cut_off, hears_replica, expected) in [
+        (true, false, Some(Replaced::BehindPartition)),
+        (true, true, None),
+        (false, false, None),
+    ] {
+        let mut servers = Servers::new().watched();
+        servers.activity.is_cut_off = is_cut_off;
+        let replica = servers.at(2);
+        (replica.answers, replica.node.is_up) = (false, hears_replica);
+        assert_eq!(servers.run(1, 1).replaced, expected);
+    }
+}
