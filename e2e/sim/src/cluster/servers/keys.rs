@@ -264,6 +264,25 @@ impl Servers {
     fn may_lose(&self, key: Key, home: Folder, written_at: Instant, change: &Change) -> bool {
         let worked_at = self.keys.worked_at.get(&home).copied();
         let is_recent = worked_at.is_some_and(|worked_at| written_at + CRASH_WINDOW >= worked_at);
+        let is_cache = !self.has_disks && !self.keys.are_replicated;
+        let is_diverged = self.all.get(&home).is_some_and(|home| {
+            home.has_restarted_empty
+                && match change {
+                    Change::Takeover(_) => home.keys.contains(&key),
+                    Change::Migration(_) => !home.keys.is_empty() && !home.keys.contains(&key),
+                    _ => false,
+                }
+        });
+        let has_new_id = self.all.get(&home).is_some_and(|home| home.me().epoch == 0);
+        matches!(change, Change::Takeover(_)) && (is_recent || has_new_id)
+            || is_diverged
+            || matches!(change, Change::Claim(_)) && self.is_forgotten(home)
+            || self.are_copies_given_up(key, home)
+            || is_cache
+    }
+
+    /// Case 3.
+    fn are_copies_given_up(&self, key: Key, home: Folder) -> bool {
         // A former owner may still have the key, and is about to delete it.
         let copies = self.all.iter().filter(|(folder, server)| {
             let primary = server.topology.primary();
@@ -283,21 +302,7 @@ impl Servers {
                     || server.worked_at < self.now
             }
         };
-        let is_cache = !self.has_disks && !self.keys.are_replicated;
-        let is_diverged = self.all.get(&home).is_some_and(|home| {
-            home.has_restarted_empty
-                && match change {
-                    Change::Takeover(_) => home.keys.contains(&key),
-                    Change::Migration(_) => !home.keys.is_empty() && !home.keys.contains(&key),
-                    _ => false,
-                }
-        });
-        let has_new_id = self.all.get(&home).is_some_and(|home| home.me().epoch == 0);
-        matches!(change, Change::Takeover(_)) && (is_recent || has_new_id)
-            || is_diverged
-            || matches!(change, Change::Claim(_)) && self.is_forgotten(home)
-            || copies.map(|(_, server)| server).all(is_given_up)
-            || is_cache
+        copies.map(|(_, server)| server).all(is_given_up)
     }
 
     /// Case 9.
@@ -380,7 +385,9 @@ impl Servers {
         let working = || self.running().filter(|(.., process)| process.works());
         let mut served = 0;
         for (key, (home, _)) in &self.keys.homes {
-            if working().any(|(folder, ..)| folder == *home) {
+            // A primary without a disk keeps its slots in a restart, so no change shows case 3.
+            let is_given_up = !self.has_disks && self.are_copies_given_up(*key, *home);
+            if working().any(|(folder, ..)| folder == *home) && !is_given_up {
                 let mut owners =
                     working().filter(|(_, server, _)| server.me().slots.contains(key.0));
                 Rule::KeysAreKept.demands(
