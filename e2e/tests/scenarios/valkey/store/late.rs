@@ -191,12 +191,15 @@ async fn with_a_late_volume(
     let volume = volume_with_slots(store).await?;
     claims::detach(&volume)?;
     start.await?;
+    let owners = store.0.cluster(NAME).await?.spec.owners;
+    let has_hold_time = owners.is_some_and(|owners| owners.hold_seconds.is_some());
     let message = wait::until("only its slots to be held", DEADLINE, async || {
         let message = expect::condition(store.0, NAME, "Ready", "SlotsHeld").await?;
         let status = store.0.cluster(NAME).await?.status.context("no status")?;
         let awaited = status.held_slots.context("no slots are held")?.pods;
-        // A wait has an end only once some server could take the slots.
-        let is_last = matches!(awaited.as_slice(), [late] if late.until.is_some());
+        // A hold time runs only once some server could take the slots. Without one, the wait for a
+        // volume claim has no end.
+        let is_last = matches!(awaited.as_slice(), [late] if late.until.is_some() == has_hold_time);
         ensure!(is_last, "{message}");
         Ok(Some(message))
     });
