@@ -237,9 +237,7 @@ impl Follower {
             let peers = desired.peers.keys().copied();
             let unasked = survey.unasked(peers.filter(|address| !heard.contains(address)));
             // A server that is slow to answer must not delay a takeover.
-            let mut commands = decision.permits.iter().map(Permit::command);
-            let takes_over = commands.any(|command| matches!(command, Command::TakeOver { .. }));
-            if !unasked.is_empty() && !takes_over {
+            if !unasked.is_empty() && !decision.takes_over() {
                 return Next::Ask(unasked);
             }
             decision.replaced = replaced::judge(desired, survey);
@@ -359,9 +357,9 @@ impl Follower {
                             decision.submit(gate, take_over(primary))?;
                         }
                     }
-                    if !decision.permits.is_empty() && gate.is_cache() {
-                        // No server that is slow to answer may delay the claim of a dead one's
-                        // slots.
+                    // No server that is slow to answer may delay the claim of a dead one's slots
+                    // in a cache. A takeover outdates the answers by which later steps are judged.
+                    if !decision.permits.is_empty() && gate.is_cache() || decision.takes_over() {
                         return Ok(());
                     }
                 }
@@ -448,6 +446,12 @@ fn outrank(gate: &Gate<'_>, gone: &Node) -> Result<Option<Command>, BTreeSet<Soc
 }
 
 impl Decision {
+    fn takes_over(&self) -> bool {
+        self.permits
+            .iter()
+            .any(|permit| matches!(permit.command(), Command::TakeOver { .. }))
+    }
+
     fn submit(
         &mut self,
         gate: &Gate<'_>,

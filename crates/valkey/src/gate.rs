@@ -200,6 +200,12 @@ impl Gate<'_> {
         !self.has_disks() // Rows 4 to 6.
     }
 
+    fn is_away_for(&self, id: &str, time: Duration) -> bool {
+        self.absences
+            .since(id)
+            .is_some_and(|since| self.now >= since + time)
+    }
+
     /// These servers have been asked in this poll, whether they have answered or not.
     fn require_asked(&self, addresses: impl IntoIterator<Item = SocketAddr>) -> Result<(), Wait> {
         let unasked = self.survey.unasked(addresses);

@@ -112,11 +112,7 @@ impl Gate<'_> {
         if !self.has_disks() || self.desired.is_folder_lost(id) {
             return Ok(Proof::NoKeys); // Row 3.
         }
-        let is_away_for = |time| {
-            self.absences
-                .since(id)
-                .is_some_and(|since| self.now >= since + time)
-        };
+        let is_away_for = |time| self.is_away_for(id, time);
         // A server that is known only from gossip shows no slots, and may have some.
         let present = observed.nodes().filter(|node| node.is_up);
         let served: SlotSet = present.map(|node| &node.slots).collect();

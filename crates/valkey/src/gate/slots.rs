@@ -37,8 +37,9 @@
 //! | 5 | may be cut off, [was replaced](crate::replaced), or it or its target has missed the loss of a slot | wait |
 //! | 6 | has a target that [may be mistaken for an absent owner](super::outdated) | wait |
 //! | 7 | is empty, and has a replica with keys of another history, or a silent one that lives or has a disk | wait: it may have restarted, and that replica takes over |
-//! | 8 | has a target that [needs a replica first](super::unreplicated) | wait |
-//! | 9 | any other | `Migrated` |
+//! | 8 | has a target that has restarted within [`LAG_MAX`], and has a replica that is silent or still has its former history | wait: a takeover would discard the keys |
+//! | 9 | has a target that [needs a replica first](super::unreplicated) | wait |
+//! | 10 | any other | `Migrated` |
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -49,8 +50,10 @@ use slotmesh_mesh::server_reports::LossCause;
 
 use super::{Gate, Proof, Wait, require};
 use crate::command::{Claim, SlotMigration};
+use crate::failover::has_restarted_behind;
 use crate::replaced;
 use crate::survey::ServerAnswer;
+use crate::sync::LAG_MAX;
 use crate::topology::Node;
 
 /// A primary refuses all requests for two seconds after its start, and rounds its uptime.
@@ -222,8 +225,22 @@ impl Gate<'_> {
         if own.info.is_empty() {
             self.require_no_fuller_replica()?; // Row 7.
         }
-        self.require_replica_in_sync(target)?; // Row 8.
-        Ok(Proof::Migrated) // Row 9.
+        self.require_no_takeover_due(target)?; // Row 8.
+        self.require_replica_in_sync(target)?; // Row 9.
+        Ok(Proof::Migrated) // Row 10.
+    }
+
+    fn require_no_takeover_due(&self, target: &ServerAnswer) -> Result<(), Wait> {
+        if target.info.uptime > LAG_MAX {
+            return Ok(());
+        }
+        let replicas = || target.topology.replicas_of(target.me());
+        self.require_asked(replicas().filter_map(|replica| replica.address))?;
+        require(replicas().all(|replica| {
+            self.survey
+                .of(&replica.id)
+                .is_some_and(|its| !has_restarted_behind(target, its))
+        }))
     }
 
     fn require_no_fuller_replica(&self) -> Result<(), Wait> {

@@ -6,14 +6,20 @@
 //! | 1 | the source has no replica, or terminates | it may begin |
 //! | 2 | a replica of the target is in sync | it may begin |
 //! | 3 | the target is to have a replica that has no keys which must migrate first | wait |
-//! | 4 | a replica of the target is away, and expected back | wait |
+//! | 4 | a replica of the target is away, and expected back | wait, for at most [`AWAITED_FOR`] |
 //! | 5 | any other | it may begin: the target can have no replica, or only afterwards |
+
+use std::time::Duration;
 
 use super::{Gate, Wait};
 use crate::desired::Listed;
 use crate::info::Link;
 use crate::roles::has_keys_to_migrate;
 use crate::survey::ServerAnswer;
+
+/// Enough for a pod to be replaced. One that takes longer may never return, and the map then gives
+/// the target no other replica.
+const AWAITED_FOR: Duration = Duration::from_secs(300);
 
 impl Gate<'_> {
     pub(super) fn require_replica_in_sync(&self, target: &ServerAnswer) -> Result<(), Wait> {
@@ -32,6 +38,7 @@ impl Gate<'_> {
         let away = target
             .topology
             .replicas_of(target.me())
+            .filter(|replica| !self.is_away_for(&replica.id, AWAITED_FOR))
             .filter_map(|replica| Some(&self.desired.folder_of(&replica.id)?.pod))
             .find(|pod| {
                 self.desired

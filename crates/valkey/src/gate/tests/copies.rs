@@ -107,7 +107,24 @@ fn a_migration_waits_only_for_a_replica_that_can_come_in_time() {
             Ok(Proof::Migrated)
         };
         assert_eq!(migration(&servers.run(1, 1)), Some(expected), "{case}");
+        if case == "its pod is being replaced" {
+            assert_eq!(migration(&servers.run(1, 301)), Some(Ok(Proof::Migrated)));
+        }
     }
+}
+
+#[test]
+fn no_keys_go_to_a_restarted_server_whose_replica_may_still_take_over() {
+    let mut servers = with_new_primary();
+    servers.listed(3).replica_of = Some(address(1));
+    let replica = servers.at(3);
+    replica.node.replica_of = Some(id(2));
+    replica.info.link = Link::Lost(Duration::from_secs(5));
+    servers.at(2).info.uptime = Duration::from_secs(4);
+    assert_eq!(migration(&servers.run(1, 1)), Some(Err(Wait::Servers)));
+
+    servers.at(2).info.uptime = Duration::from_secs(11);
+    assert_eq!(migration(&servers.run(1, 1)), Some(Ok(Proof::Migrated)));
 }
 
 const LOG_BYTES: u64 = 5000;

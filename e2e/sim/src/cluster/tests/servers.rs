@@ -217,10 +217,15 @@ fn an_empty_volume_ends_the_wait_and_counts_as_a_loss() {
 fn random_lives_of_valkey_keep_all_rules() {
     // In the first, a primary in quarantine loses its readiness. In the second, the best copy is
     // that of a replica which the map does not call healthy. In the third, a server gets a new ID
-    // while its cell splits.
-    let seeds = [1_048_504, 1_002_994, 1_063_124].into_iter().chain(401..);
+    // while its cell splits. In the others, keys are to migrate while a replica is away or about to
+    // take over.
+    let seeds = [
+        1_048_504, 1_002_994, 1_063_124, 1_010_809, 1_047_312, 1_060_456,
+    ]
+    .into_iter()
+    .chain(401..);
     let stores = seeds.map(Setup::random).filter(Setup::has_servers);
-    let lives = stores.take(203).map(|setup| {
+    let lives = stores.take(206).map(|setup| {
         let life = live(setup, false);
         assert_eq!(
             life.violation, None,
